@@ -33,6 +33,7 @@ COMMANDS = (
     "projects.py",
     "environments.py",
     "reports.py",
+    "ports.py",
     "kept_workers.py",
     "scale.py --only queue,hosts",
 )

@@ -37,6 +37,7 @@ if TYPE_CHECKING:
     from depalma.client.client import Client
     from depalma.client.exec import ExecResult as ExecResult
     from depalma.client.executor import Executor
+    from depalma.client.forwarding.port_forward import PortForward as PortForward
     from depalma.client.futures import TaskFuture
     from depalma.client.graphs import Graph as Graph
     from depalma.client.graphs import GraphError
@@ -88,6 +89,7 @@ _HOME = {
     "AsyncGraph": "depalma.client.aio",
     "GraphError": "depalma.client.graphs",
     "CodeVersion": "depalma.client.methods.cluster",
+    "PortForward": "depalma.client.forwarding.port_forward",
     "ExecResult": "depalma.client.exec",
     "DepalmaError": "depalma.errors",
     "NoLeader": "depalma.errors",

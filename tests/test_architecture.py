@@ -50,6 +50,7 @@ HOMES = {
     "pytest": ("integrations/pytest_plugin.py",),
     "snakemake_interface_common": ("integrations/snakemake_executor.py",),
     "snakemake_interface_executor_plugins": ("integrations/snakemake_executor.py",),
+    **dict.fromkeys(("jupyter_server", "jupyterlab", "tornado", "traitlets"), ("ctl/notebook/on_host.py",)),
     "sqlite3": ("jobarchive/", "history/", "backup/databases.py"),
 }
 #: Part → parts of depalma that it must not import.

@@ -11,7 +11,7 @@ import contextlib
 import os
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Sequence
 from pathlib import Path
-from typing import Any, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, TypeVar, Unpack, overload
 
 import aiohttp
 from yarl import URL
@@ -58,6 +58,9 @@ from depalma.model.views import ExecGranted
 from depalma.model.wire import TaskResult
 from depalma.request_trace import RequestTrace, noting
 from depalma.security.trust import verifying
+
+if TYPE_CHECKING:
+    from depalma.client.forwarding.port_forward import PortForward
 
 T = TypeVar("T")
 
@@ -264,6 +267,21 @@ class AsyncClient(
             return await self._run(exec.ask(job_id, task, argv))
 
         return await exec_session.run_in(self._core.connections, grant, input, timeout_s)
+
+    async def forward(
+        self,
+        job: int | str | HasId,
+        port: str | int | None = None,
+        *,
+        task: int | None = None,
+        local_port: int = 0,
+        timeout_s: float | None = None,
+    ) -> PortForward:
+        """Brings a port of a task to this machine's loopback; see `Client.forward`."""
+        from depalma.client.forwarding import port_forward
+
+        pending = await self._run(port_forward.start(self._core, job, port, task, local_port))
+        return await pending.wait_async(timeout_s)
 
     # ------------------------------------------------------------ cluster
 

@@ -6,7 +6,7 @@ import os
 import socket
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager
-from typing import Any, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, TypeVar, Unpack, overload
 
 from depalma.accounting import JobUse
 from depalma.client import (
@@ -42,6 +42,9 @@ from depalma.client.methods.webhooks import WebhookMethods
 from depalma.client.specs import JobOptions
 from depalma.model import EventView, JobView, ScheduleView
 from depalma.model.views import ExecGranted
+
+if TYPE_CHECKING:
+    from depalma.client.forwarding.port_forward import PortForward
 
 T = TypeVar("T")
 _clients: lifetime.WeakList[Client] = lifetime.WeakList()
@@ -310,6 +313,26 @@ class Client(
             return self._run(exec.ask(job_id, task, argv))
 
         return exec_session.in_a_thread(exec_session.run_in(self._core.connections, grant, input, timeout_s))
+
+    def forward(
+        self,
+        job: int | str | HasId,
+        port: str | int | None = None,
+        *,
+        task: int | None = None,
+        local_port: int = 0,
+        timeout_s: float | None = None,
+    ) -> PortForward:
+        """Brings a port of a task to this machine's loopback, and returns once its server answers.
+
+        The address stays the same if the task moves or the leader changes. `job` may also be the name of a job of
+        yours; then the next job with that name takes over. `port` is one of the job's `ports` (default: the first), or
+        a number. Errors: TimeoutError with what it waited for; Rejected (unknown_job, unknown_port, job_ended,
+        which_task, not_authorised); DepalmaError if `local_port` is taken.
+        """
+        from depalma.client.forwarding import port_forward
+
+        return self._run(port_forward.start(self._core, job, port, task, local_port)).wait(timeout_s)
 
     # ------------------------------------------------------------ cluster
 

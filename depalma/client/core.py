@@ -30,6 +30,7 @@ from depalma.shipping.results import Data
 if TYPE_CHECKING:
     from depalma.client.executor import Executor
     from depalma.client.executor_job import ExecutorJob
+    from depalma.client.forwarding.forwarder import Forwarder
 
 T = TypeVar("T")
 #: The defaults of the arguments of `Client` that have these names.
@@ -70,6 +71,7 @@ class ClientCore:
         self._fetchers = ThreadPool(_FETCHERS, "depalma-fetch")
         self.single_calls = SingleCalls(self.connections, self.stream)
         self.cancellations = Cancellations()
+        self.forwarders: set[Forwarder] = set()
         self.executor_jobs: lifetime.WeakList[ExecutorJob] = lifetime.WeakList()
 
     def request(self, request: Request, *, deadline_s: float | None = None) -> Response:
@@ -83,6 +85,8 @@ class ClientCore:
             return
         self.closed = True
         try:
+            for forwarder in list(self.forwarders):
+                forwarder.close()
             self.single_calls.flush()
             for job in self.executor_jobs:
                 job.close()

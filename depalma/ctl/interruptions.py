@@ -27,19 +27,19 @@ class _Signalled(KeyboardInterrupt):
 
 
 @contextmanager
-def watching(jobs: Sequence[int]) -> Iterator[None]:
+def watching(jobs: Sequence[int], *, way_back: str = "") -> Iterator[None]:
     """For a command that only looks on: if it is interrupted, it says that the jobs go on, and exits."""
     with signals_raise():
         try:
             with plain_ctrl_c():
                 yield
         except KeyboardInterrupt as interruption:
-            _say(_goes_on(jobs))
+            _say(_goes_on(jobs, way_back))
             sys.exit(128 + _signal_of(interruption))
 
 
 @contextmanager
-def attending(session: CliSession, job: int, *, needs_us: bool = False) -> Iterator[None]:
+def attending(session: CliSession, job: int, *, needs_us: bool = False, way_back: str = "") -> Iterator[None]:
     """For a command that stands for its job: Ctrl-C, SIGTERM and a reader that goes away cancel it.
 
     It outlives a closed terminal and an error of ours, unless it `needs_us`.
@@ -47,14 +47,15 @@ def attending(session: CliSession, job: int, *, needs_us: bool = False) -> Itera
     with signals_raise():
         try:
             # Said now, as nobody reads a terminal that is closed.
-            then = "so does closing the terminal" if needs_us else f"to get back later: depalmactl logs -f {job}"
+            later = way_back or f"depalmactl logs -f {job}"
+            then = "so does closing the terminal" if needs_us else f"to get back later: {later}"
             session.narrate(f"job {job} (Ctrl-C cancels it; {then})" if sys.stderr.isatty() else f"job {job}")
             with plain_ctrl_c():
                 yield
         except (KeyboardInterrupt, BrokenPipeError) as interruption:
             number = _signal_of(interruption)
             if number == _SIGHUP and not needs_us:
-                _say(_goes_on([job]))
+                _say(_goes_on([job], way_back))
             else:
                 _cancel(session, job)
             sys.exit(128 + number)
@@ -64,13 +65,11 @@ def attending(session: CliSession, job: int, *, needs_us: bool = False) -> Itera
             raise
 
 
-def _goes_on(jobs: Sequence[int]) -> str:
+def _goes_on(jobs: Sequence[int], way_back: str) -> str:
     listed = ",".join(map(str, jobs))
     subject = f"job {listed} continues" if len(jobs) == 1 else "the jobs continue"
-    return (
-        f"{subject}; to get back: depalmactl wait {listed}, or depalmactl logs -f {jobs[0]}; "
-        f"to stop: depalmactl cancel {listed}"
-    )
+    way_back = way_back or f"depalmactl wait {listed}, or depalmactl logs -f {jobs[0]}"
+    return f"{subject}; to get back: {way_back}; to stop: depalmactl cancel {listed}"
 
 
 def _cancel(session: CliSession, job: int) -> None:

@@ -46,6 +46,8 @@ COMMANDS = {
         "events": Entry("commands.events:events", "Show what happened, and who changed what"),
         "load": Entry("commands.load:load", "Show the load of the hosts"),
         "ps": Entry("commands.hosts:ps", "List the processes of running tasks"),
+        "notebook": Entry("notebook.command:notebook", "Start JupyterLab on the cluster, and open it"),
+        "forward": Entry("commands.forward:forward", "Reach a server in a job from this machine"),
         "attach": Entry("commands.attach:attach", "Return to the terminal of an interactive job"),
         "exec": Entry("commands.exec:exec_command", "Run a command or a shell inside a running task"),
         "doctor": Entry("commands.doctor:doctor", "Check the cluster and your connection to it"),

@@ -7,8 +7,8 @@ from collections.abc import Mapping, Sequence
 
 MAX_PORTS = 8
 HIGHEST_PORT = 65_535
-#: The tag of the jobs that `depalmactl notebook` starts.
-NOTEBOOK_TAG = "depalma-notebook"
+#: The tag of the jobs that `depalmactl notebook` starts, and the port of their JupyterLab.
+NOTEBOOK_TAG, NOTEBOOK_PORT = "depalma-notebook", "notebook"
 
 _NAME = r"[A-Za-z][A-Za-z0-9_-]{0,31}"
 #: `${port}` is a variable of the shell.

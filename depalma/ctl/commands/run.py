@@ -9,6 +9,7 @@ from typing import Any
 import click
 
 from depalma.ctl.command import PASS_THROUGH, command
+from depalma.ctl.commands.forward import forwarded_ports
 from depalma.ctl.copy_output import copy_until_final
 from depalma.ctl.interactive import run_interactive, submit_detached, wants_terminal
 from depalma.ctl.interruptions import attending
@@ -31,6 +32,7 @@ from depalma.ctl.standard_streams import has_unread_input, unbuffered
         "depalmactl run --project . -- python train.py",
         "depalmactl run --cwd . --cpus 2 --timeout 10m -- make -j2 test",
         "depalmactl run --gpus 1 -- bash",
+        "depalmactl run --port web -- tensorboard --logdir runs --port {port}",
         "depalmactl run --gpus 1 --detach --idle 2h -- bash",
         "depalmactl run --on-host h1 -- hostname",
         "depalmactl run 'ls | wc -l' > count.txt",
@@ -57,7 +59,7 @@ def run(
 ) -> None:
     """Run a command or a script on the cluster, and show its output here.
 
-    Ctrl-C cancels the job. If the terminal closes, the job goes on.
+    Ctrl-C cancels the job. If the terminal closes, the job goes on. Ports of --port are forwarded meanwhile.
 
     A shell, or a command with --tty, reconnects by itself and ends with this terminal. To leave it running, press Enter
     and type ~d.
@@ -87,7 +89,7 @@ def run(
     job = post_job(session, spec)
     # The input is not read unasked: loops such as `while read x; do depalmactl run …; done < list` rely on that.
     is_settled = ctx.params["stdin"] or "stdin" in spec or _warn_of_unread_input(session)
-    with attending(session, job):
+    with attending(session, job), forwarded_ports(session, job, spec):
         code = attend(session, job)
     if not is_settled:  # the program before the pipe may have been slow
         _warn_of_unread_input(session)

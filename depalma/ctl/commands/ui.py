@@ -57,7 +57,7 @@ def ui(session: CliSession, page: str, only_print: bool, tunnel: bool, port: int
             print_document(session, {"url": url, "expires_at": signed["expires_at"]})
         else:
             click.echo(url)
-        if not only_print and not _open(url):
+        if not only_print and not open_in_browser(url):
             session.narrate("no browser could be started here; open the link within two minutes")
 
     masters = list(dict.fromkeys([*session.connection.masters, answer.headers.get("depalma-leader", "")]))
@@ -72,8 +72,8 @@ def ui(session: CliSession, page: str, only_print: bool, tunnel: bool, port: int
         session.narrate("if the browser warns: import the cluster's ca.crt as an authority, or use --tunnel")
 
 
-def _open(url: str) -> bool:
-
+def open_in_browser(url: str) -> bool:
+    """Returns whether a browser was started."""
     # Without a display a text browser would be started, which cannot show the web UI.
     if sys.platform == "linux" and not any(map(os.environ.get, ("BROWSER", "DISPLAY", "WAYLAND_DISPLAY"))):
         return False

@@ -7,6 +7,7 @@ import shlex
 from depalma.ctl.render.eta import progress_bar
 from depalma.ctl.render.output import Row
 from depalma.ctl.render.text_format import count, duration, listed, size
+from depalma.model.ports import NOTEBOOK_PORT, NOTEBOOK_TAG
 
 #: Headings and texts. A line without a text is not printed.
 Lines = list[tuple[str, object]]
@@ -64,12 +65,22 @@ def asked_lines(job: Row) -> Lines:
         ("At once", f"at most {count(asked['max_running'], 'task')}" if asked.get("max_running") else None),
         ("Gang", _gang(asked.get("gang", 0), asked.get("hosts", 0))),
         ("Retries", asked.get("retries") or None),
+        *(("Port", _port(job, name)) for name in asked.get("ports", ())),
         ("Inputs", inputs),
         ("Data", listed(f"{data['name']} (version {data['version']})" for data in asked.get("data", ()))),
         ("Outputs", shlex.join(asked.get("outputs", ()))),
         ("Runs after", listed(map(_dependency, job.get("after") or ()), limit=10)),
         ("Needed by", listed((f"job {other}" for other in job.get("dependents") or ()), limit=10)),
     ]
+
+
+def _port(job: Row, name: str) -> str:
+    if job["finished_at"] is not None:
+        return name
+    if name == NOTEBOOK_PORT and NOTEBOOK_TAG in job["tags"]:
+        return f"{name} (depalmactl notebook {job['id']})"
+    task = f".{job['asked']['first_index']}" if job["tasks"]["total"] > 1 else ""
+    return f"{name} (depalmactl forward {job['id']}{task} {name})"
 
 
 def _request(asked: Row) -> str:

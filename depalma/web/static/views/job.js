@@ -12,6 +12,7 @@ import { controlJobs, editJob, JOB_CONTROL, retryJobs } from "../parts/job-actio
 import { jobTitle, reasonOf } from "../parts/job-columns.js";
 import { Asked, Details, Vitals } from "../parts/job-facts.js";
 import { JobGraph } from "../parts/job-graph.js";
+import { Ports } from "../parts/job-ports.js";
 import { FEW_TASKS, TaskList, TaskMap, TaskRows } from "../parts/job-tasks.js";
 import { Card, hostLink, loaded, Notice, Page, taskLink } from "../parts/layout.js";
 import { outageNotice } from "../parts/outage.js";
@@ -198,6 +199,7 @@ function Body({ job, query, me }) {
       <//>
     `}
     <${Vitals} job=${job} />
+    <${Ports} job=${job} />
     ${(job.after?.length > 0 || job.dependents?.length > 0) && html`<${JobGraph} job=${job} />`}
     ${large && html`<${TaskMap} job=${job} query=${query} />`}
     ${kept && single && html`<${OnlyTask} job=${job} query=${query} />`}

@@ -1,0 +1,1 @@
+"""Brings the ports of a task to this machine."""

@@ -1,0 +1,210 @@
+"""Listens on this machine's loopback, and carries each connection to wherever a task runs at that moment.
+
+One tunnel serves all connections to an attempt, and resumes by itself after a cut or a change of leader. When the
+attempt is over, the task is looked up again. All of it runs in a thread of its own, so that the program may block.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import socket
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import Future
+
+from depalma.client import api_call
+from depalma.client.forwarding.target import ENDED, Target
+from depalma.client.http.connections import ConnectionPool
+from depalma.client.tunnel import Tunnel, open_tunnel
+from depalma.errors import DepalmaError, Rejected
+from depalma.model.views import ExecGranted
+from depalma.streams import tcp
+from depalma.streams.channels import MAX_CHANNELS, Channel, ChannelError
+
+LOOPBACK = "127.0.0.1"
+#: So long a new connection waits for a task that is moving, or for a server that is starting.
+_HOLD_S = 30.0
+_FIRST_PAUSE_S, _LONGEST_PAUSE_S = 0.05, 1.0
+#: Refusals that end by themselves.
+_PASSING = frozenset({"not_running", "host_away", "too_many", "unknown_visit"})
+
+
+class LocalPort:
+    """The listening socket for one port of a task. Errors: DepalmaError."""
+
+    def __init__(self, remote: str, number: int = 0) -> None:
+        try:
+            self.listener = socket.create_server((LOOPBACK, number), backlog=MAX_CHANNELS)
+        except OSError as error:
+            raise DepalmaError(f"cannot listen on {LOOPBACK}:{number}: {os.strerror(error.errno or 0)}") from error
+        self.listener.setblocking(False)
+        self.remote = remote  #: its name or number in the task
+        self.number: int = self.listener.getsockname()[1]
+        self.url = f"http://{LOOPBACK}:{self.number}/"
+        self.answers = asyncio.Event()  #: the server of the current attempt has accepted a connection
+
+
+class Observer:
+    """Is told what happens, in the forwarder's thread."""
+
+    def no_tunnel(self, error: DepalmaError) -> None:
+        """The task cannot be reached for now. This repeats at each try."""
+
+    def silent(self, port: LocalPort, reason: str, waited_s: float) -> None:
+        """The task's server has not answered yet. This repeats at each try."""
+
+    def answered(self, port: LocalPort, task: ExecGranted) -> None:
+        """The server of an attempt has answered for the first time."""
+
+    def refused(self, reason: str) -> None:
+        """A connection could not be passed on."""
+
+
+class Forwarder:
+    """Forwards from its creation until `close`, the end of the job, or a refusal that would not pass."""
+
+    def __init__(
+        self, connections: ConnectionPool, target: Target, ports: Sequence[LocalPort], observer: Observer
+    ) -> None:
+        self.ended: Future[None] = Future()  #: it has the error, if that was not `close`
+        self._connections = connections
+        self._target = target
+        self._ports = ports
+        self._observer = observer
+        self._tunnel: Tunnel | None = None
+        self._closing: Future[None] = Future()
+        self._room = asyncio.Semaphore(MAX_CHANNELS)  # Further connections wait in the backlog.
+        self._carriers: set[asyncio.Task[None]] = set()
+        self._thread = threading.Thread(target=self._run, name="depalma-forward", daemon=True)
+        self._thread.start()
+
+    def close(self) -> None:
+        """Stops listening, and cuts the open connections."""
+        self._closing.cancel()
+        self._thread.join()
+
+    def _run(self) -> None:
+        try:
+            with contextlib.ExitStack() as listeners:
+                for port in self._ports:
+                    listeners.enter_context(port.listener)
+                asyncio.run(self._serve())
+        except asyncio.CancelledError:
+            self.ended.set_result(None)
+        except Exception as error:
+            self.ended.set_exception(error)
+
+    async def _serve(self) -> None:
+        """Ends by an error or by cancellation; `asyncio.run` then cancels what is left."""
+        await asyncio.gather(asyncio.wrap_future(self._closing), self._follow_task(), *map(self._accept, self._ports))
+
+    # ------------------------------------------------------------ the task
+
+    async def _follow_task(self) -> None:
+        # A name outlives its job: the next job with that name takes over.
+        passing = _PASSING | {ENDED, "unknown_job"} if isinstance(self._target.job, str) else _PASSING
+        pauses = _pauses()
+        while True:
+            try:
+                async with open_tunnel(self._connections, self._grant) as tunnel:
+                    await self._use(tunnel)
+            except DepalmaError as error:
+                if isinstance(error, Rejected) and error.code not in passing:
+                    raise
+                self._observer.no_tunnel(error)
+            await asyncio.sleep(next(pauses))
+
+    async def _grant(self) -> ExecGranted:
+        return await _in_daemon_thread(lambda: api_call.run(self._target.ask_tunnel(), self._connections.call))
+
+    async def _use(self, tunnel: Tunnel) -> None:
+        self._tunnel = tunnel
+        try:
+            await asyncio.gather(tunnel.wait_over(), *(self._await_server(tunnel, port) for port in self._ports))
+        finally:
+            for port in self._ports:
+                port.answers.clear()
+
+    async def _await_server(self, tunnel: Tunnel, port: LocalPort) -> None:
+        waited_s = 0.0
+        for pause_s in _pauses():
+            try:
+                channel = await tunnel.open(port.remote)
+                break
+            except ChannelError as error:
+                if tunnel.is_over:
+                    return
+                self._observer.silent(port, str(error), waited_s)
+            await asyncio.sleep(pause_s)
+            waited_s += pause_s
+        channel.close()
+        port.answers.set()
+        self._observer.answered(port, tunnel.granted)
+
+    # ------------------------------------------------------------ connections
+
+    async def _accept(self, port: LocalPort) -> None:
+        while True:
+            async with self._room:
+                pass
+            try:
+                connection, _ = await asyncio.get_running_loop().sock_accept(port.listener)
+            except OSError as error:  # such as too many open files
+                self._observer.refused(f"a connection cannot be accepted: {error.strerror}")
+                await asyncio.sleep(_LONGEST_PAUSE_S)
+                continue
+            carrier = asyncio.create_task(self._carry(connection, port))
+            self._carriers.add(carrier)
+            carrier.add_done_callback(self._carriers.discard)
+            await asyncio.sleep(0)  # The carrier takes its room, and owns the socket, before the next one is accepted.
+
+    async def _carry(self, connection: socket.socket, port: LocalPort) -> None:
+        with connection:
+            async with self._room:
+                try:
+                    channel = await self._open(port)
+                except ChannelError as error:
+                    self._observer.refused(str(error))
+                    tcp.reset_on_close(connection)
+                except TimeoutError:  # The observer has been told why.
+                    tcp.reset_on_close(connection)
+                else:
+                    await tcp.join(connection, channel)
+
+    async def _open(self, port: LocalPort) -> Channel:
+        """Returns a channel to the current attempt, or to the next one. Errors: ChannelError, TimeoutError."""
+        while True:
+            async with asyncio.timeout(_HOLD_S):
+                await port.answers.wait()
+            tunnel = self._tunnel
+            assert tunnel is not None
+            try:
+                return await tunnel.open(port.remote)
+            except ChannelError:
+                if not tunnel.is_over:
+                    raise
+            await asyncio.sleep(_FIRST_PAUSE_S)
+
+
+def _pauses() -> Iterator[float]:
+    pause_s = _FIRST_PAUSE_S
+    while True:
+        yield pause_s
+        pause_s = min(1.2 * pause_s, _LONGEST_PAUSE_S)
+
+
+async def _in_daemon_thread(ask: Callable[[], ExecGranted]) -> ExecGranted:
+    """With `asyncio.to_thread`, Ctrl-C would have to wait for a request that no master answers."""
+    answer: Future[ExecGranted] = Future()
+    answer.set_running_or_notify_cancel()
+
+    def work() -> None:
+        try:
+            answer.set_result(ask())
+        except Exception as error:
+            answer.set_exception(error)
+
+    threading.Thread(target=work, name="depalma-forward-lookup", daemon=True).start()
+    return await asyncio.wrap_future(answer)

@@ -1,0 +1,75 @@
+"""Finds the job, the task and the ports that a user means."""
+
+from __future__ import annotations
+
+import os
+from typing import NamedTuple
+
+from depalma.client import calls
+from depalma.client.api_call import ApiCall
+from depalma.client.exec import ask_tunnel
+from depalma.client.methods.users import UsersMethods
+from depalma.client.specs import login_name
+from depalma.errors import Rejected
+from depalma.model import FINAL_STATES, JobView, TaskView
+from depalma.model.nesting import JOB_USER
+from depalma.model.ports import port_number
+from depalma.model.views import ExecGranted
+
+#: The code of the refusal for a job or task that will not run again.
+ENDED = "job_ended"
+#: So many of the newest jobs with a name are considered.
+_NAMESAKES = 100
+
+
+class Target(NamedTuple):
+    """A job by its id or its name, and perhaps one of its tasks."""
+
+    job: int | str
+    task: int | None = None
+
+    def find(self) -> ApiCall[JobView]:
+        """Returns the job that is meant now. Errors: Rejected (unknown_job, unknown_task, job_ended)."""
+        view = yield from calls.job(self.job if isinstance(self.job, int) else (yield from id_of_name(self.job)))
+        if view.state in FINAL_STATES:
+            raise Rejected(f"job {view.id} has ended ({view.state}), so its ports are closed", code=ENDED)
+        if self.task is not None:
+            task = yield from calls.typed(f"/v1/tasks/{view.id}.{self.task}", TaskView)
+            if task.state in FINAL_STATES:
+                raise Rejected(f"task {task.id} has ended ({task.state}), so its ports are closed", code=ENDED)
+        return view
+
+    def ask_tunnel(self) -> ApiCall[ExecGranted]:
+        """Asks for a tunnel to the task that is meant now; in a gang, by default to its first. Errors: Rejected."""
+        view = yield from self.find()
+        task = self.task
+        if task is None and view.asked is not None and view.asked.gang in (-1, view.tasks.total):
+            task = view.asked.first_index
+        return (yield from ask_tunnel(view.id, task))
+
+    def ports(self, wanted: str = "") -> ApiCall[tuple[str, ...]]:
+        """Returns the wanted port, or else all of the job. Errors: Rejected (unknown_port, and those of `find`)."""
+        view = yield from self.find()
+        if view.asked is None:
+            raise Rejected("ports need masters of Depalma 0.4 or later", code="old_masters")
+        names = view.asked.ports
+        if wanted in names or port_number(wanted):
+            return (wanted,)
+        if not names:
+            advice = "submit it with --port NAME, or give the number on which its server listens"
+            raise Rejected(f"job {view.id} has no ports; {advice}", code="unknown_port")
+        if wanted:
+            raise Rejected(f"job {view.id} has no port {wanted!r}; it has: {', '.join(names)}", code="unknown_port")
+        return names
+
+
+def id_of_name(name: str) -> ApiCall[int]:
+    """Returns the caller's newest job with this name that runs, or else waits, or else has just ended.
+
+    Jobs of others do not count, or anybody could take over a URL by submitting a namesake. Errors: Rejected.
+    """
+    user = (yield from UsersMethods.whoami()).name or os.environ.get(JOB_USER, login_name())
+    matches = yield from calls.jobs({"name": name, "user": user, "limit": _NAMESAKES})
+    if not name or not matches:
+        raise Rejected(f"you have no job named {name!r} that runs or waits", code="unknown_job")
+    return max(matches, key=lambda job: (job.state == "running", job.state not in FINAL_STATES, job.id)).id

@@ -1,0 +1,95 @@
+"""`forward`: brings the ports of a task to this machine."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from contextlib import AbstractContextManager, closing, nullcontext, suppress
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from depalma.ctl import ids
+from depalma.ctl.command import command
+from depalma.ctl.interruptions import signals_raise
+from depalma.ctl.session import CliSession
+from depalma.model.ports import HIGHEST_PORT, port_number
+
+if TYPE_CHECKING:
+    from depalma.client.forwarding.target import Target
+    from depalma.model.views import ExecGranted
+
+
+@command(
+    "forward",
+    examples=(
+        "depalmactl forward 42                     # all ports of job 42",
+        "depalmactl forward 42.7 web",
+        "depalmactl forward llm 8000:api           # your job named llm, on port 8000 here",
+        "depalmactl forward 42 6006                # a server that chose its own number",
+    ),
+)
+@click.argument("job", metavar="JOB[.TASK]|NAME", shell_complete=ids.JOB.shell_complete)
+@click.argument("port", default="", metavar="[[LOCAL:]PORT]")
+@click.pass_obj
+def forward(session: CliSession, job: str, port: str) -> None:
+    """Reach a server in a job from this machine, and print its URL once it answers.
+
+    PORT is a name that the job got by --port, or a number. LOCAL is the port on 127.0.0.1 (default: any free one).
+    The URL stays the same if the task moves or the leader changes. With the NAME of a job of yours, it also
+    leads to your next job with that name. Ctrl-C stops forwarding, and the job goes on.
+
+    Other users of this machine can connect to the URL, and everybody on the job's host can connect to the port itself.
+    So give the server a password.
+    """
+    from depalma.client.forwarding.forwarder import Forwarder, LocalPort
+    from depalma.ctl.forwarding import Narrator
+    from depalma.ctl.render.output import print_document
+
+    def announce(local: LocalPort, task: ExecGranted) -> None:
+        if session.structured:
+            print_document(session, {"port": local.remote, "url": local.url, "task": task.task, "host": task.host})
+        else:
+            session.narrate(f"port {local.remote} of task {task.task} on {task.host} (Ctrl-C stops forwarding):")
+            click.echo(local.url)
+
+    local_number, remote = _parse_port(port)
+    target = target_of(session, job)
+    ports = [LocalPort(name, local_number) for name in session.run(target.ports(remote))]
+    narrator = Narrator(session, announce, watches_job=False)
+    with signals_raise(), closing(Forwarder(session.connections, target, ports, narrator)) as forwarder:
+        while not forwarder.ended.done():
+            with suppress(TimeoutError):  # On Windows, Ctrl-C does not interrupt a wait without end.
+                forwarder.ended.exception(timeout=1.0)
+        forwarder.ended.result()
+
+
+def forwarded_ports(
+    session: CliSession, job: int, spec: Mapping[str, Any], *, in_terminal: bool = False
+) -> AbstractContextManager[None]:
+    """Returns a context in which the ports of a job of `run` are forwarded."""
+    if not spec.get("ports"):
+        return nullcontext()
+    from depalma.ctl.forwarding import beside_job  # It loads aiohttp, which would double the time of a short run.
+
+    return beside_job(session, job, spec["ports"], in_terminal=in_terminal)
+
+
+def _parse_port(text: str) -> tuple[int, str]:
+    """Returns the local number, or 0, and the port in the task. Errors: click.UsageError."""
+    local, colon, remote = text.rpartition(":")
+    if (colon and not (port_number(local) and remote)) or (remote.isdigit() and not port_number(remote)):
+        raise click.UsageError(
+            f"{text!r} is not a port (such as web, 6006 or 8000:web; numbers go up to {HIGHEST_PORT})"
+        )
+    return port_number(local) or 0, remote
+
+
+def target_of(session: CliSession, text: str) -> Target:
+    """Returns what `42`, `42.7`, `last` or the name of a job means."""
+    from depalma.client.forwarding.target import Target
+
+    if not re.fullmatch(r"(last|[0-9]*)(\.[0-9]+)?", text):
+        return Target(text)
+    job, task = ids.TARGET.convert(text, None, click.get_current_context())
+    return Target(ids.job_id(session, job), task)

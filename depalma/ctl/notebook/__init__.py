@@ -1,0 +1,1 @@
+"""`depalmactl notebook`: JupyterLab in a job."""

@@ -1,0 +1,149 @@
+"""The user's side of a notebook job: it forwards the ports, opens the browser, and fetches what is saved."""
+
+from __future__ import annotations
+
+import asyncio
+import html
+import queue
+import tempfile
+import threading
+from contextlib import ExitStack, closing, suppress
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote
+
+import click
+import msgspec
+
+from depalma.client import api_call, calls, exec, exec_session
+from depalma.client.forwarding.forwarder import Forwarder, LocalPort
+from depalma.client.forwarding.target import ENDED, Target
+from depalma.client.task_archives import fetch_checkpoint
+from depalma.ctl.commands.ui import open_in_browser
+from depalma.ctl.forwarding import Narrator
+from depalma.ctl.notebook.on_host import TOKEN_VARIABLE
+from depalma.ctl.notebook.write_back import WriteBack
+from depalma.ctl.render.job_ending import FINAL, ending
+from depalma.ctl.render.output import print_document
+from depalma.ctl.render.text_format import clean
+from depalma.ctl.session import CliSession
+from depalma.ctl.waiting import WaitingNotice
+from depalma.errors import DepalmaError, NoLeader, Rejected
+from depalma.model.ports import NOTEBOOK_PORT
+from depalma.model.views import ExecGranted
+
+_LOOK_EVERY_S = 1.0
+#: A browser has started within this time.
+_BROWSER_START_S = 60.0
+
+
+class NotebookConnection:
+    """Lasts as long as the command does."""
+
+    def __init__(self, session: CliSession, job: int, root: Path) -> None:
+        self._session = session
+        self._job = job
+        self._write_back = WriteBack(root, job)
+        self._fetched = ""  #: the digest of the last checkpoint
+        self._warned: set[str] = set()
+        self._cleanup = ExitStack()
+
+    def attend(self) -> int:
+        """Returns the exit code when the job is over. Errors: Rejected, KeyboardInterrupt."""
+        view = self._session.get(f"/v1/jobs/{self._job}")
+        if view["state"] not in FINAL:
+            try:
+                with self._cleanup:
+                    view = self._forward_until_final(view)
+            except KeyboardInterrupt:  # It often follows a save at once.
+                with suppress(DepalmaError):
+                    last_look = calls.get(f"/v1/jobs/{self._job}", {})
+                    self._fetch(api_call.run(last_look, self._session.connections.call))
+                raise
+        self._fetch(view)
+        self._session.narrate(ending(view))
+        if view["state"] == "failed":
+            for line in ((view.get("failure") or {}).get("stderr") or "").splitlines():
+                click.echo(f"  {clean(line)}", err=True)
+        return int(view["state"] in ("failed", "lost"))
+
+    def _forward_until_final(self, view: dict[str, Any]) -> dict[str, Any]:
+        session = self._session
+        answered: queue.SimpleQueue[LocalPort] = queue.SimpleQueue()
+        narrator = Narrator(session, lambda port, _: answered.put(port), watches_job=True)
+        ports = [LocalPort(name) for name in view["asked"]["ports"]]
+        notice = WaitingNotice(session)
+        with closing(Forwarder(session.connections, Target(self._job), ports, narrator)) as forwarder:
+            while view["state"] not in FINAL:
+                with suppress(queue.Empty):
+                    self._announce(answered.get(timeout=_LOOK_EVERY_S))
+                error = forwarder.ended.exception() if forwarder.ended.done() else None
+                if error is not None and not (isinstance(error, Rejected) and error.code == ENDED):
+                    raise error
+                with suppress(NoLeader):  # The open tab needs this URL when the laptop is online again.
+                    view = session.get(f"/v1/jobs/{self._job}", until="final", wait="0s")
+                    notice.tell(view)
+                    self._fetch(view)
+        return view
+
+    def _announce(self, port: LocalPort) -> None:
+        session = self._session
+        if port.remote != NOTEBOOK_PORT:
+            session.narrate(f"port {port.remote}: {port.url}")
+            return
+        url = f"{port.url}lab?token={quote(self._token(), safe='')}"
+        if session.structured:
+            print_document(session, {"job": self._job, "url": url})
+        else:
+            click.echo(url)
+            if not self._open_browser(url):
+                session.narrate("no browser could be started here; open the link above")
+
+    def _token(self) -> bytes:
+        """Asks the task, so that exactly those who may enter it learn the token."""
+
+        async def grant() -> ExecGranted:
+            return self._session.run(exec.ask(self._job, None, ["printenv", TOKEN_VARIABLE]))
+
+        return asyncio.run(exec_session.run_in(self._session.connections, grant, b"", None)).stdout.strip()
+
+    def _open_browser(self, url: str) -> bool:
+        """Goes by a private file, since `ps` would show the token among the arguments of the browser.
+
+        The file is in the home directory, because a browser in a snap can read neither /tmp nor hidden directories.
+        """
+        try:
+            with tempfile.NamedTemporaryFile(
+                "w", prefix="depalma-notebook-", suffix=".html", dir=Path.home(), delete=False
+            ) as file:
+                page = Path(file.name)
+                self._cleanup.callback(page.unlink, missing_ok=True)
+                file.write(f'<!doctype html><meta http-equiv="refresh" content="0;url={html.escape(url)}">')
+        except OSError:
+            return False
+        removal = threading.Timer(_BROWSER_START_S, page.unlink, kwargs={"missing_ok": True})
+        self._cleanup.callback(removal.cancel)
+        removal.start()
+        return open_in_browser(page.as_uri())
+
+    def _fetch(self, view: dict[str, Any]) -> None:
+        """Copies a new checkpoint into the user's directory. After a failure, the next look tries again."""
+        digest = (view.get("checkpoint") or {}).get("digest", "")
+        if digest in ("", self._fetched):
+            return
+        try:
+            with tempfile.TemporaryDirectory() as directory:
+                warnings = list(
+                    self._write_back.apply(self._session.run(fetch_checkpoint(f"{self._job}.0", directory)))
+                )
+        except (DepalmaError, OSError, msgspec.DecodeError) as error:
+            cause = error.strerror if isinstance(error, OSError) else error
+            warnings = [f"the saved files are only in the cluster: {cause}"]
+        else:
+            if not self._fetched:
+                self._session.narrate(f"saved files are copied to {self._write_back.root}")
+            self._fetched = digest
+        for warning in warnings:
+            if warning not in self._warned:
+                self._warned.add(warning)
+                self._session.warn(clean(warning))
