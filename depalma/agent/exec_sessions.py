@@ -22,7 +22,6 @@ from msgspec.structs import replace
 
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.core.events import LocalAttempt
-from depalma.agent.core.worker_key import is_isolated
 from depalma.agent.files.agent_directory import UNTRUSTED
 from depalma.agent.files.project_source import start_directory
 from depalma.agent.host import owner_activity
@@ -363,7 +362,7 @@ class ExecSessions:
             variables[b"TERM"] = (frame.terminal or "xterm").encode()
         words = [os.fsencode(word) for word in self._command(frame, attempt)]
         cwd = start_directory(attempt.job.spec, directory) or directory
-        isolated = attempt.job.is_function and is_isolated(attempt.job.spec)
+        isolated = attempt.worker_key is not None and attempt.worker_key.isolated
         self._runner.tell_environment(attempt.job, attempt.job.template.person)
         sizes = LARGE if has_stream else SMALL
         session = ExecSession(frame.session, next(self._keys), ref, self._send_frame, sizes, tty=frame.tty)
