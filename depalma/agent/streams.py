@@ -5,11 +5,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Callable, Coroutine
 from typing import Any
 
 import aiohttp
 
+from depalma.agent import port_channels
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.core.events import LocalAttempt
 from depalma.agent.exec_sessions import ExecSessions
@@ -52,7 +53,6 @@ class Streams:
         trust: Trust | None,
         spawn: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]],
     ) -> None:
-        self.serve_channel: Callable[[LocalAttempt, Channel], Awaitable[None]] | None = None
         self._core = core
         self._exec_sessions = exec_sessions
         self._http = http
@@ -163,8 +163,8 @@ class Streams:
 
     async def _serve(self, ref: AttemptRef, channel: Channel) -> None:
         try:
-            if (attempt := self._running(ref)) is not None and self.serve_channel is not None:
-                await self.serve_channel(attempt, channel)
+            if (attempt := self._running(ref)) is not None:
+                await port_channels.serve(attempt, channel)
         except OSError as error:
             channel.close(error.strerror or str(error) or type(error).__name__)
         finally:
