@@ -61,6 +61,7 @@ CLOSED = {
     "remote.py": ("consensus", "state", "master", "leader", "api", "client", "ctl", "testing"),
     "monitor.py": ("consensus", "state", "master", "leader", "api", "client", "ctl", "testing"),
     "shipping/": ("consensus", "state", "master", "leader", "api", "agent", "client", "ctl", "testing"),
+    "streams/": ("consensus", "state", "master", "leader", "api", "agent", "client", "ctl", "testing"),
     "integrations/": ("consensus", "state", "master", "leader", "api", "agent", "ctl", "testing"),
     "deploy/": ("consensus", "state", "master", "leader", "api", "agent", "ctl", "testing"),
     "local/": ("consensus", "state", "master", "leader", "api", "ctl", "testing"),

@@ -223,6 +223,13 @@ class ExecTerminal:
             if isinstance(message, Data):
                 free_blocks.release()
 
+    def _end_of_input(self) -> FromUser | UserLeft:
+        from depalma.model.exec_protocol import Data, End
+
+        if self._raw:  # no key ends the input, so the terminal was closed
+            return UserLeft(128 + signal.SIGHUP)
+        return Data(_STDIN, DETACH) if self._stays else End()
+
     def _read(
         self,
         loop: asyncio.AbstractEventLoop,
@@ -230,7 +237,7 @@ class ExecTerminal:
         free_blocks: threading.Semaphore,
     ) -> None:
         """Reads stdin to its end, in a thread: no loop can wait for a file."""
-        from depalma.model.exec_protocol import CHUNK_BYTES, Data, End
+        from depalma.model.exec_protocol import CHUNK_BYTES, Data
 
         stdin = unbuffered(sys.stdin)
         escape = Escape(detaches=self._attaches) if self._raw else None
@@ -242,7 +249,7 @@ class ExecTerminal:
                 except OSError:  # stdin is closed
                     data = b""
                 if not data:
-                    loop.call_soon_threadsafe(messages.put_nowait, Data(_STDIN, DETACH) if self._stays else End())
+                    loop.call_soon_threadsafe(messages.put_nowait, self._end_of_input())
                     return
                 if escape is not None:
                     data, leaves = escape.pass_on(data)

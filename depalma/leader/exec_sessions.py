@@ -104,7 +104,7 @@ class ExecSessions:
         self._by_host = by_host
         self._requests: dict[str, ExecRequest] = {}
         self._open: dict[int, ExecSession] = {}
-        self._relays: set[asyncio.Task[Any] | None] = set()
+        self._relays: dict[asyncio.Task[Any], AgentSession] = {}
         self._numbers = itertools.count(1)
         self.clock: Callable[[], float] = lambda: asyncio.get_running_loop().time()
 
@@ -141,14 +141,15 @@ class ExecSessions:
         return replace(order, opens=request.opens)
 
     @contextlib.contextmanager
-    def relaying(self) -> Iterator[None]:
-        """Cancels the current task when this master stops leading, as it might then not learn of a revocation."""
+    def relaying(self, agent: AgentSession) -> Iterator[None]:
+        """Cancels the current task when the host disconnects or this master stops leading: credentials may be over."""
         task = asyncio.current_task()
-        self._relays.add(task)
+        assert task is not None
+        self._relays[task] = agent
         try:
             yield
         finally:
-            self._relays.discard(task)
+            del self._relays[task]
 
     def _forget_late(self) -> None:
         now = self.clock()
@@ -193,7 +194,10 @@ class ExecSessions:
             exec_session.put(frame.message)
 
     def lost(self, agent: AgentSession) -> None:
-        """Ends the sessions of a disconnected host, which does the same."""
+        """Ends the sessions of a disconnected host, which does the same. Streams only lose their connections."""
+        for task in self._relays:
+            if self._relays[task] is agent:
+                task.cancel()
         for exec_session in self._open.values():
             if exec_session.agent is agent:
                 exec_session.end(f"the connection to host {agent.host} is lost; what ran there is ended with it")
@@ -201,7 +205,7 @@ class ExecSessions:
     def close_all(self, why: str) -> None:
         """Ends all sessions and drops all requests."""
         self._requests.clear()
-        for task in filter(None, self._relays):
+        for task in self._relays:
             task.cancel()
         for exec_session in self._open.values():
             exec_session.end(f"{why}; what ran on host {exec_session.agent.host} is ended with it")

@@ -64,6 +64,8 @@ class Asked(Struct, frozen=True, kw_only=True):
     hosts: int = 0
     first_index: int
     ports: tuple[str, ...] = ()
+    terminal: str = ""
+    idle_s: float = 0.0
     # The rest is only for those who may read the job's output.
     checkpoint: str = ""
     cwd: str = ""

@@ -377,6 +377,9 @@ def _work_at_the_command_line(release: Release, cluster: MixedCluster, directory
     assert release.run("-c", call, folder=directory, **where).stdout == "42\n"
     assert ctl("result", "last") == "42\n"
 
+    if "--tty" in ctl("run", "--help"):
+        assert "inside" in ctl("run", "--tty", "--", "sh", "-c", "test -t 1 && echo inside")  # by an exec session
+
     assert value("host", "drain", "h1", "--wait")["state"] == "drained"
     assert [(host["name"], host["state"]) for host in value("host", "ls")] == [("h1", "drained")]
     assert "h1" in ctl("top")

@@ -107,38 +107,6 @@ def test_a_shell_outlasts_a_silent_cut_and_its_leader(lab: SeparateHosts, client
     assert re.findall(r"<(\d+)>", screen.string) == [str(number + 1) for number in range(int(screen[1]))]
 
 
-def test_a_detached_shell_outlasts_terminals_and_its_agent(
-    lab: SeparateHosts, client: Client, tmux: Tmux, wait_until: WaitUntil
-) -> None:
-    job = tmux.run_shell("first")
-    tmux.type("first", "kept=$((6 * 7)); printf '\\e[6n'; read -sdR; stty size\r")
-    tmux.until("first", "30 120")
-    tmux.type("first", "~d")
-    tmux.until("first", f"depalmactl attach {job}\ncode 0")
-
-    tmux.open("second", f"attach {job}")
-    tmux.until("second", "30 120")
-    tmux("resize-window", "-t", "second:", "-x", "100", "-y", "20")
-    # It would not run if the question in the scrollback had been answered again.
-    tmux.type("second", "until stty size | grep '^20'; do sleep 0.05; done\r")
-    tmux.until("second", "20 100")
-    tmux.open("third", f"attach {job}")
-    tmux.until("second", "attached from elsewhere.*\ncode 0")
-    tmux.until("third", "20 100")
-    tmux("kill-session", "-t", "third")
-    wait_until(lambda: not any("viewer.py" in each.command for each in client.ps(job).processes))
-
-    lab.kill("h1")
-    wait_until(lambda: client.host("h1").state != "up")
-    lab.start("h1")
-    wait_until(lambda: client.host("h1").state == "up")
-    tmux.open("fourth", f"attach {job}")
-    tmux.until("fourth", "20 100")
-    tmux.type("fourth", "exit $kept\r")
-    tmux.until("fourth", "code 42")
-    assert f"task {job}.0 is failed" in lab.ctl("attach", str(job), code=125).stderr
-
-
 def test_closing_the_terminal_of_a_plain_run_ends_it(client: Client, tmux: Tmux) -> None:
     job = tmux.run_shell("closed")
     tmux("kill-session", "-t", "closed")
@@ -230,3 +198,38 @@ def test_a_reader_that_stands_still_makes_no_buffer_grow(
     assert written_bytes < 3 << 20
     wait_until(lambda: not writer.is_running())
     client.cancel(job)
+
+
+def test_a_detached_shell_outlasts_terminals_and_its_agent(
+    lab: SeparateHosts, client: Client, tmux: Tmux, wait_until: WaitUntil
+) -> None:
+    """It comes last, as it leaves the cluster without its host."""
+    job = tmux.run_shell("first")
+    tmux.type("first", "kept=$((6 * 7)); printf '\\e[6n'; read -sdR; stty size\r")
+    tmux.until("first", "30 120")
+    tmux.type("first", "~d")
+    tmux.until("first", f"depalmactl attach {job}\ncode 0")
+
+    tmux.open("second", f"attach {job}")
+    tmux.until("second", "30 120")
+    tmux("resize-window", "-t", "second:", "-x", "100", "-y", "20")
+    # It would not run if the question in the scrollback had been answered again.
+    tmux.type("second", "until stty size | grep '^20'; do sleep 0.05; done\r")
+    tmux.until("second", "20 100")
+    tmux.open("third", f"attach {job}")
+    tmux.until("second", "attached from elsewhere.*\ncode 0")
+    tmux.until("third", "20 100")
+    tmux("kill-session", "-t", "third")
+    wait_until(lambda: not any("viewer.py" in each.command for each in client.ps(job).processes))
+
+    lab.kill("h1")
+    wait_until(lambda: client.host("h1").state != "up")
+    lab.start("h1")
+    wait_until(lambda: client.host("h1").state == "up")
+    tmux.open("fourth", f"attach {job}")
+    tmux.until("fourth", "20 100")
+    tmux.type("fourth", "exit $kept\r")
+    tmux.until("fourth", "code 42")
+    assert f"task {job}.0 is failed" in lab.ctl("attach", str(job), code=125).stderr
+    lab.signal(signal.SIGTERM, "h1")
+    wait_until(lambda: not lab.running("h1"))

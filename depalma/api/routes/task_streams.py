@@ -98,7 +98,7 @@ async def _relay(api: Api, request: web.Request, agent: AgentSession, order: Con
     ticket = tickets[order.ticket] = Ticket(agent.host, loop.create_future(), loop.create_future())
     to_agent: web.StreamResponse = _gone().response("")
     try:
-        with api.services.sessions.exec_sessions.relaying():
+        with api.services.sessions.exec_sessions.relaying(agent):
             agent.send(order)
             await asyncio.wait([ticket.request], timeout=_DIAL_WITHIN_S)
             if not ticket.request.done():
