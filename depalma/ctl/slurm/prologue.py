@@ -28,6 +28,11 @@ _OF_MEMBERS = (
     "RANK", "WORLD_SIZE", "NODE_RANK", "LOCAL_RANK", "LOCAL_WORLD_SIZE", "PET_NNODES", "PET_NODE_RANK",
     "PET_NPROC_PER_NODE", "PET_MASTER_ADDR", "PET_MASTER_PORT",
 )  # fmt: skip
+#: With these, bash finds on_host/mpirun.sh even after `module load` or `conda activate` has changed PATH.
+MPIRUN_FUNCTIONS = tuple(
+    f'BASH_FUNC_{name}%%=() {{ PATH="$DEPALMA_SCRATCH/.depalma/steps/bin:$PATH" command {name} "$@"; }}'
+    for name in ("mpirun", "mpiexec")
+)
 _OF_THE_JOB = ("partition", "account", "qos", "reservation", "dependency", "licenses")
 _AS_GIVEN = (
     "gpus", "gpus-per-node", "gpus-per-task", "gpus-per-socket", "cpus-per-gpu", "ntasks-per-gpu", "ntasks-per-core",
@@ -56,7 +61,7 @@ def variables(slurm: Translation, spec: Mapping[str, Any]) -> dict[str, str]:
     """Returns those of Slurm's variables that all tasks of the job share."""
     cpus, values = ceil(spec.get("cpus", 1)), slurm.values
     tasks_by_node = spread(slurm.tasks, slurm.nodes)
-    found = {
+    found: dict[str, object] = {
         "job-name": spec["name"],
         "job-partition": spec.get("group", DEFAULT_PARTITION),
         "cluster-name": slurm.cluster,

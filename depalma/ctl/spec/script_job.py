@@ -24,7 +24,7 @@ import click
 from depalma.ctl.session import CliSession
 from depalma.ctl.slurm.bundle import write_bundle
 from depalma.ctl.slurm.lab import Lab
-from depalma.ctl.slurm.prologue import exported, prologue, variables
+from depalma.ctl.slurm.prologue import MPIRUN_FUNCTIONS, exported, prologue, variables
 from depalma.ctl.slurm.translation import at_line
 from depalma.ctl.spec.bash_functions import exported_functions
 from depalma.ctl.spec.dependency_options import put_after
@@ -119,6 +119,8 @@ def _start_lines(script: Script, name: str, project: Project | None) -> Iterator
     elif not interpreter:
         needs_bash = functions or (script.for_slurm and script.path is None)
         interpreter = ["bash" if needs_bash else shell_for(script.text)]
+    if script.slurm and script.slurm.nodes > 1:
+        functions = [*MPIRUN_FUNCTIONS, *functions]
     words = ["env", *functions, *interpreter] if functions else interpreter
     yield f'exec {shlex.join(words)} "$_d_script" "$@"'
 

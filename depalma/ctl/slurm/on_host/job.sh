@@ -36,10 +36,15 @@ find_python() {
 
 # join_nodes: starts the step daemon. It returns only on the first node, when the daemons of all nodes are ready.
 join_nodes() {
-    _d_state=$DEPALMA_SCRATCH/.depalma/steps _d_interface=$DEPALMA_GANG_INTERFACE
+    _d_state=$DEPALMA_SCRATCH/.depalma/steps
     mkdir -p "$_d_state/bin" || exit
     "$DEPALMA_PYTHON" -E -P -m depalma.ctl.slurm.step_identity "$_d_state/identity" || exit
-    export PATH="$_d_state/bin:$PATH" HYDRA_IFACE="${HYDRA_IFACE-$_d_interface}"
+    export PATH="$_d_state/bin:$PATH"
+    # MPICH's mpirun would send all ranks this machine's name and variables, with its GPUs. srun gives them their own.
+    [ -z "$DEPALMA_GANG_INTERFACE" ] || export HYDRA_IFACE="${HYDRA_IFACE-$DEPALMA_GANG_INTERFACE}"
+    export HYDRA_ENV="${HYDRA_ENV-none}"
+    # Open MPI would bind the ranks of all jobs to the first cores.
+    export OMPI_MCA_hwloc_base_binding_policy="${OMPI_MCA_hwloc_base_binding_policy-none}"
     set -- "$DEPALMA_PYTHON" -I -S "$_d_bin/steps.pyz" stepd
     [ "$DEPALMA_GANG_RANK" = 0 ] || exec "$@"
     # The daemon is no child of the script, whose `wait` would wait for it.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import socket
 import ssl
 import struct
 from enum import IntEnum
@@ -11,6 +12,8 @@ from typing import Any, NamedTuple
 
 _HEADER = struct.Struct("!BII")  # kind, rank, length
 _CONNECT_S = 60.0
+#: Probes find a peer that has gone without a word. A connection outlasts a quarter of an hour without an answer.
+_KEEPALIVE = {socket.TCP_KEEPIDLE: 10, socket.TCP_KEEPINTVL: 10, socket.TCP_KEEPCNT: 90}
 
 
 class Kind(IntEnum):
@@ -36,6 +39,11 @@ class Channel:
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._reader, self._writer = reader, writer
+        connection = writer.get_extra_info("socket")
+        if connection is not None and connection.family != socket.AF_UNIX:
+            connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+            for option, value in _KEEPALIVE.items():
+                connection.setsockopt(socket.IPPROTO_TCP, option, value)
 
     def send(self, kind: Kind, rank: int, data: bytes = b"") -> None:
         """Queues a frame. If the connection is lost, `receive` tells."""

@@ -48,11 +48,11 @@ class Children:
         self._running[pid] = asyncio.get_running_loop().create_future()
         return pid, self._running[pid]
 
-    def signal(self, pid: int, number: int) -> None:
-        """Signals a task and its children, unless it has ended."""
+    def signal(self, pid: int, number: int, *, with_group: bool = True) -> None:
+        """Signals a task, unless it has ended."""
         if pid in self._running:
             with contextlib.suppress(PermissionError):  # `sudo` has made it another user's
-                os.kill(-pid if os.getpgid(pid) == pid else pid, number)
+                os.kill(-pid if with_group and os.getpgid(pid) == pid else pid, number)
 
     def _reap(self) -> None:
         for pid in list(self._running):

@@ -99,12 +99,21 @@ class Daemon:
         self._nodes = [node.with_variables(own) for node, own in zip(found, added, strict=True)]
         self._environ |= added[self._own]
         nodes.save(self._environ, self._nodes, self._own)
-        if found[self._own].name != found[self._own].machine:
-            os.symlink("../../slurm/hostname.sh", nodes.state_path(self._environ, "bin/hostname"))
+        self._link_wrappers()
         # Signals to the job are for its script and steps. Even after TERM, the script may run a step to clean up.
         for number in SIGNALS - {signal.SIGCHLD}:
             signal.signal(number, signal.SIG_IGN)
         return added[self._own]
+
+    def _link_wrappers(self) -> None:
+        """Puts wrappers from on_host/ into the job's PATH, where its nodes lack what those of a Slurm cluster have."""
+        wrappers = {}
+        if any(node.name != node.machine for node in self._nodes):
+            wrappers["hostname"] = "hostname.sh"
+        if len({node.paths.get("PWD") for node in self._nodes}) > 1:
+            wrappers["mpirun"] = wrappers["mpiexec"] = "mpirun.sh"
+        for program, wrapper in wrappers.items():
+            os.symlink(f"../../slurm/{wrapper}", nodes.state_path(self._environ, f"bin/{program}"))
 
     async def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         # The other end reports a lost connection. The end of the script cancels the steps that are left.

@@ -116,7 +116,9 @@ class NodeTasks:
         name, _, at = self._launch.environ.get("DEPALMA_STEP_SIGNAL", "").partition(" ")
         if name and int(at) > time.time():
             await asyncio.sleep(int(at) - time.time())
-            self._signal(int(name) if name.isdecimal() else signal.Signals[f"SIG{name}"])
+            number = int(name) if name.isdecimal() else signal.Signals[f"SIG{name}"]
+            for pid in self._pids:
+                self._children.signal(pid, number, with_group=False)
 
     async def _report_exit(
         self, rank: int, ending: asyncio.Future[int], copiers: list[asyncio.Task[None]], is_over: asyncio.Future[None]

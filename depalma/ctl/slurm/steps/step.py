@@ -70,8 +70,7 @@ class Step:
         for node, connection in remote.items():
             connection.send_value(self._launches[node])
         if local_tasks is not None:
-            streams = self._streams
-            local_tasks.start({key: fd for key, fd in streams.descriptors.items() if streams.are_direct or not key[1]})
+            local_tasks.start(self._streams.direct())
             self._local = asyncio.create_task(local_tasks.serve())
         for node, connection in remote.items():  # last, since no thread may run while tasks are forked
             for rank in self._launches[node].ranks:

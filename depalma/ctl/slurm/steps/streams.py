@@ -30,8 +30,7 @@ class Streams:
     ) -> None:
         self._has_labels = "label" in options
         self._is_unbuffered = "unbuffered" in options and not self._has_labels
-        #: Whether tasks on srun's own node can write to the descriptors themselves.
-        self.are_direct = len(shares) == 1 and not self._has_labels
+        self._are_direct = len(shares) == 1 and not self._has_labels
         self.descriptors: dict[tuple[int, Kind], int] = {}
         self.nothing = os.open(os.devnull, os.O_RDONLY)  #: the input of tasks that have none
         self._begun: dict[tuple[int, Kind], bytes] = {}
@@ -46,13 +45,17 @@ class Streams:
             self.descriptors[rank, Kind.STDOUT] = self._open(output or "/dev/stdout")
             self.descriptors[rank, Kind.STDERR] = self._open(error or "/dev/stderr")
 
+    def direct(self) -> dict[tuple[int, Kind], int]:
+        """Returns the descriptors that tasks on srun's own node use themselves, so that a terminal stays one."""
+        return {key: fd for key, fd in self.descriptors.items() if self._are_direct or key[1] == Kind.STDIN}
+
     def write(self, rank: int, kind: Kind, data: bytes) -> None:
         """Writes whole lines, so that those of different tasks do not mix. Blocks while the reader is slow."""
         data = self._begun.pop((rank, kind), b"") + data
         end = data.rfind(b"\n") + 1
         if not self._has_labels:  # progress bars end their lines like this
             end = max(end, data.rfind(b"\r") + 1)
-        if self._is_unbuffered or self.are_direct or len(data) - end > _MAX_LINE_BYTES:
+        if self._is_unbuffered or self._are_direct or len(data) - end > _MAX_LINE_BYTES:
             end = len(data)
         self._begun[rank, kind] = data[end:]
         self._write(rank, kind, data[:end])

@@ -30,7 +30,7 @@ def of_job(nodes: Sequence[Node], own: int) -> dict[str, str]:
     node = nodes[own]
     names = ",".join(each.name for each in nodes)
     found = dict.fromkeys(("SLURM_NODELIST", "SLURM_JOB_NODELIST", f"{_KEPT}JOB_NODELIST"), names)
-    if node.name != node.machine:
+    if node.name != node.machine and "PET_RDZV_CONF" not in node.checksums:
         # torchrun goes by the machine's name, and would never find that it is the one to host the rendezvous.
         # All connect to the script's endpoint, so the servers on the other nodes stay unused.
         is_first_on_machine = all(other.address != node.address for other in nodes[:own])
