@@ -13,7 +13,6 @@ from aiohttp import web
 from msgspec.structs import replace
 
 from depalma.api.caller import Caller
-from depalma.api.connection import disconnect
 from depalma.api.problems import Problem, shown
 from depalma.api.route_permissions import Role
 from depalma.blobs.service import master_token
@@ -47,7 +46,7 @@ class Authentication:
         self._others = services.config.settings.others
         self.used_at: dict[str, float] = {}  #: when this master last saw each personal token, by id
         #: for each open connection of an agent, the hosts that it has spoken for and the tokens that it has shown
-        self._agents: WeakKeyDictionary[asyncio.BaseTransport, set[tuple[str, str]]] = WeakKeyDictionary()
+        self._agents: WeakKeyDictionary[asyncio.Transport, set[tuple[str, str]]] = WeakKeyDictionary()
         self._derive()
         services.notifier.watch(lambda _: self._follow())
 
@@ -72,7 +71,7 @@ class Authentication:
         self._derive()
         for transport, shown_there in list(self._agents.items()):
             if not all(self._is_valid(host, token) for host, token in shown_there):
-                disconnect(transport)
+                transport.abort()
 
     def _is_valid(self, host: str, token: str) -> bool:
         return token in (self._common_token, self.token_of(host)) if token else not self._revocations.generation(host)
@@ -80,7 +79,7 @@ class Authentication:
     def disconnect_agents(self) -> None:
         """Ends the connections of all agents, which then connect again."""
         for transport in list(self._agents):
-            disconnect(transport)
+            transport.abort()
 
     def common_token(self) -> str:
         """Returns the present token of the agents that have none of their own."""

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 import re
-import socket
 import time
 from typing import Any
 
 from aiohttp import web
+
+from depalma.api.socket_transport import SocketTransport
 
 log = logging.getLogger(__name__)
 
@@ -77,7 +77,7 @@ class HttpServerConnections:
     def __init__(self, server: web.Server) -> None:
         self._server = server
 
-    def __call__(self) -> asyncio.BaseProtocol:
+    def __call__(self) -> asyncio.Protocol:
         made = self._server()
         # aiohttp's server has no hook for another class; both have the same members.
         made.__class__ = HttpServerConnection
@@ -91,15 +91,15 @@ class HttpServerConnections:
         return [each.transport for each in self._server.connections if each.transport is not None]
 
 
+def transport_of(request: web.Request) -> SocketTransport:
+    """Returns the connection of a request. Errors: ConnectionError if it has ended."""
+    if request.transport is None:
+        raise ConnectionResetError("the connection has ended")
+    assert isinstance(request.transport, SocketTransport)
+    return request.transport
+
+
 def abort(transport: asyncio.Transport | None) -> None:
     """Ends a connection at once, unless it has ended."""
     if transport is not None:
-        with contextlib.suppress(AttributeError):  # of TLS that was closed twice, in Debian 12's Python 3.11.2
-            transport.abort()
-
-
-def disconnect(transport: asyncio.BaseTransport) -> None:
-    """Ends a connection as a broken network would. `abort` is not safe while a file is being sent."""
-    if not transport.is_closing() and (raw := transport.get_extra_info("socket")) is not None:
-        with contextlib.suppress(OSError):  # it has just ended
-            raw.shutdown(socket.SHUT_RDWR)
+        transport.abort()

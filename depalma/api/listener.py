@@ -14,9 +14,11 @@ import socket
 import ssl
 import threading
 from collections.abc import Coroutine
+from functools import partial
 from typing import Any
 
-from depalma.api.connection import HttpServerConnections, disconnect
+from depalma.api.connection import HttpServerConnections
+from depalma.api.socket_transport import READ_BYTES, SocketTransport, shut_down, when_ready
 from depalma.consensus.addresses import own_addresses
 from depalma.errors import ConfigError
 from depalma.event_loop import sleep_aligned
@@ -139,7 +141,6 @@ class Listener:
 
     async def start(self, host: str, port: int) -> None:
         """Listens on all addresses of a name that this machine has. Errors: OSError."""
-        loop = asyncio.get_running_loop()
         found = [socket.getaddrinfo(own, port, type=socket.SOCK_STREAM)[0] for own in await own_addresses(host)]
         try:
             for family, kind, protocol, _, address in dict.fromkeys(found):
@@ -147,8 +148,14 @@ class Listener:
         except BaseException:
             await self.close()
             raise
+        self.serve()
+
+    def serve(self, *listening: socket.socket) -> None:
+        """Accepts connections, also on these sockets, which are listening already."""
+        self._sockets += listening
         for each in self._sockets:
-            loop.add_reader(each, self._accept, each)
+            each.setblocking(False)
+            asyncio.get_running_loop().add_reader(each, self._accept, each)
         if self._keys is not None:
             self._spawn(self._keys.watch())
 
@@ -165,11 +172,10 @@ class Listener:
     def disconnect_all(self, but: asyncio.Transport | None) -> None:
         """Ends the connections, also those whose handshake has begun with the old certificates."""
         for connection in self._shaking_hands:
-            with contextlib.suppress(OSError):
-                connection.shutdown(socket.SHUT_RDWR)
+            shut_down(connection)
         for transport in self._make.transports():
             if transport is not but:
-                disconnect(transport)
+                transport.abort()
 
     async def close(self) -> None:
         """Stops accepting connections; open ones belong to the HTTP server."""
@@ -221,24 +227,29 @@ class Listener:
         passed = False
         try:
             try:
-                async with asyncio.timeout(HANDSHAKE_S):
-                    first = await _first_bytes(connection)
+                peek = partial(connection.recv, HELLO_BYTES, socket.MSG_PEEK)
+                first = await when_ready(connection, peek, HANDSHAKE_S)
             except TimeoutError:
                 self._refuse("timeout", address, f"it sent nothing for {HANDSHAKE_S:g} s")
                 return
             if not first:
                 return  # closed without a byte, as health checks do
-            tls = self._keys is not None and first[0] == _HANDSHAKE_BYTE
-            if not (tls or self._plain):
+            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            if self._keys is not None and first[0] == _HANDSHAKE_BYTE:
+                context = self._keys.context_for(first)
+                connection = context.wrap_socket(connection, server_side=True, do_handshake_on_connect=False)
+                self._shaking_hands.add(connection)
+                async with asyncio.timeout(HANDSHAKE_S):
+                    await when_ready(connection, connection.do_handshake)
+            elif not self._plain:
                 self._refuse("plain_text", address, "it does not speak TLS")
                 await _answer_plain(connection)
                 return
+            self._hand_over(connection)
             passed = True
-            self._shaking_hands.add(connection)
-            await self._hand_over(connection, self._keys.context_for(first) if tls and self._keys else None)
-        except ConnectionAbortedError:
+        except TimeoutError:
             self._refuse("timeout", address, f"no handshake in {HANDSHAKE_S:g} s")
-        except ConnectionError as error:
+        except (ConnectionError, ssl.SSLEOFError, ssl.SSLZeroReturnError) as error:
             self._refuse("closed", address, str(error) or "it closed the connection")
         except ssl.SSLError as error:
             self._refuse(_reason(error), address, getattr(error, "verify_message", "") or error.reason or str(error))
@@ -247,15 +258,14 @@ class Listener:
         finally:
             self._shaking_hands.discard(connection)
             if not passed:
+                with contextlib.suppress(OSError):  # closing with unread bytes would discard TLS's alert
+                    socket.socket.recv(connection, READ_BYTES)
                 connection.close()
 
-    async def _hand_over(self, connection: socket.socket, context: ssl.SSLContext | None) -> None:
-        limit_s = None if context is None else HANDSHAKE_S
-        transport, _ = await asyncio.get_running_loop().connect_accepted_socket(
-            self._make, connection, ssl=context, ssl_handshake_timeout=limit_s
-        )
-        tls = None if transport.is_closing() else transport.get_extra_info("ssl_object")
-        if self._keys is not None and tls is not None and tls.selected_alpn_protocol() == cross_signing.ALPN:
+    def _hand_over(self, connection: socket.socket) -> None:
+        transport = SocketTransport(connection, self._make)
+        wanted = connection.selected_alpn_protocol() if isinstance(connection, ssl.SSLSocket) else None
+        if self._keys is not None and wanted == cross_signing.ALPN:
             transport.write(self._keys.ca_pem.encode())
             transport.close()
 
@@ -277,31 +287,10 @@ def _bind(family: int, kind: int, protocol: int, address: Any) -> socket.socket:
         # No SO_REUSEPORT: starting a second master on the same port must fail.
         made.bind(address)
         made.listen(BACKLOG)
-        made.setblocking(False)
     except OSError as error:
         made.close()
         raise OSError(error.errno, f"cannot listen on {address}: {(error.strerror or str(error)).lower()}") from None
     return made
-
-
-async def _first_bytes(connection: socket.socket) -> bytes:
-    """Returns the first bytes without consuming them; empty if the other side closed the connection."""
-    loop = asyncio.get_running_loop()
-    while True:
-        try:
-            return connection.recv(HELLO_BYTES, socket.MSG_PEEK)
-        except (BlockingIOError, InterruptedError):
-            readable = loop.create_future()
-            loop.add_reader(connection, _set, readable)
-            try:
-                await readable
-            finally:
-                loop.remove_reader(connection)
-
-
-def _set(future: asyncio.Future[None]) -> None:
-    if not future.done():
-        future.set_result(None)
 
 
 async def _answer_plain(connection: socket.socket) -> None:
@@ -309,7 +298,7 @@ async def _answer_plain(connection: socket.socket) -> None:
     loop = asyncio.get_running_loop()
     try:
         async with asyncio.timeout(1.0):
-            await loop.sock_recv(connection, 65_536)  # closing with unread bytes would discard the response
+            await loop.sock_recv(connection, READ_BYTES)  # closing with unread bytes would discard the response
             await loop.sock_sendall(connection, _PLAIN % (len(_PROBLEM), _PROBLEM))
     except TimeoutError:
         return

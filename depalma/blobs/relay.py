@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Collection
 
+from depalma.model.manifests import Bytes
+
 #: What a receiver may fall behind: the upload does not wait for it, so this much is in memory.
 BEHIND_BYTES = 32 * 1024 * 1024
 
@@ -12,12 +14,12 @@ BEHIND_BYTES = 32 * 1024 * 1024
 class Relay:
     """One copy of a stream. `send` takes its chunks, and returns whether the receiver has stored them."""
 
-    def __init__(self, send: Callable[[AsyncIterator[bytes]], Awaitable[bool]]) -> None:
-        self._queue: asyncio.Queue[bytes | None] = asyncio.Queue()
+    def __init__(self, send: Callable[[AsyncIterator[Bytes]], Awaitable[bool]]) -> None:
+        self._queue: asyncio.Queue[Bytes | None] = asyncio.Queue()
         self._behind_bytes = 0
         self._sending = asyncio.ensure_future(send(self._chunks()))
 
-    def add(self, chunk: bytes | None) -> None:
+    def add(self, chunk: Bytes | None) -> None:
         """Takes the next chunk; None is the end. Gives up a receiver that is too far behind."""
         if self._behind_bytes > BEHIND_BYTES:
             self.cancel()
@@ -37,13 +39,13 @@ class Relay:
             self.cancel()
         return not self._sending.cancelled() and self._sending.result()
 
-    async def _chunks(self) -> AsyncIterator[bytes]:
+    async def _chunks(self) -> AsyncIterator[Bytes]:
         while (chunk := await self._queue.get()) is not None:
             self._behind_bytes -= len(chunk)
             yield chunk
 
 
-async def relayed(stream: AsyncIterable[bytes], relays: Collection[Relay]) -> AsyncIterator[bytes]:
+async def relayed(stream: AsyncIterable[Bytes], relays: Collection[Relay]) -> AsyncIterator[Bytes]:
     """Yields the chunks of a stream, after giving each to the relays."""
     async for chunk in stream:
         for relay in relays:

@@ -24,6 +24,7 @@ import aiohttp
 import msgspec
 
 from depalma import items
+from depalma.blobs.bulk_loop import BulkLoop
 from depalma.blobs.chunked_files import budget_of
 from depalma.blobs.errors import BadBlob, NoMajority, NoRoom, UnknownBlob, Unreachable
 from depalma.blobs.host_copies import HostCopies
@@ -42,7 +43,7 @@ from depalma.model import Payload
 from depalma.model.attachments import MOST_DIGESTS, Table, table_of
 from depalma.model.blob_protocol import UploadState
 from depalma.model.digests import is_chunked, is_digest
-from depalma.model.manifests import Manifest
+from depalma.model.manifests import Bytes, Manifest
 from depalma.security.tokens import master_token
 from depalma.security.trust import Trust, verifying
 from depalma.state.cluster_state import ClusterState
@@ -101,6 +102,7 @@ class BlobService:
         self.readers = Readers(self)
         self.plain_names = PlainNames(self)
         self.uploads = Uploads(self)
+        self.bulk = BulkLoop()
         self.leads = False
         self.hosts = HostLinks(state, DataLocations())  #: only a leader has any
         self.copies = HostCopies(self.hosts, copies)
@@ -199,11 +201,12 @@ class BlobService:
         self._mapped.clear()
         if self._session is not None:
             await self._session.close()
+        await self.bulk.close()
         self.store.close()
 
     # ------------------------------------------------------------ writing
 
-    async def put(self, stream: AsyncIterable[bytes], digest: str, size_bytes: int = 0) -> bool:
+    async def put(self, stream: AsyncIterable[Bytes], digest: str, size_bytes: int = 0) -> bool:
         """Stores the bytes on a majority of masters; returns whether they were new here. `size_bytes`: if known.
 
         Errors: BadBlob (wrong digest, too large), NoMajority, OSError (this disk).
@@ -215,7 +218,7 @@ class BlobService:
         await self._ensure(digest, ask_first=not new)
         return new
 
-    async def _put_everywhere(self, stream: AsyncIterable[bytes], digest: str, size_bytes: int) -> None:
+    async def _put_everywhere(self, stream: AsyncIterable[Bytes], digest: str, size_bytes: int) -> None:
         """Each peer verifies the bytes itself; one that has not kept up gets them from the file afterwards."""
         relays = {peer: Relay(partial(self._send_chunks, peer, digest, size_bytes)) for peer in self._peers}
 
@@ -231,7 +234,7 @@ class BlobService:
         await self._until_majority(digest, finish, relays)
         await self._confirm_majority(digest)
 
-    async def put_here(self, stream: AsyncIterable[bytes], digest: str, *, spare: bool = False) -> bool:
+    async def put_here(self, stream: AsyncIterable[Bytes], digest: str, *, spare: bool = False) -> bool:
         """Stores the bytes on this master alone; returns whether they were new. Errors: BadBlob, OSError."""
         if self.use(digest):
             await _drain(stream, self.limit_bytes)
@@ -399,7 +402,7 @@ class BlobService:
             return await self._ask_to_fetch(peer, digest)
         return await self._send_chunks(peer, digest, self.store.size(digest) or 0, self.store.chunks(digest))
 
-    async def _send_chunks(self, peer: str, digest: str, size: int, chunks: AsyncIterator[bytes]) -> bool:
+    async def _send_chunks(self, peer: str, digest: str, size: int, chunks: AsyncIterator[Bytes]) -> bool:
         if peer not in self._peers:
             return False
         try:
@@ -622,7 +625,7 @@ async def _once(data: bytes) -> AsyncIterator[bytes]:
     yield data
 
 
-async def _drain(stream: AsyncIterable[bytes], limit_bytes: int) -> None:
+async def _drain(stream: AsyncIterable[Bytes], limit_bytes: int) -> None:
     """Reads and discards the stream: a sender that gets its response too early would see a broken pipe."""
     async for chunk in stream:
         limit_bytes -= len(chunk)

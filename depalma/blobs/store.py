@@ -18,6 +18,7 @@ from typing import ParamSpec, TypeVar
 from depalma.blobs.chunked_files import ChunkedFiles
 from depalma.files.durable import sync_to_disk
 from depalma.model.digests import BadBlob, is_chunked, is_digest
+from depalma.model.manifests import Bytes
 
 __all__ = ["BadBlob", "BlobStore", "blob_path", "is_digest"]
 
@@ -89,7 +90,7 @@ class BlobStore:
         """Waits for running disk operations."""
         self._executor.shutdown()
 
-    async def put(self, stream: AsyncIterable[bytes], digest: str, limit_bytes: int, *, spare: bool = False) -> None:
+    async def put(self, stream: AsyncIterable[Bytes], digest: str, limit_bytes: int, *, spare: bool = False) -> None:
         """Stores the stream's bytes under `digest`, durably, or changes nothing. Errors: BadBlob, OSError.
 
         `spare`: a copy that is seldom read, and should not fill the page cache.
@@ -99,7 +100,7 @@ class BlobStore:
         target = self.path(digest)
         self._number += 1
         writer = _Writer(self._temporary / f"{digest}.{self._number}", spare)
-        chunks: list[bytes] = []
+        chunks: list[Bytes] = []
         waiting = total = 0
         try:
             async for chunk in stream:
@@ -119,7 +120,7 @@ class BlobStore:
         finally:
             self._finishing.discard(digest)
 
-    def _finish(self, writer: _Writer, chunks: list[bytes], digest: str, target: Path) -> None:
+    def _finish(self, writer: _Writer, chunks: list[Bytes], digest: str, target: Path) -> None:
         if target.parent not in self._directories:
             target.parent.mkdir(exist_ok=True, mode=0o700)
             sync_to_disk(self.directory)
@@ -179,7 +180,7 @@ class _Writer:
         self._hash = hashlib.sha256()
         self._file = path.open("xb", buffering=0)
 
-    def write(self, chunks: list[bytes]) -> None:
+    def write(self, chunks: list[Bytes]) -> None:
         with self._lock:
             begin = self._file.tell()
             self._write(chunks)
@@ -187,7 +188,7 @@ class _Writer:
             begin = max(0, begin - _UNWRITTEN_BYTES) if self._spare else begin
             os.posix_fadvise(self._file.fileno(), begin, 0, os.POSIX_FADV_DONTNEED)
 
-    def finish(self, chunks: list[bytes], digest: str, target: Path) -> None:
+    def finish(self, chunks: list[Bytes], digest: str, target: Path) -> None:
         """Makes the file durable under its final name, or raises BadBlob."""
         with self._lock:
             self._write(chunks)
@@ -203,7 +204,7 @@ class _Writer:
             self._file.close()
             self._path.unlink(missing_ok=True)
 
-    def _write(self, chunks: list[bytes]) -> None:
+    def _write(self, chunks: list[Bytes]) -> None:
         data = chunks[0] if len(chunks) == 1 else b"".join(chunks)
         self._hash.update(data)
         rest = memoryview(data)

@@ -13,7 +13,7 @@ from depalma.blobs.chunked_files import RESUMABLE_IF_FULL_S, RESUMABLE_S
 from depalma.blobs.errors import BadBlob, NoRoom, UnknownBlob, Unreachable
 from depalma.blobs.host_links import HostLink
 from depalma.model.blob_protocol import INTERRUPTED, Begin, Keep, Write
-from depalma.model.manifests import Manifest
+from depalma.model.manifests import Bytes, Manifest
 
 if TYPE_CHECKING:
     from depalma.blobs.service import BlobService
@@ -101,14 +101,14 @@ class Uploads:
 
         return min(links.holders(digest) or candidates, key=unlikeness)
 
-    async def write(self, digest: str, user: str, numbers: list[int], data: bytes) -> None:
+    async def write(self, digest: str, user: str, numbers: list[int], data: Bytes) -> None:
         """Verifies and stores chunks. Errors: BadBlob."""
         upload = self._upload(digest, user)
         try:
             if upload.host is None:
                 await self._files.write(digest, numbers, data)
             else:
-                await upload.host.call(Write(digest, numbers, data))
+                await upload.host.call(Write(digest, numbers, memoryview(data)))
         except (NoRoom, Unreachable, UnknownBlob) as error:
             raise BadBlob(str(error), code=INTERRUPTED) from error
         upload.owed.difference_update(numbers)

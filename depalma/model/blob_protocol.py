@@ -85,7 +85,7 @@ class Write(_Message, frozen=True):
 
     digest: str
     numbers: list[int]
-    data: bytes
+    data: memoryview
 
 
 class Keep(_Message, frozen=True):

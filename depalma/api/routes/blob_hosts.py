@@ -7,7 +7,8 @@ import contextlib
 import msgspec
 from aiohttp import WSMsgType, web
 
-from depalma.api.connection import abort
+from depalma.api.bulk_websockets import accepted, handed_over, upgraded
+from depalma.api.connection import transport_of
 from depalma.api.context import Api
 from depalma.api.problems import Problem, shown
 from depalma.api.request_parsing import BodyDecoder
@@ -42,21 +43,27 @@ async def connect(api: Api, request: web.Request) -> web.StreamResponse:
 
     if not counts():
         raise Problem("rejected", f"this agent of host {host.name} has to connect to /v1/agent first")
-    websocket = web.WebSocketResponse(max_msg_size=MAX_MESSAGE_BYTES, compress=False, timeout=1.0)
-    if not websocket.can_prepare(request):
-        raise Problem("bad_field", f"{request.path} is a WebSocket: send the headers of an upgrade")
-    await websocket.prepare(request)
+    bulk, opened = api.services.blobs.bulk, contextlib.AsyncExitStack()
+    with contextlib.suppress(ConnectionError, msgspec.DecodeError, UnicodeDecodeError):
+        async with handed_over(request) as upgrade:
+            try:
+                websocket = await bulk.run(opened.enter_async_context(accepted(upgrade, MAX_MESSAGE_BYTES)))
+                link = HostLink(host.name, lambda call: bulk.run(_send(websocket, call)), transport_of(request).abort)
+                with contextlib.closing(link):
+                    while (message := await bulk.run(_receive(websocket))) is not None and counts():
+                        links.receive(link, message)
+            finally:
+                await bulk.run(opened.aclose())
+    return upgraded()
 
-    async def send(call: Call) -> None:
-        await websocket.send_bytes(msgspec.msgpack.encode(call))
 
-    link = HostLink(host.name, send, lambda: abort(request.transport))
-    with contextlib.closing(link), contextlib.suppress(msgspec.DecodeError, UnicodeDecodeError):
-        async for message in websocket:
-            if message.type is not WSMsgType.BINARY or not counts():
-                break
-            links.receive(link, _from_agent.decode(message.data))
-    return websocket
+async def _send(websocket: web.WebSocketResponse, call: Call) -> None:
+    await websocket.send_bytes(msgspec.msgpack.encode(call))
+
+
+async def _receive(websocket: web.WebSocketResponse) -> Holdings | Reply | None:
+    message = await websocket.receive()
+    return _from_agent.decode(message.data) if message.type is WSMsgType.BINARY else None
 
 
 async def sources(api: Api, request: web.Request) -> web.StreamResponse:

@@ -5,23 +5,24 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import hmac
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from operator import methodcaller
+from collections.abc import AsyncIterator, Awaitable, Callable
 
 from aiohttp import web
 
-from depalma.api.caller import SERVED
+from depalma.api.blob_download import send_file
+from depalma.api.bulk_bodies import body_pieces
 from depalma.api.context import Api
 from depalma.api.forwarding import FORWARDED
 from depalma.api.problems import Problem
-from depalma.api.request_parsing import BODY_TIMEOUT_S, check_encoding, query_choice, too_large
+from depalma.api.request_parsing import query_choice
 from depalma.api.route import Mode, Permission, Route
 from depalma.api.schemas import BlobStored
 from depalma.api.submission import check_digest
-from depalma.blobs.errors import BadBlob, UnknownBlob
+from depalma.blobs.errors import BadBlob
 from depalma.blobs.readers import is_restricted, not_readable
 from depalma.blobs.service import TAKES_ATTACHMENTS
 from depalma.model.digests import is_chunked
+from depalma.model.manifests import Bytes
 from depalma.model.protocol import HOST_HEADER
 from depalma.security.tokens import proof
 
@@ -107,43 +108,7 @@ async def get_here(api: Api, request: web.Request) -> web.StreamResponse:
     return await send_file(api, digest, {})
 
 
-async def send_file(api: Api, digest: str, headers: Mapping[str, str]) -> web.StreamResponse:
-    """Returns a response with the blob's bytes. Errors: UnknownBlob."""
-    if is_chunked(digest):
-        return await _send_chunked(api, SERVED.get().request, digest, headers)
-    path = await api.services.blobs.fetch(digest)
-    return web.FileResponse(path, headers={"Content-Type": "application/octet-stream", **headers})
-
-
-async def _send_chunked(api: Api, request: web.Request, digest: str, headers: Mapping[str, str]) -> web.StreamResponse:
-    """Sends the bytes, or a range of them, from wherever they are. Every chunk is verified first."""
-    blobs = api.services.blobs
-    manifest = await blobs.read_chunked(digest, methodcaller("manifest", digest))
-    response = web.StreamResponse(
-        headers={"Content-Type": "application/octet-stream", "Accept-Ranges": "bytes", **headers}
-    )
-    try:
-        begin, end, _ = request.http_range.indices(manifest.size_bytes)
-    except ValueError:
-        begin = end = 0
-    if "Range" in request.headers:
-        if begin >= end:
-            return web.Response(status=416, headers={"Content-Range": f"bytes */{manifest.size_bytes}"})
-        response.set_status(206)
-        response.headers["Content-Range"] = f"bytes {begin}-{end - 1}/{manifest.size_bytes}"
-    response.content_length = end - begin
-    await response.prepare(request)
-    if request.method == "HEAD":
-        return response
-    try:
-        async for data in blobs.stream(manifest, begin, end):
-            await response.write(data)
-    except (UnknownBlob, BadBlob) as error:
-        raise ConnectionResetError(str(error)) from error  # it is too late for an error response
-    return response
-
-
-async def _verified(body: AsyncIterator[bytes], digest: str) -> AsyncIterator[bytes]:
+async def _verified(body: AsyncIterator[Bytes], digest: str) -> AsyncIterator[Bytes]:
     """The store does not look at the bytes of a blob that it has, but the upload is what lets this user read it."""
     found = hashlib.sha256()
     async for data in body:
@@ -165,37 +130,8 @@ def _stored(api: Api, request: web.Request, digest: str, new: bool) -> web.Respo
     return api.reply(request, BlobStored(digest, size), status=201 if new else 200)
 
 
-def _chunks(api: Api, request: web.Request) -> AsyncIterator[bytes]:
-    check_encoding(request)
-    limit_bytes = api.services.blobs.limit_bytes
-    length = request.content_length
-    if length is not None and length > limit_bytes:
-        raise too_large(limit_bytes, f"{length} bytes")
-    return _read_on(request)
-
-
-async def whole_body(request: web.Request, limit_bytes: int) -> bytes:
-    """Returns a body, which may take as long as it makes progress. Errors: Problem too_large, body_timeout."""
-    check_encoding(request)
-    pieces, size_bytes = [], 0
-    async for piece in _read_on(request):
-        pieces.append(piece)
-        size_bytes += len(piece)
-        if size_bytes > limit_bytes:
-            raise too_large(limit_bytes, "more")
-    return b"".join(pieces)
-
-
-async def _read_on(request: web.Request) -> AsyncIterator[bytes]:
-    while True:
-        try:
-            async with asyncio.timeout(BODY_TIMEOUT_S):
-                chunk = await request.content.readany()
-        except TimeoutError:
-            raise Problem("body_timeout", f"no data of the body arrived for {BODY_TIMEOUT_S:g} s") from None
-        if not chunk:
-            return
-        yield chunk
+def _chunks(api: Api, request: web.Request) -> AsyncIterator[Bytes]:
+    return body_pieces(api, request, api.services.blobs.limit_bytes)
 
 
 def _routes(path: str, public: bool) -> tuple[Route, ...]:

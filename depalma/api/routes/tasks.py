@@ -7,12 +7,12 @@ from typing import cast
 from aiohttp import web
 from msgspec.structs import replace
 
+from depalma.api.blob_download import send_file
 from depalma.api.context import Api, now
 from depalma.api.problems import Problem, shown
 from depalma.api.request_parsing import integer, query_choice, query_integer, query_wait_s
 from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.api.routes.archived_jobs import archive_line, or_archived, output_gone, result_gone
-from depalma.api.routes.blobs import send_file
 from depalma.api.routes.job_listing import MAX_PAGE, STATES
 from depalma.api.routes.jobs import find_job
 from depalma.api.schemas import Lines, TaskList

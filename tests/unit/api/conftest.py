@@ -23,6 +23,7 @@ from aiohttp import web
 from depalma.api.app import make_app
 from depalma.api.connection import HttpServerConnections
 from depalma.api.event_loop_lag import EventLoopLag
+from depalma.api.listener import Listener
 from depalma.audit.log import AuditArchive
 from depalma.blobs.service import BlobService, BlobStore
 from depalma.config import ClusterConfig, MasterConfig, Secrets, Settings
@@ -294,13 +295,14 @@ async def bench(tmp_path: Path, settings: Settings, others: tuple[MasterConfig, 
     runner = web.AppRunner(app, shutdown_timeout=1.0)
     await runner.setup()
     assert runner.server is not None
-    site = await asyncio.get_running_loop().create_server(HttpServerConnections(runner.server), sock=listener)
+    site = Listener(HttpServerConnections(runner.server), None, plain=True)
+    site.serve(listener)
     headers = {"Authorization": f"Bearer {SECRETS.token}"}
     archiving = asyncio.create_task(master.archive.run())
     async with aiohttp.ClientSession(headers=headers) as http:
         yield Bench(master, http, f"http://127.0.0.1:{port}", app)
     archiving.cancel()
-    site.close()
+    await site.close()
     await runner.cleanup()
     await master.archive.close()
     await master.history.close()

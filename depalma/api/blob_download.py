@@ -1,0 +1,71 @@
+"""Sends a whole blob of either kind, or a range of it, as the response to a GET."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+from collections.abc import AsyncIterator, Callable, Mapping
+from functools import partial
+from operator import methodcaller
+from typing import IO
+
+from aiohttp import web
+
+from depalma.api.bulk_bodies import write_body
+from depalma.api.caller import SERVED
+from depalma.api.connection import abort
+from depalma.api.context import Api
+from depalma.blobs.errors import BadBlob, UnknownBlob
+from depalma.model.digests import is_chunked
+from depalma.model.manifests import BATCH_BYTES, Bytes
+
+#: Yields the bytes from one offset up to another.
+_Range = Callable[[int, int], AsyncIterator[Bytes]]
+
+
+async def send_file(api: Api, digest: str, headers: Mapping[str, str]) -> web.StreamResponse:
+    """Returns the response once it has been sent. Chunks are verified first. Errors: UnknownBlob."""
+    blobs = api.services.blobs
+    if is_chunked(digest):
+        manifest = await blobs.read_chunked(digest, methodcaller("manifest", digest))
+        return await _send(api, digest, headers, manifest.size_bytes, partial(blobs.stream, manifest))
+    with (await blobs.fetch(digest)).open("rb", buffering=0) as file:
+        return await _send(api, digest, headers, os.fstat(file.fileno()).st_size, partial(_range_of, file))
+
+
+async def _range_of(file: IO[bytes], begin: int, end: int) -> AsyncIterator[bytes]:
+    file.seek(begin)
+    while begin < end:
+        data = await asyncio.to_thread(file.read, min(BATCH_BYTES, end - begin))
+        if not data:
+            raise BadBlob(f"{file.name} has become shorter")
+        begin += len(data)
+        yield data
+
+
+async def _send(api: Api, digest: str, headers: Mapping[str, str], size_bytes: int, read: _Range) -> web.StreamResponse:
+    request, etag = SERVED.get().request, f'"{digest}"'
+    if any(known.value in (digest, "*") for known in request.if_none_match or ()):
+        return web.Response(status=304, headers={"ETag": etag, **headers})
+    response = web.StreamResponse(
+        headers={"Content-Type": "application/octet-stream", "Accept-Ranges": "bytes", "ETag": etag, **headers}
+    )
+    begin, end = 0, size_bytes
+    if "Range" in request.headers and request.headers.get("If-Range", etag) == etag:
+        end = 0
+        with contextlib.suppress(ValueError):
+            begin, end, _ = request.http_range.indices(size_bytes)
+        if begin >= end:
+            return web.Response(status=416, headers={"Content-Range": f"bytes */{size_bytes}"})
+        response.set_status(206)
+        response.headers["Content-Range"] = f"bytes {begin}-{end - 1}/{size_bytes}"
+    response.content_length = end - begin
+    try:
+        await response.prepare(request)
+        if request.method != "HEAD":
+            async for data in read(begin, end):
+                await write_body(api, request, response, data)
+    except (UnknownBlob, BadBlob, OSError):
+        abort(request.transport)  # it is too late for an error response
+    return response

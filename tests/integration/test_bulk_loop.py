@@ -1,0 +1,166 @@
+"""Bulk bytes pass the API's port without its main loop, with and without TLS. The clients are threads."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import closing
+from pathlib import Path
+from types import SimpleNamespace
+
+import aiohttp
+import pytest
+from aiohttp import web
+
+from depalma.api import bulk_bodies, stream_relay
+from depalma.api.connection import HttpServerConnections
+from depalma.api.listener import Listener, ServerKeys
+from depalma.api.problems import Problem
+from depalma.blobs.bulk_loop import BulkLoop
+from depalma.client.http.connections import HttpConnection
+from depalma.client.http.transport import Request
+from depalma.security.certificates import CA_FILE, CertificateFiles
+from depalma.security.trust import Trust, verifying
+from tests.support.certificates import CLUSTER, throwaway_secrets
+from tests.support.fake_leader import wait_until
+
+DATA = random.Random(1).randbytes(9_000_000)
+MESSAGE = DATA[:250_000]
+Socket = aiohttp.ClientWebSocketResponse
+
+
+class Port:
+    """A listener whose handlers echo a body, refuse one half way, and join two WebSockets."""
+
+    def __init__(self, trust: Trust | None) -> None:
+        self.trust, self.url, self.bulk = trust, "", BulkLoop()
+        self._api = SimpleNamespace(services=SimpleNamespace(blobs=self))
+        self._waiting: asyncio.Queue[web.Request] = asyncio.Queue()
+        self.relay = asyncio.create_task(self._splice())
+
+    async def _splice(self) -> tuple[web.StreamResponse, web.StreamResponse]:
+        return await stream_relay.splice(self._api, await self._waiting.get(), await self._waiting.get())
+
+    async def handle(self, request: web.Request) -> web.StreamResponse:
+        if request.path == "/relay":
+            self._waiting.put_nowait(request)
+            await asyncio.wait([self.relay])
+            return web.Response()
+        if request.path == "/refuse":
+            await anext(bulk_bodies.body_pieces(self._api, request, len(DATA)))
+            return web.Response(status=507)
+        try:
+            body = await bulk_bodies.whole_body(self._api, request, len(DATA))
+        except Problem as problem:
+            return problem.response("")
+        return await bulk_bodies.respond_with(self._api, request, body)
+
+    async def ask(self, talk: Callable[[HttpConnection], None]) -> None:
+        with closing(HttpConnection.to(self.url, self.trust, timeout_s=30)) as connection:
+            await asyncio.to_thread(talk, connection)
+
+    async def join(self, talk: Callable[[Socket, Socket], Awaitable[None]]) -> None:
+        async def connect() -> None:
+            async with asyncio.timeout(60), aiohttp.ClientSession(self.url) as http:
+                ends = await asyncio.gather(*(http.ws_connect("/relay", ssl=verifying(self.trust)) for _ in range(2)))
+                await talk(*ends)
+                await asyncio.gather(*(end.close() for end in ends))
+
+        await asyncio.to_thread(asyncio.run, connect())
+
+
+@pytest.fixture(params=["http", "https"])
+async def port(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Port]:
+    secrets = throwaway_secrets(tmp_path / "secrets", ["m1"])
+    port = Port(Trust(secrets / CA_FILE))
+    server = web.Server(port.handle)
+    keys = ServerKeys(CertificateFiles.of(secrets, CLUSTER, "m1"), port.trust)
+    listener = Listener(HttpServerConnections(server), keys, plain=True)
+    await listener.start("127.0.0.1", 0)
+    port.url = f"{request.param}://127.0.0.1:{listener.ports[0]}"
+    yield port
+    port.relay.cancel()
+    await wait_until(lambda: not server.connections, "the end of all connections")
+    await listener.close()
+    await port.bulk.close()
+
+
+async def test_bodies_of_any_size_follow_each_other_on_one_connection(port: Port) -> None:
+    def talk(connection: HttpConnection) -> None:
+        pick = random.Random(2).randrange
+        for size_bytes in [len(DATA), 0, *(pick(4 * bulk_bodies.BULK_BYTES) for _ in range(30))]:
+            assert connection.exchange(Request("PUT", "/", DATA[:size_bytes]), {}).read() == DATA[:size_bytes]
+
+    await port.ask(talk)
+
+
+async def test_the_rest_of_a_refused_body_is_not_taken_for_a_request(port: Port) -> None:
+    def talk(connection: HttpConnection) -> None:
+        body = b"\n" * 4_400_000 + b"GET / HTTP/1.1\r\nHost: a\r\n\r\n"
+        assert connection.exchange(Request("PUT", "/refuse", body), {}).status == 507
+        with pytest.raises(ConnectionError):
+            connection.getresponse()
+
+    await port.ask(talk)
+
+
+async def test_a_body_that_stands_still_is_refused(port: Port, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(bulk_bodies, "BODY_TIMEOUT_S", 0.05)
+
+    def talk(connection: HttpConnection) -> None:
+        connection.connect().sendall(b"PUT / HTTP/1.1\r\nHost: a\r\nContent-Length: 1000000\r\n\r\nsome")
+        assert b"body_timeout" in connection.getresponse().read()
+
+    await port.ask(talk)
+
+
+async def test_a_relay_delivers_everything_and_costs_the_main_loop_nothing(port: Port) -> None:
+    async def send(socket: Socket) -> None:
+        for _ in range(400):
+            await socket.send_bytes(MESSAGE)
+        await socket.close()
+
+    async def talk(one: Socket, other: Socket) -> None:
+        sending = asyncio.create_task(send(one))
+        assert [message.data == MESSAGE async for message in other] == [True] * 400
+        await sending
+
+    async def thread_time() -> float:
+        return time.thread_time()
+
+    before_s = time.thread_time()
+    await port.join(talk)
+    assert time.thread_time() - before_s < await port.bulk.run(thread_time()) / 4
+
+
+async def test_a_slow_reader_stops_the_writer_and_a_cancelled_relay_cuts_both(port: Port) -> None:
+    main = asyncio.get_running_loop()
+
+    async def talk(one: Socket, other: Socket) -> None:
+        for _ in range(600):  # more than the kernel's buffers of four sockets hold
+            sending = asyncio.create_task(one.send_bytes(MESSAGE))
+            await asyncio.wait([sending], timeout=0.3)
+            if not sending.done():
+                break
+        assert not sending.done()
+        await other.send_bytes(b"the other direction is free")
+        assert await one.receive_bytes() == b"the other direction is free"
+        main.call_soon_threadsafe(port.relay.cancel)
+        await asyncio.gather(sending, return_exceptions=True)
+        for end in (one, other):
+            async for _ in end:
+                pass
+            assert end.closed
+
+    await port.join(talk)
+
+
+async def test_a_silent_relay_ends(port: Port, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(stream_relay, "SILENT_S", 0.05)
+
+    async def talk(one: Socket, other: Socket) -> None:
+        assert [(await end.receive()).type for end in (one, other)] == [aiohttp.WSMsgType.CLOSED] * 2
+
+    await port.join(talk)
