@@ -38,8 +38,8 @@ from tests.support import port_server
 SERVER = [sys.executable, port_server.__file__]
 SSH_PORT = 7000  #: on both sides, each in a network namespace of its own
 MIB = 1 << 20
-COPY_BYTES = 256 * MIB
-CONNECTIONS, ROUND_TRIPS, CALLS, TASKS, ROUNDS = 200, 500, 100, 5000, 5
+COPY_BYTES = 128 * MIB
+CONNECTIONS, ROUND_TRIPS, CALLS, TASKS, ROUNDS = 200, 300, 50, 3000, 5
 SLOW_READ_S = 3.0
 
 

@@ -259,8 +259,6 @@ class Runner:
         """Has the monitor keep a command for the next agent."""
         running = self.commands.get(command.ref)
         if running is not None:
-            # The core may have described it before it was launched, and so before it had ports.
-            command = msgspec.structs.replace(command, ports=running.attempt.ports)
             self.link.send(("keep", running.key, (command.ref, running.job_slot, msgspec.msgpack.encode(command))))
 
     def take_over(self, inheritance: Inheritance, attempts: Mapping[AttemptRef, LocalAttempt]) -> None:

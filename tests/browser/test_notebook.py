@@ -118,6 +118,7 @@ def test_a_notebook_outlives_the_leader_its_host_and_its_job(lab, page):
                 admin.job(int(job)).logs(stream="stderr"),
                 list(admin.events(0)),
             ]
+        assert shown[0]["asked"]["idle_s"] == 2 * 3600
         assert token not in str([shown, [each.info for each in psutil.process_iter(["cmdline"])]])
         ctl.process.send_signal(signal.SIGHUP)
         ctl.expect(f"to get back: depalmactl notebook {job}")

@@ -105,6 +105,8 @@ def _run_detached(session: CliSession, spec: dict[str, Any]) -> None:
     else:
         click.echo(job)
         session.narrate(f"to get there: depalmactl attach {job}")
+        if spec.get("ports"):
+            session.narrate(f"to reach its ports: depalmactl forward {job}")
 
 
 def _warn_of_unread_input(session: CliSession) -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import html
 import queue
+import re
 import tempfile
 import threading
 from contextlib import ExitStack, closing, suppress
@@ -20,6 +21,7 @@ from depalma.client.forwarding.forwarder import Forwarder, LocalPort
 from depalma.client.forwarding.target import ENDED, Target
 from depalma.client.task_archives import fetch_checkpoint
 from depalma.ctl.commands.ui import open_in_browser
+from depalma.ctl.follow_output import follow_task
 from depalma.ctl.forwarding import Narrator
 from depalma.ctl.notebook.on_host import TOKEN_VARIABLE
 from depalma.ctl.notebook.write_back import WriteBack
@@ -62,6 +64,8 @@ class NotebookConnection:
                 raise
         self._fetch(view)
         self._session.narrate(ending(view))
+        if view.get("archived"):
+            self._session.warn("the job is in the archive, which does not keep its files")
         if view["state"] == "failed":
             for line in ((view.get("failure") or {}).get("stderr") or "").splitlines():
                 click.echo(f"  {clean(line)}", err=True)
@@ -91,6 +95,7 @@ class NotebookConnection:
         if port.remote != NOTEBOOK_PORT:
             session.narrate(f"port {port.remote}: {port.url}")
             return
+        threading.Thread(target=self._pass_on_notices, name="notices", daemon=True).start()
         url = f"{port.url}lab?token={quote(self._token(), safe='')}"
         if session.structured:
             print_document(session, {"job": self._job, "url": url})
@@ -98,6 +103,19 @@ class NotebookConnection:
             click.echo(url)
             if not self._open_browser(url):
                 session.narrate("no browser could be started here; open the link above")
+
+    def _pass_on_notices(self) -> None:
+        """Shows what the agent writes among JupyterLab's log, above all its warning before the idle limit."""
+        while True:
+            try:
+                for chunk in follow_task(self._session, f"{self._job}.0", "stderr", silent=True, tail=1):
+                    for notice in re.findall(r"(?m)^\[depalma: (.*)\]$", chunk.data.decode(errors="replace")):
+                        self._session.warn(clean(notice))
+                return
+            except NoLeader:
+                continue
+            except DepalmaError:  # The main thread reports a refusal.
+                return
 
     def _token(self) -> bytes:
         """Asks the task, so that exactly those who may enter it learn the token."""
