@@ -13,6 +13,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
+from depalma.ctl.commands.forward import forwarded_ports
 from depalma.ctl.failures import Failure
 from depalma.ctl.interruptions import attending
 from depalma.ctl.render.job_ending import FINAL, ending, exit_code
@@ -50,7 +51,7 @@ def run_interactive(session: CliSession, spec: dict[str, Any]) -> int:
     job = _submit_attached(session, spec)
     if job is None:
         return _run_in_exec_session(session, spec)
-    with attending(session, job, needs_us=True):
+    with attending(session, job, needs_us=True), forwarded_ports(session, job, spec, in_terminal=True):
         try:
             return attach_when_running(session, job, None, stays=False)
         except Failure as failure:
@@ -107,7 +108,7 @@ def _run_in_exec_session(session: CliSession, spec: dict[str, Any]) -> int:
 
     words = spec["argv"]
     job = post_job(session, spec | _ONCE | {"argv": ["/bin/sh", "-c", _HOLD, *words]})
-    with attending(session, job, needs_us=True):
+    with attending(session, job, needs_us=True), forwarded_ports(session, job, spec, in_terminal=True):
         if _await_start(session, job):
             run_in_task(session, job, None, ("/bin/sh", "-c", _ENTER, "sh", *words), wants_tty=True)
         return _tell_end(session, job)
