@@ -45,7 +45,7 @@ class CodeNames:
     async def check(self, command: AddCode | AppendCode, caller: Caller, state: ClusterState) -> None:
         """Returns if a user may add this entry. Errors: Problem not_authorised, bad_field; UnknownBlob."""
         try:  # of every kind: hosts do not get past an entry that they cannot unpack
-            members = await self._members(command.digest)
+            members = await self._members((isinstance(command, AppendCode) and command.chunked) or command.digest)
         except ArchiveError as error:
             raise Problem("bad_field", f"digest: {error}; allowed: what `depalmactl code add` packs") from None
         wanted = _importable([command.name]).union(members if command.kind == "wheel" else ())
@@ -76,7 +76,7 @@ class CodeNames:
                 continue
             if entry.kind == "wheel" and entry.digest not in self._in_wheel:
                 try:
-                    self._in_wheel[entry.digest] = await self._members(entry.digest)
+                    self._in_wheel[entry.digest] = await self._members(entry.blob)
                 except (ArchiveError, UnknownBlob):
                     self._in_wheel[entry.digest] = frozenset()  # no host can unpack it either
             for name in _importable([entry.name]).union(self._in_wheel[entry.digest] if entry.kind == "wheel" else ()):

@@ -12,11 +12,18 @@ from depalma.blobs.errors import BadBlob, NoRoom, UnknownBlob
 from depalma.blobs.host_links import HostLink, HostLinks
 from depalma.blobs.shared_tasks import SharedTasks
 from depalma.model.blob_protocol import Drop, Keep, Release
+from depalma.model.features import LEVEL_0_4
+from depalma.state.hosts import Host
 
 log = logging.getLogger(__name__)
 
 _REPAIRS_AT_ONCE = 4
 _DROP_S = 5.0
+
+
+def _is_on_loopback(host: Host) -> bool:
+    """An agent that has not connected yet is taken to be like the others."""
+    return host.facts is None or host.facts.address.startswith("127.") or host.facts.address in ("::1", "localhost")
 
 
 class HostCopies:
@@ -36,9 +43,17 @@ class HostCopies:
         """Returns the connected hosts that have a durable copy."""
         return [link for link in self._links.holders(digest) if link.keeps(digest)]
 
-    def count(self, digest: str) -> int:
-        """Returns the number of durable copies, without those on hosts that are being drained."""
-        return sum(self._stays(link.host) for link in self.keepers(digest))
+    def count(self, digest: str, without: str = "") -> int:
+        """Returns how many machines have a durable copy, without one host and those that are being drained."""
+        hosts = (link.host for link in self.keepers(digest) if link.host != without)
+        return len({self._machine(host) for host in hosts if self._stays(host)})
+
+    def _machine(self, name: str) -> str:
+        """Returns what is equal for agents that would be lost together."""
+        hosts = self._links.state().hosts
+        if name not in hosts or all(map(_is_on_loopback, hosts.values())):
+            return name  # in a local cluster each agent plays a machine
+        return hosts[name].identity.machine or name
 
     def needed_from(self, host: str) -> list[str]:
         """Returns the blobs that would have too few copies without a host."""
@@ -46,10 +61,12 @@ class HostCopies:
         if link is None:
             return []
         kept = (digest for digest in link.blobs if link.keeps(digest) and digest not in self._unreferenced_since)
-        return [digest for digest in kept if self.count(digest) - self._stays(host) < self.wanted]
+        return [digest for digest in kept if self.count(digest, without=host) < self.wanted]
 
     def drain_obstacle(self, host: str) -> str:
         """Returns why a host cannot be switched off yet; empty if no blob depends on it."""
+        if self._links.state().feature_level < LEVEL_0_4:
+            return ""
         if self._links.of(host) is None and host in self._links.awaited():
             return "its agent has not yet said which data it keeps"
         needed = self.needed_from(host)
@@ -62,16 +79,20 @@ class HostCopies:
         host = self._links.state().hosts.get(name)
         return host is not None and host.drain is None and not host.removing
 
-    def candidates(self, digest: str, size_bytes: int) -> list[HostLink]:
-        """Returns the hosts that could keep a blob, the best first."""
+    def candidates(self, digest: str, size_bytes: int, failed: Collection[str] = ()) -> list[HostLink]:
+        """Returns the hosts that could keep a blob, one for each machine, the best first."""
         hosts = self._links.state().hosts
 
         def rank(link: HostLink) -> tuple[bool, bool, bool, int]:
             is_owner_there = hosts[link.host].presence is not None
             return not link.keeps(digest), digest not in link.blobs, is_owner_there, -link.room_bytes
 
-        staying = (link for link in self._links.connected() if self._stays(link.host))
-        return sorted((link for link in staying if link.keeps(digest) or link.room_bytes >= size_bytes), key=rank)
+        staying = (link for link in self._links.connected() if self._stays(link.host) and link.host not in failed)
+        by_machine: dict[str, HostLink] = {}
+        for link in sorted(staying, key=rank):
+            if link.keeps(digest) or link.room_bytes >= size_bytes:
+                by_machine.setdefault(self._machine(link.host), link)
+        return list(by_machine.values())
 
     def shortage(self, size_bytes: int, found: int, errors: Collection[Exception] = ()) -> BadBlob:
         """Returns the error for a blob that only `found` hosts can keep: NoRoom, unless waiting may help."""
@@ -80,9 +101,13 @@ class HostCopies:
             f"of the {self.wanted} hosts that must keep them instead (copies, host_data_bytes) can"
         )
         message += "".join(f"; {error}" for error in list(errors)[:3])
-        absent = [name for name in self._links.state().hosts if not (self._links.of(name) and self._stays(name))]
+        hosts = self._links.state().hosts
+        absent = [name for name in hosts if not (self._links.of(name) and self._stays(name))]
+        machines = set(map(self._machine, hosts))
+        if len(machines) < len(hosts):
+            message += "; hosts on one machine count as one"
         failed_for_now = [error for error in errors if not isinstance(error, NoRoom)]
-        if found + len(absent) + len(failed_for_now) < self.wanted:
+        if min(len(machines), found + len(absent) + len(failed_for_now)) < self.wanted:
             return NoRoom(message)
         if absent:
             message += f"; not connected or drained: {', '.join(absent[:5])}"
@@ -110,8 +135,9 @@ class HostCopies:
             await self._links.wait_for_hosts()
         # Hosts that are known to keep it are asked too: an order to drop it may be on its way to them.
         while len(confirmed) < self.wanted:
-            candidates = self.candidates(digest, size_bytes)
-            untried = [link for link in candidates if link not in confirmed and link.host not in errors]
+            covered = {self._machine(link.host) for link in confirmed}
+            candidates = self.candidates(digest, size_bytes, failed=errors)
+            untried = [link for link in candidates if self._machine(link.host) not in covered]
             if not untried:
                 raise self.shortage(size_bytes, len(confirmed), errors.values())
             await asyncio.gather(*map(keep_on, untried[: self.wanted - len(confirmed)]))

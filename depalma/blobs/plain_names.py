@@ -1,4 +1,4 @@
-"""Second names for chunked blobs, for clients before 0.4, which verify what they download by its SHA-256.
+"""Second names for chunked blobs, for clients and agents before 0.4, which verify what they download by its SHA-256.
 
 Each name is a symbolic link to the blob's digest. All masters keep it while the blob is referenced, since a client may
 download a result hours after it was told of it.
@@ -52,21 +52,28 @@ class PlainNames:
         self._digests = {link.name: os.readlink(link) for link in self._directory.iterdir() if link.is_symlink()}
         self._names = {digest: name for name, digest in self._digests.items()}
 
-    def resolve(self, name: str) -> str:
+    def resolve(self, name: str, *, for_agent: bool) -> str:
         """Returns the digest of the chunked blob that a name stands for, or else the name itself."""
-        return name if self._blobs.has(name) else self._digests.get(name, name)
+        for entry in self._blobs.state().code:  # these names are in the state, and so on every master
+            if entry.digest == name:
+                return entry.blob
+        return name if for_agent or self._blobs.has(name) else self._digests.get(name, name)
 
     async def rename(self, payload: Payload | None) -> Payload | None:
         """Returns a payload under its SHA-256. One that cannot be read stays as it is, and its download fails."""
         if payload is None or not is_chunked(payload.digest):
             return payload
-        digest = payload.digest
+        try:
+            return Payload(digest=await self.name_of(payload.digest), size_bytes=payload.size_bytes)
+        except (UnknownBlob, BadBlob) as error:
+            log.warning("blob %s cannot be named for an older client: %s", payload.digest, error)
+            return payload
+
+    async def name_of(self, digest: str) -> str:
+        """Returns the SHA-256 of a chunked blob. Errors: UnknownBlob, BadBlob."""
         if digest not in self._names:
-            try:
-                await self._blobs.tasks.run(("name", digest), lambda: self._compute(digest))
-            except (UnknownBlob, BadBlob) as error:
-                log.warning("blob %s cannot be named for an older client: %s", digest, error)
-        return Payload(digest=self._names.get(digest, digest), size_bytes=payload.size_bytes)
+            await self._blobs.tasks.run(("name", digest), lambda: self._compute(digest))
+        return self._names[digest]
 
     async def _compute(self, digest: str) -> None:
         manifest = await self._blobs.read_chunked(digest, methodcaller("manifest", digest))

@@ -37,7 +37,7 @@ from depalma.client.core import DEADLINE_S, PATIENCE_S, core_of
 from depalma.client.exec import ExecResult
 from depalma.client.executor import Executor
 from depalma.client.functions import Function
-from depalma.client.futures import LoneFuture
+from depalma.client.futures import LoneFuture, PendingFutures
 from depalma.client.graphs import JobGraph, expect_notices, resolved, with_projects
 from depalma.client.http.transport import Exchange, Request, Response, SendTo, Wait
 from depalma.client.job import TaskOutcome
@@ -114,6 +114,7 @@ class AsyncClient(
         #: for each event loop its connections, and what closes them
         self._sessions: dict[asyncio.AbstractEventLoop, tuple[aiohttp.ClientSession, AsyncGenerator[None, None]]] = {}
         self._closed = False
+        self._unanswered_calls = 0
 
     # ------------------------------------------------------------ work
 
@@ -122,16 +123,42 @@ class AsyncClient(
     @overload
     async def submit(self, fn: str, /, *args: Any, **kwargs: Any) -> asyncio.Future[Any]: ...
     async def submit(self, fn: Function, /, *args: Any, **kwargs: Any) -> asyncio.Future[Any]:
-        """Runs `fn(*args, **kwargs)`; returns its future, to be awaited. Cancelling it cancels the job."""
+        """Runs `fn(*args, **kwargs)`; returns its future, to be awaited. Cancelling it cancels the job.
+
+        Calls in quick succession are sent together in the background, as by `Client.submit`; `flush` waits for that.
+        """
         option_checks.of_call(fn, kwargs)
         prepared = specs.function_job(fn, [(args, kwargs)], options={})
         future = LoneFuture(self._core, self._core.cancel_soon)
-        await self._await_sources(prepared.pickles)
+        await asyncio.sleep(0)  # a burst may wait for nothing else, and must not starve the loop
+        await self._await_sources(prepared.pickles, sent_before=self._core.single_calls.pending)
         if self._core.single_calls.await_sources(prepared, future):
-            session = await self._prepared()
-            submitted = await self._run(calls.submit(await self._with_project(prepared, in_loop=True), session))
-            self._core.single_calls.watch(future, submitted, session)
+            await self._submit_single(await self._with_project(prepared, in_loop=True), future)
         return AsyncTaskFuture(future)
+
+    async def _submit_single(self, prepared: specs.PreparedJob, future: LoneFuture) -> None:
+        """Does what `SingleCalls.submit` does, without blocking the loop."""
+        single_calls = self._core.single_calls
+        overlaps = self._unanswered_calls > 0 or len(single_calls.pending) > 0
+        if single_calls.is_in_burst(prepared) and overlaps and not (lifetime.ending or self._closed):
+            if not single_calls.enqueue(prepared, future, may_wait=False):
+                await _in_thread(single_calls.enqueue, prepared, future)
+        else:
+            self._unanswered_calls += 1
+            try:
+                await self._flush_burst()  # it may have futures that this call needs
+                session = await self._prepared()
+                single_calls.watch(future, await self._run(calls.submit(prepared, session)), session)
+            except Exception:
+                single_calls.end_burst()
+                raise
+            finally:
+                self._unanswered_calls -= 1
+        single_calls.note_return()
+
+    async def _flush_burst(self) -> None:
+        if not self._core.single_calls.flush(0):
+            await _in_thread(self._core.single_calls.flush)
 
     async def map(
         self,
@@ -201,10 +228,11 @@ class AsyncClient(
         handle._watch(session, submitted.master)
         return handle
 
-    async def _await_sources(self, pickles: Iterable[bytes]) -> None:
-        """Waits until the executors' futures in these calls are submitted, which would otherwise block the loop."""
+    async def _await_sources(self, pickles: Iterable[bytes], sent_before: PendingFutures | None = None) -> None:
+        """Waits until the futures in these calls have tasks, but for those `sent_before` them in any case."""
         futures = sources.futures_in(pickles)
         sources.check_cluster(futures, self._core.endpoints)
+        futures = [future for future in futures if future._pending is not sent_before]
         if not all(future.running() or future.done() for future in futures):
             await _in_thread(sources.first_unsent, futures, {})
 
@@ -311,6 +339,10 @@ class AsyncClient(
 
     # ------------------------------------------------------------ life
 
+    async def flush(self) -> None:
+        """Returns when the cluster has every call that was submitted so far, or its future has failed."""
+        await _in_thread(self._sync.flush)
+
     async def close(self) -> None:
         """Closes the connections. Work on the cluster goes on."""
         self._closed = True
@@ -336,6 +368,7 @@ class AsyncClient(
         return await api_call.run_async(call, self._call)
 
     async def _call(self, request: Request) -> Response:
+        await self._flush_burst()
         clock = asyncio.get_running_loop().time
         exchange = Exchange(self._sync.endpoints, request, now=clock(), deadline_s=self._deadline_s)
         while True:

@@ -1,4 +1,4 @@
-"""Sends the calls of `Client.submit`, each a job of its own.
+"""Sends the calls of `Client.submit` and the bursts of `AsyncClient.submit`, each a job of its own.
 
 A call is sent by its caller, who gets its errors, and has its job when `submit` returns. That costs a commit each, so
 a thread that submits in a tight loop does not wait: its calls go together, as a graph. Whatever could
@@ -80,23 +80,39 @@ class SingleCalls:
         """Makes the job of a future. Errors, unless the call is part of a burst: NoLeader, Rejected."""
         if not self.await_sources(prepared, future):
             return
-        streak = self._streak
-        if self._newest is None and time.monotonic() - streak.last_at > BURST_GAP_S:
-            streak.calls = 0
         overlaps = len(self.pending) > 0  # who waits for each result gains nothing
-        pickles = prepared.pickles
-        size_bytes = sum(map(len, pickles))
-        if overlaps and streak.calls >= BURST_CALLS and size_bytes < BATCH_BYTES and not at_once:
-            self._enqueue((prepared, future), size_bytes)
+        if self.is_in_burst(prepared) and overlaps and not at_once:
+            self.enqueue(prepared, future)
         else:
             self.flush()
             session = self._stream.prepare()
             # Beside large data the question costs little, and restores what the masters have lost.
-            has_data = any(isinstance(one, Packed) and one.blobs for one in pickles)
+            has_data = any(isinstance(one, Packed) and one.blobs for one in prepared.pickles)
             submission = calls.submit(prepared, session, None if has_data else self._confirmed_code)
-            self.watch(future, api_call.run(submission, self._socket.call), session)
+            try:
+                submitted = api_call.run(submission, self._socket.call)
+            except Exception:
+                self.end_burst()
+                raise
+            self.watch(future, submitted, session)
+        self.note_return()
+
+    def is_in_burst(self, prepared: PreparedJob) -> bool:
+        """Counts a call of this thread, and returns whether it may go in a batch."""
+        streak, now = self._streak, time.monotonic()
+        if self._newest is None and now - streak.last_at > BURST_GAP_S:
+            streak.calls = 0
         streak.calls += 1
-        streak.last_at = time.monotonic()
+        streak.last_at = now
+        return streak.calls > BURST_CALLS and sum(map(len, prepared.pickles)) < BATCH_BYTES
+
+    def note_return(self) -> None:
+        """Keeps the time that a call has taken from counting as a pause of its thread."""
+        self._streak.last_at = time.monotonic()
+
+    def end_burst(self) -> None:
+        """Makes the next calls wait for their answers, so that they raise the errors."""
+        self._streak = _Streak()
 
     def await_sources(self, prepared: PreparedJob, future: LoneFuture) -> bool:
         """Waits until the futures in a call have tasks, or are ahead of it in a burst. If one will never have a task,
@@ -135,18 +151,23 @@ class SingleCalls:
         batch = self._newest
         return batch is None or batch.answered.wait(timeout_s)
 
-    def _enqueue(self, call: _Call, size_bytes: int) -> None:
+    def enqueue(self, prepared: PreparedJob, future: LoneFuture, *, may_wait: bool = True) -> bool:
+        """Adds a call to the next batch. Returns False if that is full and the caller must not wait."""
+        size_bytes = sum(map(len, prepared.pickles))
         with self._changed:
             while (batch := self._newest) is not None and not batch.taken and batch.is_full:
+                if not may_wait:
+                    return False
                 self._changed.wait()
             if batch is None or batch.taken:
                 batch = self._newest = _Batch()
-            call[1]._answered = batch.answered
-            batch.calls.append(call)
+            future._answered = batch.answered
+            batch.calls.append((prepared, future))
             batch.size_bytes += size_bytes if size_bytes < INLINE_LIMIT_BYTES else max(size_bytes, _BLOB_BYTES)
-            self.pending.add(call[1])
+            self.pending.add(future)
             if len(batch.calls) == 1:
                 self._sender.submit(partial(self._send, batch))
+        return True
 
     def _send(self, batch: _Batch) -> None:
         with self._changed:
@@ -169,7 +190,7 @@ class SingleCalls:
             submission = calls.submit_many([prepared for prepared, _ in batch], session, together)
             jobs = api_call.run(submission, self._connections.call)
         except Exception as error:  # any error belongs to the futures of these calls
-            self._streak = _Streak()  # the next call waits for its answer, and raises
+            self.end_burst()
             if isinstance(error, Rejected) and len(batch) > 1 and error.code != FORGOTTEN:
                 for call in batch:  # nothing was done, and perhaps only one is to blame
                     self._send_together([call])

@@ -239,6 +239,7 @@ class AgentSessions:
         self.by_host[hello.host] = session
         self.capacity_version += 1
         self._leases.heard(hello.host, self._context.clock())
+        self.review.note_connection(hello.host)
         self._reconcile(session, hello)
         self.health.told(session, hello.health)
         log.info("agent of host %s connected (incarnation %s)", hello.host, hello.incarnation)

@@ -24,6 +24,7 @@ class Cause(NamedTuple):
 
 HANGING = Cause("a file system that hangs", is_typical=True)
 UNPREPARED = Cause("inputs or code that cannot be put there", is_typical=True, has_begun=False)
+NO_ROOM = Cause("data that its disk has no room for", is_typical=True, has_begun=False)
 _MISSING_PROGRAM = "a missing program or interpreter"
 _SYMPTOMS = {
     "a full disk": ("No space left on device", "Disk quota exceeded"),
@@ -38,6 +39,7 @@ _SYMPTOMS = {
 _SIGILL = 4
 #: How agents begin to say that they could not fetch or unpack something (agent/files/task_data.py).
 _NEED = re.compile(r"stage:|tree:|[0-9a-f]{20}: ")
+_FULL = re.compile("has no room for|No space left|Disk quota exceeded")
 _NOT_STARTED = ("the command cannot be started", "its argument cannot be written", "no worker process could be started")
 
 
@@ -49,8 +51,8 @@ def duration_s(report: Report) -> float:
 def cause_of(report: Report, stderr: str = "") -> Cause | None:
     """Returns the cause; None if the attempt did not fail, or by a limit or input of its job."""
     error = report.error
-    if report.outcome == "returned":
-        return UNPREPARED if _NEED.match(error) else None
+    if report.outcome == "returned" and _NEED.match(error):
+        return NO_ROOM if _FULL.search(error) else UNPREPARED
     if report.outcome == "timed_out":
         return HANGING if "hangs in the kernel" in error or "it had not begun" in error else None
     lost_output = report.error_code == "bad_outputs" and OUTPUT_NOT_WRITTEN in error  # as on a failed disk

@@ -18,7 +18,9 @@ from depalma.leader.failure_attribution import (
     hosts_at_fault,
     past_attempts,
 )
-from depalma.leader.failure_causes import HANGING, QUICK_S, UNPREPARED, Cause, cause_of, duration_s
+from depalma.leader.failure_causes import HANGING, NO_ROOM, QUICK_S, UNPREPARED, Cause, cause_of, duration_s
+from depalma.leader.no_room import NoRoomRecord
+from depalma.leader.task_blobs import AGENT_TOO_OLD
 from depalma.leader.task_failures import FailureReader
 from depalma.leader.task_messages import TaskMessages
 from depalma.model import AttemptRef, Report
@@ -51,6 +53,7 @@ class FailureReview:
         self._sessions = sessions
         self.attribution = FailureAttribution()
         self.pauses = Pauses()
+        self._no_room = NoRoomRecord()
         self.not_counted_total = 0
         self._chosen_last: dict[str, AgentSession] = {}  #: until the next success anywhere
 
@@ -63,21 +66,33 @@ class FailureReview:
         for report in reports if attribution.jobs else ():
             if report.job in attribution.jobs:
                 attribution.note_success(self._context.state.jobs[report.job], report.task, host)
+                self._no_room.note_success(report.job, host)
+
+    def note_connection(self, host: str) -> None:
+        """Lets jobs back that were too new for a host's agent: it may have been upgraded."""
+        for job in self.pauses.by_job:
+            if self.pauses.hosts_of(job).get(host) == AGENT_TOO_OLD:
+                self.pauses.let_back(job, host)
 
     async def reviewed(self, session: AgentSession, reports: tuple[Report, ...]) -> tuple[Report, ...]:
         """Returns the reports as they are to be recorded. It may wait a moment for how their jobs fare elsewhere."""
         problem = session.unhealthy  # an agent tells it before the failures that come of it
         causes = await self._causes(reports)
-        began_s, failures = self._context.clock(), []
+        began_s, failures, recorded = self._context.clock(), [], list(reports)
         for place, (report, cause) in enumerate(zip(reports, causes, strict=True)):
             job = self._job(session, (report.job, report.task, report.attempt))
             if job is not None and report.outcome == "succeeded":
                 self.note_successes(session.host, (report,))
+            elif job is not None and report.outcome == "returned" and report.error == AGENT_TOO_OLD:
+                self.pauses.keep_away(job.id, session.host, began_s + HOST_PAUSE[-1], AGENT_TOO_OLD)
+            elif job is not None and cause is NO_ROOM and (failure := self._if_no_host_has_room(session, job, report)):
+                recorded[place] = failure
+                if job.spec.retries:
+                    self._pause_task(job, report)
             elif job is not None and (cause or report.outcome == "failed"):
                 failures.append((place, job, cause))
                 if cause and not problem and _is_evidence(job, report, cause):
                     self.attribution.note_failure(job, session.host, cause, began_s)
-        recorded = list(reports)
         verdicts: dict[tuple[int, Cause, bool], Verdict] = {}
         for place, job, cause in failures:
             report, why = reports[place], ""
@@ -95,6 +110,11 @@ class FailureReview:
             else:
                 self._pause_task(job, report)
         return tuple(recorded)
+
+    def _if_no_host_has_room(self, session: AgentSession, job: Job, report: Report) -> Report | None:
+        if session.unhealthy:  # its disk is full for every job, and will be mended
+            return None
+        return self._no_room.failure(job, report, session.host, self._context.state.hosts, self._context.clock())
 
     def move_hanging(self, session: AgentSession, refs: Sequence[AttemptRef]) -> None:
         """Moves attempts that hang on a file system, if they may fare better elsewhere."""
@@ -121,7 +141,7 @@ class FailureReview:
     def forget_ended(self) -> None:
         """Forgets jobs that have ended, and hosts that are gone."""
         state = self._context.state
-        for known in (self.attribution.jobs, self.pauses.by_job):
+        for known in (self.attribution.jobs, self.pauses.by_job, self._no_room.by_job):
             for job in [job for job in known if job not in state.jobs or state.jobs[job].is_final]:
                 del known[job]
         for host in self.attribution.hosts.keys() - state.hosts.keys():
@@ -193,20 +213,20 @@ class FailureReview:
         # A bad host is the emptiest one, and would get all retries.
         is_repeated = any(past.host == name and past.state == "failed" for past in past_attempts(job, report.task))
         is_retried = job.spec.retries and (cause.is_typical or is_repeated)
-        if cause is UNPREPARED:  # its other tasks need the same
+        if cause in (UNPREPARED, NO_ROOM):  # its other tasks need the same
             earlier = self.attribution.record_of(job).on[name].streak - 1
             self.pauses.keep_away(job.id, name, now + _pause_s(TASK_PAUSE, earlier), cause.words)
-            self._try_other_hosts(job, name, now + _pause_s(TASK_PAUSE, report.attempt) + 1.0)
+            self._try_other_hosts(job, name, cause, now + _pause_s(TASK_PAUSE, report.attempt) + 1.0)
         elif is_retried and not job.queued and any(host.used < host.slots for host in self._others(job, name)):
             self.pauses.keep_away(job.id, name, now + _pause_s(TASK_PAUSE, report.attempt) + 1.0, cause.words)
         return ""
 
-    def _try_other_hosts(self, job: Job, name: str, until_s: float) -> None:
+    def _try_other_hosts(self, job: Job, name: str, cause: Cause, until_s: float) -> None:
         """Keeps a job from the hosts that could not prepare it, if it has not failed on all: disks differ in size."""
         failed_on = {host for host, tally in self.attribution.record_of(job).on.items() if tally.streak}
         if any(host.name not in failed_on for host in self._others(job, name)):
             for host in failed_on:
-                self.pauses.keep_away(job.id, host, until_s, UNPREPARED.words)
+                self.pauses.keep_away(job.id, host, until_s, cause.words)
 
     def _keep_away(self, session: AgentSession, job: Job, cause: Cause) -> None:
         """Keeps a job from a host, for longer each time, and takes back what waits there."""

@@ -15,6 +15,7 @@ from depalma.leader.agent_sessions import AgentSessions
 from depalma.leader.context import LeaderContext
 from depalma.leader.kept_workers import end_retired
 from depalma.model.protocol import Refused
+from depalma.state.commands import NoteCopies
 from depalma.state.hosts import Drain, Host
 
 log = logging.getLogger(__name__)
@@ -45,6 +46,15 @@ class HostReconciler:
         for name, host in list(self._context.state.hosts.items()):
             if host.drain is not None or host.removing:
                 self.reconcile(name)
+
+    def copied_drains(self) -> list[NoteCopies]:
+        """Returns the commands for the drains that need not wait for copies any longer."""
+        context = self._context
+        return [
+            NoteCopies(name, host.drain.at, context.wall())
+            for name, host in context.state.hosts.items()
+            if host.drain is not None and host.drain.awaits_copies and not context.blobs.copies.drain_obstacle(name)
+        ]
 
     def reconcile(self, name: str) -> None:
         """Sends the host's agent what it does not know yet."""

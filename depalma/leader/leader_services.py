@@ -203,6 +203,7 @@ class LeaderServices:
             # incarnation with a lease of its own.
             await asyncio.gather(*map(self._propose, self._silent_hosts()))
             await asyncio.gather(*map(self._propose, self.sessions.health.look()))
+            await asyncio.gather(*map(self._propose, self._host_reconciler.copied_drains()))
             self._host_reconciler.reconcile_all()
             if any(host.workers for host in self._context.state.hosts.values()):
                 await asyncio.gather(*map(self._propose, unneeded_workers(self._context.state, self._context.wall())))

@@ -16,10 +16,11 @@ from depalma.leader.context import LeaderContext
 from depalma.leader.data_locations import DataLocations
 from depalma.leader.job_outputs import job_outputs_for
 from depalma.leader.source_results import TABLE_LIMIT_BYTES, with_results, with_table_as_blob
-from depalma.leader.task_blobs import blobs_named
+from depalma.leader.task_blobs import AGENT_TOO_OLD, blobs_named, needs_chunks
 from depalma.model import INLINE_LIMIT_BYTES, AttemptRef, Payload
 from depalma.model.attachments import Table, attached_to, table_of
 from depalma.model.code_tree import CodeEntry
+from depalma.model.features import LEVEL_0_4
 from depalma.model.protocol import Assign, Assignment, JobTemplate, Kill
 from depalma.model.sources import Source
 from depalma.scheduler.data_locality import data_of
@@ -157,6 +158,8 @@ class TaskMessages:
         self._send(session, templates, live)
 
     def _send(self, session: AgentSession, templates: dict[int, JobTemplate], tasks: list[Assignment]) -> None:
+        if session.facts.feature_level < LEVEL_0_4:
+            tasks = self._without_unreadable(session, tasks)
         # The state would allow these too, but only after a scan of their jobs.
         for digest in blobs_named([template.spec for template in templates.values()], tasks):
             self.data_locations.allow(session.host, digest)
@@ -164,6 +167,16 @@ class TaskMessages:
             session.sent_jobs.clear()
         session.sent_jobs.update((job, template.revision) for job, template in templates.items())
         session.send(Assign(self.next_order(), self._context.term, tuple(templates.values()), tuple(tasks)))
+
+    def _without_unreadable(self, session: AgentSession, tasks: list[Assignment]) -> list[Assignment]:
+        """Has an older agent give back the tasks whose data it cannot read. The state cannot tell which these are."""
+        readable = []
+        for task in tasks:
+            if needs_chunks(self._context.state.jobs[task.job].spec, task):
+                self.kill(session, [(task.job, task.task, task.attempt)], outcome="returned", reason=AGENT_TOO_OLD)
+            else:
+                readable.append(task)
+        return readable
 
     def _template(self, session: AgentSession, job: Job) -> JobTemplate:
         state, job_id = self._context.state, job.id

@@ -19,7 +19,7 @@ COMMAND = "command"
 
 
 class CodeEntry(Struct, frozen=True, kw_only=True):
-    """One numbered entry of the code log; the archive itself is the blob named by `digest`."""
+    """One numbered entry of the code log; the archive itself is in the store, as `blob`."""
 
     index: int
     name: str
@@ -32,6 +32,13 @@ class CodeEntry(Struct, frozen=True, kw_only=True):
     argv: tuple[str, ...] = ()  #: of a command
     timeout_s: float = 0.0  #: of a command: it is killed then, and has failed; 0 = none
     rollback_of: int = 0  #: the whole tree is that of this index again; the other fields repeat that entry
+    #: The name of a large archive in the store. Agents before 0.4 ignore it, and the masters serve them by `digest`.
+    chunked: str = ""
+
+    @property
+    def blob(self) -> str:
+        """The digest under which the archive is stored."""
+        return self.chunked or self.digest
 
 
 def tree_at(entries: Sequence[CodeEntry], index: int) -> dict[str, CodeEntry]:

@@ -241,7 +241,7 @@ class ClusterState:
             return
         if host.removing:
             self.remove_host(host, at)
-        elif host.drain is not None and host.drain.done_at is None:
+        elif host.drain is not None and host.drain.done_at is None and not host.drain.awaits_copies:
             host.drain.done_at = at
             self.events.add("host.drained", at, host=host.name, detail={"reason": host.drain.reason})
 

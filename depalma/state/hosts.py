@@ -67,6 +67,7 @@ class Drain(Struct, array_like=True, gc=False):
     reason: str
     by: str
     done_at: float | None = None  #: since when nothing of the host's work is left
+    awaits_copies: bool = False  #: other hosts have yet to copy data that it keeps
 
 
 class OwnerPresence(Struct, frozen=True, array_like=True, gc=False):

@@ -258,7 +258,8 @@ def _check_host(state: ClusterState, host: Host, live: dict[AttemptRef, Attempt]
     over = host.incarnation in host.over
     _must(over == (host.state == "lost"), f"{name}: {host.state}, incarnation over: {over}")
     drain = host.drain
-    _must(drain is None or (drain.done_at is None) == bool(live), f"{name}: drain {drain} with {len(live)} attempts")
+    is_consistent = drain is None or (drain.done_at is None) == bool(live or drain.awaits_copies)
+    _must(is_consistent, f"{name}: drain {drain} with {len(live)} attempts")
     _must(not host.removing or bool(live), f"{name}: is being removed with nothing to wait for")
     _must((host.state == "down") == (not host.incarnation), f"{name}: {host.state} as {host.incarnation!r}")
     _must(0 <= host.code_index <= state.code_index, f"{name}: code index {host.code_index} is not in the log")

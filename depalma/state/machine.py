@@ -94,6 +94,7 @@ _HANDLERS: Final[dict[type[Command], _Handler]] = {
     commands.SetHost: host_settings.set_host,
     commands.RemoveHost: host_settings.remove_host,
     commands.DrainHost: draining.drain_host,
+    commands.NoteCopies: draining.note_copies,
     commands.UndrainHost: draining.undrain_host,
     commands.SetGroup: groups.set_group,
     commands.AddToGroup: groups.add_to_group,

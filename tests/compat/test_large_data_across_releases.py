@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import hashlib
+import os
+import zlib
 from pathlib import Path
 
 import pytest
 
-from tests.compat.mixed_cluster import MixedCluster
-from tests.compat.releases import Release
+from depalma.archive import pack
+from depalma.client import blobs
+from tests.compat.mixed_cluster import MixedCluster, wait_until
+from tests.compat.releases import Release, released, today
 from tests.compat.test_mixed_releases import client_and_cluster, old  # noqa: F401
 
 pytestmark = pytest.mark.long
@@ -33,3 +38,32 @@ def test_large_data_goes_there_and_back(client_and_cluster: tuple[Release, Relea
         cluster.start(theirs)
         where = {"DEPALMA_MASTERS": ",".join(cluster.urls), "DEPALMA_TOKEN_FILE": str(cluster.token_file)}
         mine.run("main.py", folder=tmp_path, **where)
+
+
+def test_an_older_agent_that_joins_later_gets_all_code_but_no_task_with_chunked_data(
+    tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
+) -> None:
+    data, package = os.urandom(2_000_000), tmp_path / "weights"
+    package.mkdir()
+    (package / "__init__.py").write_text("import os\ndef size(_): return os.path.getsize(__path__[0] + '/data')\n")
+    (package / "data").write_bytes(data)
+    with MixedCluster(tmp_path, today(), masters=1, agents=2) as cluster, cluster.client() as client:
+        cluster.start(today(), "m1", "h1")
+        wait_until(lambda: client._run(blobs.takes_chunks()), what="chunked blobs are allowed")
+        assert client.add_code(package).missing == ()
+        assert not list(tmp_path.glob("m1/blobs/??/*"))
+        assert client.code()[0].digest == hashlib.sha256(pack(package, None)[2]).hexdigest()
+        assert client.get("/v1/code/1/diff")["files"][0]["name"] == "weights"
+        client.roll_back_code(1)
+        job = client.map(zlib.crc32, [data], on_host="h2")
+
+        cluster.start(released("0.3", tmp_path_factory), "h2")
+
+        assert list(client.map("weights:size", [0], on_host="h2").wait(60).results()) == [len(data)]
+        wait_until(
+            lambda: client.get(f"/v1/jobs/{job.id}/why")["verdict"],
+            lambda verdict: "h2: large data that its agent is too old to read" in verdict,
+            what="`why` names the cause",
+        )
+        cluster.exchange("h2", today())
+        assert list(job.wait(60).results()) == [zlib.crc32(data)]

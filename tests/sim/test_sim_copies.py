@@ -12,6 +12,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 import pytest
+from msgspec.structs import replace
 
 from depalma import __version__
 from depalma.blobs.errors import BadBlob
@@ -20,6 +21,7 @@ from depalma.blobs.host_links import HostLink, HostLinks
 from depalma.leader.data_locations import DataLocations
 from depalma.model import HostFacts
 from depalma.model.blob_protocol import Call, Drop, Holding, Holdings, Keep, Release, Reply
+from depalma.model.identity import HostIdentity
 from depalma.state.cluster_state import ClusterState
 from depalma.state.hosts import Drain, Host
 from depalma.testing.clock import ManualClock, Timeline
@@ -92,14 +94,14 @@ class Connection:
 
 
 class Lab:
-    """Five hosts, a leader, and users who store the same few blobs again and again."""
+    """Five hosts on four machines, a leader, and users who store the same few blobs again and again."""
 
     def __init__(self, seed: int, loop: SimLoop) -> None:
         self.loop, self.chance = loop, random.Random(seed)
         self.state = ClusterState()
         self.machines = [Machine(Host(f"h{number}", (), {}, 0, 1, 0, 0.0)) for number in range(5)]
-        for machine in self.machines:
-            machine.host.facts, machine.host.state = FACTS, "up"
+        for machine, hardware in zip(self.machines, "aabcd", strict=True):
+            machine.host.facts, machine.host.state = replace(FACTS, identity=HostIdentity(machine=hardware)), "up"
             self.state.hosts[machine.host.name] = machine.host
         self.referenced: set[str] = set()
         self.excused: set[str] = set()  #: blobs of which a copy was lost with a disk, and may not be back yet
@@ -108,7 +110,7 @@ class Lab:
         self.elect()
 
     def kept(self, digest: str) -> int:
-        return sum(machine.disk.get(digest, False) for machine in self.machines)
+        return len({machine.host.identity.machine for machine in self.machines if machine.disk.get(digest)})
 
     def check(self) -> None:
         for digest in self.referenced:

@@ -179,12 +179,21 @@ def test_a_lost_copy_is_made_again(cluster: LocalCluster, client: Client, ctl: C
 def test_a_drain_waits_for_another_copy(cluster: LocalCluster, client: Client) -> None:
     data = _random.randbytes(FOR_HOSTS)
     submit_checksum(client, client._run(blobs.upload(data)), hold=True)
-    drained = min(files_of(cluster, data, ".kept"))
+    drained, other = files_of(cluster, data, ".kept")
+    (third,) = {"h1", "h2", "h3"} - {drained, other}
+    cluster.kill(third)
 
-    client.drain_host(drained)
+    def announced() -> list[str]:
+        return [event.host for event in client.events() if event.kind == "host.drained"]
+
+    assert "copy its data" in client.drain_host(drained).reason
+    assert announced() == []
+
+    cluster.restart(third)
     assert client.wait_drained(drained, 60).state == "drained"
 
-    assert len(files_of(cluster, data, ".kept").keys() - {drained}) == 2
+    assert files_of(cluster, data, ".kept").keys() >= {other, third}
+    assert announced() == [drained]
     client.undrain_host(drained)
 
 

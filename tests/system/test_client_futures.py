@@ -112,6 +112,29 @@ def test_calls_of_a_burst_share_commits_and_are_there_for_who_looks(client: Clie
         assert client.job(future.job_id).wait(60).state == "cancelled"
 
 
+@pytest.mark.usefixtures("bursts")
+@pytest.mark.parametrize("is_gathered", [False, True], ids=["a chain in a loop", "gathered"])
+async def test_the_async_client_has_bursts_too(
+    cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch, is_gathered: bool
+) -> None:
+    monkeypatch.setattr("depalma.client.single_calls.BATCH_CALLS", 20)
+    async with AsyncClient(cluster.masters, token_file=cluster.token_file) as client:
+        pending = await client.submit(time.sleep, FOR_EVER)
+        if is_gathered:
+            futures = await asyncio.gather(*(client.submit(sum, [n, 1]) for n in range(80)))
+        else:
+            futures = [await client.submit(sum, [0, 1])]
+            for _ in range(79):
+                futures.append(await client.submit(sum, [futures[-1], 1]))
+        *views, before = await client.jobs(limit=81)
+
+        assert before.name == "sleep"
+        assert len({view.submitted_at for view in views}) < len(views)
+        assert await asyncio.gather(*futures) == list(range(1, 81))
+        pending.cancel()
+        assert (await (await client.job(before.id)).wait(60)).state == "cancelled"
+
+
 def test_an_async_client_goes_on_in_the_next_loop(cluster: LocalCluster) -> None:
     client = AsyncClient(cluster.masters, token_file=cluster.token_file)
     job = asyncio.run(client.map(abs, [-1], hold=True))

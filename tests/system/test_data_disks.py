@@ -13,6 +13,7 @@ import pytest
 
 from depalma import Client, LocalCluster
 from depalma.client import blobs
+from depalma.errors import DepalmaError
 from tests.support.directories import contents_of, write_files
 from tests.system.calm import START_S, STEADY
 
@@ -78,6 +79,23 @@ def test_hosts_whose_disks_are_full_give_the_task_to_another(
 
     assert "data set big: [Errno 28] No space left" in cluster.log("h2")
     wait_until(lambda: not list(cluster.directory.glob("h2/trees/*/*")))
+
+
+def test_a_job_whose_data_fits_on_no_host_fails_and_says_why(
+    cluster: LocalCluster, client: Client, tmp_path: Path, mount_small_disk: Call
+) -> None:
+    mount_small_disk(cluster.directory / "h2" / "trees")
+    mount_small_disk(cluster.directory / "h3" / "blobs" / "cache")
+    for host in ("h2", "h3"):
+        client.set_host(host, labels={"disk": "small"})
+    add(client, "huge", tmp_path, 3 * MIB)
+
+    job = client.command(["true"], data="huge", labels=["disk=small"], array="0-5")
+    job.wait(120)
+
+    assert job.view().state == "failed"
+    with pytest.raises(DepalmaError, match=r"its data fits on no host \(tried: h2, h3\).*data set huge"):
+        list(job.results())
 
 
 def test_a_download_to_a_full_disk_fails_and_can_be_resumed(

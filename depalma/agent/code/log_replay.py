@@ -230,13 +230,13 @@ class CodeLogReplay:
         """Fetches the archives of a tree that are missing or were changed; returns whether there were any."""
         loop = asyncio.get_running_loop()
         touched = False
-        for digest in sorted({entry.digest for entry in tree.values()}):
+        for digest, blob in sorted({(entry.digest, entry.blob) for entry in tree.values()}):
             if await loop.run_in_executor(None, self.folder.is_sound, digest):
                 continue
             touched = True
             archive = self.folder.root / f"archive-{digest}"
             try:
-                await self._blobs.fetch(digest, archive, for_s=_FETCH_FOR_S)
+                await self._blobs.fetch(blob, archive, for_s=_FETCH_FOR_S)
                 await loop.run_in_executor(None, self.folder.add, archive, digest)
             finally:
                 archive.unlink(missing_ok=True)

@@ -47,9 +47,7 @@ async def put_here(api: Api, request: web.Request) -> web.StreamResponse:
 
 async def get(api: Api, request: web.Request) -> web.StreamResponse:
     """Sends a blob, fetched from another master if necessary. Supports ranges; `check=1` verifies the digest first."""
-    digest = digest_in(request)
-    if api.caller.role != "agent":
-        digest = api.services.blobs.plain_names.resolve(digest)
+    digest = api.services.blobs.plain_names.resolve(digest_in(request), for_agent=api.caller.role == "agent")
 
     async def respond() -> web.StreamResponse:
         if query_choice(request, "check", ("1",)) and not is_chunked(digest):  # chunks are verified anyway

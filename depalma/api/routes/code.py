@@ -25,6 +25,7 @@ from depalma.api.submission import check_digest, require_blob
 from depalma.leader.change_notifier import CODE, HOSTS
 from depalma.model import CodeView
 from depalma.model.code_tree import ARCHIVE_KINDS, COMMAND, CodeEntry, command_digest
+from depalma.model.digests import is_chunked
 from depalma.security.joining import is_signed
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AddCode, AppendCode
@@ -58,9 +59,14 @@ async def add(api: Api, request: web.Request) -> web.StreamResponse:
         needs_bytes = await require_blob(wanted.requirements, 0, "requirements", api.services.blobs)
         if needs_bytes > _MAX_REQUIREMENTS_BYTES:
             raise bad_field("requirements", f"{needs_bytes} bytes", f"at most {_MAX_REQUIREMENTS_BYTES} bytes")
-    key, values = idempotency_key(request), (wanted.name, wanted.kind, wanted.digest, size, wanted.by, now())
-    if wanted.requirements or wanted.kind == "wheel":
-        return await _append(api, request, AppendCode(key, *values, wanted.requirements))
+    sha256, chunked = wanted.digest, ""
+    if is_chunked(wanted.digest):
+        # No host can work without the whole log, so the masters and their backups keep it even beyond their budget.
+        await api.services.blobs.fetch(wanted.digest)
+        sha256, chunked = await api.services.blobs.plain_names.name_of(wanted.digest), wanted.digest
+    key, values = idempotency_key(request), (wanted.name, wanted.kind, sha256, size, wanted.by, now())
+    if chunked or wanted.requirements or wanted.kind == "wheel":
+        return await _append(api, request, AppendCode(key, *values, wanted.requirements, chunked=chunked))
     return await _append(api, request, AddCode(key, *values))
 
 

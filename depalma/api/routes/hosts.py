@@ -78,9 +78,10 @@ def view_of(api: Api, host: Host) -> HostView:
 
 
 def _copies_obstacle(api: Api, host: Host) -> str:
-    """A host without tasks is drained for the state, which does not know where the copies of blobs are."""
+    """Only the leader knows where copies are. A drained host is needed again if another one is lost afterwards."""
     blobs = api.services.blobs
-    return blobs.copies.drain_obstacle(host.name) if blobs.leads and host.shown_state == "drained" else ""
+    is_emptied = host.state == "up" and host.drain is not None and not host.attempts
+    return blobs.copies.drain_obstacle(host.name) if blobs.leads and is_emptied else ""
 
 
 def _outliving(api: Api, host: Host) -> int:
@@ -242,8 +243,9 @@ async def drain(api: Api, request: web.Request) -> web.StreamResponse:
         if wrong := range_problem("deadline_s", wanted.deadline_s, 0, MAX_DEADLINE_S):
             raise Problem(wrong.code, wrong.message)
         deadline_at = now() + wanted.deadline_s
-    applied = await api.execute(DrainHost(idempotency_key(request), name, deadline_at, now(), wanted.reason, wanted.by))
-    return _host(api, request, name, applied)
+    awaits_copies = bool(api.services.blobs.copies.drain_obstacle(name))
+    command = DrainHost(idempotency_key(request), name, deadline_at, now(), wanted.reason, wanted.by, awaits_copies)
+    return _host(api, request, name, await api.execute(command))
 
 
 async def undrain(api: Api, request: web.Request) -> web.StreamResponse:

@@ -65,7 +65,7 @@ async def diff(api: Api, request: web.Request) -> web.StreamResponse:
 
 async def _changes(api: Api, name: str, old: CodeEntry | None, new: CodeEntry | None) -> list[FileChange]:
     blobs, changes = api.services.blobs, []
-    digests = [entry.digest if entry else "" for entry in (old, new)]
+    digests = [entry.blob if entry else "" for entry in (old, new)]
     if digests[0] != digests[1]:
         before, after = [await blobs.fetch(digest) if digest else None for digest in digests]
         changes += await asyncio.to_thread(archive_changes, name, before, after)

@@ -129,7 +129,10 @@ def packed_code(
 def add_code(name: str, kind: str, archive: bytes, requirements: bytes, timeout_s: float) -> ApiCall[CodeVersion]:
     """Appends to the code log and waits until every live host has the entry, at most `timeout_s`; `missing` names the
     hosts that do not have it by then."""
-    body = {"name": name, "kind": kind, "digest": (yield from upload(archive)), "size_bytes": len(archive)}
+    from depalma.client import blobs  # loads the hash library
+
+    stored = yield from blobs.upload(archive)
+    body = {"name": name, "kind": kind, "digest": stored.digest, "size_bytes": len(archive)}
     if requirements:
         body["requirements"] = yield from upload(requirements)
     return (yield from _appended("/v1/code", {**body, "by": login_name()}, timeout_s))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 import shlex
 import sys
 import time
@@ -108,6 +107,7 @@ def code_add(ctx: click.Context, path: Path, name: str | None, requirements: Pat
     session = ctx.find_object(CliSession)
     assert session is not None
     from depalma.archive import ArchiveError, pack
+    from depalma.client import blobs
     from depalma.model.requirements import BadRequirements, as_sent, check
 
     needs, needs_digest = b"", ""
@@ -118,12 +118,10 @@ def code_add(ctx: click.Context, path: Path, name: str | None, requirements: Pat
             needs_digest = check(needs, str(requirements))
     except (ArchiveError, BadRequirements) as error:
         raise click.UsageError(str(error), ctx) from error
-    digest = hashlib.sha256(archive).hexdigest()
-    session.put_blob(digest, archive)  # Not in chunks: an older agent that joins later must read the whole log.
     body: dict[str, Any] = {
         "name": packed_name,
         "kind": kind,
-        "digest": digest,
+        "digest": session.run(blobs.upload(archive)).digest,
         "size_bytes": len(archive),
         "by": login_name(),
     }

@@ -27,6 +27,7 @@ from depalma.state.commands.hosts import (
     JoinHost,
     LoseAttempts,
     NoteCards,
+    NoteCopies,
     NoteOwner,
     RemoveGroup,
     RemoveHost,
@@ -136,6 +137,7 @@ __all__ = [
     "LagCode",
     "LoseAttempts",
     "NoteCards",
+    "NoteCopies",
     "NoteEnvironments",
     "NoteOwner",
     "NoteTokenUses",
@@ -218,6 +220,7 @@ AnyCommand = (
     | SetHost
     | RemoveHost
     | DrainHost
+    | NoteCopies
     | UndrainHost
     | SetOwner
     | NoteOwner

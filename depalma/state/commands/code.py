@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from depalma.model.features import LEVEL_0_4
 from depalma.state.commands.base import Command
 
 
@@ -32,6 +33,11 @@ class AppendCode(Command, frozen=True, tag="code.append"):
     argv: tuple[str, ...] = ()
     timeout_s: float = 0.0
     rollback_of: int = 0
+    chunked: str = ""
+
+    def needed_level(self) -> int:
+        """See `Command`."""
+        return LEVEL_0_4 if self.chunked else self.since
 
 
 class AckCode(Command, frozen=True, tag="code.ack"):

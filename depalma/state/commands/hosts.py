@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import ClassVar
+
 import msgspec
 
 from depalma.model import AttemptRef, HostFacts
@@ -129,6 +131,21 @@ class DrainHost(Command, frozen=True, tag="host.drain"):
     at: float
     reason: str = ""
     by: str = ""
+    awaits_copies: bool = False  #: it keeps data that has too few copies elsewhere: the drain lasts until NoteCopies
+
+    def needed_level(self) -> int:
+        """See `Command`."""
+        return LEVEL_0_4 if self.awaits_copies else self.since
+
+
+class NoteCopies(Command, frozen=True, tag="host.note_copies"):
+    """No data depends any more on a host whose drain began at `drain_at`."""
+
+    since: ClassVar[int] = LEVEL_0_4
+
+    host: str
+    drain_at: float
+    at: float
 
 
 class UndrainHost(Command, frozen=True, tag="host.undrain"):

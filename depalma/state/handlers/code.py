@@ -58,6 +58,7 @@ def _archive_problem(command: AppendCode) -> CommandRejected | None:
     if not wrong and (command.argv or command.timeout_s):
         wrong = bad_field("argv", list(command.argv), f"nothing, unless the kind is {COMMAND}")
     wrong = wrong or bad_digest("digest", command.digest) or range_problem("size_bytes", command.size_bytes, 0, 1 << 50)
+    wrong = wrong or (bad_digest("chunked", command.chunked) if command.chunked else None)
     return wrong or (bad_digest("requirements", command.requirements) if command.requirements else None)
 
 
@@ -89,7 +90,7 @@ def _roll_back(state: ClusterState, command: AppendCode) -> Applied | CommandRej
         state,
         AppendCode(
             command.request, old.name, old.kind, old.digest, old.size_bytes, command.by, command.at,
-            old.requirements, rollback_of=command.rollback_of,
+            old.requirements, rollback_of=command.rollback_of, chunked=old.chunked,
         ),
     )  # fmt: skip
 
@@ -112,6 +113,7 @@ def _append(state: ClusterState, command: AppendCode) -> Applied:
             argv=command.argv,
             timeout_s=command.timeout_s,
             rollback_of=command.rollback_of,
+            chunked=command.chunked,
         )
         state.code.append(entry)
         detail: Detail = {"code_index": entry.index, "name": entry.name, "digest": entry.digest, "by": entry.added_by}

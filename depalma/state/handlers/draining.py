@@ -9,7 +9,7 @@ from __future__ import annotations
 from math import isfinite
 
 from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import Applied, CommandRejected, DrainHost, UndrainHost
+from depalma.state.commands import Applied, CommandRejected, DrainHost, NoteCopies, UndrainHost
 from depalma.state.event_log import Detail
 from depalma.state.handlers.host_settings import host_that_stays
 from depalma.state.handlers.validation import bad_field
@@ -30,6 +30,7 @@ def drain_host(state: ClusterState, command: DrainHost) -> Applied | CommandReje
         return wrong
     if host.drain is None:
         host.drain = Drain(command.at, command.deadline_at, command.reason, command.by)
+        host.drain.awaits_copies = command.awaits_copies
     else:
         host.drain.deadline_at, host.drain.reason, host.drain.by = command.deadline_at, command.reason, command.by
     detail: Detail = {"reason": command.reason, "by": command.by, "deadline_at": command.deadline_at}
@@ -47,6 +48,16 @@ def _drain_problem(command: DrainHost) -> CommandRejected | None:
     if len(command.reason) > _MAX_REASON:
         return bad_field("reason", command.reason, f"at most {_MAX_REASON} characters")
     return bad_field("by", command.by, f"at most {_MAX_BY} characters") if len(command.by) > _MAX_BY else None
+
+
+def note_copies(state: ClusterState, command: NoteCopies) -> Applied | CommandRejected:
+    """Lets a drain end that has waited for copies of the host's data."""
+    host = state.hosts.get(command.host)
+    if host is None or host.drain is None or host.drain.at != command.drain_at:
+        return CommandRejected("wrong_state", f"that drain of host {command.host} is over")
+    host.drain.awaits_copies = False
+    state.settle_host(host, command.at)
+    return Applied(None, state.version)
 
 
 def undrain_host(state: ClusterState, command: UndrainHost) -> Applied | CommandRejected:

@@ -66,7 +66,7 @@ def blobs_of(state: ClusterState) -> set[str]:
 
 def blobs_of_code(state: ClusterState) -> set[str]:
     """Returns the digests of the blobs that the code log names."""
-    found = {entry.digest for entry in state.code if entry.kind != COMMAND}
+    found = {entry.blob for entry in state.code if entry.kind != COMMAND}
     found.update(entry.requirements for entry in state.code if entry.requirements)
     return found
 

@@ -422,7 +422,7 @@ class Fuzzer(JobMakers, CodeMakers, JoinMakers, UsersMakers, WebhookMakers):
 
     def host_list(self) -> c.AnyCommand:
         rng, host, request, now = self.rng, self.host_name(), self.request(), self.bench.now
-        kind = rng.choice(["set", "remove", "drain", "drain", "undrain", "undrain", "undrain"])
+        kind = rng.choice(["set", "remove", "drain", "drain", "copies", "undrain", "undrain", "undrain"])
         if kind == "set":
             groups, slots = rng.choice([None, (), ("g",), ("g", "g")]), rng.choice([None, 0, 1, 4, -1])
             gpus, has, level = rng.choice([None, None, 1, 3]), some_resources(rng), rng.choice([None, 7])
@@ -430,7 +430,11 @@ class Fuzzer(JobMakers, CodeMakers, JoinMakers, UsersMakers, WebhookMakers):
         if kind == "remove":
             return c.RemoveHost(request, host, rng.random() < 0.5, now, rng.choice(["ann", "ann", "a" * 300]))
         if kind == "drain":
-            return c.DrainHost(request, host, rng.choice([None, now + 5, float("nan"), -1.0]), now, "update", "ann")
+            deadline_at = rng.choice([None, now + 5, float("nan"), -1.0])
+            return c.DrainHost(request, host, deadline_at, now, "update", "ann", awaits_copies=rng.random() < 0.5)
+        if kind == "copies":
+            drains = [(name, each.drain.at) for name, each in self.bench.state.hosts.items() if each.drain]
+            return c.NoteCopies(*rng.choice([*drains, (host, now)]), now)
         return c.UndrainHost(request, host, now)
 
     def order(self) -> c.AnyCommand:

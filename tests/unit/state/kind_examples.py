@@ -21,6 +21,7 @@ from depalma.state import commands as c
 SECRET = "s" * 32
 DIGEST = "a" * 64
 INVITED = "1" * 64
+DRAIN_AT = 1000.0
 TREE = Manifest.of([(bytes(32), 9)]).payload
 FACTS = HostFacts(slots=2, cpus=2, memory_bytes=8 << 30, gpus=0, version="0.1.0", python="3.11", address="10.0.0.11")
 SPEC = JobSpec(kind="command", argv=("true",), count=2)
@@ -30,7 +31,7 @@ Maker = Callable[[Any], c.AnyCommand]  #: of a bench on which `set_stage` ran
 
 def set_stage(bench: Any) -> None:
     """h1 has one running and one assigned task of job 1; job 2 is open and held; job 3 failed on h2; jobs 4 and 5 are
-    queued, 5 is a gang; h3 is drained, h4 suspect; and there are code, a webhook, a schedule, an invitation and a
+    queued, 5 is a gang; h3 draining, h4 suspect; and there are code, a webhook, a schedule, an invitation and a
     master; job 6 is suspended."""
     for name in ("h1", "h2", "h3", "h4"):
         bench.host(name, gpus=2, groups=("g", "old"))
@@ -42,7 +43,7 @@ def set_stage(bench: Any) -> None:
     bench.assign((3, 0, 1), host="h2")
     bench.finish((3, 0, 1), outcome="failed", host="h2")
     bench.submit(2, backoff_s=5.0)
-    bench.ok(c.DrainHost("", "h3", None, bench.tick()))
+    bench.ok(c.DrainHost("", "h3", None, DRAIN_AT, awaits_copies=True))
     bench.ok(c.HostSuspect("h4", "h4-1", "quiet", bench.tick()))
     bench.ok(c.AddCode("", "pkg", "folder", DIGEST, 10, "ann", bench.tick()))
     bench.ok(c.AddWebhook("", "w", "http://10.0.0.1/x", ("*",), (), (), (), SECRET, 100, bench.tick()))
@@ -113,6 +114,7 @@ ACCEPTED: dict[type[Any], Maker] = {
     c.SetHost: lambda b: c.SetHost(AGAIN, "h1", b.now, slots=3),
     c.RemoveHost: lambda b: c.RemoveHost(AGAIN, "h1", True, b.now, "ann"),
     c.DrainHost: lambda b: c.DrainHost(AGAIN, "h1", b.now + 5, b.now, "update", "ann"),
+    c.NoteCopies: lambda b: c.NoteCopies("h3", DRAIN_AT, b.now),
     c.UndrainHost: lambda b: c.UndrainHost(AGAIN, "h3", b.now),
     c.SetGroup: lambda b: c.SetGroup(AGAIN, "g", ("h1",), b.now),
     c.AddToGroup: lambda b: c.AddToGroup(AGAIN, "new", ("h1",), b.now),
@@ -199,6 +201,7 @@ REFUSED: dict[type[Any], Maker] = {
     c.SetHost: lambda b: c.SetHost(AGAIN, "h1", b.now, slots=-1),
     c.RemoveHost: lambda b: c.RemoveHost(AGAIN, "h1", False, b.now),
     c.DrainHost: lambda b: c.DrainHost(AGAIN, "h7", None, b.now),
+    c.NoteCopies: lambda b: c.NoteCopies("h3", 0.5, b.now),
     c.UndrainHost: lambda b: c.UndrainHost(AGAIN, "h7", b.now),
     c.SetGroup: lambda b: c.SetGroup(AGAIN, "g", ("h7",), b.now),
     c.AddToGroup: lambda b: c.AddToGroup(AGAIN, "bad name", ("h1",), b.now),
