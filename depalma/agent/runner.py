@@ -466,7 +466,7 @@ class Runner:
                 argument = self._argument(attempt, directory)
                 directory.hand_over(attempt)
             except OSError as error:
-                self._fail(attempt, f"its argument cannot be written for the worker: {error}")
+                self._fail(attempt, f"it cannot be handed to a worker: {error}")
                 continue
             if not handle.send(attempt, (*argument, *self.staging_paths(attempt, directory)), message):
                 self.emit(Recalled(number, tuple(attempt.ref for attempt in attempts[position:]), full=True))

@@ -134,7 +134,7 @@ def test_a_notebook_outlives_the_leader_its_host_and_its_job(lab, page):
         assert "second 42 1764" in page.request.get(contents("final.ipynb")).text()
         assert page.request.get(contents("study.ipynb")).status == 404
         assert page.request.get(contents("model.py")).json()["content"] == "RATE = 8"
-        admin.job(int(job)).cancel()
+        assert page.request.post(contents("").replace("contents/", "shutdown")).ok
         assert ctl.exit_code() == 0
         lab.network.link(task["host"], up=True)
     assert "edited on the laptop" in (project / "model.py").read_text()

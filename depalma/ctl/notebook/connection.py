@@ -158,7 +158,7 @@ class NotebookConnection:
             cause = error.strerror if isinstance(error, OSError) else error
             warnings = [f"the saved files are only in the cluster: {cause}"]
         else:
-            if not self._fetched:
+            if not self._fetched and self._write_back.handled:
                 self._session.narrate(f"saved files are copied to {self._write_back.root}")
             self._fetched = digest
         for warning in warnings:

@@ -18,7 +18,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
-#: For each file, the digests of its versions. The first is that of the project's snapshot, or empty for a new file.
+#: For each file, the digests of its versions. The first is that of the snapshot. An empty one means that it was absent.
 HISTORY = ".history.json"
 TOKEN_VARIABLE = "JUPYTER_TOKEN"
 _MAX_VERSIONS = 1000
@@ -145,11 +145,15 @@ def _contents_manager(saved: SavedFiles) -> type:
     return CommittingFileManager
 
 
+def _without_announcements(_handler: object, page: dict[str, Any]) -> dict[str, Any]:
+    """Keeps JupyterLab from asking on each new host whether it may fetch news."""
+    disabled = [*page.get("disabledExtensions", ()), "@jupyterlab/apputils-extension:announcements"]
+    return page | {"disabledExtensions": disabled}
+
+
 def main() -> None:
     """Runs JupyterLab until it is shut down."""
     scratch = Path(os.environ["DEPALMA_SCRATCH"])
-    # Jupyter writes the token and the keys of kernels there. A home directory may be shared by several hosts.
-    os.environ["JUPYTER_RUNTIME_DIR"] = str(scratch / ".depalma" / "jupyter")
     try:
         from jupyterlab.labapp import LabApp
         from traitlets.config import Config
@@ -162,13 +166,16 @@ def main() -> None:
     config.LabApp.extension_manager = "readonly"  # The environment is shared by jobs, and cannot be changed.
     server = config.ServerApp
     server.update(ip="127.0.0.1", port=int(os.environ["DEPALMA_PORT_NOTEBOOK"]), port_retries=0, allow_root=True)
+    # So a browser stays signed in when the task moves, and its cookie is worth nothing in another job.
+    server.cookie_secret = hashlib.sha256(config.IdentityProvider.token.encode()).digest()
     server.tornado_settings = {
         "ws_ping_interval": 0,  # Pings would keep a forgotten tab from ever being idle.
-        "page_config_data": {"disabledExtensions": ["@jupyterlab/apputils-extension:announcements"]},
+        "page_config_hook": _without_announcements,
     }
     if checkpoint := os.environ.get("DEPALMA_CHECKPOINT"):
         saved = SavedFiles(scratch, Path(checkpoint))
         saved.restore()
+        saved.update()  # An empty checkpoint could not be committed at the exit.
         server.update(root_dir=str(scratch.resolve()), contents_manager_class=_contents_manager(saved))
         config.FileContentsManager.update(preferred_dir=os.getcwd(), delete_to_trash=False, always_delete_dir=True)
     LabApp.initialize_server(config=config).start()

@@ -21,7 +21,7 @@ class WriteBack:
     def __init__(self, root: Path, job: int) -> None:
         self.root = root.resolve()
         self._job = job
-        self._handled: dict[str, str] = {}  #: the digest of each file as of the last checkpoint
+        self.handled: dict[str, str] = {}  #: the digest of each file as of the last checkpoint
 
     def apply(self, checkpoint: Path) -> Iterator[str]:
         """Yields warnings. Errors: OSError, msgspec.DecodeError, for a checkpoint without a valid history."""
@@ -33,9 +33,9 @@ class WriteBack:
                 continue
             try:
                 digest = versions[-1]
-                if self._handled.get(name) != digest:
+                if self.handled.get(name) != digest:
                     yield from self._update(checkpoint / name, self.root / name, versions)
-                    self._handled[name] = digest
+                    self.handled[name] = digest
             except OSError as error:
                 yield f"{name} is not copied here: {error.strerror}"
 
