@@ -40,6 +40,7 @@ HOMES = {
         "ctl/slurm/step_identity.py",
         "security/certificates.py",
     ),
+    "asyncssh": ("agent/ssh/server.py", "agent/ssh/sessions.py"),
     "pathspec": ("model/ignore_rules.py",),
     "blake3": ("model/manifests.py",),
     "uv": ("files/package_files.py",),

@@ -51,6 +51,7 @@ class _Callee(NamedTuple):
     job: PreparedJob
     value: object  #: stands for it in each call; None if it is the job's own function
     pickled: bytes = b""  #: empty if it is pickled with each call
+    with_initializer: object = None  #: the function itself, if it runs after an initializer
 
 
 class Executor(StandardExecutor):
@@ -236,6 +237,9 @@ class Executor(StandardExecutor):
 
     def _add(self, future: TaskFuture, callee: _Callee, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
         call = functions.pack_call(callee.value, args, kwargs, callee.pickled)
+        if callee.with_initializer is not None and isinstance(call, Packed) and call.has_bytecode:
+            # Functions among the arguments are sure to share the initializer's globals only within one pickle.
+            call = functions.pack_call(callee.with_initializer, args, kwargs)
         if isinstance(call, Packed) and call.futures:
             sources.check_cluster(call.futures, self._core.endpoints)
         call = self._code.add_to(call, callee.job.function)
@@ -246,11 +250,15 @@ class Executor(StandardExecutor):
         """Returns the job without tasks. If the first call is of a plain function, that becomes the job's own."""
         with self._lock:
             if self._prepared is None:
-                prepared = self._core.with_project(specs.function_job(fn, [], is_open=True, options=self._options))
+                own, options = fn, self._options
+                if self._initializer is not None and isinstance(fn, types.FunctionType):
+                    own, options = self._initializer.before(fn), options.copy()
+                    options.setdefault("name", functions.display_name(fn))
+                prepared = self._core.with_project(specs.function_job(own, [], is_open=True, options=options))
                 if self._initializer is not None:
                     spec = replace(prepared.spec, env=prepared.spec.env | self._initializer.env)
-                    prepared = replace(prepared, spec=spec, function=b"")
-                elif not isinstance(fn, types.FunctionType) or sources.futures_in([prepared.function]):
+                    prepared = replace(prepared, spec=spec)
+                if not isinstance(fn, types.FunctionType) or sources.futures_in([prepared.function]):
                     prepared = replace(prepared, function=b"")
                 self._prepared = prepared
             return self._prepared
@@ -262,7 +270,10 @@ class Executor(StandardExecutor):
         """
         job = self._prepared or self._prepare(fn)
         if self._initializer is not None:
+            may_be_of_job = isinstance(fn, types.FunctionType) and bool(job.function)
             fn = self._initializer.before(fn)
+            if may_be_of_job and (pickled := functions.dumps(fn)) == job.function:
+                return _Callee(job, None, pickled, fn)
         if isinstance(fn, str):
             is_of_job = bool(fn) and fn == job.spec.function
             return _Callee(job, None if is_of_job else Reference(fn))

@@ -50,6 +50,7 @@ COMMANDS = {
         "forward": Entry("commands.forward:forward", "Reach a server in a job from this machine"),
         "attach": Entry("commands.attach:attach", "Return to the terminal of an interactive job"),
         "exec": Entry("commands.exec:exec_command", "Run a command or a shell inside a running task"),
+        "ssh": Entry("commands.ssh:ssh", "Connect to a running task with ssh"),
         "doctor": Entry("commands.doctor:doctor", "Check the cluster and your connection to it"),
     },
     "Your setup": {

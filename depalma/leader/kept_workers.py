@@ -28,7 +28,7 @@ def _is_unneeded(state: ClusterState, host: Host, worker: KeptWorker, now: float
     if host.presence is not None or host.drain is not None or not set(worker.gpus).issubset(host.offered_gpus):
         return True
     job = state.jobs.get(worker.job)
-    if job is not None and job.is_final and job.spec.env[KEEP_STATE].startswith(PRIVATE):
+    if job is not None and job.is_final and job.spec.env.get(KEEP_STATE, "").startswith(PRIVATE):
         return True
     return now >= worker.used_at + max(IDLE_S, worker.hold_s)
 

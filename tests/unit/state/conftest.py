@@ -30,6 +30,7 @@ from tests.unit.state.kind_examples import ACCEPTED, REFUSED
 from tests.unit.state.pipeline_makers import recompute
 from tests.unit.state.user_makers import UsersMakers
 from tests.unit.state.webhook_makers import WebhookMakers
+from tests.unit.state.worker_makers import kept_worker
 
 #: Jobs above this size are not looked at task by task.
 WATCHED_TASKS = 300
@@ -275,7 +276,7 @@ class Fuzzer(JobMakers, CodeMakers, JoinMakers, UsersMakers, WebhookMakers):
             self.host_list, self.group, self.owner, self.owner, self.owner, self.webhook, self.person,
             self.append_code, self.fail_code, self.lag_code, self.steer, self.steer, self.retry, self.resumption,
             rng.choice([self.graph, self.finish]), rng.choice([self.assign, self.exec_session]), self.pass_time,
-            self.data_set, self.cards, lambda: recompute(self),
+            self.data_set, self.cards, lambda: recompute(self), lambda: kept_worker(self),
             self.schedule, self.join, self.stand, rng.choice([self.gang, self.assign_gang, self.finish]),
         ]  # fmt: skip
         return rng.choice(makers)()

@@ -1,0 +1,18 @@
+"""Starts the server with the agent's Python and packages, whatever the task's variables and directory hold."""
+
+from __future__ import annotations
+
+import os
+import sys
+
+import depalma
+
+_PROGRAM = "import sys; sys.path[:] = sys.argv[1:]; from depalma.agent.ssh.server import main; main()"
+
+
+def server_command() -> tuple[str, ...]:
+    """Returns the command line."""
+    packages = sys.path if sys.flags.safe_path else sys.path[1:]  # The first is merely where the agent was started.
+    own = os.path.dirname(os.path.dirname(depalma.__file__))
+    path = packages if own in packages else [own, *packages]
+    return sys.executable, "-I", "-S", "-c", _PROGRAM, *filter(os.path.isabs, path)

@@ -1,0 +1,154 @@
+"""Runs the shell or the command of an SSH session, with pipes or on a terminal."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+import signal
+import termios
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
+from io import FileIO
+
+import asyncssh
+
+CHUNK_BYTES = 256 * 1024
+_CANNOT_START = 126
+_LARGEST_SIDE = 0xFFFF
+#: The leader of a new session opens the terminal, so that it becomes the controlling one.
+_ON_TERMINAL = ("/bin/sh", "-c", 'exec "$@" <>"$0" >&0 2>&0')
+
+Session = asyncssh.SSHServerProcess[bytes]
+
+
+async def run_session(session: Session) -> None:
+    """Returns when the command has ended and its output is sent, or the client has closed the session."""
+    running = asyncio.create_task(_run(session))
+    await session.channel.wait_closed()
+    running.cancel()
+
+
+async def _run(session: Session) -> None:
+    shell = _shell()
+    # No login shell: /etc/profile would replace the task's PATH.
+    argv = [shell, "-c", session.command] if session.command else [shell]
+    variables = {**os.environ, **session.env, "SHELL": shell}
+    try:
+        if session.subsystem:
+            raise ValueError(f"there is no subsystem {session.subsystem!r}")
+        code = await (_with_pipes if session.term_type is None else _on_terminal)(session, argv, variables)
+    except (OSError, ValueError) as error:
+        if session.is_closing():
+            return
+        session.stderr.write(f"the command cannot be started: {error}\r\n".encode(errors="replace"))
+        code = _CANNOT_START
+    session.exit(code if code >= 0 else 128 - code)
+
+
+def _shell() -> str:
+    wanted = os.environ.get("SHELL", "")
+    usable = shutil.which(wanted) if os.path.basename(wanted) not in ("nologin", "false") else None
+    return usable or shutil.which("bash") or "/bin/sh"
+
+
+async def _with_pipes(session: Session, argv: list[str], variables: dict[str, str]) -> int:
+    with ExitStack() as files:
+        (its_in, stdin), (stdout, its_out), (stderr, its_err) = _pipe(files), _pipe(files), _pipe(files)
+        with its_in, its_out, its_err:
+            child = await asyncio.create_subprocess_exec(
+                *argv, stdin=its_in, stdout=its_out, stderr=its_err, env=variables, start_new_session=True
+            )
+        async with asyncio.TaskGroup() as copies:
+            feeding = copies.create_task(_feed(session, stdin, child))
+            copies.create_task(_send(stderr, session.stderr))
+            await _send(stdout, session.stdout)
+            code = await child.wait()
+            feeding.cancel()
+        return code
+
+
+def _pipe(files: ExitStack) -> tuple[FileIO, FileIO]:
+    reading, writing = os.pipe()
+    return files.enter_context(FileIO(reading)), files.enter_context(FileIO(writing, "w"))
+
+
+async def _on_terminal(session: Session, argv: list[str], variables: dict[str, str]) -> int:
+    near, far = os.openpty()
+    with FileIO(near, "r+") as terminal, FileIO(far):
+        _resize(terminal, session)
+        name = os.ttyname(far)
+        variables |= {"TERM": session.term_type or "dumb", "SSH_TTY": name}
+        child = await asyncio.create_subprocess_exec(
+            *_ON_TERMINAL, name, *argv, stdin=far, stdout=far, stderr=far, env=variables, start_new_session=True
+        )
+        async with asyncio.TaskGroup() as copies:
+            feeding = copies.create_task(_feed(session, terminal, child))
+            sending = copies.create_task(_send(terminal, session.stdout))
+            code = await child.wait()
+            feeding.cancel()
+            sending.cancel()
+        session.stdout.write(_rest_of(terminal))
+        return code
+
+
+def _rest_of(terminal: FileIO) -> bytes:
+    """Returns what is left to read, without waiting for background processes, which may write for ever."""
+    os.set_blocking(terminal.fileno(), False)
+    rest = b""
+    while len(rest) < CHUNK_BYTES and (data := terminal.read(CHUNK_BYTES)):
+        rest += data
+    return rest
+
+
+def _resize(terminal: FileIO, session: Session) -> None:
+    columns, rows, _, _ = session.term_size
+    termios.tcsetwinsize(terminal, (min(rows, _LARGEST_SIDE), min(columns, _LARGEST_SIDE)))
+
+
+async def _send(file: FileIO, writer: asyncssh.SSHWriter[bytes]) -> None:
+    """Copies output to the client until either end closes."""
+    loop = asyncio.get_running_loop()
+    os.set_blocking(file.fileno(), False)
+    with suppress(OSError, asyncssh.Error):
+        while True:
+            await _ready(file, loop.add_reader, loop.remove_reader)
+            data = file.read(CHUNK_BYTES)
+            if data == b"":
+                return
+            writer.write(data or b"")
+            await writer.drain()
+
+
+async def _feed(session: Session, file: FileIO, child: asyncio.subprocess.Process) -> None:
+    """Passes on the client's input, signals and window sizes until either end closes."""
+    os.set_blocking(file.fileno(), False)
+    with suppress(OSError, asyncssh.Error):
+        while not session.stdin.at_eof():
+            try:
+                await _write(file, await session.stdin.read(CHUNK_BYTES))
+            except asyncssh.TerminalSizeChanged:
+                if file.isatty():
+                    _resize(file, session)
+            except asyncssh.SignalReceived as received:
+                if child.returncode is None and (number := signal.Signals.__members__.get(f"SIG{received.signal}")):
+                    os.killpg(child.pid, number)
+            except asyncssh.BreakReceived:
+                continue  # It means something only on a serial line.
+    if not file.isatty():
+        file.close()
+
+
+async def _write(file: FileIO, data: bytes) -> None:
+    loop, left = asyncio.get_running_loop(), memoryview(data)
+    while left := left[file.write(left) or 0 :]:
+        await _ready(file, loop.add_writer, loop.remove_writer)
+
+
+async def _ready(file: FileIO, watch: Callable[..., object], unwatch: Callable[[FileIO], object]) -> None:
+    is_ready = asyncio.Event()
+    watch(file, is_ready.set)
+    try:
+        await is_ready.wait()
+    finally:
+        unwatch(file)

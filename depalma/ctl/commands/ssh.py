@@ -1,0 +1,135 @@
+"""`ssh`: lets OpenSSH and the tools that use it reach the inside of a running task (ADR 0052)."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import shutil
+import subprocess
+import sys
+
+import click
+
+from depalma.ctl import failures
+from depalma.ctl.command import PASS_THROUGH, command
+from depalma.ctl.commands.exec import run_in_task
+from depalma.ctl.commands.forward import target_of
+from depalma.ctl.failures import Failure
+from depalma.ctl.render.output import print_document
+from depalma.ctl.session import CliSession
+from depalma.model.ssh import SSH_SERVER
+
+_DOMAIN = "depalma"
+_NOT_FOUND = 127
+#: The cluster authenticates both ends, and each connection has a new host key.
+_SETTINGS = {
+    "StrictHostKeyChecking": "no",
+    "UserKnownHostsFile": os.devnull,
+    "PreferredAuthentications": "none",
+    "ForwardAgent": "no",
+    "ServerAliveInterval": "0",  # The stream below outlasts cuts.
+    "LogLevel": "ERROR",
+}
+
+
+@command(
+    "ssh",
+    context_settings=PASS_THROUGH,
+    examples=(
+        "depalmactl ssh 42",
+        "depalmactl ssh 42.7 -L 6006:localhost:6006",
+        "depalmactl ssh --config >> ~/.ssh/config   # then: rsync -a data/ 42.depalma:data/",
+    ),
+)
+@click.option("--config", is_flag=True, help="Print an entry for ~/.ssh/config.")
+@click.option("--proxy", hidden=True)
+@click.argument("job", required=False, metavar="JOB[.TASK]|NAME")
+@click.argument("words", nargs=-1, metavar="[SSH_OPTION…] [CMD ARG…]", type=click.UNPROCESSED)
+@click.pass_obj
+def ssh(session: CliSession, /, job: str | None, words: tuple[str, ...], config: bool, proxy: str | None) -> None:
+    """Connect to a running task with ssh.
+
+    You get the task's directory, variables, GPUs, limits and sandbox, and need no account or key on its host.
+    Everything after the job goes to ssh, and the exit code is that of ssh.
+
+    With the entry that --config prints, ssh, scp, sftp, rsync and VS Code reach a task as the host 42.depalma,
+    42.7.depalma or NAME.depalma, where NAME is the name of a job of yours.
+    """
+    if sum(map(bool, (job, config, proxy))) != 1:
+        raise click.UsageError("give either a job or --config")
+    if config:
+        _print_entry(session)
+        return
+    session.passes_job_code = True
+    sys.exit(_be_proxy(session, proxy) if proxy else _run_ssh(session, job or "", words))
+
+
+def _print_entry(session: CliSession) -> None:
+    # ssh puts the name into a shell line. Before OpenSSH 9.6, a quote in it would end the quoting there.
+    lines = [f"""Host *.{_DOMAIN} "!*'*\"""", *(f"    {name} {value}" for name, value in _settings(session).items())]
+    if session.structured:
+        print_document(session, {"config": "\n".join(lines)})
+    else:
+        click.echo("\n".join(["", *lines]))  # The file that it is appended to may lack its last line feed.
+
+
+def _run_ssh(session: CliSession, name: str, words: tuple[str, ...]) -> int:
+    program = shutil.which("ssh")
+    if program is None:
+        message = "ssh is not installed here; `depalmactl exec` gives a shell without it"
+        raise Failure(message, exit_code=failures.OWN_FAILURE, code="no_ssh")
+    job, task = _find(session, name)
+    host = f"{job}.{_DOMAIN}" if task is None else f"{job}.{task}.{_DOMAIN}"
+    # A shared connection with this name could lead to another cluster.
+    settings = _settings(session) | {"ControlPath": "none"}
+    argv = [program, *(f"-o{name}={value}" for name, value in settings.items()), host, *words]
+    if os.name != "nt":  # Windows cannot replace a process.
+        os.execv(program, argv)
+    return subprocess.call(argv)
+
+
+def _be_proxy(session: CliSession, host: str) -> int:
+    from depalma.model.stream_protocol import PERSON_PATIENCE_S
+
+    job, task = _find(session, host.rpartition(".")[0] or host)
+    code = run_in_task(session, job, task, SSH_SERVER, wants_tty=False, patience_s=PERSON_PATIENCE_S)
+    if code == _NOT_FOUND:
+        session.warn("ssh needs Depalma 0.4 or later on the task's host")
+    return code
+
+
+def _find(session: CliSession, name: str) -> tuple[int, int | None]:
+    from depalma.client.forwarding.target import id_of_name
+
+    job, task = target_of(session, name)
+    return job if isinstance(job, int) else session.run(id_of_name(job)), task
+
+
+def _settings(session: CliSession) -> dict[str, str]:
+    words = [sys.executable, "-P", "-m", "depalma.ctl", *_cluster_options(session), "ssh", "--proxy"]
+    join = subprocess.list2cmdline if os.name == "nt" else shlex.join
+    host = "%n" if os.name == "nt" else "'%n'"
+    return {"ProxyCommand": f"{join(words).replace('%', '%%')} {host}", **_SETTINGS}
+
+
+def _cluster_options(session: CliSession) -> list[str]:
+    """Returns the options that name this cluster anywhere: an editor starts ssh without the shell's variables."""
+    connection, environ = session.connection, os.environ
+    if connection.origin.startswith("context "):
+        options = ["--context", connection.origin.removeprefix("context ")]
+        if environ.get("DEPALMA_TOKEN") and not session.context:
+            options = []  # A context that is named would bring its own token.
+    elif session.masters or connection.origin == "DEPALMA_MASTERS":
+        options = ["--masters", ",".join(connection.masters)]
+    else:
+        return []  # Inside a task, its agent names the cluster.
+    inherits = not session.context
+    inherits_token = inherits and not environ.get("DEPALMA_TOKEN")
+    files = {
+        "--token-file": session.token_file or (environ.get("DEPALMA_TOKEN_FILE") if inherits_token else None),
+        "--ca": session.ca or (environ.get("DEPALMA_CA") if inherits else None),
+    }
+    for option, path in files.items():
+        if path:
+            options += [option, os.path.abspath(os.path.expanduser(path))]
+    return options
