@@ -29,6 +29,7 @@ from depalma.agent.host.host_facts import printable
 from depalma.agent.monitor.messages import EXEC_REFUSED, EXEC_TASK_ENDED, ExecRequest, ProcessExit
 from depalma.agent.monitor_link import MonitorLink
 from depalma.agent.runner import Runner
+from depalma.agent.ssh.command import server_command
 from depalma.agent.terminals.commands import viewer
 from depalma.model import AttemptRef
 from depalma.model import exec_protocol as talk
@@ -54,6 +55,7 @@ from depalma.model.protocol import (
     OpenTerminal,
     ToExecSession,
 )
+from depalma.model.ssh import SSH_SERVER
 from depalma.streams.stream import Stream
 
 log = logging.getLogger(__name__)
@@ -409,6 +411,8 @@ class ExecSessions:
         if isinstance(frame, OpenTerminal):
             directory = self._runner.directories.of(attempt.job.template.person).path
             return viewer(directory, self._runner.commands[attempt.ref].slot)
+        if frame.argv == SSH_SERVER:
+            return server_command()
         return frame.argv or self._shell(attempt, tty=frame.tty)
 
     def show_on_terminals(self, ref: AttemptRef, line: str) -> None:
