@@ -18,6 +18,9 @@ HEARTBEAT_S = 2.0
 _SILENT_BEATS = 4
 #: On a slow link one message may take longer than that, and would never arrive if its repetition had no more time.
 _CATCH_UP_BEATS = 30
+#: The last frame on a silent connection. If only one direction has failed, the other end must not take us for dead.
+_HEARS_NOTHING = b""
+_LAST_FRAME_S = 0.1
 
 
 class Stream:
@@ -31,6 +34,7 @@ class Stream:
         self._end = StreamEnd()
         self._has_frames = asyncio.Event()
         self._silent_beats = 0
+        self._peer_hears_nothing = False
         self._carrying = asyncio.Lock()
 
     @property
@@ -59,13 +63,13 @@ class Stream:
         self.over.set()
 
     async def carry(self, websocket: aiohttp.ClientWebSocketResponse, *, speaks_first: bool) -> bool:
-        """Returns True when this connection is closed or the stream is over, and False when it has fallen silent.
+        """Returns when this connection or the stream is over: whether the connection was working until then.
 
         The agent `speaks_first`. So a client that has never heard it knows that nothing was started.
         """
         async with self._carrying:
             self._end.connected()
-            self._silent_beats = 0
+            self._silent_beats, self._peer_hears_nothing = 0, False
             silence = asyncio.create_task(self._beat())
             reader, writer = self._read(websocket), self._write(websocket, speaks_first)
             tasks: list[asyncio.Task[Any]] = [silence, asyncio.create_task(self.over.wait())]
@@ -80,11 +84,17 @@ class Stream:
                     self.over.set()
         for task in done:
             task.result()
-        return silence not in done
+        if silence in done:
+            with contextlib.suppress(OSError, aiohttp.ClientError):
+                await asyncio.wait_for(websocket.send_bytes(_HEARS_NOTHING), _LAST_FRAME_S)
+        return silence not in done and self._end.is_greeted and not self._peer_hears_nothing
 
     async def _read(self, websocket: aiohttp.ClientWebSocketResponse) -> None:
         end = self._end
         while (frame := await websocket.receive()).type is aiohttp.WSMsgType.BINARY:
+            if frame.data == _HEARS_NOTHING:
+                self._peer_hears_nothing = True
+                return
             self._silent_beats, was_greeted = 0, end.is_greeted
             try:
                 message = end.receive(frame.data)

@@ -9,7 +9,6 @@ import signal
 import socket
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -23,7 +22,7 @@ from tests.support.separate_hosts import SeparateHosts, separate_hosts
 
 WaitUntil = Callable[..., Any]
 CTL = (sys.executable, "-m", "depalma.ctl")
-CUT_S = 30.0
+CUT_S, TICK_S = 30.0, 0.25
 
 
 @pytest.fixture(scope="module")
@@ -62,8 +61,8 @@ class Tmux:
         search = re.compile(pattern).search
         return search(self._wait_until(lambda: self("capture-pane", "-pJ", "-S", "-", "-t", f"{name}:"), search))
 
-    def run_shell(self, name: str, options: str = "") -> int:
-        self.open(name, f"run {options} -- bash --norc")
+    def run_shell(self, name: str) -> int:
+        self.open(name, "run -- bash --norc")
         return int(self.until(name, r"task (\d+)\.0 on host h1.*\nbash")[1])
 
 
@@ -85,18 +84,22 @@ def read_until(terminal: socket.socket, wanted: bytes) -> bytes:
     return seen
 
 
-def test_a_shell_outlasts_a_silent_cut_and_its_leader(lab: SeparateHosts, client: Client, tmux: Tmux) -> None:
+def test_a_shell_outlasts_a_silent_cut_and_its_leader(
+    lab: SeparateHosts, client: Client, tmux: Tmux, wait_until: WaitUntil
+) -> None:
     tmux.run_shell("work")
-    count = f'n=0; until [ -e {lab.shared}/stop ]; do echo "<$((++n))>"; sleep 0.2; done'
+    count = f'cd {lab.shared}; until [ -e stop ]; do echo "<$((++n))>"; echo >>ticks; sleep {TICK_S}; done'
     tmux.type("work", f"stty -echo; {count}; echo last $n\r")
     tmux.until("work", "<3>")
     lab.network.deafen(HUB, lab.masters)
     lab.network.silence(HUB, lab.masters)
-    heal_s = time.monotonic() + CUT_S
+    ticks = lab.shared / "ticks"
+    heal_at = ticks.stat().st_size + CUT_S / TICK_S
     tmux.type("work", "typed+=a\r")
     tmux.until("work", "reconnecting")
     tmux.type("work", "typed+=b\r")
-    time.sleep(max(0.0, heal_s - time.monotonic()))  # the length of the fault
+    lab.network.cut("h1", lab.masters)  # for longer than the host's lease
+    wait_until(lambda: ticks.stat().st_size > heal_at, timeout_s=10 * CUT_S)
     lab.heal()
     tmux.until("work", "connected again")
     tmux.type("work", "typed+=c\r")
@@ -210,6 +213,7 @@ def test_a_detached_shell_outlasts_terminals_and_its_agent(
     tmux.type("first", "~d")
     tmux.until("first", f"depalmactl attach {job}\ncode 0")
 
+    assert f"depalmactl attach {job}" in lab.ctl("show", str(job)).stdout
     tmux.open("second", f"attach {job}")
     tmux.until("second", "30 120")
     tmux("resize-window", "-t", "second:", "-x", "100", "-y", "20")

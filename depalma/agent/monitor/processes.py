@@ -325,7 +325,7 @@ class Monitor:
 
     # ------------------------------------------------------------ exec: what users run inside a task
     #
-    # For the lease, the death of the agent and its own end it is a process like others, with its own marker and
+    # It has its task's lease. For the death of the agent and its own end it is like others, with its own marker and
     # session, so that nothing of it counts as the task's. When the main process of the task has ended it is killed,
     # and the end of the task is told once nothing of it is left either.
 
@@ -647,7 +647,7 @@ class Monitor:
         """Kills the processes whose deadline has passed, and confirms that once the sandboxes have done so too."""
         deadlines = self.deadlines
         tasks = [process for process in self.by_key.values() if process.slot not in NO_TASKS]
-        self._kill_at_once([task for task in tasks if deadlines.of(task.key) <= now])
+        self._kill_at_once([task for task in tasks if deadlines.of(task.exec_task or task.key) <= now])
         due_s = min((until_s for until_s in deadlines.by_key.values() if until_s > now), default=deadlines.last_s)
         for key, link in self.sandbox_links.items():
             link.read()

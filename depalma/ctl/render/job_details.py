@@ -61,6 +61,8 @@ def asked_lines(job: Row) -> Lines:
         ("Asked for", _request(asked) + each),
         *(("Or for", _request(other)) for other in asked.get("alternatives", ())),
         ("Time limit", _time_limit(asked.get("timeout_s"), job.get("time_left_s"))),
+        ("Idle limit", duration(asked["idle_s"]) if asked.get("idle_s") else None),
+        ("Terminal", f"depalmactl attach {job['id']}" if asked.get("terminal") and not job["finished_at"] else None),
         ("Only on", listed(filter(None, [asked.get("on_host"), *asked.get("labels", ())]))),
         ("At once", f"at most {count(asked['max_running'], 'task')}" if asked.get("max_running") else None),
         ("Gang", _gang(asked.get("gang", 0), asked.get("hosts", 0))),

@@ -172,6 +172,7 @@ def test_one_large_task_does_not_enlarge_the_rest_of_its_job(bench):
         {"checkpoint": "/tmp/ckpt"},
         {"checkpoint": "."},
         {"checkpoint_every_s": 60.0},
+        {"idle_s": -1.0},
         {"checkpoint_every_s": 60.0, "checkpoint": "ckpt", "gang": 1},
         {"checkpoint_exit_code": 85, "checkpoint": "ckpt", "restartable": False},
         {"warn_signal": "KILL"},

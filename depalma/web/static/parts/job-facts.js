@@ -125,7 +125,7 @@ function projectFacts({ name, git_commit: commit, git_dirty: dirty, source, envi
   };
 }
 
-export function Asked({ job: { asked, priority, tasks } }) {
+export function Asked({ job: { id, asked, priority, tasks, finished_at } }) {
   if (!asked) return null;
   const ceiling = asked.memory_max_bytes ? `, and up to ${size(asked.memory_max_bytes)} if needed` : "";
   const facts = {
@@ -135,6 +135,8 @@ export function Asked({ job: { asked, priority, tasks } }) {
     Resources: tags(resourceWords(asked.resources)),
     "Or else": asked.alternatives.map(alternativeText).join("; or "),
     "Time limit": asked.timeout_s ? duration(asked.timeout_s) : "No limit",
+    "Idle limit": asked.idle_s && duration(asked.idle_s),
+    Terminal: asked.terminal && !finished_at && code(ctl("attach", id)),
     Priority: priority,
     Group: asked.group,
     Host: asked.on_host && hostLink(asked.on_host),
