@@ -8,7 +8,7 @@ import time
 import uuid
 from collections.abc import Sequence
 from datetime import UTC
-from itertools import islice
+from itertools import compress, islice
 from typing import Any, TypeVar
 
 import msgspec
@@ -113,13 +113,18 @@ class BodyDecoder:
             raise Problem("bad_json", f"body: not {kind}: {error}") from None
 
 
+_SCALARS = frozenset({bool, int, float, bytes})
+_SIZED = (str, tuple, list, dict)
+
+
 def _check_lengths(value: object, field: str) -> None:
     """Refuses a text, list or map so long that checking or quoting it would block the event loop."""
     if isinstance(value, msgspec.Struct):
-        for name in value.__struct_fields__:
-            if inner := getattr(value, name):
+        values = msgspec.structs.astuple(value)
+        for name, inner in compress(zip(value.__struct_fields__, values, strict=True), values):  # most are empty
+            if type(inner) not in _SCALARS:
                 _check_lengths(inner, name)
-    elif isinstance(value, str | tuple | list | dict):
+    elif isinstance(value, _SIZED):
         most = _MAX_LENGTHS.get(field, _MAX_LENGTH)
         if len(value) > most:
             unit = "characters" if isinstance(value, str) else "entries"

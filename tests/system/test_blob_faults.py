@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import random
+import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -12,6 +14,7 @@ import msgspec
 import pytest
 
 from depalma import Client, LocalCluster
+from depalma.blobs.store import blob_path
 from depalma.client import blobs
 from depalma.client.http.transport import JSON, Request
 from depalma.errors import Rejected
@@ -275,7 +278,7 @@ def test_a_host_gets_only_what_its_tasks_need(cluster: LocalCluster, client: Cli
 
 
 @pytest.mark.timeout(300)
-def test_disk_use_returns_when_jobs_are_forgotten(
+def test_disk_use_returns_when_jobs_are_forgotten_but_no_new_reference_is_passed(
     fresh_cluster: Callable[..., LocalCluster], wait_until: WaitUntil
 ) -> None:
     settings = {"max_blob_bytes": 10 * MIB, "blob_grace_s": 60, "history_jobs": 0}
@@ -293,6 +296,26 @@ def test_disk_use_returns_when_jobs_are_forgotten(
             submit_checksum(client, client._run(blobs.upload(_random.randbytes(size_bytes))))
         assert stored() > before
 
-        wait_until(stored, before.__eq__, timeout_s=240)
+        # Each kind of blob is named at once, and at several moments around its deletion.
+        racers = [
+            (time.monotonic() + after_s, client._run(blobs.upload(_random.randbytes(size_bytes))))
+            for after_s in (0, 60, 62, 64, 66, 68)
+            for size_bytes in (10_000, MIB, FOR_HOSTS)
+        ]
+        late = client._run(blobs.upload(_random.randbytes(FOR_HOSTS)))
+        accepted = []
+        for due_s, payload in racers:
+            wait_until(time.monotonic, due_s.__lt__, timeout_s=120)
+            with contextlib.suppress(Rejected):
+                submit_checksum(client, payload, hold=True)
+                accepted.append(payload)
+
+        kept = {blob_path(Path(), payload.digest).name for payload in accepted}
+        wait_until(stored, (before | kept).__eq__, timeout_s=200)
 
         assert is_downloaded(client, wanted)
+        assert len(accepted) >= 3
+        for payload in accepted:
+            client._run(blobs.download(payload, len))  # which verifies it
+        with pytest.raises(Rejected, match="no master and no live host"):
+            submit_checksum(client, late)
