@@ -126,7 +126,7 @@ def test_the_next_agent_knows_the_ports_of_a_command_that_it_takes_over(wait_unt
         job = client.command([*SERVER, "{port}"], ports="web", survive_s=100)
         with client.forward(job, timeout_s=60) as forward:
             task, host = ask(forward.address[1], "who").split()
-            wait_until(lambda: job.view().state == "running")  # Only then does the monitor keep it.
+            wait_until(lambda: job.tasks("running"))  # Only then does the monitor keep it.
             cluster.kill(host)
             cluster.restart(host)
             assert ask(forward.address[1], "who") == f"{task} {host}"

@@ -52,6 +52,8 @@ NEEDS_CLUSTER = {
     "resume": (["1"], 4),
     "retry": (["1"], 4),
     "set": (["1", "--priority", "3"], 4),
+    "forward": (["1"], 4),
+    "notebook": (["1"], 4),
     "exec": (["1", "--", "true"], 125),
     "ps": ([], 4),
     "top": ([], 4),

@@ -320,6 +320,7 @@ class Fuzzer(JobMakers, CodeMakers, JoinMakers, UsersMakers, WebhookMakers):
         } | some_needs(rng)
         if values["restartable"] and not values.get("alternatives") and rng.random() < 0.3:
             values |= {"checkpoint": "ckpt", "memory_bytes": 1 << 30, "memory_max_bytes": 6 << 30}
+            values["ports"] = ("web",)
         if rng.random() < 0.2:
             values |= rng.choice(
                 [*BAD_SPECS, {"arguments": self.packed(count + 1)}, {"arguments": Payload(inline=b"junk")}]
