@@ -81,6 +81,14 @@ class Readers:
         if not self.receipts.has(f"user {caller.name}", digest):
             await self.note_upload(caller, digest)
 
+    async def note_first_sender(self, user: str, digest: str) -> None:
+        """Records that a user has sent the manifest of a blob that was not here, which a digest does not reveal."""
+        await self.receipts.issue(f"sender {user}", digest)
+
+    async def was_first_sender(self, user: str, digest: str) -> bool:
+        """Returns whether a user may resume an upload of which this leader knows only the chunks."""
+        return await self.receipts.find([f"sender {user}"], digest)
+
     # ------------------------------------------------------------ hosts
 
     def is_known_need(self, name: str, digest: str) -> bool:

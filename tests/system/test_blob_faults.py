@@ -150,6 +150,25 @@ def test_an_upload_outlives_the_leader(cluster: LocalCluster, client: Client, si
     assert reaches_a_task(client, data)
 
 
+def test_a_user_resumes_their_upload_with_the_next_leader(
+    cluster: LocalCluster, client: Client, wait_until: WaitUntil
+) -> None:
+    data = _random.randbytes(FOR_MASTERS)
+
+    def kill_leader_when_all_have_half() -> None:
+        def halves() -> list[bytes]:
+            return [path.read_bytes()[: 5 * MIB] for path in files_of(cluster, data, ".part").values()]
+
+        wait_until(lambda: halves() == [data[: 5 * MIB]] * 3)
+        cluster.kill(cluster.leader())
+
+    with Client(cluster.masters, token=client.add_user("eve").token, ca=cluster.ca) as eve:
+        sent_bytes = upload(eve, data, kill_leader_when_all_have_half)
+
+        assert sent_bytes <= len(data) + 4 * MIB
+        assert is_downloaded(eve, data)
+
+
 def test_an_upload_outlives_the_host_that_receives_it(cluster: LocalCluster, client: Client) -> None:
     data = _random.randbytes(FOR_HOSTS)
 
