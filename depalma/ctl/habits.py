@@ -12,7 +12,7 @@ _COMMANDS = {
     "jobs": ("ls", "list", "status", "job ls", "job list", "get jobs", "get job", "get pods", "get pod"),
     "show": ("describe", "inspect", "describe job", "describe pod", "job show", "seff", "sstat"),
     "logs": ("log", "output"),
-    "logs -f": ("attach", "follow", "sattach"),
+    "logs -f": ("follow", "sattach"),
     "cancel": ("kill", "delete job", "delete pod", "job cancel"),
     "retry": ("rerun",),
     "result": ("results",),
@@ -81,7 +81,7 @@ _OPTIONS = {
 }
 #: Options of other tools that are another command here, by our command.
 _OPTION_ADVICE: dict[str, dict[str, tuple[str, ...]]] = {
-    "run": {"`submit` starts a job in the background": ("-d", "--detach")},
+    "run": {"`submit` starts a job in the background, and --detach a shell": ("-d",)},
     "ps": {"`jobs --all` lists all jobs": ("-a", "--all")},
     "cancel": {"`jobs --me --do cancel` cancels all your jobs": ("-u", "--user", "--me", "-a", "--all")},
     "retry": {"`retry $(depalmactl jobs --me --failed --since 1d -o name)` retries many jobs": ("--failed", "--since")},

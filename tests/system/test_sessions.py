@@ -167,7 +167,7 @@ async def test_only_its_user_connects_and_only_while_the_token_holds(
 
         url = hers.endpoints.leader + hers.post(f"/v1/jobs/{job.id}/exec", {"argv": ["cat"]})["stream"]
         async with aiohttp.ClientSession() as http, http.ws_connect(url, headers={"Authorization": f"Bearer {ada}"}):
-            for status, tried in {403: url, 404: url.replace(f"/jobs/{job.id}/", f"/jobs/{other.id}/")}.items():
+            for status, tried in {403: url, 404: url.replace(f"/{job.id}/", f"/{other.id}/")}.items():
                 with pytest.raises(aiohttp.WSServerHandshakeError, match=f"^{status}"):
                     await http.ws_connect(tried, headers={"Authorization": f"Bearer {bob}"})
 

@@ -135,7 +135,7 @@ def _grant(api: Api, key: str, opens: OpenExec | OpenTunnel, host: str) -> ExecG
     exec_sessions = api.services.sessions.exec_sessions
     exec_sessions.expect(api.caller.scoped(key), ExecRequest(opens, host, exec_sessions.clock() + COME_WITHIN_S))
     path = f"/v1/exec/{key}" if type(opens) is OpenExec else ""
-    stream = f"/v1/jobs/{opens.job}/streams/{key}?host={quote(host)}" if not path or _has_streams(api, host) else ""
+    stream = f"/v1/streams/{opens.job}/{key}?host={quote(host)}" if not path or _has_streams(api, host) else ""
     return ExecGranted(key, path, f"{opens.job}.{opens.task}", opens.attempt, host, stream)
 
 

@@ -1,4 +1,4 @@
-"""/v1/jobs/{id}/streams/{key} and /v1/agent/streams/{ticket}: the two connections that carry a resumable stream.
+"""/v1/streams/{id}/{visit} and /v1/agent/streams/{ticket}: the two connections that carry a resumable stream.
 
 A master knows nothing of a stream between its connections: the path says which host has it, and that host hands it
 only to the job and the user that it was opened for. So any leader can resume it, and checks the permission each time.
@@ -47,7 +47,7 @@ async def connect_user(api: Api, request: web.Request) -> web.StreamResponse:
     api.access.confirm(api.caller, SERVED.get().token)
     api.access.check_subject(Permission.ENTER, request)
     job = find_job(api, request.match_info["job"])
-    key = request.match_info["key"]
+    key = request.match_info["visit"]
     if not key.isalnum():
         raise _gone()
     require_upgrade(request)
@@ -136,7 +136,7 @@ def _ticket(api: Api, request: web.Request) -> Ticket:
 
 
 ROUTES = (
-    Route("GET", "/v1/jobs/{job}/streams/{key}", Permission.ENTER, connect_user, Mode.LEADER,
+    Route("GET", "/v1/streams/{job}/{visit}", Permission.ENTER, connect_user, Mode.LEADER,
           "Connect to a stream into a task, or resume it (WebSocket)",
           query=frozenset({"host", "patience_s", "direct"}), other_statuses=(101,)),
     Route("GET", "/v1/agent/streams/{ticket}", Permission.AGENT, connect_agent, Mode.LEADER,

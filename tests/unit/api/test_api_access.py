@@ -48,6 +48,7 @@ async def test_each_route_with_each_token(bench: Bench, route: Route) -> None:
         "user": "ann",
         "schedule": "s",
         "visit": "k",
+        "ticket": "k",
         "page": "jobs",
     }
     path = route.path.format(**names) if "{" in route.path else route.path

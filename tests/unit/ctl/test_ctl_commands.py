@@ -55,6 +55,7 @@ NEEDS_CLUSTER = {
     "forward": (["1"], 4),
     "notebook": (["1"], 4),
     "exec": (["1", "--", "true"], 125),
+    "attach": (["1"], 125),
     "ps": ([], 4),
     "top": ([], 4),
     "events": ([], 4),
