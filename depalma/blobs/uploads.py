@@ -66,9 +66,14 @@ class Uploads:
             reply = await host.call(Begin(manifest.encoded, reusable))
             missing, resumed = reply.missing, reply.resumed
         owed = set(missing)
-        if resumed and readable is not None and digest not in readable:
-            # These chunks may be another user's. Only sending them proves that this user has them too.
-            owed.update(earlier.owed if earlier else range(len(manifest)))
+        if readable is not None and digest not in readable:
+            # Chunks that are here may be another user's. Only sending them proves that this user has them too.
+            if not resumed:
+                await self._blobs.readers.note_first_sender(user, digest)
+            elif earlier:
+                owed.update(earlier.owed)
+            elif not await self._blobs.readers.was_first_sender(user, digest):
+                owed.update(range(len(manifest)))
         now_s = time.monotonic()
         self._uploads[digest, user] = _Upload(manifest.size_bytes, host, owed, began_s=now_s, active_s=now_s)
         return sorted(owed)
