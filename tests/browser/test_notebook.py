@@ -25,6 +25,12 @@ CELLS = (
     "import model; answer = model.RATE * 6; print('first', answer)",
     "from depalma import Client; print('second', answer, Client().submit(pow, answer, 2).result())",
 )
+#: What a user may have on the host must not open the notebook to others. The search for language servers is slow.
+HOST_CONFIG = {
+    "ServerApp": {"port": 8888, "token": ""},
+    "IdentityProvider": {"token": ""},
+    "LanguageServerManager": {"autodetect": False},
+}
 NOTEBOOK = {
     "nbformat": 4,
     "nbformat_minor": 4,
@@ -89,8 +95,8 @@ def test_a_notebook_outlives_the_leader_its_host_and_its_job(lab, page):
         (home / "token").write_text(admin.add_user("ann").token)
     env = lab.client_environ | {"HOME": str(home), "DEPALMA_TOKEN_FILE": str(home / "token"), "BROWSER": "echo %s"}
 
-    # The hosts reach no index, so they take JupyterLab from this Python. Its search for language servers is slow.
-    (lab.shared / "jupyter_server_config.json").write_text('{"LanguageServerManager": {"autodetect": false}}')
+    (lab.shared / "jupyter_server_config.json").write_text(json.dumps(HOST_CONFIG))
+    # The hosts reach no index, so they take JupyterLab from this Python.
     options = "--python", sys.executable, "--env", f"JUPYTER_CONFIG_PATH={lab.shared}"
     with running_ctl("notebook", *options, env=env, cwd=project) as ctl:
         job, url = ctl.expect(r"job (\d+)"), ctl.expect(URL)
@@ -128,6 +134,10 @@ def test_a_notebook_outlives_the_leader_its_host_and_its_job(lab, page):
         contents = ctl.expect(URL).replace("/lab?", "/api/contents/{}?").format
         (project / "model.py").write_text("RATE = 'edited on the laptop'\n")
         assert page.request.put(contents("model.py"), data={"type": "file", "format": "text", "content": "RATE = 8"}).ok
+        # A checkpoint cannot hold names that differ only in case, and the user has to learn that.
+        twin = page.request.put(contents("Model.py"), data={"type": "file", "format": "text", "content": ""})
+        assert "only on this host" in twin.json()["message"]
+        assert page.request.delete(contents("Model.py")).ok
         assert page.request.patch(contents("study.ipynb"), data={"path": "final.ipynb"}).ok
         lose_host(lab, admin, task["host"])
         ctl.expect("now leads to")

@@ -144,6 +144,11 @@ def test_run_forwards_its_ports_until_ctrl_c(lab, client):
     assert client.job(job).state == "cancelled"
 
 
+def test_run_forwards_also_while_its_command_has_the_terminal(lab, client):
+    with beside(lab, "run", "--tty", "--port", "web", "--", *SERVER, "{port}") as run:
+        assert ask(run.expect(f"port web: {URL}"), "who").startswith(run.expect(r"job (\d+)"))
+
+
 def test_a_silent_port_and_an_ended_job_get_one_message_each(lab, client, wait_until):
     job = client.command(["sleep", "600"], ports="web")
     with pytest.raises(Rejected, match="has no port 'wbe'; it has: web"):
