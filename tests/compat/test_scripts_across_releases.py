@@ -14,6 +14,7 @@ pytestmark = pytest.mark.long
 
 SCRIPT = """
 import abc, dataclasses, enum, typing
+import depalma
 from depalma import Client, JobFailed
 
 class Access(enum.Flag):
@@ -38,6 +39,15 @@ def work(config):
         raise Refused(config)
     return config.extended("a")
 
+class Model:
+    loads = 0
+
+    def setup(self):
+        self.loads += 1
+
+    def __call__(self, item):
+        return self.loads
+
 SUFFIX = "!"
 given = Config(Access.READ)
 with Client() as client, client.executor() as executor:
@@ -45,6 +55,7 @@ with Client() as client, client.executor() as executor:
     found += [executor.submit(function, given).result() for function in (work, lambda config: work(config))]
     found += executor.map(given.extended, iter("a"))
     assert found == [work(given)] * 5, found
+    assert set(client.map(Model(), range(5)).results()) == {0 if depalma.__version__ == "0.1.0" else 1}
     error = client.submit(work, 1).exception()
     print(isinstance(error, JobFailed), type(error.__cause__) is Refused)
 """

@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 
-from depalma import Client, JobFailed, LocalCluster
+from depalma import Client, JobFailed, JobTimeout, LocalCluster
 from depalma.state.kept_workers import IDLE_S
 from tests.system.conftest import START_S, STEADY
 
@@ -144,3 +144,14 @@ def test_the_manual_prints_what_it_says(environment, tmp_path):
     script.write_text("".join(re.findall(r"(?s)```python\n(.*?)```", page)))
     printed = subprocess.check_output([sys.executable, script], env=environment, text=True, timeout=120)
     assert printed.splitlines() == re.findall(r"print.*  # (.*)", page)
+
+
+def test_a_sandboxed_worker_is_replaced_after_a_time_limit(cluster, client):
+    with (
+        Client(cluster.masters, token=client.add_user("eve").token) as eve,
+        eve.executor(gpus=2, memory="200M", keep_state=True) as executor,
+    ):
+        first = executor.submit(os.getpid).result()
+        assert executor.submit(os.getpid).result() == first
+        assert isinstance(executor.with_options(timeout_s=0.3).submit(signal.pause).exception(), JobTimeout)
+        assert executor.submit(os.getpid).result() != first

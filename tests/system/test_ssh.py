@@ -150,8 +150,6 @@ def test_nothing_may_listen_and_a_quote_never_reaches_the_shell(ssh):
 def test_another_user_and_an_ended_job_are_told_why(lab, ssh):
     refused = lab.ctl(*as_user("bob"), "ssh", "1", "-F", os.devnull, "true", code=255).stderr
     assert "is not yours" in refused.splitlines()[0]
-    with lab.client() as client:
-        job = client.run(["true"])
-        job.wait()
-    ended = lab.ctl("ssh", str(job.id), "-F", os.devnull, code=255).stderr
+    lab.ctl("run", "--", "true")
+    ended = lab.ctl("ssh", "2", "-F", os.devnull, code=255).stderr
     assert "only while it runs" in ended.splitlines()[0]

@@ -15,4 +15,5 @@ def server_command() -> tuple[str, ...]:
     packages = sys.path if sys.flags.safe_path else sys.path[1:]  # The first is merely where the agent was started.
     own = os.path.dirname(os.path.dirname(depalma.__file__))
     path = packages if own in packages else [own, *packages]
-    return sys.executable, "-I", "-S", "-c", _PROGRAM, *filter(os.path.isabs, path)
+    # Warnings of libraries would appear in the user's terminal.
+    return sys.executable, "-I", "-S", "-Wignore", "-c", _PROGRAM, *filter(os.path.isabs, path)

@@ -196,6 +196,7 @@ def test_tags_of_commands_never_change():
         "task.visit", "time.pass",
         "user.add", "user.note_uses", "user.remove", "user.revoke", "user.set", "user.token",
         "webhook.add", "webhook.deliver", "webhook.remove", "webhook.replay", "webhook.set", "webhook.test",
+        "worker.release", "worker.retire",
     ]  # fmt: skip
 
 

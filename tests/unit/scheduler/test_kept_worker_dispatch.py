@@ -9,6 +9,7 @@ import pytest
 from depalma.dispatcher import HostOffer, parts, plan
 from depalma.leader.kept_workers import unneeded_workers
 from depalma.model import MasterAddress
+from depalma.model.cards import Card
 from depalma.scheduler.preemption import preemptions
 from depalma.state import commands as c
 from depalma.state.kept_workers import IDLE_S, LEAST_HOLD_S, LONGEST_HOLD_S
@@ -114,6 +115,13 @@ def test_idle_workers_end_unless_a_call_has_come_meanwhile(bench, host):
     assert retired(host) == (SECOND,)
     bench.lose()
     assert not host.taken
+
+
+def test_a_worker_keeps_the_part_that_its_gpu_memory_came_to(bench, host):
+    bench.ok(c.NoteCards("h1", "h1-1", (Card(uuid="GPU-a", model="A100", memory_bytes=40 << 30),), bench.now))
+    warm_up(bench, gpus=0, gpu_memory_bytes=16 << 30)
+    assert run_round(bench, {1: 0.1}) == [1] * 6
+    assert host.taken == {"gpus": 80, 0: 80}
 
 
 def test_an_older_agent_keeps_no_workers(bench, host):
