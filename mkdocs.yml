@@ -62,6 +62,7 @@ nav:
           - data.md
           - checkpoints.md
           - interactive.md
+          - gpus.md
           - placement.md
           - code.md
           - Examples to copy: source/examples/README.md

@@ -34,6 +34,7 @@ COMMANDS = (
     "environments.py",
     "reports.py",
     "ports.py",
+    "gpu_placement.py",
     "kept_workers.py",
     "scale.py --only queue,hosts",
 )

@@ -30,9 +30,10 @@ class HostUse(Struct, frozen=True, array_like=True, gc=False):
     cancelled: int = 0
     lost: int = 0
     ways_s: tuple[float, ...] = ()  #: the part of attempt_s for each of the job's alternatives; empty = none was used
-    slot_s: float = 0.0  #: this and the next two are computed when a row is made, not stored
+    slot_s: float = 0.0  #: this and the next are computed when a row is made, not stored
     memory_byte_s: float = 0.0
-    gpu_s: float = 0.0
+    gpu_s: float = 0.0  #: only the parts that were asked for by memory are stored
+    gpu_busy_s: float = 0.0
 
 
 class JobUse(Struct, frozen=True, kw_only=True):
@@ -61,6 +62,7 @@ class JobUse(Struct, frozen=True, kw_only=True):
     memory_byte_s: float  #: sum over attempts of time × requested memory
     gpu_s: float  #: sum over attempts of time × GPUs
     hosts: tuple[HostUse, ...]
+    gpu_busy_s: float = 0.0  #: sum over ended attempts of time × measured utilization of their GPUs
 
 
 class AccountingPage(Struct, frozen=True):
@@ -90,6 +92,7 @@ class GroupUse(Struct, kw_only=True):
     slot_s: float = 0.0
     memory_byte_s: float = 0.0
     gpu_s: float = 0.0
+    gpu_busy_s: float = 0.0
 
 
 _SUMMED = tuple(name for name in GroupUse.__struct_fields__ if name not in ("key", "jobs"))
@@ -125,6 +128,7 @@ def _keys(row: JobUse, by: GroupBy) -> tuple[str, ...]:
 def _add_hosts(sums: dict[str, GroupUse], row: JobUse) -> None:
     total_s = row.attempt_s or 1.0
     mixed = any(use.ways_s for use in row.hosts)  # otherwise all attempts had the same resources: time is enough
+    has_gpu_times = any(use.gpu_s for use in row.hosts)  # the same memory is a different part of each card
     for use in row.hosts:
         group = sums.setdefault(use.host, GroupUse(key=use.host))
         group.jobs += 1
@@ -137,4 +141,5 @@ def _add_hosts(sums: dict[str, GroupUse], row: JobUse) -> None:
         share = use.attempt_s / total_s
         group.slot_s += use.slot_s if mixed else row.slot_s * share
         group.memory_byte_s += use.memory_byte_s if mixed else row.memory_byte_s * share
-        group.gpu_s += use.gpu_s if mixed else row.gpu_s * share
+        group.gpu_s += use.gpu_s if has_gpu_times else row.gpu_s * share
+        group.gpu_busy_s += use.gpu_busy_s

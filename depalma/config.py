@@ -108,6 +108,9 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     backup_days: int = 7  #: one backup of each of so many days is kept, besides the newest three
     backup_bytes: int = 4 * 1024**3  #: what the older backups may add to the size of the newest
     backup_secrets: bool = True  #: whether backups hold the master's tokens and keys
+    hide_gpus: bool | None = (
+        None  #: tasks that ask for no GPU see none; None = in clusters that began with 0.4 or later
+    )
 
     def __post_init__(self) -> None:
         """Accepts booleans for `api_tls`, as YAML reads the words on and off as true and false."""

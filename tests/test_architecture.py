@@ -41,6 +41,7 @@ HOMES = {
         "security/certificates.py",
     ),
     "asyncssh": ("agent/ssh/server.py", "agent/ssh/sessions.py"),
+    "pynvml": ("agent/gpus/nvml_probe.py",),
     "pathspec": ("model/ignore_rules.py",),
     "blake3": ("model/manifests.py",),
     "uv": ("files/package_files.py",),

@@ -37,10 +37,11 @@ from depalma.agent.files.report_store import ReportKeeper
 from depalma.agent.files.retention import OutputRetention
 from depalma.agent.files.staging import StagingDirectory
 from depalma.agent.files.task_data import TaskData
+from depalma.agent.gpus.meter import GpuMeter
+from depalma.agent.gpus.watch import GPU_TREES, GpuWatch
 from depalma.agent.host import owner_activity
 from depalma.agent.host.certificate import keeping
 from depalma.agent.host.credentials import HostCredentials
-from depalma.agent.host.gpu_load import GpuMeter
 from depalma.agent.host.health_checks import HEALTH_TREES, HealthChecks
 from depalma.agent.host.host_facts import describe_limits, facts, python_version
 from depalma.agent.host.identity import hardware_id, host_key, identity_of, incarnations_of
@@ -206,6 +207,7 @@ class Agent:
     def _make_host_checks(self) -> None:
         """Makes the parts that measure the host's health and load."""
         gpus = GpuMeter()
+        self._facts = msgspec.structs.replace(self._facts, finds_cards=gpus.has_driver)
         self._health = HealthChecks(self._root, self._host.name, self._settings, gpus.problem, self._tell_health)
         self._meter = LoadMeter(str(self._root), lambda: self._link.pid, gpus)
 
@@ -271,6 +273,7 @@ class Agent:
         """Makes the parts that respond to the leader's queries, exec sessions, tasks and the host's owner."""
         core, runner, session = self._core, self._runner, self._session
         self._progress = ProgressTracker(core, runner, session.send)
+        self._gpus = GpuWatch(self._meter.gpus, core, runner, self._progress, self.deliver, session.send)
         self._leader_queries = LeaderQueries(self._host.name, runner, self._link, core, self._meter, session.send)
         self._exec_sessions = ExecSessions(runner, self._link, core, session.send_bulk)
         self._streams = Streams(core, self._exec_sessions, self._http, self._trust, self._spawn)
@@ -290,6 +293,7 @@ class Agent:
             self._take_over(self._inheritance)
         self._meter.start()
         await self._learn_limits()
+        await self._gpus.await_first_reading()
         await self._health.start(self._spawn)
         await self._owner_watch.look()  # a pause holds from the start
 
@@ -312,6 +316,7 @@ class Agent:
             self._owner_watch.watch(),
             self._progress.watch(),
             self._idle_tasks.watch(),
+            self._gpus.watch(),
             self._health.watch(self._reserve, self._make_room, lambda: self._link.send(("trees", HEALTH_TREES))),
             self._runner.scratch_meter.watch(),
         )
@@ -674,6 +679,8 @@ class Agent:
                     self._spawn(self._health.take_trees(self._runner.tasks_of(trees), self._core.attempts))
                 case ("trees", number, trees) if number == PROGRESS_TREES:
                     self._spawn(self._progress.take_trees(trees))
+                case ("trees", number, trees) if number == GPU_TREES:
+                    self._gpus.take_trees(trees)
                 case ("trees", number, trees):
                     self._spawn(self._leader_queries.answer_processes(number, trees))
 
@@ -701,6 +708,7 @@ class Agent:
             if isinstance(frame, Welcome):
                 self._code_reconciler.welcomed(frame.takes_problems)
                 self._owner_watch.welcomed(frame)
+                self._gpus.welcomed(frame)
                 self._environments.welcomed(frame)
                 self._progress.feature_level = frame.feature_level
                 self._blob_link.welcomed(url, self._core.incarnation, frame.feature_level)

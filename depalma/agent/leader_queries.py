@@ -14,6 +14,7 @@ from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.files import leftover_files
 from depalma.agent.files.output_search import search_output
 from depalma.agent.files.saved_output import SavedOutput
+from depalma.agent.gpus.watch import with_gpu_use
 from depalma.agent.host.host_facts import ProcessTable
 from depalma.agent.host.load_meter import LoadMeter
 from depalma.agent.monitor.output_limit import beginning_bytes
@@ -86,6 +87,7 @@ class LeaderQueries:
         if job is not None:
             tasks = [(task, pids) for task, pids in tasks if task.startswith(f"{job}.")]
         views = await asyncio.get_running_loop().run_in_executor(self._thread, self._processes.look, tasks)
+        views = [with_gpu_use(view, self._meter.gpus.readings) for view in views]
         suspended = self._core.suspended_tasks()
         told = [msgspec.structs.replace(view, suspended=suspended.get(view.task, "")) for view in views]
         self._send(Processes(request, tuple(told)))

@@ -72,7 +72,7 @@ from depalma.api.routes import (
 )
 from depalma.api.routes.result_streams import CompletionStreams
 from depalma.api.services import Services
-from depalma.api.views import progress
+from depalma.api.views import gpus, progress
 from depalma.blobs.service import BadBlob, NoMajority, UnknownBlob
 from depalma.consensus import (
     CommandTooLarge,
@@ -113,6 +113,7 @@ ROUTES: tuple[Route, ...] = (
     *blobs.ROUTES,
     *chunks.ROUTES,
     *storage.ROUTES,
+    *gpus.ROUTES,
     *blob_hosts.ROUTES,
     *attachments.ROUTES,
     *environments.ROUTES,

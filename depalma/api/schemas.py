@@ -182,6 +182,7 @@ class OwnerChange(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True)
     warn_s: float | UnsetType | None = UNSET
     requeue_s: float | UnsetType | None = UNSET
     requeue_all: bool | UnsetType = UNSET
+    keep_gpus: str | UnsetType = UNSET  #: cards that no task gets: `all`, `none`, or numbers and UUIDs with commas
 
 
 class LimitToSet(Struct, frozen=True, forbid_unknown_fields=True):

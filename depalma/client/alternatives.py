@@ -9,7 +9,7 @@ import msgspec
 
 from depalma.model.jobs import Alternative
 
-NAMES = ("cpus", "memory", "gpus", "resources")
+NAMES = ("cpus", "memory", "gpus", "gpu_memory", "gpu_model", "resources")
 
 
 def alternatives_of(given: Any, size_bytes: Any) -> tuple[Alternative, ...]:
@@ -28,8 +28,8 @@ def _one(place: int, given: Any, size_bytes: Any) -> Alternative:
     if unknown := [name for name in given if name not in NAMES]:
         raise ValueError(f"{where}: {unknown[0]!r} given; allowed: {', '.join(NAMES)}")
     values = dict(given)
-    if "memory" in values:
-        values["memory_bytes"] = size_bytes(values.pop("memory"), f"{where}.memory")
+    for name in values.keys() & {"memory", "gpu_memory"}:
+        values[f"{name}_bytes"] = size_bytes(values.pop(name), f"{where}.{name}")
     try:
         return msgspec.convert(values, Alternative)
     except msgspec.ValidationError as error:

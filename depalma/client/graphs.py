@@ -114,6 +114,8 @@ class _AlternativeEntry(TypedDict, total=False):
     cpus: float
     memory: int | str
     gpus: float
+    gpu_memory: int | str
+    gpu_model: str
     resources: dict[str, int]
 
 

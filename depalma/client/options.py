@@ -41,6 +41,13 @@ class JobOptions(TypedDict, total=False):
     again with twice as much. Default: no limit."""
     gpus: float
     """GPUs for each task. A number below 1, in hundredths, is a part of a shared GPU. Default: 0."""
+    gpu_memory: int | str
+    """So much of the memory of a shared GPU, such as `"20G"`. With `gpus`, each whole GPU has at least this much.
+    Default: any GPU."""
+    gpu_model: str
+    """Words of the GPU's name, such as `"a100"`, or several models: `"a100,h100"`. Default: any GPU."""
+    idle_gpu_s: float
+    """A task that leaves its GPUs unused for this long is warned, and then fails. Default: no limit."""
     resources: Mapping[str, int]
     """Countable resources of the host, such as `{"licence": 1}`. Default: none."""
     alternatives: Sequence[Mapping[str, Any]]
@@ -186,6 +193,10 @@ class ChangeOptions(TypedDict, total=False):
     """The memory of each task that starts from now on, or a range. Default: unchanged."""
     gpus: float
     """GPUs for each task that starts from now on. Default: unchanged."""
+    gpu_memory: int | str
+    """The GPU memory of each task that starts from now on. Default: unchanged."""
+    gpu_model: str
+    """The model of GPU for each task that starts from now on. Default: unchanged."""
     resources: Mapping[str, int]
     """All countable resources that a task needs. Default: unchanged."""
     timeout_s: float

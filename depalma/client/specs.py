@@ -39,7 +39,12 @@ T = TypeVar("T")
 CommandArgument = str | float | os.PathLike[str]
 _AFTER = re.compile(r"^([1-9][0-9]{0,17})(?::(ok|fail|any))?$")
 _OPTIONS = frozenset(JobOptions.__annotations__)
-_SIZES = {"memory": "memory_bytes", "max_output": "max_output_bytes", "scratch": "scratch_bytes"}
+_SIZES = {
+    "memory": "memory_bytes",
+    "max_output": "max_output_bytes",
+    "scratch": "scratch_bytes",
+    "gpu_memory": "gpu_memory_bytes",
+}
 
 
 def fields(options: Mapping[str, Any], also: Iterable[str] = ()) -> dict[str, Any]:

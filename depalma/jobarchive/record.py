@@ -19,7 +19,7 @@ from depalma.jobarchive import detail as details
 from depalma.jobarchive.usage import asked_for, host_uses, use_row
 from depalma.model import JobView, TaskCounts
 from depalma.model.job_changes import requests_of
-from depalma.model.jobs import Alternative
+from depalma.model.jobs import Alternative, fixed_gpus
 from depalma.model.submit_directory import SUBMIT_DIR
 from depalma.model.working_directory import DirectoryReport
 from depalma.state.attempt_history import AttemptHistory
@@ -136,7 +136,7 @@ def take(job: Job) -> Generator[None, None, RawRecord | None]:
     head = Head(
         spec.kind, spec.priority, spec.tags, spec.group, job.code_index, tuple(job.tally[code] for code in _TALLIED),
         job.exit_code, job_reason(job)[:ERROR_CHARACTERS], command_of(spec)[:ERROR_CHARACTERS],
-        first.cpus, first.memory_bytes, first.gpus, hosts, tuple(others), job.submitted_by,
+        first.cpus, first.memory_bytes, fixed_gpus(first), hosts, tuple(others), job.submitted_by,
     )  # fmt: skip
     stored = job_record(job, None, histories, [])
     env = {SUBMIT_DIR: spec.env[SUBMIT_DIR]} if SUBMIT_DIR in spec.env else {}

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Generator, Sequence
 
 from msgspec.structs import replace
 
 from depalma.accounting import HostUse, JobUse
 from depalma.model import slots_of
+from depalma.model.cards import GpuUse
+from depalma.model.gpu_fractions import WHOLE
 from depalma.model.job_changes import requests_of
-from depalma.model.jobs import Alternative, further_requests
+from depalma.model.jobs import Alternative, fixed_gpus, further_requests
 from depalma.state.jobs import Job
 from depalma.state.task_states import CANCELLED, FAILED, LOST, SUCCEEDED, TIMED_OUT
 
@@ -32,7 +35,13 @@ def host_uses(job: Job, now: float) -> Generator[None, None, tuple[HostUse, ...]
     by_alternative: dict[str, list[float]] = {}
     count = len(job.earlier_requests) + len(further_requests(job.spec))
 
-    def add_time(host: str, alternative: int, seconds: float) -> None:
+    part_s: dict[str, float] = defaultdict(float)
+    busy_s: dict[str, float] = defaultdict(float)
+
+    def add_time(host: str, alternative: int, seconds: float, gpu: GpuUse | None) -> None:
+        if gpu is not None:
+            part_s[host] += seconds * gpu.parts / WHOLE
+            busy_s[host] += gpu.busy_s or 0.0
         if alternative:
             (by_alternative.get(host) or by_alternative.setdefault(host, [0.0] * count))[alternative - 1] += seconds
 
@@ -43,7 +52,7 @@ def host_uses(job: Job, now: float) -> Generator[None, None, tuple[HostUse, ...]
             use[0] += 1
             if started == started:
                 use[1] += max(0.0, finished - started)
-                add_time(note.host, note.alternative, max(0.0, finished - started))
+                add_time(note.host, note.alternative, max(0.0, finished - started), note.gpu)
             column = _COLUMN.get(states[index - first])
             if column is not None:
                 use[column] += 1
@@ -54,7 +63,7 @@ def host_uses(job: Job, now: float) -> Generator[None, None, tuple[HostUse, ...]
             use[0] += 1
             if past.started_at is not None:
                 use[1] += max(0.0, past.finished_at - past.started_at)
-                add_time(past.host, past.alternative, max(0.0, past.finished_at - past.started_at))
+                add_time(past.host, past.alternative, max(0.0, past.finished_at - past.started_at), past.gpu)
         if number % SLICE == 0:
             yield
     for attempt in job.running.values():
@@ -62,7 +71,8 @@ def host_uses(job: Job, now: float) -> Generator[None, None, tuple[HostUse, ...]
         use[0] += 1
         if attempt.started_at is not None:
             use[1] += max(0.0, now - attempt.started_at)
-            add_time(attempt.host, attempt.alternative, max(0.0, now - attempt.started_at))
+            gpu = GpuUse(parts=attempt.gpu_parts)
+            add_time(attempt.host, attempt.alternative, max(0.0, now - attempt.started_at), gpu)
     queued = [job.tally[state] - sum(use[_COLUMN[state]] for use in found.values()) for state in _STATES]
     if any(queued):
         found[""] = [0.0, 0.0, *queued]
@@ -72,12 +82,14 @@ def host_uses(job: Job, now: float) -> Generator[None, None, tuple[HostUse, ...]
         rows[host] = HostUse(host, int(attempts), round(seconds, 3), succeeded, failed, timed_out, cancelled, lost)
     for host, times_s in by_alternative.items():
         rows[host] = replace(rows[host], ways_s=tuple(round(each, 3) for each in times_s))
+    for host, seconds in part_s.items():
+        rows[host] = replace(rows[host], gpu_s=round(seconds, 3), gpu_busy_s=round(busy_s[host], 3))
     return tuple(rows[host] for host in sorted(rows))
 
 
 def asked_for(cpus: float, memory_bytes: int, gpus: float, alternatives: Sequence[Alternative]) -> list[Asked]:
     """Returns the CPUs, memory and GPUs that the job asks for, then those of each of its alternatives."""
-    others = [(one.cpus, one.memory_bytes, one.gpus) for one in alternatives]
+    others = [(one.cpus, one.memory_bytes, fixed_gpus(one)) for one in alternatives]
     return [(cpus, memory_bytes, gpus), *others]
 
 
@@ -88,7 +100,7 @@ def job_use(job: Job, hosts: tuple[HostUse, ...], now: float) -> JobUse:
     return use_row(
         job.id, spec.name, spec.user, spec.tags, spec.group, job.state(),
         (job.submitted_at, job.started_at, job.finished_at), (job.total, *(tally[state] for state in _STATES)),
-        asked_for(first.cpus, first.memory_bytes, first.gpus, others), hosts, now,
+        asked_for(first.cpus, first.memory_bytes, fixed_gpus(first), others), hosts, now,
     )  # fmt: skip
 
 
@@ -137,6 +149,7 @@ def use_row(
         memory_byte_s=round(sum(use.memory_byte_s for use in hosts), 3),
         gpu_s=round(sum(use.gpu_s for use in hosts), 3),
         hosts=hosts,
+        gpu_busy_s=round(sum(use.gpu_busy_s for use in hosts), 3),
     )
 
 
@@ -148,5 +161,5 @@ def _with_amounts(use: HostUse, asked: Sequence[Asked]) -> HostUse:
         use,
         slot_s=sum(seconds * slots_of(cpus) for seconds, (cpus, _, _) in times),
         memory_byte_s=sum(seconds * memory for seconds, (_, memory, _) in times),
-        gpu_s=sum(seconds * gpus for seconds, (_, _, gpus) in times),
+        gpu_s=use.gpu_s + sum(seconds * gpus for seconds, (_, _, gpus) in times),
     )

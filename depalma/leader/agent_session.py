@@ -44,6 +44,7 @@ class AgentSession:
         self.incarnation = incarnation
         self.facts = facts
         self.load = Load()
+        self.awaits_cards = facts.finds_cards  #: those in the state may be what an earlier agent saw
         self.samples: tuple[TaskSample, ...] = ()  #: the agent's latest
         self.free_slots = facts.slots
         self.offers: dict[AttemptRef, RendezvousOffer] = {}  #: those that have not been answered

@@ -76,6 +76,7 @@ from depalma.state.commands import (
     HostRecovered,
     HostSuspect,
     LoseAttempts,
+    NoteCards,
     NoteOwner,
     ReleaseWorkers,
     StartTasks,
@@ -380,6 +381,8 @@ class AgentSessions:
             case OwnerReport(reason, step, suspended):
                 told = NoteOwner(session.host, session.incarnation, reason, step, suspended, self._context.wall())
                 self._spawn(self._propose(session, told))
+            case protocol.CardList() if self._context.state.feature_level >= LEVEL_0_4:
+                self._spawn(self._note_cards(session, frame))
             case Samples():
                 replace_samples(self._context.state, session, frame.tasks)
             case Processes() | CurvesAnswer() | LoadHistoryAnswer() | Installed() | Output():
@@ -432,6 +435,14 @@ class AgentSessions:
                 session.forget_kills(over)
                 # Nothing waits for the confirmation of a success; a task that was returned may come again at once.
                 session.confirm(over, at_once=bool(outcome.stale) or not _all_succeeded(part))
+
+    async def _note_cards(self, session: AgentSession, frame: protocol.CardList) -> None:
+        host = self._context.state.hosts.get(session.host)
+        if host is not None and host.cards != frame.cards:
+            await self._propose(session, NoteCards(host.name, session.incarnation, frame.cards, self._context.wall()))
+        session.awaits_cards = False
+        self.capacity_version += 1
+        self.on_capacity()
 
     async def _extend_leases(self, session: AgentSession, frame: AskLeases) -> None:
         """Grants leases once they are in the log, from where every later leader knows them."""

@@ -11,6 +11,7 @@ from depalma.leader.context import LeaderContext
 from depalma.model import Load
 from depalma.model.features import (
     LEVEL_0_2,
+    LEVEL_0_4,
 )
 from depalma.scheduler.foreign_load import foreign_share, is_gpu_busy
 from depalma.scheduler.placement import HostOffer
@@ -67,7 +68,7 @@ class HostCapacity:
                 ahead=0 if session.no_ahead_until > now else AHEAD_LIMIT,
                 load=replace(session.load, cpu_percent=_LAST) if session.chosen_last else session.load,
                 foreign=self._foreign.get(session, _UNKNOWN)[1],
-                busy_gpus=self._busy_gpus(session, now) if session.load.gpus or session.health.problems else (),
+                busy_gpus=self._busy_gpus(session, now),
                 holds=holdings.of(session.host),
                 lends_slots=session.facts.feature_level >= LEVEL_0_2,
             )
@@ -90,10 +91,10 @@ class HostCapacity:
 
     def _free_gpus(self, session: AgentSession, now: float) -> dict[int, float]:
         """Returns the free GPUs, each with the time since when it has had no task."""
-        taken = self._context.state.hosts[session.host].taken
+        host = self._context.state.hosts[session.host]
         free = self._free_since_s.setdefault(session, {})
-        for gpu in range(len(session.load.gpus)):
-            if gpu in taken:
+        for gpu in range(len(host.cards or session.load.gpus)):
+            if gpu in host.taken:
                 free.pop(gpu, None)
             else:
                 free.setdefault(gpu, now)
@@ -101,13 +102,17 @@ class HostCapacity:
 
     def _busy_gpus(self, session: AgentSession, now: float) -> tuple[int, ...]:
         """Returns the GPUs that other programs use: busy, although they have had no task for GPU_REST_S. If one
-        has failed, all: their numbers may have shifted."""
-        if any(problem.check == "gpu" for problem in session.health.problems):
-            return tuple(range(self._context.state.hosts[session.host].gpu_count))
+        has failed, or the agent has yet to say which it has, all."""
+        if not (session.load.gpus or session.health.problems or session.awaits_cards):
+            return ()
+        state = self._context.state
+        host, is_unknown = state.hosts[session.host], session.awaits_cards and state.feature_level >= LEVEL_0_4
+        if is_unknown or any(problem.check == "gpu" for problem in session.health.problems):
+            return tuple(host.offered_gpus)
         free = self._free_gpus(session, now)
         return tuple(
             gpu
-            for gpu, load in enumerate(session.load.gpus)
+            for gpu, load in host.gpu_loads(session.load).items()
             if gpu in free and now - free[gpu] >= GPU_REST_S and is_gpu_busy(load)
         )
 

@@ -25,6 +25,10 @@ _QUARANTINE = re.compile(r"unhealthy \(tasks\): (.* tried again after (\d+) s)$"
 _NAMED_JOBS = 5
 
 
+def _has_gpu_problem(report: HealthReport) -> bool:
+    return any(problem.check == "gpu" for problem in report.problems)
+
+
 class HostHealth:
     """Of the hosts that are connected to one leader. `on_change` is called when other work may be placed."""
 
@@ -56,8 +60,11 @@ class HostHealth:
     def told(self, session: AgentSession, report: HealthReport | None) -> None:
         """Takes what a hello or a heartbeat says; agents of earlier releases say nothing."""
         if report is not None:
+            had_gpu_problem = _has_gpu_problem(session.health)
             session.health, session.clock_ahead_s = report, report.at - self._context.wall()
             self._review.move_hanging(session, report.hanging)
+            if had_gpu_problem != _has_gpu_problem(report):
+                self._on_change()  # also if the host stays in service, its GPUs do not
         self._judge(session)
 
     def look(self) -> list[HostSuspect | HostRecovered]:

@@ -14,6 +14,7 @@ from depalma.blobs.service import BadBlob, NoMajority, UnknownBlob
 from depalma.leader.agent_session import AgentSession
 from depalma.leader.context import LeaderContext
 from depalma.leader.data_locations import DataLocations
+from depalma.leader.hidden_gpus import hides_gpus, may_have_gpus, with_gpus_hidden
 from depalma.leader.job_outputs import job_outputs_for
 from depalma.leader.source_results import TABLE_LIMIT_BYTES, with_results, with_table_as_blob
 from depalma.leader.task_blobs import AGENT_TOO_OLD, blobs_named, needs_chunks
@@ -185,9 +186,12 @@ class TaskMessages:
         self.data_locations.note(session.host, [output.digest for output in job_outputs])
         user = job.spec.user if job.submitted_by else ""
         token = task_token(self._context.secrets.raft_secret, job_id, job.submitted_at)
+        spec = replace(job.spec, sources=()) if job.spec.sources else job.spec  # each task is sent with its own
+        if may_have_gpus(state.hosts.get(session.host)) and hides_gpus(self._context.config.settings, state):
+            spec = with_gpus_hidden(spec, state.hosts[session.host])
         return JobTemplate(
             job_id,
-            replace(job.spec, sources=()) if job.spec.sources else job.spec,  # each task is sent with its own
+            spec,
             job.code_index,
             state.tree_digest(job.code_index),
             person=user,

@@ -15,6 +15,9 @@ MAX_CARDS = 256
 #: Longest UUID or model.
 MAX_NAME = 200
 _MOST = 1e18
+#: How the reasons begin for which an agent ends a task, and their error codes.
+OVER_ITS_PART, IDLE = "GPU memory limit exceeded", "its GPU was idle"
+ERROR_CODES = {OVER_ITS_PART: "gpu_memory_limit", IDLE: "gpu_idle"}
 
 
 class Card(Struct, frozen=True, array_like=True, gc=False):
@@ -36,7 +39,9 @@ class CardFilter(NamedTuple):
 
     def accepts(self, card: Card) -> bool:
         """Returns whether the card would do if it were free."""
-        return card.memory_bytes >= self.memory_bytes and (not self.model or is_model(card.model, self.model))
+        if card.memory_bytes < self.memory_bytes:
+            return False
+        return not self.model or is_model(f"{card.vendor} {card.model}", self.model)
 
     def described(self, gpus: str) -> str:
         """Returns a request in words. `gpus` is its number in words, such as `2 GPUs`."""
@@ -47,6 +52,13 @@ class CardFilter(NamedTuple):
 
 
 ANY_CARD = CardFilter()
+
+
+class CardUse(Struct, frozen=True, array_like=True, gc=False):
+    """What a running attempt uses of one card now. None = the driver does not tell."""
+
+    busy_percent: float | None = None
+    memory_bytes: int | None = None
 
 
 class GpuUse(Struct, frozen=True, array_like=True, gc=False):

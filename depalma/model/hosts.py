@@ -30,6 +30,7 @@ class HostFacts(Struct, frozen=True, array_like=True, gc=False):
     attachments: bool = False  #: it fetches user code and large data for calls (model/attachments.py)
     identity: HostIdentity = HostIdentity()
     has_long_leases: bool = False  #: an attempt of this incarnation has had a lease of its own; the masters fill it in
+    finds_cards: bool = False  #: it has a GPU driver, and tells its cards after each welcome
 
     @property
     def release(self) -> str:
@@ -49,6 +50,7 @@ class GpuLoad(Struct, frozen=True, gc=False):
     busy_percent: float
     memory_used_bytes: int = 0
     memory_total_bytes: int = 0
+    uuid: str = ""  #: since 0.4
 
 
 class Load(Struct, frozen=True, gc=False):

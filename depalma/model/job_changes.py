@@ -43,15 +43,24 @@ class JobChanges(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=
 
 def changed_spec(spec: JobSpec, changes: dict[str, Any]) -> JobSpec:
     """Returns a specification with new values. An option that these make meaningless is dropped."""
-    spec = replace(spec, **changes)
+    spec = _with_consistent_gpus(replace(spec, **changes), changes, had_gpus=wants_gpus(spec))
     if "memory_max_bytes" not in changes and not 0 < spec.memory_bytes <= spec.memory_max_bytes:
         spec = replace(spec, memory_max_bytes=0)
-    if changes.get("gpus") == 0 and changes.keys().isdisjoint(("gpu_memory_bytes", "gpu_model")):
-        spec = replace(spec, gpu_memory_bytes=0, gpu_model="")
-    if spec.idle_gpu_s and "idle_gpu_s" not in changes and not any(map(wants_gpus, requests_of(spec))):
-        spec = replace(spec, idle_gpu_s=0.0)
     if "resume_on_timeout" not in changes and not spec.timeout_s:
         spec = replace(spec, resume_on_timeout=0)
+    return spec
+
+
+def _with_consistent_gpus(spec: JobSpec, changes: dict[str, Any], *, had_gpus: bool) -> JobSpec:
+    names_cards = "gpu_memory_bytes" in changes or "gpu_model" in changes
+    if changes.get("gpus") == 0 and not names_cards:
+        spec = replace(spec, gpu_memory_bytes=0, gpu_model="")
+    elif had_gpus and "gpus" not in changes and not wants_gpus(spec):
+        spec = replace(spec, gpus=1)  # any card will do now, which is not the same as none
+    elif spec.gpu_memory_bytes and 0 < spec.gpus < 1:  # of two ways to name a part, the new one counts
+        spec = replace(spec, gpus=changes.get("gpus", 0), gpu_memory_bytes=changes.get("gpu_memory_bytes", 0))
+    if spec.idle_gpu_s and "idle_gpu_s" not in changes and not any(map(wants_gpus, requests_of(spec))):
+        spec = replace(spec, idle_gpu_s=0.0)
     return spec
 
 

@@ -109,6 +109,9 @@ class JobUsage(Struct, frozen=True):
     disk_bytes: Measured | None = None  #: of those that had anything in their scratch directory
     scratch_bytes: int = 0
     error_codes: tuple[str, ...] = ()  #: the limits that have ended tasks, and the like
+    gpu_busy_s: Measured | None = None
+    peak_gpu_memory_bytes: Measured | None = None
+    gpu_memory_bytes: int = 0
 
 
 class TaskArgument(Struct, frozen=True):

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from msgspec import Struct
 
+from depalma.model.cards import CardUse
+
 #: The name under which a task reports how far it is, from 0 to 1.
 PROGRESS = "progress"
 #: A curve is thinned to at most this many points.
@@ -28,6 +30,8 @@ class TaskSample(Struct, frozen=True, array_like=True, gc=False):
     ends_at: float | None = None  #: estimated from its progress
     cpus: float | None = None
     memory_bytes: int | None = None
+    cards: tuple[CardUse, ...] = ()  #: in the order of its GPUs
+    gpu_idle_s: float = 0.0
 
 
 class AttemptCurves(Struct, array_like=True, gc=False):
@@ -46,6 +50,14 @@ class Progress(Struct, frozen=True):
     values: dict[str, float | None]  #: the last value of each name; in a job only if it has one task
 
 
+class CurrentGpuUse(Struct, frozen=True):
+    """What running tasks use of their GPUs. None = the driver does not tell."""
+
+    busy_percent: float | None  #: the mean of the GPUs
+    memory_bytes: int | None  #: their sum
+    idle_s: float  #: the longest time for which one of the tasks has now used none of its GPUs
+
+
 class CurrentUse(Struct, frozen=True):
     """What the running tasks of a job use together, as of a few seconds ago."""
 
@@ -53,6 +65,7 @@ class CurrentUse(Struct, frozen=True):
     cpus: float
     memory_bytes: int
     max_memory_bytes: int  #: of the largest task
+    gpu: CurrentGpuUse | None = None
 
 
 class TaskProgress(Struct, frozen=True):

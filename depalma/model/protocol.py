@@ -203,6 +203,12 @@ class EnvironmentList(Frame, frozen=True, tag="environments"):
     installing: tuple[str, ...]
 
 
+class CardList(Frame, frozen=True, tag="cards"):
+    """The GPUs that the agent may see. Sent after each change and each welcome, to leaders since 0.4."""
+
+    cards: tuple[Card, ...]
+
+
 class InstallationFailed(Frame, frozen=True, tag="installation_failed"):
     """Comes before the list that lacks this environment. The last line of `error` is its summary."""
 
@@ -572,6 +578,7 @@ FromAgent = (
     | RendezvousOffer
     | OwnerReport
     | Samples
+    | CardList
     | EnvironmentList
     | InstallationFailed
     | Answer

@@ -14,7 +14,7 @@ from depalma.model.health import HostProblem
 from depalma.model.hosts import HostState, Load, LoadHistory
 from depalma.model.jobs import Alternative, DataVersion, Dependency, JobSpec, Payload, Project, TaskState
 from depalma.model.owner_policy import HostPause, OwnerPolicy
-from depalma.model.progress import CurrentUse, Progress
+from depalma.model.progress import CurrentGpuUse, CurrentUse, Progress
 from depalma.model.storage import HostedBlob
 from depalma.model.working_directory import LeftoverFiles
 
@@ -63,6 +63,9 @@ class Asked(Struct, frozen=True, kw_only=True):
     gang: int
     hosts: int = 0
     first_index: int
+    gpu_memory_bytes: int = 0
+    gpu_model: str = ""
+    idle_gpu_s: float = 0.0
     ports: tuple[str, ...] = ()
     terminal: str = ""
     idle_s: float = 0.0
@@ -162,6 +165,10 @@ class TaskView(Struct, frozen=True, kw_only=True):
     memory_bytes: int | None = None  #: in a job with a range of memory: the limit of its running or final attempt
     progress: Progress | None = None
     array_index: int | None = None  #: in an array with gaps: its DEPALMA_TASK_INDEX, which is not its `index`
+    gpu_models: tuple[str, ...] = ()  #: of `gpus`, if the host knows them
+    gpu_use: CurrentGpuUse | None = None  #: while it runs
+    gpu_busy_s: float | None = None  #: time × utilization of the GPUs of its final attempt; None = not measured
+    peak_gpu_memory_bytes: int | None = None  #: on one GPU
 
 
 class HostView(Struct, frozen=True, kw_only=True):
@@ -256,6 +263,8 @@ class ProcessView(Struct, frozen=True, kw_only=True):
     elapsed_s: float
     command: str
     suspended: str = ""  #: why it stands still, if the cluster has stopped it
+    gpu_percent: float | None = None  #: None = it uses no GPU, or the driver does not tell
+    gpu_memory_bytes: int | None = None
 
 
 class ScheduleView(Struct, frozen=True, kw_only=True):

@@ -24,6 +24,8 @@ if TYPE_CHECKING:
 
 #: From the time limit of a task on: until it was told, killed, reported and recorded.
 SLACK_S = 2.0
+#: How far a host is from having room for a task; the smallest is the nearest.
+Wait = tuple[float, float, float, str]
 
 
 class Reservation:
@@ -73,15 +75,10 @@ def reserve(
 ) -> list[HostCandidate]:
     """Reserves one of the candidates, which all fit the request beside them and are not reserved yet: where the task
     can start first, as far as that is known. Returns what is kept now: it, or nothing."""
-    best: tuple[float, float, float, str] | None = None
+    best: Wait | None = None
     chosen: tuple[ResourceRequest, HostCandidate] | None = None
     for request, candidate in wanted:
-        key = (
-            latest_start(state, request, candidate, now),
-            _missing(request, candidate),
-            candidate.used - candidate.slots,
-            candidate.host.name,
-        )
+        key = wait_of(state, request, candidate, now)
         if best is None or key < best:
             best, chosen = key, (request, candidate)
     if best is None or chosen is None:
@@ -92,6 +89,12 @@ def reserve(
     ]
     candidate.reserved = Reservation(request, best[0], min(weights, default=0))
     return [candidate]
+
+
+def wait_of(state: ClusterState, request: ResourceRequest, candidate: HostCandidate, now: float) -> Wait:
+    """Returns by what hosts are compared for a reservation."""
+    start_at = latest_start(state, request, candidate, now)
+    return start_at, _missing(request, candidate), candidate.used - candidate.slots, candidate.host.name
 
 
 def _missing(request: ResourceRequest, candidate: HostCandidate) -> float:

@@ -8,15 +8,18 @@ has the job's data (`scheduler/data_locality.py`), how full it is (least full fi
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
+from functools import cached_property
 from heapq import heapify
+from itertools import islice
 
 from msgspec import Struct
 
 from depalma.model import AttemptRef, Load
 from depalma.model.cards import ANY_CARD
 from depalma.model.gpu_fractions import WHOLE
-from depalma.scheduler.backfill import Reservation
+from depalma.scheduler.backfill import Reservation, Wait, wait_of
 from depalma.scheduler.foreign_load import allowed, least
+from depalma.scheduler.gpu_room import GpuRoom, gpu_room
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AssignTasks
 from depalma.state.hosts import Host
@@ -24,6 +27,9 @@ from depalma.state.jobs import Job
 from depalma.state.queue.gpus import without
 from depalma.state.queue.label_constraints import holds, rule_of
 from depalma.state.queue.resource_requests import GPUS, ResourceRequest
+
+#: Of the hosts whose GPUs are full, so many of the most promising are compared for a reservation.
+_SHORTLIST = 8
 
 
 class HostOffer(Struct, frozen=True, gc=False):
@@ -43,29 +49,9 @@ class HostCandidate:
     """A host in this round, with what is placed there."""
 
     __slots__ = (
-        "ahead",
-        "ahead_refs",
-        "alternatives",
-        "avoid",
-        "calls",
-        "cpu",
-        "free_refs",
-        "gang_refs",
-        "gpus",
-        "holds",
-        "host",
-        "incarnation",
-        "limit",
-        "names_gpus",
-        "number",
-        "preferred_refs",
-        "reserved",
-        "retired",
-        "short_slots",
-        "slots",
-        "taken",
-        "used",
-        "was",
+        "ahead", "ahead_refs", "alternatives", "avoid", "calls", "cpu", "free_refs", "gang_refs", "gpus", "holds",
+        "host", "incarnation", "limit", "names_gpus", "number", "preferred_refs", "reserved", "retired", "short_slots",
+        "slots", "taken", "used", "was",
     )  # fmt: skip
 
     def __init__(self, host: Host, offer: HostOffer, least_busy: float, number: int = 0, lent: float = 0) -> None:
@@ -287,10 +273,43 @@ class HostPool:
 
     def choices(self, request: ResourceRequest, bits: int) -> list[Choice]:
         """Returns a heap of the open candidates of these bits that tasks with the request may use."""
+        if (room := self._gpu_room(request)) is not None:
+            bits &= ~room.full
         candidates = [self.candidate(number) for number in numbers_of(bits & self.open)]
         choices = [choice(candidate, request) for candidate in candidates if candidate.takes(request)]
         heapify(choices)
         return choices
+
+    @cached_property
+    def _stamps(self) -> list[object]:
+        return self.state.host_index.stamps(self.state.hosts)
+
+    def _gpu_room(self, request: ResourceRequest) -> GpuRoom | None:
+        """Returns where a request lacked room when the round began; None if it needs no GPU."""
+        if not request.needs or GPUS not in dict(request.needs):
+            return None
+        state, taking = self.state, ResourceRequest("", "", 0, request.slots, request.needs, cards=request.cards)
+
+        def wait_if_full(number: int) -> Wait | None:
+            host = state.host_index.host(number, state.hosts)
+            if host.has_room(taking, host.taken) or not host.has_room(taking, {}):
+                return None
+            return wait_of(state, taking, HostCandidate(host, HostOffer(host.incarnation, host.slots), 0.0), 0.0)
+
+        room = gpu_room(state.host_index, taking)
+        room.update(self._stamps, wait_if_full)
+        return room
+
+    def _worth_keeping(self, request: ResourceRequest, bits: int) -> list[HostCandidate]:
+        """Returns the candidates of these bits among which one is to be reserved for the request."""
+
+        def usable(numbers: Iterable[int]) -> Iterator[HostCandidate]:
+            return (candidate for candidate in map(self.candidate, numbers) if candidate.takes(request))
+
+        room = self._gpu_room(request)
+        if room is None:
+            return list(usable(numbers_of(bits)))
+        return [*usable(numbers_of(bits & ~room.full)), *islice(usable(room.soonest(bits)), _SHORTLIST)]
 
     def all_for(self, request: ResourceRequest, bits: int) -> Iterator[HostCandidate]:
         """Yields the candidates of these bits that tasks with the request may use, the full ones among them: only gangs
@@ -358,8 +377,8 @@ class HostPool:
                 if bits:
                     return []
                 continue
-            candidates = (self.candidate(number) for number in numbers_of(bits & self.members & ~self.reserved))
-            found += [(request, candidate) for candidate in candidates if candidate.takes(request)]
+            candidates = self._worth_keeping(request, bits & self.members & ~self.reserved)
+            found += [(request, candidate) for candidate in candidates]
         return found
 
     def close(self, request: ResourceRequest, bits: int) -> None:

@@ -70,6 +70,7 @@ class ClusterState:
         "dependents",
         "events",
         "feature_level",
+        "hides_gpus",
         "host_index",
         "hosts",
         "invitations",
@@ -97,6 +98,7 @@ class ClusterState:
     def __init__(self) -> None:
         self.version = 0  #: commands applied, refused ones included
         self.term = 0  #: highest term of a leader that assigned tasks
+        self.hides_gpus = False  #: the default of the setting `hide_gpus`: whether the cluster began with 0.4 or later
         self.feature_level = LEVEL_0_1  #: every master understands it (model/features.py)
         self.next_job = 1  #: id of the next job
         self.jobs: dict[int, Job] = {}  #: in order of id

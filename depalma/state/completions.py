@@ -122,7 +122,7 @@ class Completions(Sequence[int]):
     __slots__ = (
         "_finished", "_first", "_last_result", "_ordinals", "_outcome_ids", "_outcomes", "_results", "_started",
         "_table", "_tails", "_tasks", "_usage", "_withdrawn", "bulk_at", "bulk_count", "bulk_first", "bulk_time",
-        "has_folders", "has_values",
+        "has_folders", "has_gpu_use", "has_values",
     )  # fmt: skip
 
     def __init__(self, first_index: int) -> None:
@@ -144,6 +144,7 @@ class Completions(Sequence[int]):
         self.bulk_count = 0
         self.bulk_time = 0.0
         self.has_folders = False  #: some outcome says something about its directory
+        self.has_gpu_use = False
         self.has_values = False  #: some task has reported
 
     def __len__(self) -> int:
@@ -478,6 +479,7 @@ class Completions(Sequence[int]):
         if _is_of_many(outcome):
             self._outcome_ids[key] = len(self._table)
         self._table.append(outcome)
+        self.has_gpu_use |= outcome.gpu is not None
         self.has_values |= bool(outcome.values)
         self.has_folders |= outcome.folder is not None
         return len(self._table) - 1

@@ -6,8 +6,8 @@ from collections.abc import Container, Iterable, Mapping, Sequence
 
 from msgspec import Struct
 
-from depalma.model import AttemptRef, HostFacts, HostState
-from depalma.model.cards import ANY_CARD, Card
+from depalma.model import AttemptRef, GpuLoad, HostFacts, HostState, Load
+from depalma.model.cards import ANY_CARD, Card, CardFilter
 from depalma.model.features import (
     LEVEL_0_1,
 )
@@ -34,6 +34,7 @@ KEEP_OVER = 16
 KEEP_ACKNOWLEDGEMENTS = 1000
 #: Ends of host-wide commands kept a host.
 KEEP_RUNS = 20
+_KEEP_FITS = 32
 _STEP_WORDS = {
     "lowered": "run at the lowest priority",
     "suspended": "stand still",
@@ -90,10 +91,11 @@ class Host:
     """
 
     __slots__ = (
-        "acknowledgements", "added_at", "attempts", "by_job", "cards", "code_index", "configured_slots", "drain",
-        "environments", "facts", "from_file", "gpus", "groups", "incarnation", "installing", "kept_cards", "labels",
-        "lag", "name", "over", "owner_given", "owner_policy", "pause", "person", "presence", "priority", "reason",
-        "removing", "resources", "runs", "since", "state", "taken", "used", "workers",
+        "_fits", "_fits_made_of", "acknowledgements", "added_at", "attempts", "by_job", "cards", "code_index",
+        "configured_slots", "drain", "environments", "facts", "from_file", "gpus", "groups", "incarnation",
+        "installing", "kept_cards", "labels", "lag", "name", "over", "owner_given", "owner_policy", "pause", "person",
+        "presence", "priority", "reason", "removing", "resources", "runs", "since", "stamp", "state", "taken", "used",
+        "workers",
     )  # fmt: skip
 
     def __init__(
@@ -114,6 +116,8 @@ class Host:
         self.gpus = gpus
         self.cards: tuple[Card, ...] = ()  #: the GPUs that its agent has found, by their numbers
         self.kept_cards: tuple[str, ...] = ()  #: the UUIDs of those that its owner keeps out
+        self._fits: dict[tuple[int, CardFilter], GpuFit] = {}  #: what `gpu_fit` has answered
+        self._fits_made_of: object = None
         self.added_at = added_at
         self.state: HostState = "down"
         self.reason = "its agent has not connected yet"
@@ -133,6 +137,7 @@ class Host:
         self.used: float = 0  #: slots that they take, those waiting there included
         self.resources: dict[str, int] = {}  #: what it has so many of
         self.taken: Taken = {}  #: what its attempts and workers have of all that is counted, and of each GPU
+        self.stamp = object()  #: is replaced when the host or `taken` changes (scheduler/gpu_room.py); derived
         self.from_file = True  #: the cluster file lists it; False = added at run time
         self.drain: Drain | None = None
         self.person = ""  #: whose workstation it is
@@ -237,9 +242,20 @@ class Host:
         """Returns the cards with these numbers; none if the numbers were given out before any card was known."""
         return tuple(self.cards[gpu] for gpu in gpus) if max(gpus, default=0) < len(self.cards) else ()
 
+    def gpu_loads(self, load: Load) -> dict[int, GpuLoad]:
+        """Returns what its agent has measured, by the numbers of the GPUs."""
+        if not self.cards:
+            return dict(enumerate(load.gpus))
+        by_uuid = {each.uuid: each for each in load.gpus}
+        return {gpu: by_uuid[card.uuid] for gpu, card in enumerate(self.cards) if card.uuid in by_uuid}
+
     def gpu_fit(self, request: ResourceRequest) -> GpuFit:
         """Returns how a request that needs GPUs fits its own."""
-        return fit_of(self.cards, self.offered_gpus, dict(request.needs)[GPUS], request.cards)
+        made_of = self.cards, self.kept_cards, self.gpus, self.facts
+        if made_of != self._fits_made_of or len(self._fits) > _KEEP_FITS:
+            self._fits, self._fits_made_of = {}, made_of
+        asked = dict(request.needs)[GPUS], request.cards
+        return self._fits.get(asked) or self._fits.setdefault(asked, fit_of(self.cards, self.offered_gpus, *asked))
 
     def gpu_parts(self, request: ResourceRequest, gpus: Iterable[int]) -> int:
         """Returns the hundredths that a request for GPU memory takes of one of these at most; 0 for other requests."""
@@ -351,6 +367,7 @@ class Host:
         self._count(worker.needs, worker.gpus, -1)
 
     def _count(self, needs: Needs, gpus: tuple[int, ...], sign: int) -> None:
+        self.stamp = object()
         for name, number in held(needs, gpus):
             self.taken[name] = self.taken.get(name, 0) + sign * number
             if not self.taken[name]:

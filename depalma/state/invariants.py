@@ -207,6 +207,7 @@ def _check_counts(state: ClusterState) -> None:
         live = len(job.running)
         _must(job.counted == live, f"job {job.id}: {live} live, {job.counted} counted")
         if job.requests_differ:
+            _must(sum(count for _, count in job.on_hosts()) == live, f"job {job.id}: {job.on_hosts()} of {live} live")
             known = state.counted_requests.get(job.id, [])
             _must(known == job.on_hosts(), f"job {job.id}: {job.on_hosts()} are on hosts, {known} counted")
         if live:

@@ -87,6 +87,7 @@ class Job:
 
     __slots__ = (
         "__weakref__",
+        "_by_request",
         "added",
         "asleep",
         "blocked",
@@ -163,6 +164,8 @@ class Job:
         self.states = bytearray(spec.count)
         self.cursor = 0
         self.requeued: list[int] = []  #: sorted positions below the cursor
+        #: live attempts by their `alternative` and `gpu_parts`; None until `on_hosts` needs it
+        self._by_request: Counter[tuple[int, int]] | None = None
         self.running: dict[int, Attempt] = {}
         self.histories: dict[int, AttemptHistory] = {}  #: by position
         self.resumption: Resumption | None = None
@@ -367,11 +370,12 @@ class Job:
         return bool(request.alternatives or request.cards.shares or self.spec.memory_max_bytes or self.earlier_requests)
 
     def on_hosts(self) -> list[tuple[ResourceRequest, int]]:
-        """Returns how many tasks are on hosts, by what they take; this looks at each if their requests differ."""
+        """Returns how many tasks are on hosts, by what they take."""
         if not self.requests_differ:
             return [(self.request, len(self.running))]
-        counts = Counter((attempt.alternative, attempt.gpu_parts) for attempt in self.running.values())
-        return [(self._request(*key), count) for key, count in sorted(counts.items())]
+        if self._by_request is None:
+            self._by_request = Counter((attempt.alternative, attempt.gpu_parts) for attempt in self.running.values())
+        return [(self._request(*key), count) for key, count in sorted(self._by_request.items()) if count]
 
     def positions_of(self, *codes: int, start: int = 0, stop: int | None = None) -> Iterator[int]:
         """Yields the positions of tasks in these states, state by state, at the cost of a byte search."""
@@ -469,7 +473,7 @@ class Job:
     def end(self, at: float) -> None:
         """Records that nothing is left to do, and gives back what only a live job needs."""
         self.finished_at, self.suspension = at, None
-        self.running = {}
+        self.running, self._by_request = {}, None
         self.done.seal()
 
     # ------------------------------------------------------------ waiting for other jobs
@@ -554,6 +558,8 @@ class Job:
         position = index - self.first
         self.states[position] = ASSIGNED
         self.running[index] = attempt
+        if self._by_request is not None:
+            self._by_request[attempt.alternative, attempt.gpu_parts] += 1
         cursor = self.cursor
         if position == cursor:
             nxt = self.states.find(QUEUED, cursor + 1)
@@ -572,6 +578,8 @@ class Job:
         """Records how the live attempt of a task ended for good."""
         self.states[index - self.first] = code
         del self.running[index]
+        if self._by_request is not None:
+            self._by_request[attempt.alternative, attempt.gpu_parts] -= 1
         if self.cancelling:
             self.cancelling.pop(index, None)
         self.tally[code] += 1
@@ -617,6 +625,8 @@ class Job:
         """Puts a task back whose live attempt has ended as `word` says. `reason` is kept if the report has no error;
         with `wait` the task is blocked until `unblock`."""
         del self.running[index]
+        if self._by_request is not None:
+            self._by_request[attempt.alternative, attempt.gpu_parts] -= 1
         started = attempt.started_at if report.started_at is None else report.started_at
         finished = at if report.finished_at is None else report.finished_at
         error, tail = (report.error or reason)[-MAX_PAST_ERROR:], shared(report.tail)

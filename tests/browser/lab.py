@@ -14,7 +14,7 @@ from tests.support.directories import write_files
 VIEWS = (
     "/", "/jobs", "/jobs/1", "/jobs/2", "/jobs/3/why?memory=100M", "/tasks/1.0", "/tasks/2.0?find=saved", "/queue",
     "/schedules", "/code", "/code/2", "/hosts", "/hosts/h1", "/workstation?host=h1", "/masters", "/time", "/users",
-    "/audit", "/webhooks", "/jobs/5", "/data",
+    "/audit", "/webhooks", "/jobs/5", "/data", "/gpus",
 )  # fmt: skip
 
 _RENDER = """\

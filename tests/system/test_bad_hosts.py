@@ -1,4 +1,4 @@
-"""One of two hosts goes bad in each way, on a real ext4 of its own. Only `nvidia-smi` is a stand-in."""
+"""One of two hosts goes bad in each way, on a real ext4 of its own. Only the GPU driver is a stand-in."""
 
 from __future__ import annotations
 
@@ -20,6 +20,7 @@ import pytest
 from chaos.requirements import faketime_library
 from depalma import Client, LocalCluster
 from depalma.model import HostView
+from tests.support.gpus import GPU_IS_LOST, Device, Nvml
 from tests.system.calm import CALM, START_S
 from tests.system.conftest import Ctl, _wait_until
 
@@ -37,7 +38,6 @@ class BadHost:
         self.cluster, self.disk, self.home = cluster, cluster.directory / "h1", cluster.directory / "home"
         (self.home / "data/set").mkdir(parents=True)
         (self.home / "env").symlink_to(sys.prefix)
-        self.put("nvidia-smi", "#!/bin/sh\necho 'A card, 0, 0, 100'")
 
     def put(self, name: str, text: str) -> None:
         (self.home / "new").write_text(text)
@@ -189,9 +189,9 @@ def test_a_wrong_clock_and_a_lost_gpu(h1: BadHost, client: Client) -> None:
         left.unlink()
     h1.stop()
     client.set_host("h1", gpus=1)
-    h1.put("nvidia-smi", "#!/bin/sh\necho 'Unable to determine the device handle for GPU 0: Unknown Error'; exit 15")
-    h1.start()
-    h1.becomes("suspect", "(gpu)", "device handle")
+    nvml = Nvml(h1.home / "driver", Device("GPU-0", "A card", 8, error=GPU_IS_LOST))
+    h1.start(LD_LIBRARY_PATH=str(nvml.directory))
+    h1.becomes("suspect", "(gpu)", "GPU is lost")
     client.set_host("h1", gpus=0)
 
 

@@ -126,6 +126,7 @@ class AgentCore:
             ev.LeaseLost: self._on_lease_lost,
             ev.Rejoined: self._on_rejoined,
             ev.Polled: self._on_polled,
+            ev.GpuLimitReached: self._on_gpu_limit,
             SendSignal: self._on_send_signal,
             ev.Stopping: self._on_stopping,
             ev.TookOver: self._on_took_over,
@@ -664,6 +665,11 @@ class AgentCore:
                 attempt.notice = msgspec.structs.replace(attempt.notice, heard=True)
             self._keep(self.executors.by_id[attempt.executor])
 
+    def _on_gpu_limit(self, event: ev.GpuLimitReached, now: float) -> None:
+        attempt = self.attempts.get(event.attempt)
+        if attempt is not None and self.is_running(attempt) and not attempt.is_being_ended:
+            self._evict(attempt, "failed", event.reason, warnings.lead_time_s(attempt) if event.warn else 0.0, now)
+
     def _on_send_signal(self, frame: SendSignal, now: float) -> None:
         self._actions += [ev.Signal(ref, frame.signal) for ref in frame.tasks]
 
@@ -883,11 +889,12 @@ class AgentCore:
     def _end_for_owner(self, now: float) -> None:
         """Ends what has been in the owner's way for long enough. What may not run elsewhere stays suspended."""
         owner = self.owner
-        if not owner.end:
+        if not (owner.end or owner.frees_gpus):
             return
         for attempt in list(self.attempts.values()):
             may_move = attempt.job.spec.restartable or owner.end_all
-            if attempt.state == "sent" and not attempt.forced_outcome and may_move:
+            is_due = owner.end or warnings.can_free_gpu(attempt)
+            if attempt.state == "sent" and not attempt.forced_outcome and may_move and is_due:
                 # The owner's policy says how long all of it may take, whatever the job asks for.
                 lead_s = min(warnings.lead_time_s(attempt), owner.grace_s)
                 attempt.grace_s = owner.grace_s - lead_s

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from depalma.agent.core.worker_key import WorkerKey, worker_key
 from depalma.model import AttemptRef, JobSpec, Payload, Report, slots_of
+from depalma.model.cards import GpuUse
 from depalma.model.code_tree import CodeEntry
 from depalma.model.job_changes import spec_of_attempt
 from depalma.model.output_tail import OutputTail
@@ -107,6 +108,7 @@ class WorkerEnded(Event, frozen=True):
     error_code: str = ""  #: see `ProcessExit`
     folder: DirectoryReport | None = None
     values: dict[AttemptRef, LastValues] = {}  #: what its tasks had reported
+    gpu_uses: dict[AttemptRef, GpuUse | None] = {}
 
 
 class Prepared(Event, frozen=True):
@@ -231,6 +233,15 @@ class OwnerChanged(Event, frozen=True):
     end: bool = False  #: tasks that are restartable end here and run elsewhere
     grace_s: float = 0.0  #: between SIGTERM and SIGKILL
     end_all: bool = False  #: so do those that are not
+    frees_gpus: bool = False  #: tasks with a GPU and a checkpoint end now: suspended, they would keep its memory
+
+
+class GpuLimitReached(Event, frozen=True):
+    """An attempt is to fail for what it does with its GPU."""
+
+    attempt: AttemptRef
+    reason: str
+    warn: bool = False  #: it may save its work first
 
 
 class Ending(Event, frozen=True):
@@ -269,6 +280,7 @@ AnyEvent = (
     | LeaseLost
     | Rejoined
     | Polled
+    | GpuLimitReached
     | SendSignal
     | Stopping
     | TookOver

@@ -8,13 +8,18 @@ from depalma.agent.core import events as ev
 from depalma.agent.core import warnings
 from depalma.agent.core.events import LocalAttempt
 from depalma.agent.monitor.messages import LEASE_OVER, STILL_SAVING, STUCK
-from depalma.model import Report
+from depalma.model import Report, cards
 from depalma.model.jobs import ERROR_CODES
 
 LEASE_EXPIRED = "its host heard no leader for longer than the task may go on without one"
 _STILL_SAVING = "no checkpoint was committed at its end, since it did not wait for a process that may have been saving"
-#: The error codes of outcomes that the agent brought about.
-_CODES = {"timed_out": "time_limit"}
+
+
+def _forced_code(attempt: LocalAttempt) -> str:
+    """Returns the error code of an outcome that the agent brought about."""
+    if attempt.forced_outcome == "failed":
+        return next((code for words, code in cards.ERROR_CODES.items() if attempt.reason.startswith(words)), "")
+    return "time_limit" if attempt.forced_outcome == "timed_out" else ""
 
 
 def bare_report(attempt: LocalAttempt, outcome: str, error: str) -> Report:
@@ -38,10 +43,12 @@ def of_exit(attempt: LocalAttempt, report: Report, *, worker_stops: bool) -> Rep
     attempt.commits_at_exit = warnings.commits_at_exit(attempt, report)
     was_still_saving = report.error_code == STILL_SAVING
     if attempt.is_being_ended and was_signalled:
-        code, error = _CODES.get(attempt.forced_outcome, ""), attempt.reason
+        code, error = _forced_code(attempt), attempt.reason
         if report.error_code == STUCK:
             error = f"{error}; {report.error}"
         report = msgspec.structs.replace(report, outcome=attempt.forced_outcome, error=error, error_code=code)
+        if report.outcome == "failed":  # the result of a failed call would be taken for its exception
+            report = msgspec.structs.replace(report, result=None)
         report = warnings.with_exit_note(attempt, report)
     elif report.error_code in (STUCK, STILL_SAVING):
         report = msgspec.structs.replace(report, error_code="")
@@ -63,7 +70,8 @@ def died_with_worker(attempt: LocalAttempt, event: ev.WorkerEnded, age_s: float)
         started_at=event.at - age_s,
         finished_at=event.at,
         values=event.values.get(attempt.ref, ()),
-        error_code=_CODES.get(outcome, event.error_code if event.error_code in ERROR_CODES else ""),
+        error_code=_forced_code(attempt) or (event.error_code if event.error_code in ERROR_CODES else ""),
+        gpu=event.gpu_uses.get(attempt.ref),
     )
 
 

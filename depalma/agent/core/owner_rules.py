@@ -77,6 +77,7 @@ class OwnerRules:
             end="warn" in taken or "requeue" in taken,
             grace_s=grace_s,
             end_all=policy.requeue_all,
+            frees_gpus=policy.warn_s is not None,
         )
 
     def _causes_of(

@@ -12,9 +12,9 @@ import time
 from collections.abc import Callable
 from typing import NamedTuple
 
+from depalma.agent.gpus.meter import GpuMeter
 from depalma.agent.host import kernel_counters
 from depalma.agent.host.cluster_daemons import ClusterDaemons
-from depalma.agent.host.gpu_load import GpuMeter
 from depalma.agent.host.load_history import LoadRing
 from depalma.model import Load, LoadHistory
 from depalma.monitor import boottime
@@ -45,7 +45,7 @@ class LoadMeter:
         self.period_s = PERIOD_S
         self._folder = directory
         self._tasks_below = tasks_below
-        self._gpus = gpus or GpuMeter()
+        self.gpus = gpus or GpuMeter()
         self._ring = LoadRing(boottime())
         self._lock = threading.Lock()
         self._stop = threading.Event()
@@ -57,13 +57,13 @@ class LoadMeter:
 
     def start(self) -> None:
         """Begins to measure."""
-        self._gpus.start()
+        self.gpus.start()
         self._thread.start()
 
     def stop(self) -> None:
         """Ends it soon."""
         self._stop.set()
-        self._gpus.stop()
+        self.gpus.stop()
 
     def history(self, last_s: float) -> LoadHistory:
         """Returns the load of the last seconds, an hour at most."""
@@ -119,7 +119,7 @@ class LoadMeter:
             disk_written_bytes_per_s=disk[1],
             network_received_bytes_per_s=network[0],
             network_sent_bytes_per_s=network[1],
-            gpus=self._gpus.latest,
+            gpus=self.gpus.latest,
         )
         self.latest = sample
         if self._samples > 1:  # rates need a sample before

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from depalma import config as cluster_file
+from depalma.agent.gpus.variables import CUDA, HIP, ROCR
 from depalma.agent.host import joining, systemd_unit
 from depalma.config import HostConfig
 from depalma.errors import ConfigError
@@ -19,7 +20,7 @@ from depalma.service import autostart, control, installation, status, systemd, t
 from depalma.service.directory import Definition, ServiceDirectory, clusters_directory, write
 
 #: Of a user's shell only these go to the agent, and so to everybody's tasks.
-_PASSED_ON = ("PATH", "LANG", "PYTHONPATH", "LD_LIBRARY_PATH")
+_PASSED_ON = ("PATH", "LANG", "PYTHONPATH", "LD_LIBRARY_PATH", CUDA, ROCR, HIP)
 _START_S = 2.0
 
 

@@ -48,6 +48,11 @@ class OutputPipe:
             size_bytes = os.readv(self.reader, [_buffer])
         except BlockingIOError:
             return 0
+        self.write(_buffer[:size_bytes])
+        return size_bytes
+
+    def write(self, data: bytes | memoryview) -> None:
+        """Writes to the file as if it had come through the pipe."""
         self.was_used = True
         if self.stderr_of:
             output_order.before_stderr(self.stderr_of)
@@ -55,11 +60,10 @@ class OutputPipe:
         try:
             if self.file < 0 and self.report_file:
                 self.file = os.open(self.report_file, _REPORT_FLAGS, 0o600)
-            while written < size_bytes:
-                written += os.write(self.file, _buffer[written:size_bytes])
+            while written < len(data):
+                written += os.write(self.file, data[written:])
         except OSError as error:
             self.errno = error.errno or 0
-        return size_bytes
 
     def close_file(self) -> None:
         """Copies the rest, and closes the file."""

@@ -126,6 +126,7 @@ class Monitor:
             "signal": self._signal,
             "signal_task": self._signal_task,
             "let_save": self._let_save,
+            "remark": self._remark,
             "suspend": self._suspend,
             "resume": self._resume,
             "lower": self.suspender.lower,
@@ -390,6 +391,10 @@ class Monitor:
     def _signal_task(self, key: int, name: str) -> None:
         if key in self.by_key and self.by_key[key].status is None:
             task_signals.send(self.by_key[key], name)
+
+    def _remark(self, key: int, line: str) -> None:
+        if key in self.by_key and self.by_key[key].pipes and self.by_key[key].pipes[-1].stderr_of:
+            self.by_key[key].pipes[-1].write(f"depalma: {line}\n".encode())
 
     def _let_save(self, key: int, _: None) -> None:
         if key in self.by_key:

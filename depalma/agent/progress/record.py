@@ -6,6 +6,7 @@ from math import isfinite
 
 from msgspec import Struct, field
 
+from depalma.agent.gpus.use import GpuRecord
 from depalma.model.in_task import MAX_NAME_BYTES
 from depalma.model.progress import MAX_POINTS, PROGRESS, AttemptCurves, LastValues, Point, thinned
 
@@ -25,6 +26,7 @@ class AttemptRecord(Struct):
     #: Its running time and progress: at the first report, or the last step backwards; and at the latest one.
     first_progress: Point | None = None
     last_progress: Point | None = None
+    gpu: GpuRecord | None = None
 
     @property
     def last_values(self) -> LastValues:

@@ -19,12 +19,14 @@ from msgspec.structs import replace
 
 from depalma.agent.core import events as ev
 from depalma.agent.core.agent_core import ANNOUNCE_AFTER_S, AgentCore
+from depalma.agent.gpus.use import GpuRecord
 from depalma.agent.monitor.task_limits import cpu_time_of, resident_bytes_of
 from depalma.agent.pace import until_wakeup_s
 from depalma.agent.progress import files
 from depalma.agent.progress.record import AttemptRecord
 from depalma.agent.runner import Runner
 from depalma.model import AttemptRef, Report
+from depalma.model.cards import GpuUse
 from depalma.model.features import LEVEL_0_1, LEVEL_0_4
 from depalma.model.in_task import REPORT_SUFFIX, report_file_name
 from depalma.model.progress import AttemptCurves, LastValues, TaskSample, thinned
@@ -49,6 +51,7 @@ class _Followed:
     lines_file: Path
     saved_at: float
     saved_bytes: int = 0  #: `record.read_bytes` then
+    saved_gpu_peak: int | None = None
     cpu_s: float = 0.0  #: used until `measured_s`
     measured_s: float | None = None
 
@@ -107,6 +110,13 @@ class ProgressTracker:
             self._followed[attempt.ref] = _Followed(saved or AttemptRecord(now - running_s), lines_file, now)
         return self._followed[attempt.ref]
 
+    def gpu_record(self, attempt: ev.LocalAttempt, running_s: float) -> GpuRecord:
+        """Returns what is known of a running attempt's use of GPUs, to be brought up to date."""
+        record = self._follow(attempt, running_s).record
+        record.gpu = record.gpu or GpuRecord()
+        self._has_news = True
+        return record.gpu
+
     def _spool_of(self, user: str) -> Path:
         return self._runner.directories.of(user).spool
 
@@ -122,14 +132,16 @@ class ProgressTracker:
         record.take(lines, now, running_s)
         record.read_at = now
         self._has_news |= bool(lines)
+        gpu_peak = record.gpu.peak_memory_bytes if record.gpu else None  # the next agent may never see it again
         # Lines are freed only when their record is saved, and the next agent can read the rest at once.
         if (
             abs(now - followed.saved_at) > _SAVE_S
+            or gpu_peak != followed.saved_gpu_peak
             or record.read_bytes - followed.saved_bytes > files.MOST_READ_BYTES / 2
         ):
             files.save(self._runner.output.root, ref, record)
             files.free_read_lines(followed.lines_file, record)
-            followed.saved_at, followed.saved_bytes = now, record.read_bytes
+            followed.saved_at, followed.saved_bytes, followed.saved_gpu_peak = now, record.read_bytes, gpu_peak
         return time.thread_time() - began_s
 
     async def take_trees(self, trees: list[tuple[int, list[int]]]) -> None:
@@ -168,6 +180,8 @@ class ProgressTracker:
                 sample = replace(
                     sample, cpus=record.series.cpus[-1][1], memory_bytes=int(record.series.memory_bytes[-1][1])
                 )
+            if record.gpu is not None:
+                sample = replace(sample, cards=record.gpu.now, gpu_idle_s=round(record.gpu.idle_s))
             yield sample
 
     def answer(self, question: AskCurves) -> CurvesAnswer:
@@ -186,7 +200,8 @@ class ProgressTracker:
             return replace(event, reports=self._completed(event.reports))
         if isinstance(event, ev.WorkerEnded) and event.worker in self._core.executors.by_id:
             refs = {attempt.ref for attempt in self._core.executors.by_id[event.worker].queue} - set(event.unread)
-            return replace(event, values={ref: self._last_values(ref, 0.0) for ref in refs})
+            gpu_uses = {ref: self._gpu_use(ref) for ref in refs}
+            return replace(event, gpu_uses=gpu_uses, values={ref: self._last_values(ref, 0.0) for ref in refs})
         return event
 
     def _completed(self, reports: tuple[Report, ...]) -> tuple[Report, ...]:
@@ -195,6 +210,7 @@ class ProgressTracker:
         for report in reports:
             ref = report.job, report.task, report.attempt
             attempt, values = self._core.attempts.get(ref), _NO_VALUES
+            gpu = self._gpu_use(ref) if attempt is not None and attempt.argument.cards else None
             if attempt is not None:
                 user = attempt.job.template.person
                 if user not in names_by_user:
@@ -202,8 +218,15 @@ class ProgressTracker:
                 names = names_by_user[user]
                 if ref in self._followed or attempt.kept or (names and report_file_name(ref) in names):
                     values = self._last_values(ref, (report.finished_at or 0.0) - (report.started_at or 0.0))
-            completed.append(replace(report, values=values) if values else report)
+            completed.append(replace(report, values=values, gpu=gpu) if values or gpu else report)
         return tuple(completed)
+
+    def _gpu_use(self, ref: AttemptRef) -> GpuUse | None:
+        attempt = self._core.attempts.get(ref)
+        if attempt is None or not (ref in self._followed or attempt.kept):
+            return None
+        record = self._follow(attempt, 0.0).record.gpu
+        return record.total() if record is not None else None
 
     def _last_values(self, ref: AttemptRef, running_s: float) -> LastValues:
         self._read(ref, running_s)

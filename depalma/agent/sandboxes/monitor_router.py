@@ -122,7 +122,11 @@ class MonitorRouter(MonitorLink):
                 self._send_to(self._place(key, person), ("adopt", key, pid, start))
             case ("exec", _, task, *_) if task in self._by_key:
                 self._exec(ExecRequest(*message[1:]), fds)
-            case ("kill" | "signal" | "signal_task" | "let_save" | "suspend" | "resume" | "keep", int(key), _):
+            case (
+                "kill" | "signal" | "signal_task" | "let_save" | "remark" | "suspend" | "resume" | "keep",
+                int(key),
+                _,
+            ):
                 self._send_to(self._by_key.get(key), message)
             case ("recall", executor, number) if number in self._slots:
                 self._recall(executor, number)

@@ -11,6 +11,8 @@ from aiohttp import web
 from depalma.api.context import Api
 from depalma.api.event_loop_lag import BOUNDS_S, EventLoopLag
 from depalma.api.route import Mode, Permission, Route
+from depalma.api.views.gpus import gpu_metrics
+from depalma.event_loop import in_slices
 from depalma.model.health import failed_check
 from depalma.model.views import BackupView
 
@@ -58,6 +60,7 @@ async def metrics(api: Api, request: web.Request) -> web.StreamResponse:
     _add_stalls(lines, services.event_loop_lag)
     requests = {str(status): number for status, number in sorted(api.requests.items())}
     _add_many(lines, "depalma_http_requests_total", "counter", "Requests by status", "status", requests)
+    lines += await in_slices(gpu_metrics(api))
     headers = {"Content-Type": "text/plain; version=0.0.4; charset=utf-8"}
     return web.Response(body="".join(lines).encode(), headers=headers)
 

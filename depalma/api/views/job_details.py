@@ -85,7 +85,8 @@ def _withheld_hosts(api: Api, job: Job) -> dict[str, str]:
         if offer is None:
             withheld[name] = "its agent is not ready"
         elif offer.busy_gpus and host.choose_gpus(job.request, host.taken, offer.busy_gpus) is None:
-            withheld[name] = "other programs use its GPUs"
+            is_failing = any(each.check == "gpu" for each in api.services.sessions.health.problems_of(name))
+            withheld[name] = "its GPUs fail" if is_failing else "other programs use its GPUs"
         elif (
             offer.foreign
             and host.used

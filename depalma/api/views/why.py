@@ -37,7 +37,17 @@ from depalma.state.queue.quotas import holders_of
 from depalma.state.queue.ready_jobs import UserQueues
 from depalma.state.queue.resource_requests import request_of
 
-_WHAT_IF = ("memory_bytes", "cpus", "gpus", "group", "priority", "timeout_s", "start_at")
+_WHAT_IF = (
+    "memory_bytes",
+    "cpus",
+    "gpus",
+    "gpu_memory_bytes",
+    "gpu_model",
+    "group",
+    "priority",
+    "timeout_s",
+    "start_at",
+)
 _AHEAD = 10
 
 
@@ -57,9 +67,9 @@ def _tried(job: Job, request: web.Request) -> Job:
     query = request.query
     changes: dict[str, Any] = {}
     for name in query.keys() & set(_WHAT_IF):
-        if name == "group":
+        if name in ("group", "gpu_model"):
             changes[name] = text_of(query, name)
-        elif name in ("memory_bytes", "priority"):
+        elif name in ("memory_bytes", "gpu_memory_bytes", "priority"):
             changes[name] = integer(query[name], name, least=-MAX_INTEGER * (name == "priority"))
         else:
             changes[name] = number_of(query, name, 0.0, "a number, 0 or more")

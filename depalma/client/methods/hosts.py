@@ -13,6 +13,7 @@ from depalma.client.calls import SLICE_S, listed, send, typed
 from depalma.client.http.transport import segment, with_query
 from depalma.client.specs import login_name, texts
 from depalma.model import HostView
+from depalma.model.card_views import GpuPage, GpuView
 from depalma.model.views import GroupView, HostLoad, HostRemoval, Processes
 
 
@@ -28,6 +29,17 @@ class HostOptions(TypedDict, total=False):
     person: str  #: whose workstation it is (of a host that exists); empty = nobody's
 
 
+def all_gpus(**filters: str | None) -> ApiCall[list[GpuView]]:
+    """Returns the GPUs of all pages."""
+    found: list[GpuView] = []
+    while True:
+        params = {name: value for name, value in filters.items() if value}
+        page = yield from typed("/v1/gpus", GpuPage, params | {"offset": str(len(found)), "limit": "1000"})
+        found += page.gpus
+        if len(found) >= page.total:
+            return found
+
+
 class HostMethods:
     """Hosts and groups."""
 
@@ -40,6 +52,12 @@ class HostMethods:
     def host(self, name: str) -> ApiCall[HostView]:
         """Returns one host. Errors: Rejected (unknown_host)."""
         return (yield from typed(f"/v1/hosts/{segment(name)}", HostView))
+
+    @api_method
+    def gpus(self, *, host: str = "", model: str = "", state: str = "") -> ApiCall[list[GpuView]]:
+        """Returns the GPUs with the tasks that have them: all, or those of a host, a model, or a state such as
+        `free`."""
+        return (yield from all_gpus(host=host, model=model, state=state))
 
     @api_method
     def add_host(self, name: str, **options: Unpack[HostOptions]) -> ApiCall[HostView]:

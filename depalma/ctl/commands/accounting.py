@@ -27,6 +27,7 @@ _NUMBERS = (
 #: The columns of the export: a promise, see docs/accounting.md. New ones come at the end.
 JOB_COLUMNS = (
     "job", "name", "user", "tags", "group", "state", "submitted_at", "started_at", "finished_at", *_NUMBERS, "hosts",
+    "gpu_busy_s",
 )  # fmt: skip
 _USED = (
     Column("TASKS", lambda row: row["tasks"], right=True),
@@ -40,6 +41,7 @@ _USED = (
     Column("SLOT TIME", lambda row: duration(row["slot_s"]), right=True),
     Column("GIB HOURS", lambda row: f"{row['memory_byte_s'] / 2**30 / 3600:.2f}", right=True, wide=True),
     Column("GPU TIME", lambda row: duration(row["gpu_s"]), right=True, wide=True),
+    Column("GPU BUSY", lambda row: duration(row["gpu_busy_s"]), right=True, wide=True),
 )
 _OF_JOB = (
     Column("JOB", lambda row: row["job"], right=True),
@@ -133,7 +135,7 @@ def _print_groups(session: CliSession, pages: Iterable[list[JobUse]], by: Any) -
     if session.output in CSV_FORMATS:
         if by == "day":
             rows = [row | {"day": date.fromisoformat(row["day"]) if row["day"] else None} for row in rows]
-        names = (by, "jobs", *_NUMBERS)
+        names = (by, "jobs", *_NUMBERS, "gpu_busy_s")
         write_csv(session.output, names, [[[row[name] for name in names] for row in rows]])
         return
     columns = (

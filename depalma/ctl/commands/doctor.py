@@ -20,6 +20,7 @@ from depalma.ctl.commands.doctor_backups import backup_findings
 from depalma.ctl.commands.doctor_finding import Finding
 from depalma.ctl.commands.doctor_storage import storage_findings
 from depalma.ctl.commands.doctor_trust import trust_findings
+from depalma.ctl.commands.gpus import gpu_findings
 from depalma.ctl.releases import fetch_releases, in_words
 from depalma.ctl.render.output import Column, show_rows
 from depalma.ctl.render.text_format import count, listed
@@ -76,6 +77,7 @@ def _findings(session: CliSession) -> Iterator[Finding]:
         return
     for check, probe in (("leader", _leader), ("versions", _versions), ("hosts", _hosts), ("code", _code)):
         yield from _guarded(check, probe, session)
+    yield from _guarded("gpus", gpu_findings, session)
     yield from _guarded("data", storage_findings, session)
     yield from _guarded("certificates", trust_findings, session)
 

@@ -9,6 +9,7 @@ import click
 
 from depalma.ctl import ids
 from depalma.ctl.command import SubGroup, command
+from depalma.ctl.commands.gpus import host_gpus
 from depalma.ctl.commands.host_search import host_search
 from depalma.ctl.commands.host_tasks import host_tasks
 from depalma.ctl.commands.load import percent
@@ -60,6 +61,10 @@ _PROCESS_COLUMNS = (
     Column("TIME", lambda row: duration(row["elapsed_s"]), right=True),
     Column("COMMAND", lambda row: row["command"], cut=True),
 )
+_GPU_COLUMNS = (
+    Column("GPU", lambda row: None if row["gpu_percent"] is None else percent(row["gpu_percent"]), right=True),
+    Column("GPU MEMORY", lambda row: size(row["gpu_memory_bytes"]), right=True),
+)
 
 
 @click.group(
@@ -80,6 +85,7 @@ def host_ls(session: CliSession) -> None:
     show_rows(session, session.get("/v1/hosts")["hosts"], _HOST_COLUMNS, key="name")
 
 
+host.add_command(host_gpus)
 host.add_command(host_search)
 host.add_command(host_tasks)
 
@@ -173,7 +179,9 @@ def ps(session: CliSession, job: str | None) -> None:
     if number is not None:
         session.get(f"/v1/jobs/{number}")  # an unknown job is an error, not an empty list
     answer = session.get("/v1/ps", job=number)
-    show_rows(session, answer["processes"], _PROCESS_COLUMNS, key="pid")
+    has_gpus = any(row.get("gpu_memory_bytes") or row.get("gpu_percent") for row in answer["processes"])
+    columns = (*_PROCESS_COLUMNS[:-1], *(_GPU_COLUMNS if has_gpus else ()), _PROCESS_COLUMNS[-1])
+    show_rows(session, answer["processes"], columns, key="pid")
     if not session.structured:
         still = {row["task"]: row["suspended"] for row in answer["processes"] if row["suspended"]}
         for task, reason in still.items():

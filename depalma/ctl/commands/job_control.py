@@ -9,7 +9,7 @@ import click
 
 from depalma.ctl import ids
 from depalma.ctl.command import command
-from depalma.ctl.option_values import DURATION, GPUS, Number, Parsed, Whole, parse_counts
+from depalma.ctl.option_values import DURATION, GPUS, SIZE, Number, Parsed, Whole, parse_counts
 from depalma.ctl.render.output import show_ids, show_value
 from depalma.ctl.render.text_format import clean, listed
 from depalma.ctl.session import CliSession
@@ -35,6 +35,8 @@ _CHANGES = (
     ),
     click.option("--cpus", type=Number(0, min_open=True), metavar="N", help="The CPUs of each task."),
     click.option("--gpus", type=GPUS, metavar="N", help="The GPUs of each task."),
+    click.option("--gpu-memory", "gpu_memory_bytes", type=SIZE, help="The GPU memory of each task (0: any)."),
+    click.option("--gpu-model", metavar="MODEL", help="The model of its GPUs ('': any)."),
     click.option("--group", metavar="GROUP", help="Use only the hosts of this group ('': any host)."),
     click.option("--on-host", metavar="HOST", help="Use only this host ('': any host)."),
     click.option(
@@ -162,7 +164,8 @@ def set_command(
     fields = {"priority": priority, "name": name, "tags": list(tags) if tags or no_tags else None, "changes": changes}
     if all(value is None for value in fields.values()):
         raise click.UsageError("nothing to change: give an option such as --timeout, --memory or --priority")
-    only_new_tasks = changes is not None and not changes.keys().isdisjoint(("cpus", "memory_bytes", "gpus"))
+    resources = "cpus", "memory_bytes", "gpus", "gpu_memory_bytes", "gpu_model"
+    only_new_tasks = changes is not None and not changes.keys().isdisjoint(resources)
     done = "changed (tasks that already run keep their resources)" if only_new_tasks else "changed"
     _control(session, "set", jobs, done, "already finished; use `retry` or `submit --like`", fields)
 

@@ -15,7 +15,7 @@ from depalma.ctl.command import command, refuse_other_options, refuse_without
 from depalma.ctl.commands import report
 from depalma.ctl.commands.checkpoint import checkpoint_text
 from depalma.ctl.option_values import Whole
-from depalma.ctl.render import working_directories
+from depalma.ctl.render import gpus, working_directories
 from depalma.ctl.render.eta import progress_bar
 from depalma.ctl.render.failed_tasks import (
     advice_on_limit,
@@ -45,7 +45,13 @@ from depalma.model.gpu_fractions import given
 _ROWS = 20
 _PAGE = 1000
 _REPORTS = ("progress", "failures", "usage", "map", "timeline", "files", "argument")
-_USED = (("CPU time", "cpu_s", duration), ("Peak memory", "peak_memory_bytes", size), ("Disk", "disk_bytes", size))
+_USED = (
+    ("CPU time", "cpu_s", duration),
+    ("Peak memory", "peak_memory_bytes", size),
+    ("Disk", "disk_bytes", size),
+    ("GPU busy", "gpu_busy_s", duration),
+    ("GPU memory", "peak_gpu_memory_bytes", size),
+)
 _TASK_COLUMNS = (
     Column("TASK", lambda task: task["id"], right=True),
     Column("STATE", lambda task: task["state"]),
@@ -280,6 +286,8 @@ def _show_task(session: CliSession, task: dict[str, Any]) -> None:
         ("Host", task["host"]),
         ("Alternative", task.get("alternative") or None),
         ("GPUs", given(task["gpus"], task.get("gpu_share", 0.0)) if task.get("gpus") else None),
+        ("GPU model", ", ".join(dict.fromkeys(task.get("gpu_models", ())))),
+        ("GPU use", gpus.use_text(task.get("gpu_use"))),
         ("Attempt", task["attempt"] or None),
         ("Exit", _how(task)),
         ("Outputs", _outputs(task)),

@@ -12,6 +12,7 @@ import click
 from depalma.client.ctrl_c import plain_ctrl_c
 from depalma.client.task_output import BOTH, AttemptOutput
 from depalma.ctl.command import command
+from depalma.ctl.commands.gpus import first_gpus
 from depalma.ctl.interruptions import signals_raise
 from depalma.ctl.render.output import Row, show_value
 from depalma.ctl.render.top_screen import Screen, TaskOutput, press, with_selection
@@ -66,7 +67,8 @@ def _fetch_picture(session: CliSession, **params: str) -> ClusterPicture:
         if listed < min(_JOBS, sum(overview["jobs"].get(state, 0) for state in wanted)):
             jobs |= {job["id"]: job for job in session.get("/v1/jobs", state=states, limit=_JOBS, **params)["jobs"]}
     users = session.get("/v1/order", **params)["users"]
-    return ClusterPicture(overview, list(jobs.values()), time.time(), users=users)
+    gpus = first_gpus(session, **params) if any(host.get("gpus") for host in overview["hosts"]) else None
+    return ClusterPicture(overview, list(jobs.values()), time.time(), users=users, gpus=gpus)
 
 
 def _interesting_task(session: CliSession, job: int) -> int:

@@ -25,6 +25,7 @@ _LIMITS = {
     "memory": ("peak_memory_bytes", "memory_limit", "memory_bytes", 1.25, 64 * _MIB),
     "timeout": ("run_s", "time_limit", "timeout_s", 1.5, 60),
     "scratch": ("disk_bytes", "scratch_limit", "scratch_bytes", 1.25, 64 * _MIB),
+    "gpu-memory": ("peak_gpu_memory_bytes", "gpu_memory_limit", "gpu_memory_bytes", 1.25, 256 * _MIB),
 }
 _NAMES = 20
 _COLUMNS = (
@@ -35,6 +36,10 @@ _COLUMNS = (
     Column("MEMORY", lambda row: size(row["peak_memory_bytes"]), right=True),
     Column("DISK", lambda row: size(row["disk_bytes"]), right=True, optional=True),
     Column("ASK FOR", lambda row: " ".join(f"--{name} {value}" for name, value in row["ask_for"].items())),
+)
+_GPU_COLUMNS = (
+    Column("GPU BUSY", lambda row: duration(row["gpu_busy_s"]), right=True, optional=True),
+    Column("GPU MEMORY", lambda row: size(row["peak_gpu_memory_bytes"]), right=True),
 )
 
 
@@ -104,7 +109,8 @@ def _show_advice(session: CliSession, name: str | None, user: str | None, runs: 
         {"name": one, "jobs": ids[:runs], **advice([session.get(f"/v1/jobs/{job}/usage") for job in ids[:runs]])}
         for one, ids in list(by_name.items())[: None if name else _NAMES]
     ]
-    show_rows(session, rows, _COLUMNS, key="name")
+    has_gpus = any(row["gpu_busy_s"] is not None or row["peak_gpu_memory_bytes"] for row in rows)
+    show_rows(session, rows, (*_COLUMNS[:-1], *(_GPU_COLUMNS if has_gpus else ()), _COLUMNS[-1]), key="name")
     for row in rows:
         for option in row["too_low"]:
             session.narrate(f"{clean(row['name'])}: the last job hit its --{option}; twice as much is a guess")
@@ -117,8 +123,8 @@ def _show_advice(session: CliSession, name: str | None, user: str | None, runs: 
 
 def advice(runs: Sequence[Row]) -> dict[str, Any]:
     """Returns the largest figures of jobs, which come newest first, and options that leave room above them."""
-    figures = ("run_s", "cpu_s", "peak_memory_bytes", "disk_bytes")
-    most = {name: max((run[name]["max"] for run in runs if run[name]), default=None) for name in figures}
+    figures = ("run_s", "cpu_s", "peak_memory_bytes", "disk_bytes", "gpu_busy_s", "peak_gpu_memory_bytes")
+    most = {name: max((run[name]["max"] for run in runs if run.get(name)), default=None) for name in figures}
     busy = [run["cpu_s"]["total"] / max(1.0, run["run_s"]["total"]) for run in runs if run["cpu_s"] and run["run_s"]]
     ask_for = {"cpus": str(max(1, ceil(max(busy) - 0.2)))} if busy else {}
     too_low = []

@@ -27,6 +27,8 @@ _IN_THE_WAY_ROWS = 5
 @click.option("--memory", "memory_bytes", type=SIZE, help="Try with this much memory.")
 @click.option("--cpus", type=Number(min=0), metavar="N", help="Try with this many CPUs.")
 @click.option("--gpus", type=GPUS, metavar="N", help="Try with this many GPUs.")
+@click.option("--gpu-memory", "gpu_memory_bytes", type=SIZE, help="Try with this much GPU memory.")
+@click.option("--gpu-model", metavar="MODEL", help="Try with this model of GPU ('': any).")
 @click.option("--group", metavar="GROUP", help="Try with this group of hosts ('': any host).")
 @click.option("--priority", type=int, metavar="N", help="Try with this priority.")
 @click.option("--timeout", "timeout_s", type=DURATION, metavar="TIME", help="Try with this time limit.")

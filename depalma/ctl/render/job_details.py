@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shlex
 
+from depalma.ctl.render import gpus
 from depalma.ctl.render.eta import progress_bar
 from depalma.ctl.render.output import Row
 from depalma.ctl.render.text_format import count, duration, listed, size
@@ -63,6 +64,7 @@ def asked_lines(job: Row) -> Lines:
         ("Time limit", _time_limit(asked.get("timeout_s"), job.get("time_left_s"))),
         ("Idle limit", duration(asked["idle_s"]) if asked.get("idle_s") else None),
         ("Terminal", f"depalmactl attach {job['id']}" if asked.get("terminal") and not job["finished_at"] else None),
+        ("Idle GPU", f"at most {duration(asked['idle_gpu_s'])}" if asked.get("idle_gpu_s") else None),
         ("Only on", listed(filter(None, [asked.get("on_host"), *asked.get("labels", ())]))),
         ("At once", f"at most {count(asked['max_running'], 'task')}" if asked.get("max_running") else None),
         ("Gang", _gang(asked.get("gang", 0), asked.get("hosts", 0))),
@@ -86,7 +88,8 @@ def _port(job: Row, name: str) -> str:
 
 
 def _request(asked: Row) -> str:
-    parts = [_amount(asked[name], noun) for name, noun in (("cpus", "CPU"), ("gpus", "GPU")) if asked.get(name)]
+    parts = [_amount(asked["cpus"], "CPU")] if asked.get("cpus") else []
+    parts += filter(None, [gpus.asked_text(asked)])
     if asked.get("memory_bytes"):
         most = f" (up to {size(asked['memory_max_bytes'])})" if asked.get("memory_max_bytes") else ""
         parts.append(f"{size(asked['memory_bytes'])} of memory{most}")
@@ -127,7 +130,10 @@ def use_lines(job: Row) -> Lines:
     text = f"{uses['cpus']:.1f} CPUs, {size(uses['memory_bytes'])} of memory"
     if uses["tasks"] > 1:
         text += f" in {uses['tasks']:,} tasks (largest: {size(uses['max_memory_bytes'])})"
-    return [("Uses now", text)]
+    return [
+        ("Uses now", text),
+        ("GPU use", gpus.use_text(uses.get("gpu"), (job.get("asked") or {}).get("idle_gpu_s", 0))),
+    ]
 
 
 def progress_lines(view: Row) -> Lines:

@@ -27,6 +27,7 @@ STATE_STYLES = {
     "failed": "red", "timed_out": "red", "lost": "red", "kicked": "red", "unreachable": "red", "down": "red",
     "suspect": "yellow", "lagging": "yellow", "draining": "yellow", "drained": "yellow", "owner": "yellow",
     "cancelled": "yellow", "candidate": "yellow",
+    "free": "green", "shared": "cyan", "taken": "cyan",
     "queued": "blue", "held": "magenta", "blocked": "magenta", "suspended": "magenta",
 }  # fmt: skip
 

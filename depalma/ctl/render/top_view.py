@@ -18,6 +18,7 @@ from rich.text import Text
 
 from depalma.ctl.commands.events import event_text
 from depalma.ctl.render.eta import estimate, filled_part, tasks_over
+from depalma.ctl.render.gpus import holders_text, states_text
 from depalma.ctl.render.job_details import reported_numbers
 from depalma.ctl.render.job_ending import FINAL
 from depalma.ctl.render.job_table import remark, running_time
@@ -56,6 +57,7 @@ class ClusterPicture(NamedTuple):
     users: Sequence[Row] = ()
     output: TaskOutput | None = None
     screen: Screen = Screen()
+    gpus: Row | None = None  #: their first page
 
 
 class Section(NamedTuple):
@@ -188,6 +190,9 @@ def _body(picture: ClusterPicture, overview: Row, width: int, height: int) -> li
     queue = [_queue(overview, width)]
     space = height - len(queue)
     work, machines, masters = [_jobs(picture), _users(picture, overview)], [_hosts(overview)], _masters(overview)
+    if picture.gpus:
+        held_first = sorted(picture.gpus["gpus"], key=lambda gpu: not gpu["holders"])
+        machines.append(Section("GPUS", held_first, _gpu_line, states_text(picture.gpus["states"])))
     if width >= TWO_COLUMNS or height >= _TALL:
         machines += [masters, _events(overview)]
     elif masters.note:
@@ -301,6 +306,14 @@ def _host_line(host: Row, width: int) -> Text:
         text.append(f" gpu {sum(gpus) / len(gpus):3.0f}%")
     if host["code_index"]:
         text.append(f"  code {host['code_index']}", "bright_black")
+    return text
+
+
+def _gpu_line(gpu: Row, width: int) -> Text:
+    model = gpu["model"].removeprefix("NVIDIA ").removeprefix("GeForce ")
+    text = Text(f" {fit(gpu['host'], max(8, min(24, width - 68)))} {gpu['number']:>2} {fit(model, 14)} ")
+    text.append(fit(gpu["state"], 7), STATE_STYLES.get(gpu["state"], ""))
+    text.append(clean(holders_text(gpu)))
     return text
 
 

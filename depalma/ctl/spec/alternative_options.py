@@ -11,7 +11,7 @@ import click
 from depalma.ctl.option_values import parse_gpus
 from depalma.model.quantities import parse_size
 
-ALLOWED = "NAME=VALUE with commas between: cpus, memory, gpus, or a resource of hosts"
+ALLOWED = "NAME=VALUE with commas between: cpus, memory, gpus, gpu-memory, gpu-model, or a resource of hosts"
 
 
 def parse_alternatives(
@@ -37,6 +37,10 @@ def _alternative(entry: str) -> dict[str, Any]:
                 found["memory_bytes"] = parse_size(value)
             elif name == "gpus":
                 found["gpus"] = parse_gpus(value)
+            elif name in ("gpu-memory", "gpu_memory"):
+                found["gpu_memory_bytes"] = parse_size(value)
+            elif name in ("gpu-model", "gpu_model"):
+                found["gpu_model"] = value
             elif value.isascii() and value.isdecimal():
                 resources[name] = int(value)
             else:

@@ -61,6 +61,18 @@ _COMMON = (
     ),
     click.option("--gpus", type=GPUS, metavar="N", help="GPUs for each task. With 0.5, two tasks share one GPU."),
     click.option(
+        "--gpu-memory",
+        type=SIZE,
+        help="Take this much of a shared GPU, such as 20G. With --gpus: whole GPUs of at least this size.",
+    ),
+    click.option("--gpu-model", metavar="MODEL", help="Use only GPUs of this model, such as a100 or a100,h100."),
+    click.option(
+        "--idle-gpu",
+        type=DURATION,
+        metavar="TIME",
+        help="Warn and end a task that leaves its GPUs unused for this long.",
+    ),
+    click.option(
         "--resource",
         "resources",
         multiple=True,
@@ -257,6 +269,7 @@ OPTION_GROUPS = {
         "--project", "--cpus", "--memory", "--gpus", "--timeout", "--name", "--array", "--max-running", "--wait",
         "--like", "--dry-run", "--tty", "--detach", "--pass-stdin", "--port",
     ),
+    "GPUs": ("--gpu-memory", "--gpu-model", "--idle-gpu"),
     "Packages and variables": ("--with", "--python", "--no-project", "--env", "--code-index"),
     "Files": ("--input", "--output", "--data", "--cwd", "--in-scratch", "--stdin", "--stdout", "--stderr"),
     "Where it runs": (
@@ -358,6 +371,9 @@ def build_spec(
         "code_index": options.get("code_index"),
         "max_running": options.get("max_running"),
         "gpus": options.get("gpus"),
+        "gpu_memory_bytes": options.get("gpu_memory"),
+        "gpu_model": options.get("gpu_model"),
+        "idle_gpu_s": options.get("idle_gpu"),
         "resources": options.get("resources") or None,
         "alternatives": list(options.get("alternatives") or ()),
         "labels": list(options.get("labels") or ()),

@@ -23,7 +23,7 @@ def note_cards(state: ClusterState, command: NoteCards) -> Applied | CommandReje
         return bad_field("cards", f"{len(command.cards)} cards", f"at most {MAX_CARDS}, each with a UUID of its own")
     # Attempts name their cards by number, so none may move up to the last one that is held.
     last_held = max((gpu for gpu in host.taken if isinstance(gpu, int)), default=-1)
-    fixed = [found.pop(card.uuid, None) or replace(card, is_missing=True) for card in host.cards[: last_held + 1]]
+    fixed = [found.pop(card.uuid, replace(card, is_missing=True)) for card in host.cards[: last_held + 1]]
     host.cards = (*fixed, *found.values())[:MAX_CARDS]
     state.changes.hosts.add(host.name)
     return Applied(None, state.version)

@@ -99,9 +99,12 @@ def host_up(state: ClusterState, command: HostUp) -> Steps[Applied | CommandReje
             attempt.incarnation = command.incarnation
     if host.state != "up":
         host.set_state("up", "", command.at)
+    is_first_agent = not state.term and all(each.facts is None for each in state.hosts.values())
+    if is_first_agent and command.facts.feature_level >= LEVEL_0_4:
+        state.hides_gpus = True
     host.facts = command.facts
-    if host.feature_level < LEVEL_0_4:
-        host.cards = ()  # an older agent knows GPUs only by their numbers
+    if not command.facts.finds_cards:
+        host.cards = ()
     if command.code_index >= 0:
         host.code_index = min(host.code_index, command.code_index)
     detail: Detail = {"incarnation": command.incarnation, "address": command.facts.address, "lost": lost}

@@ -129,7 +129,7 @@ class JobFigures:
         self._started, self._succeeded, self._failed = Times(origin), Times(origin), Times(origin)
         self._cancelled, self._never_started = Times(origin), Times(origin)
         self._run_s, self._cpu_s, self._memory = _Figure(), _Figure(), _Figure()
-        self._disk = _Figure()
+        self._disk, self._gpu_busy_s, self._gpu_memory = _Figure(), _Figure(), _Figure()
         self._error_codes: set[str] = set()
         self._spans: dict[int, tuple[float, float]] = {}  #: first row of a slice → its first start and last end
 
@@ -144,17 +144,20 @@ class JobFigures:
             first = self.rows - self.rows % ROWS
             stop = min(rows, first + ROWS)
             self._read(first, partial(self.job.done.columns, self.rows, stop))
-            if self.job.done.has_folders or self.job.first_bad >= 0:
+            if self.job.done.has_folders or self.job.done.has_gpu_use or self.job.first_bad >= 0:
                 self._read_outcomes(stop)
             self.rows = stop
             yield
 
     def _read_outcomes(self, stop: int) -> None:
         outcomes = self.job.done.outcomes_in(self.rows, stop)
-        if any(one.folder or one.error_code for one in outcomes):
+        if any(one.folder or one.error_code or one.gpu for one in outcomes):
             ends = {index: one for index, one, _, _ in self.job.done.attempts(self.rows, stop)}
             self._disk.add(list(ends), [(one.folder and one.folder.disk_bytes) or -1 for one in ends.values()])
             self._error_codes.update(one.error_code for one in ends.values() if one.error_code)
+            uses = {index: one.gpu for index, one in ends.items() if one.gpu}
+            self._gpu_busy_s.add(list(uses), [-1 if use.busy_s is None else use.busy_s for use in uses.values()])
+            self._gpu_memory.add(list(uses), [use.peak_memory_bytes or -1 for use in uses.values()])
 
     def _read(self, first: int, columns: Callable[[], Columns]) -> None:
         if not (rows := columns()).tasks:
@@ -191,7 +194,8 @@ class JobFigures:
         spec = self.job.spec
         run, cpu, memory, disk = (one.view(self.job.id) for one in (self._run_s, self._cpu_s, self._memory, self._disk))
         asked, codes = (spec.cpus, spec.memory_bytes, spec.timeout_s), tuple(sorted(self._error_codes))
-        return JobUsage(*asked, run, cpu, memory, disk, spec.scratch_bytes, codes)
+        gpu = self._gpu_busy_s.view(self.job.id), self._gpu_memory.view(self.job.id), spec.gpu_memory_bytes
+        return JobUsage(*asked, run, cpu, memory, disk, spec.scratch_bytes, codes, *gpu)
 
     def slices_at(self, at: float) -> list[int]:
         """Returns the first rows of the slices that may have a task that ran at a moment."""

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from math import inf
 from typing import NamedTuple
 
-from depalma.model.progress import PROGRESS, CurrentUse, LastValues, Progress, TaskSample
+from depalma.model.progress import PROGRESS, CurrentGpuUse, CurrentUse, LastValues, Progress, TaskSample
 from depalma.state.cluster_state import ClusterState
 from depalma.state.jobs import Job
 from depalma.state.steps import BATCH, Steps, batches
@@ -76,7 +76,24 @@ def current_use(state: ClusterState, job: Job) -> CurrentUse | None:
     memory = [sample.memory_bytes for sample in samples if sample.memory_bytes is not None]
     if not memory:
         return None
-    return CurrentUse(len(memory), round(sum(sample.cpus or 0.0 for sample in samples), 2), sum(memory), max(memory))
+    cpus = round(sum(sample.cpus or 0.0 for sample in samples), 2)
+    return CurrentUse(len(memory), cpus, sum(memory), max(memory), _gpu_use(samples))
+
+
+def task_gpu_use(state: ClusterState, job: Job, index: int) -> CurrentGpuUse | None:
+    """Returns what a running task uses of its GPUs; None while that has not been measured."""
+    sample = state.samples.get(job.id, {}).get(index)
+    return _gpu_use([sample]) if sample is not None and _is_live(job, sample) else None
+
+
+def _gpu_use(samples: list[TaskSample]) -> CurrentGpuUse | None:
+    uses = [use for sample in samples for use in sample.cards]
+    busy = [use.busy_percent for use in uses if use.busy_percent is not None]
+    memory = [use.memory_bytes for use in uses if use.memory_bytes is not None]
+    if not busy and not memory:
+        return None
+    idle_s = max(sample.gpu_idle_s for sample in samples)
+    return CurrentGpuUse(round(sum(busy) / len(busy), 1) if busy else None, sum(memory) if memory else None, idle_s)
 
 
 def time_left_s(state: ClusterState, job: Job, now: float) -> float | None:

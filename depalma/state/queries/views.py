@@ -30,7 +30,7 @@ from depalma.state.hosts import Host
 from depalma.state.jobs import Attempt, Job
 from depalma.state.queries.never_starts import never_warning
 from depalma.state.queries.placement_reasons import suspended_reason, telling_task, waiting_reason
-from depalma.state.queries.progress import job_progress, task_progress
+from depalma.state.queries.progress import job_progress, task_gpu_use, task_progress
 from depalma.state.queue.resource_requests import gpu_share, shown
 from depalma.state.task_states import QUEUED, UNBLOCKED, UNENDED, WAITING_WORDS, WORDS
 
@@ -161,6 +161,8 @@ def _task_view(state: ClusterState, job: Job, index: int) -> TaskView:
         reason=suspended_reason(job) or attempt.reason,
         attempts=_attempts(history, _live(attempt, word)),
         gpus=attempt.gpus,
+        gpu_models=tuple(card.model for card in state.hosts[attempt.host].cards_of(attempt.gpus)),
+        gpu_use=task_gpu_use(state, job, index) if attempt.gpus else None,
         gpu_share=gpu_share(job.request_of(attempt)),
         alternative=attempt.alternative,
     )
@@ -226,6 +228,8 @@ def _final_view(
         cpu_s=cpu_s,
         peak_memory_bytes=peak_memory_bytes,
         disk_bytes=disk_bytes,
+        gpu_busy_s=record.gpu.busy_s if record.gpu else None,
+        peak_gpu_memory_bytes=record.gpu.peak_memory_bytes if record.gpu else None,
         folder=job.spec.env.get(SUBMIT_DIR, "") if record.folder and record.folder.in_submit_dir else job.spec.cwd,
         left_files=left_files(record.folder),
     )

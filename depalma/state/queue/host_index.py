@@ -63,6 +63,8 @@ class HostIndex:
         if not self._begun:
             return
         for name in names:
+            if name in hosts:
+                hosts[name].stamp = object()
             number = self.numbers.get(name)
             if number is None:
                 if name not in hosts:
@@ -91,6 +93,10 @@ class HostIndex:
     def host(self, number: int, hosts: Mapping[str, Host]) -> Host:
         """Returns the host of a bit. Errors: KeyError when nobody has it."""
         return hosts[self._names[number]]
+
+    def stamps(self, hosts: Mapping[str, Host]) -> list[object]:
+        """Returns `Host.stamp` by bit; None where no host has the bit."""
+        return [hosts[name].stamp if name else None for name in self._names]
 
     def requirements(self, request: ResourceRequest) -> tuple[Requirement, ...]:
         """Returns what a request asks for. Slots are left out: how many a host has is the leader's to say."""

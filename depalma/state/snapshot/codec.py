@@ -82,6 +82,7 @@ class StatePiece(Struct, array_like=True, gc=False):
     order: SchedulingPolicyRecord | None = None
     answers_complete_from: int = 0
     answers_younger_from: int = 0
+    hides_gpus: bool = False
 
 
 class CodePiece(_Piece, tag="code"):
@@ -219,6 +220,7 @@ def encode(state: ClusterState, state_hash: str, *, version: bool = True) -> Ite
             order_record(state),
             state.dedup.complete_from if version else 0,
             state.dedup.younger_from if version else 0,
+            state.hides_gpus,
         )
     )
     pieces = 1
@@ -332,6 +334,7 @@ class _Reader:
         state.dedup.younger_from = first.answers_younger_from
         state.events.next_index = first.next_event
         state.removed = set(first.removed_hosts)
+        state.hides_gpus = first.hides_gpus
         if first.order is not None:
             restore_order(state, first.order)
         self._state_hash = first.state_hash

@@ -24,6 +24,7 @@ const ROUTES = [
   route(/^\/data$/, "data"),
   route(/^\/hosts$/, "hosts"),
   route(/^\/hosts\/([\w.-]+)$/, "host"),
+  route(/^\/gpus$/, "gpus"),
   route(/^\/workstation$/, "workstation"),
   route(/^\/time$/, "rewind"),
   route(/^\/code$/, "code"),
@@ -68,6 +69,7 @@ export function menuFor(me) {
   ];
   const machines = [
     ["Hosts", "/hosts", "host"],
+    ["GPUs", "/gpus", "gpu"],
     ["My workstation", "/workstation", "home"],
     ["Masters", "/masters", "masters"],
     ["Rewind", "/time", "rewind"],

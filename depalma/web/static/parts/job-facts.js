@@ -5,6 +5,7 @@ import { html } from "../core/html.js";
 import { href } from "../core/router.js";
 import { ctl } from "../core/text.js";
 import { checkpointFact } from "./checkpoint.js";
+import { gpuUseText } from "./gpu-use.js";
 import { elapsed } from "./job-columns.js";
 import { CONDITIONS } from "./job-graph.js";
 import { Card, CopyButton, Facts, hostLink, momentLink, tags, when } from "./layout.js";
@@ -51,6 +52,15 @@ function usageVitals({ asked, uses }) {
       warns
     >
       ${limit ? `The limit is ${size(limit)}` : "No limit"}
+    <//>
+    ${uses.gpu && gpuVital(uses.gpu, asked)}
+  `;
+}
+
+function gpuVital({ busy_percent: busy, ...use }, asked) {
+  return html`
+    <${Vital} label="GPU in use" value=${busy == null ? "Unknown" : percent(busy)} share=${busy && busy / 100}>
+      ${gpuUseText(use, asked.idle_gpu_s)}
     <//>
   `;
 }
@@ -106,8 +116,9 @@ export function Details({ job }) {
 
 const resourceWords = (resources) => Object.entries(resources ?? {}).map(([name, amount]) => `${name}=${amount}`);
 
-function alternativeText({ cpus = 1, memory_bytes: memory, gpus, resources }) {
-  const words = [count(cpus, "CPU"), memory && size(memory), gpus && count(gpus, "GPU"), ...resourceWords(resources)];
+function alternativeText({ cpus = 1, memory_bytes: memory, gpus, gpu_memory_bytes: gpuMemory, gpu_model, resources }) {
+  const cards = [gpus && count(gpus, "GPU"), gpuMemory && `${size(gpuMemory)} of GPU memory`, gpu_model];
+  const words = [count(cpus, "CPU"), memory && size(memory), ...cards, ...resourceWords(resources)];
   return words.filter(Boolean).join(", ");
 }
 
@@ -132,6 +143,9 @@ export function Asked({ job: { id, asked, priority, tasks, finished_at } }) {
     CPUs: String(asked.cpus),
     Memory: asked.memory_bytes ? size(asked.memory_bytes) + ceiling : "No limit",
     GPUs: asked.gpus,
+    "GPU memory": asked.gpu_memory_bytes && (asked.gpus ? "At least " : "") + size(asked.gpu_memory_bytes),
+    "GPU model": asked.gpu_model,
+    "Idle GPU": asked.idle_gpu_s && `At most ${duration(asked.idle_gpu_s)}`,
     Resources: tags(resourceWords(asked.resources)),
     "Or else": asked.alternatives.map(alternativeText).join("; or "),
     "Time limit": asked.timeout_s ? duration(asked.timeout_s) : "No limit",

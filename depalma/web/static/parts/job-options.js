@@ -12,6 +12,15 @@ export const OPTIONS = {
   cpus: { ...amount, label: "CPUs", key: "cpus", unset: 1, placeholder: "1" },
   memory: { label: "Memory", key: "memory_bytes", parse: parseSize, show: exactSize, unset: 0, placeholder: "No limit" },
   gpus: { ...amount, label: "GPUs", key: "gpus", placeholder: "0" },
+  "gpu-memory": {
+    label: "GPU memory",
+    key: "gpu_memory_bytes",
+    parse: parseSize,
+    show: exactSize,
+    unset: 0,
+    placeholder: "Any",
+  },
+  "gpu-model": { ...text, label: "GPU model", key: "gpu_model", placeholder: "Any" },
   timeout: {
     label: "Time limit",
     key: "timeout_s",
@@ -32,7 +41,9 @@ export const OPTIONS = {
 };
 
 /** The options that `set` and `retry` change. */
-export const REQUESTS = ["cpus", "memory", "gpus", "timeout", "group", "label", "priority", "retries"];
+export const REQUESTS = [
+  "cpus", "memory", "gpus", "gpu-memory", "gpu-model", "timeout", "group", "label", "priority", "retries",
+];
 
 /** Returns the text of an option for these fields of a job. */
 export function textOf(name, fields) {

@@ -1,4 +1,4 @@
-// States of jobs, tasks, hosts and masters: always an icon and a word, and a tone only besides.
+// States of jobs, tasks, hosts, GPUs and masters: always an icon and a word, and a tone only besides.
 
 import { capital, duration, NOTHING, number, percent } from "../core/format.js";
 import { html } from "../core/html.js";
@@ -28,6 +28,12 @@ const LOOKS = {
   drained: ["warn", "pause"],
   owner: ["owner", "person"],
   down: ["off", "stop"],
+  free: ["good", "check"],
+  shared: ["busy", "ring"],
+  taken: ["busy", "play"],
+  busy: ["warn", "person"],
+  kept: ["owner", "lock"],
+  away: ["off", "stop"],
   leader: ["busy", "crown"],
   follower: ["good", "check"],
   candidate: ["warn", "clock"],

@@ -102,6 +102,13 @@ function Usage({ job }) {
         format: size,
         asked: usage.memory_bytes && size(usage.memory_bytes),
       },
+      { name: "GPU busy", ...usage.gpu_busy_s, format: duration },
+      {
+        name: "GPU memory",
+        ...usage.peak_gpu_memory_bytes,
+        format: size,
+        asked: usage.gpu_memory_bytes && size(usage.gpu_memory_bytes),
+      },
     ];
     return html`
       <${Table}

@@ -8,6 +8,7 @@ import { href } from "../core/router.js";
 import { ctl } from "../core/text.js";
 import { checkpointFact } from "../parts/checkpoint.js";
 import { TaskCurves } from "../parts/curves.js";
+import { gpuUseText } from "../parts/gpu-use.js";
 import { elapsed } from "../parts/job-columns.js";
 import { Card, Facts, hostLink, loaded, momentLink, Notice, Page, when } from "../parts/layout.js";
 import { outageNotice } from "../parts/outage.js";
@@ -49,6 +50,10 @@ function Details({ task, readable }) {
     "Memory limit": task.memory_bytes && size(task.memory_bytes),
     Checkpoint: checkpointFact(task),
     GPUs: task.gpus.join(", "),
+    "GPU model": [...new Set(task.gpu_models)].join(", "),
+    "GPU use": task.gpu_use && gpuUseText(task.gpu_use),
+    "GPU busy": task.gpu_busy_s != null && duration(task.gpu_busy_s),
+    "GPU memory": task.peak_gpu_memory_bytes && `${size(task.peak_gpu_memory_bytes)} at most`,
     Code: task.code_index > 0 && html`<a href=${href(`/code/${task.code_index}`)}>Entry ${task.code_index}</a>`,
   };
   return html`<${Card} title="Details"><${Facts} facts=${facts} /><//>`;

@@ -16,7 +16,7 @@ import { Meter, shownState, State } from "../parts/state.js";
 import { Table, useSettled } from "../parts/table.js";
 
 // By the option of `depalmactl why`, which is also the name in the address.
-const TRIALS = ["memory", "cpus", "gpus", "group", "priority", "timeout"];
+const TRIALS = ["memory", "cpus", "gpus", "gpu-memory", "gpu-model", "group", "priority", "timeout"];
 // Obstacles that pass by themselves; the others need somebody to act.
 const TONES = { free: "good", busy: "busy", taken: "busy", owner: "owner", code: "warn", drained: "warn", down: "off" };
 

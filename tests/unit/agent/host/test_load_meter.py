@@ -1,8 +1,7 @@
-"""What the kernel's files and the programs of GPUs say, read by us and by others."""
+"""What the kernel's files say, read by us and by others."""
 
 from __future__ import annotations
 
-import logging
 import os
 import shutil
 import signal
@@ -18,10 +17,8 @@ from types import SimpleNamespace
 import psutil
 import pytest
 
-from depalma.agent.host import gpu_load, kernel_counters
-from depalma.agent.host.gpu_load import GpuMeter
+from depalma.agent.host import kernel_counters
 from depalma.agent.host.load_meter import LoadMeter
-from depalma.model import GpuLoad
 
 TICKS = os.sysconf("SC_CLK_TCK")
 #: What a busy loop uses at least, however busy this machine is and however many CPUs it has, in percent of all.
@@ -175,95 +172,3 @@ def test_the_load_tells_tasks_from_everything_else(tmp_path: Path) -> None:
     assert history.began_at == pytest.approx(time.time(), abs=60)
     assert sum(point.samples for point in history.points) >= 1
     wait_until(lambda: not any(thread.name == "load-meter" for thread in threading.enumerate()), "end of the thread")
-
-
-# ---------------------------------------------------------------- GPUs
-
-
-def program(directory: Path, text: str) -> str:
-    """Returns the path of a program that stands in for the driver's."""
-    path = directory / "nvidia-smi"
-    path.write_text(f"#!/bin/sh\n{text}\n")
-    path.chmod(0o755)
-    return str(path)
-
-
-@pytest.fixture
-def running() -> Iterator[Callable[[GpuMeter], GpuMeter]]:
-    made: list[GpuMeter] = []
-
-    def start(meter: GpuMeter) -> GpuMeter:
-        made.append(meter)
-        meter.start()
-        return meter
-
-    yield start
-    for meter in made:
-        meter.stop()
-    wait_until(lambda: not any(t.name == "gpu-meter" for t in threading.enumerate()), "end of the threads")
-
-
-def test_a_host_without_a_gpu_has_no_thread_for_it(tmp_path: Path) -> None:
-    meter = GpuMeter("no-such-program", tmp_path)
-    meter.start()
-    assert meter.latest == ()
-    assert not [thread for thread in threading.enumerate() if thread.name == "gpu-meter"]
-
-
-def test_nvidia_gpus_are_asked_by_their_program(tmp_path: Path, running: Callable[[GpuMeter], GpuMeter]) -> None:
-    text = """test "$2" = --format=csv,noheader,nounits || exit 9
-echo 'NVIDIA "A", 40GB, 37, 1024, 40960' | sed 's/"A", 40GB/A100/'
-echo 'Quadro K620, [N/A], 12, 2048'"""
-    meter = running(GpuMeter(program(tmp_path, text), tmp_path))
-    wait_until(lambda: meter.latest, "load of GPUs")
-    assert meter.latest == (
-        GpuLoad("NVIDIA A100", 37.0, 2**30, 40 * 2**30),
-        GpuLoad("Quadro K620", 0.0, 12 * 2**20, 2 * 2**30),
-    )
-
-
-def test_amd_gpus_are_read_from_the_kernels_files(tmp_path: Path, running: Callable[[GpuMeter], GpuMeter]) -> None:
-    device = tmp_path / "card1" / "device"
-    device.mkdir(parents=True)
-    for name, text in (("gpu_busy_percent", "61"), ("mem_info_vram_used", "5"), ("mem_info_vram_total", "9")):
-        (device / name).write_text(f"{text}\n")
-    (tmp_path / "card1-DP-1").mkdir()
-    meter = running(GpuMeter("no-such-program", tmp_path))
-    wait_until(lambda: meter.latest, "load of GPUs")
-    assert meter.latest == (GpuLoad("AMD card1", 61.0, 5, 9),)
-
-
-def test_a_sleeping_amd_gpu_is_idle_and_not_lost(
-    tmp_path: Path, running: Callable[[GpuMeter], GpuMeter], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(gpu_load, "PERIOD_S", 0.05)
-    device = tmp_path / "card1" / "device"
-    (device / "power").mkdir(parents=True)
-    (device / "power" / "runtime_status").write_text("suspended\n")
-    (device / "gpu_busy_percent").mkdir()  # so that reading it fails
-    meter = running(GpuMeter("no-such-program", tmp_path))
-    wait_until(lambda: meter.latest == (GpuLoad("AMD card1", 0.0, 0, 0),), "an idle GPU")
-    assert meter.problem() == ""
-
-    (device / "power" / "runtime_status").write_text("error\n")
-    wait_until(lambda: meter.problem() == "only 0 of 1 GPUs answer", "a lost GPU")
-
-
-@pytest.mark.parametrize(("text", "words"), [
-    ("echo no devices were found; exit 6", "ended with 6: no devices were found"),
-    ("echo nonsense", "says 'nonsense'"),
-    ("exec sleep 600", "timed out"),
-])  # fmt: skip
-def test_a_driver_that_does_not_work_is_said_once(
-    text: str, words: str, tmp_path: Path, running: Callable[[GpuMeter], GpuMeter],
-    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch,
-) -> None:  # fmt: skip
-    monkeypatch.setattr(gpu_load, "PERIOD_S", 0.01)
-    monkeypatch.setattr(gpu_load, "_ANSWER_S", 0.2 if "sleep" in text else 60.0)
-    marks = tmp_path / "asked"
-    with caplog.at_level(logging.WARNING, "depalma.agent.host.gpu_load"):
-        meter = running(GpuMeter(program(tmp_path, f"echo >> {marks}; {text}"), tmp_path))
-        wait_until(lambda: marks.exists() and marks.read_text().count("\n") > 2, "third question")
-    assert [record.getMessage() for record in caplog.records] == [caplog.records[0].getMessage()]
-    assert words in caplog.records[0].getMessage()
-    assert meter.latest == ()

@@ -1,0 +1,119 @@
+"""Finds and measures the GPUs that this agent may see. A host without a driver pays for one look at the start.
+
+Drivers may hang for ever. So a thread asks them, and nothing waits for it.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import threading
+import time
+from math import inf
+from pathlib import Path
+
+from depalma.agent.gpus import amd, nvidia
+from depalma.agent.gpus.readings import CardReading, DriverReading
+from depalma.agent.gpus.variables import CUDA, HIP, ROCR, selected
+from depalma.model import GpuLoad
+from depalma.model.cards import Card
+
+log = logging.getLogger(__name__)
+
+#: Between two readings: while no task has a GPU, and while one has.
+PERIOD_S, IN_USE_PERIOD_S = 10.0, 2.0
+
+
+class GpuMeter:
+    """The cards of this host, and the newest reading of each."""
+
+    def __init__(self, root: Path = Path("/")) -> None:
+        self._root = root
+        self._nvidia = nvidia.NvidiaDriver() if nvidia.is_installed() else None
+        self.has_driver = self._nvidia is not None or amd.is_installed(root)
+        self.cards: tuple[Card, ...] | None = None  #: None = not known yet
+        self.is_in_use = False
+        self.has_read = threading.Event()
+        self._readings: dict[str, CardReading] = {}
+        self._read_s = -inf
+        self._asked_s = inf  #: since when a question is open
+        self._problem = ""
+        self._stop = threading.Event()
+
+    @property
+    def readings(self) -> dict[str, CardReading]:
+        """Returns the newest readings by UUID, a new object after each; nothing once they are old."""
+        return self._readings if time.monotonic() - self._read_s < 3 * PERIOD_S else {}
+
+    @property
+    def latest(self) -> tuple[GpuLoad, ...]:
+        """Returns the load of each card."""
+        return tuple(
+            GpuLoad(each.card.model, each.busy_percent or 0.0, each.memory_used_bytes, each.card.memory_bytes, uuid)
+            for uuid, each in self.readings.items()
+            if each.card is not None
+        )
+
+    def problem(self) -> str:
+        """Returns what is wrong with the GPUs or their driver; empty if nothing is known."""
+        return nvidia.NO_ANSWER if time.monotonic() > self._asked_s + 2 * nvidia.ANSWER_S else self._problem
+
+    def start(self) -> None:
+        """Begins to measure, if there is a driver."""
+        if self.has_driver:
+            threading.Thread(target=self._run, name="gpu-meter", daemon=True).start()
+
+    def stop(self) -> None:
+        """Ends the thread and the probe; waits for neither."""
+        self._stop.set()
+        if self._nvidia is not None:
+            self._nvidia.interrupt()
+
+    def _run(self) -> None:
+        while not self._stop.is_set():
+            if self.is_in_use or time.monotonic() >= self._read_s + PERIOD_S:
+                self.measure()
+            self._stop.wait(IN_USE_PERIOD_S)
+        self.close()
+
+    def close(self) -> None:
+        """Ends what `measure` has started (blocks)."""
+        if self._nvidia is not None:
+            self._nvidia.close()
+
+    def measure(self) -> None:
+        """Takes one reading (blocks)."""
+        self._asked_s = time.monotonic()
+        try:
+            reading = self._read_visible()
+        except OSError as error:
+            reading = DriverReading(problem=f"the files of the GPUs cannot be read: {error}")
+        self._asked_s = inf
+        if self._stop.is_set():
+            return
+        problem = reading.problem or next((each.problem for each in reading.cards if each.problem), "")
+        if problem and problem != self._problem:
+            log.warning("%s", problem)
+        found = tuple(each.card for each in reading.cards if each.card is not None)
+        # A card that fails stays on the list: its host is shown as unhealthy, and not as one that never had it.
+        if not problem or (found and self.cards is None):
+            self.cards = found
+        self._readings = {each.card.uuid: each for each in reading.cards if each.card is not None}
+        self._problem, self._read_s = problem, time.monotonic()
+        self.has_read.set()
+
+    def _read_visible(self) -> DriverReading:
+        """Reads the cards of one vendor: both obey CUDA's variable, so a task could not be kept from the other's."""
+        of_nvidia = self._nvidia.read() if self._nvidia is not None else DriverReading()
+        if not of_nvidia.cards and not (self.cards and self.cards[0].vendor == "nvidia"):
+            of_amd = amd.read_driver(self._root).cards
+            if any(each.card or each.problem for each in of_amd):
+                of_runtime = _visible(of_amd, os.environ.get(ROCR))
+                for index, each in enumerate(of_runtime):  # HIP counts what the runtime has let through
+                    each.names = (str(index), *(name for name in each.names if not name.isdecimal()))
+                return DriverReading(_visible(of_runtime, os.environ.get(HIP, os.environ.get(CUDA))))
+        return DriverReading(_visible(of_nvidia.cards, os.environ.get(CUDA)), of_nvidia.problem)
+
+
+def _visible(cards: list[CardReading], listed: str | None) -> list[CardReading]:
+    return [cards[place] for place in selected(listed, [card.names for card in cards])]

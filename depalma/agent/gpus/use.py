@@ -1,0 +1,54 @@
+"""Adds up what an attempt does with its cards, and says when that is a reason to end it. [pure]"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from msgspec import Struct
+
+from depalma.model.amounts import size_text
+from depalma.model.cards import IDLE, OVER_ITS_PART, Card, CardUse, GpuUse
+from depalma.model.gpu_fractions import WHOLE
+
+#: After this share of its `--idle-gpu`, a task's user is told.
+_REMARK_SHARE = 0.75
+
+
+class GpuRecord(Struct):
+    """What is known of one attempt. None = never measured."""
+
+    now: tuple[CardUse, ...] = ()  #: of each of its cards
+    busy_s: float | None = None
+    peak_memory_bytes: int | None = None
+    idle_s: float = 0.0  #: for how long it was seen to use none of its cards
+
+    def take(self, uses: Sequence[CardUse], span_s: float) -> None:
+        """Takes a reading that stands for so many seconds of its running time."""
+        self.now = tuple(uses)
+        for use in uses:
+            if use.busy_percent is not None:
+                self.busy_s = (self.busy_s or 0.0) + span_s * use.busy_percent / 100
+            if use.memory_bytes is not None:
+                self.peak_memory_bytes = max(self.peak_memory_bytes or 0, use.memory_bytes)
+        self.idle_s = self.idle_s + span_s if all(use.busy_percent == 0 for use in uses) else 0.0
+
+    def total(self) -> GpuUse:
+        """Returns what its report says."""
+        return GpuUse(self.busy_s and round(self.busy_s, 1), self.peak_memory_bytes)
+
+    def excess(self, card: Card, parts: int) -> str:
+        """Returns in words how it exceeds its hundredths of a shared card; empty if it does not."""
+        limit_bytes, used_bytes = card.memory_bytes * parts // WHOLE, self.now[0].memory_bytes or 0
+        if parts == WHOLE or not 0 < limit_bytes < used_bytes:
+            return ""
+        return f"{OVER_ITS_PART}: it used {size_text(used_bytes)}, and its part of the card is {size_text(limit_bytes)}"
+
+    def remark(self, idle_before_s: float, limit_s: float) -> str:
+        """Returns a line for its user if the last reading has brought it near its limit of idleness."""
+        if not idle_before_s < _REMARK_SHARE * limit_s <= self.idle_s:
+            return ""
+        return f"this task has not used its GPU for {self.idle_s:.0f} s, and is ended after {limit_s:g} s (--idle-gpu)"
+
+    def idleness(self, limit_s: float) -> str:
+        """Returns in words that it has been idle for too long; empty if it has not."""
+        return f"{IDLE} for {limit_s:g} s (--idle-gpu)" if 0 < limit_s <= self.idle_s else ""

@@ -1,0 +1,128 @@
+"""Tells the leader which cards this host has, and attributes each reading of them to the running attempts."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+
+from msgspec.structs import replace
+
+from depalma.agent.core import events as ev
+from depalma.agent.core.agent_core import AgentCore
+from depalma.agent.core.slot_executors import SlotExecutor
+from depalma.agent.gpus.meter import PERIOD_S, GpuMeter
+from depalma.agent.gpus.readings import CardReading
+from depalma.agent.gpus.variables import held_parts
+from depalma.agent.pace import until_wakeup_s
+from depalma.agent.progress.tracker import ProgressTracker
+from depalma.agent.runner import Runner
+from depalma.model import ProcessView
+from depalma.model.cards import Card, CardUse
+from depalma.model.features import LEVEL_0_4
+from depalma.model.gpu_fractions import WHOLE
+from depalma.model.protocol import CardList, FromAgent, Welcome
+from depalma.monitor import boottime
+
+#: The number of our question for process trees; see `task_access.TREES_REQUEST`.
+GPU_TREES = -4
+_FIRST_READING_S = 3.0
+
+
+class GpuWatch:
+    """Watches for one agent. `deliver` takes events for the core, `send` frames for the leader."""
+
+    def __init__(
+        self,
+        meter: GpuMeter,
+        core: AgentCore,
+        runner: Runner,
+        progress: ProgressTracker,
+        deliver: Callable[[ev.AnyEvent], None],
+        send: Callable[[FromAgent], None],
+    ) -> None:
+        self._meter = meter
+        self._core = core
+        self._runner = runner
+        self._progress = progress
+        self._deliver = deliver
+        self._send = send
+        self._leader_listens = False
+        self._told: tuple[Card, ...] | None = None
+        self._attributed_s = boottime()
+
+    async def await_first_reading(self) -> None:
+        """Waits a moment for the driver, so that the host does not first appear without its cards."""
+        if self._meter.has_driver:
+            await asyncio.to_thread(self._meter.has_read.wait, _FIRST_READING_S)
+
+    def welcomed(self, welcome: Welcome) -> None:
+        """Tells a leader the cards; it gives out none before."""
+        self._leader_listens, self._told = welcome.feature_level >= LEVEL_0_4, None
+        self._tell_cards()
+
+    def _tell_cards(self) -> None:
+        cards = self._meter.cards
+        if self._leader_listens and cards is not None and cards != self._told:
+            self._told = cards
+            self._send(CardList(cards))
+
+    async def watch(self) -> None:
+        """Runs until cancelled, if there is a driver."""
+        seen: dict[str, CardReading] = {}
+        while self._meter.has_driver:
+            await asyncio.sleep(until_wakeup_s())
+            self._tell_cards()
+            self._meter.is_in_use = bool(self._holders())
+            before, seen = seen, self._meter.readings
+            if not self._meter.is_in_use:
+                self._attributed_s = boottime()
+            elif seen is not before:
+                self._runner.link.send(("trees", GPU_TREES))
+                self._runner.link.flush()
+
+    def _holders(self) -> list[SlotExecutor]:
+        executors = self._core.executors.by_id.values()
+        return [each for each in executors if each.ready and each.queue and each.queue[0].argument.cards]
+
+    def take_trees(self, trees: list[tuple[int, list[int]]]) -> None:
+        """Attributes the newest readings by the processes that the monitor has named."""
+        pids: dict[str, set[int]] = {}
+        for task, tree in self._runner.tasks_of(trees):
+            pids.setdefault(task, set()).update(tree)
+        of_tasks = {pid for own in pids.values() for pid in own}
+        now = boottime()
+        # Time in which the driver was silent, or the machine asleep, was not seen to be idle.
+        span_s, self._attributed_s = min(now - self._attributed_s, PERIOD_S), now
+        events = []
+        for executor in self._holders():
+            attempt, running_s = executor.queue[0], now - executor.head_since_s
+            spec, cards = attempt.job.spec, attempt.argument.cards
+            own, parts = pids.get(f"{attempt.ref[0]}.{attempt.ref[1]}", set()), held_parts(attempt.argument, spec)
+            record = self._progress.gpu_record(attempt, running_s)
+            uses = [self._use(card, own, of_tasks, shares=parts < WHOLE) for card in cards]
+            # Of a worker's short calls, the one that is seen stands for all since the last reading.
+            own_span_s = span_s if executor.is_worker else min(span_s, running_s)
+            idle_before_s = record.idle_s
+            record.take(uses, 0.0 if executor.suspended else own_span_s)
+            if remark := record.remark(idle_before_s, spec.idle_gpu_s):
+                self._runner.tell_monitor("remark", attempt.ref, remark)
+            if reason := record.excess(cards[0], parts):
+                events.append(ev.GpuLimitReached(attempt.ref, reason))
+            elif reason := record.idleness(spec.idle_gpu_s):
+                events.append(ev.GpuLimitReached(attempt.ref, reason, warn=True))
+        for event in events:
+            self._deliver(event)
+
+    def _use(self, card: Card, own: set[int], of_tasks: set[int], *, shares: bool) -> CardUse:
+        reading = self._meter.readings.get(card.uuid)
+        if reading is None:
+            return CardUse()
+        return CardUse(reading.busy_percent_of(own, of_tasks, shares=shares), reading.memory_of(own))
+
+
+def with_gpu_use(view: ProcessView, readings: dict[str, CardReading]) -> ProcessView:
+    """Returns a process with what it uses of all cards, whether or not its task was given them."""
+    used = [each for each in readings.values() if view.pid in (each.memory_by_pid or ())]
+    sizes = [size for each in used if (size := each.memory_of((view.pid,))) is not None]
+    busy = [each.busy_by_pid.get(view.pid, 0.0) for each in used if each.busy_by_pid or each.busy_percent == 0]
+    return replace(view, gpu_percent=sum(busy) if busy else None, gpu_memory_bytes=sum(sizes) if sizes else None)

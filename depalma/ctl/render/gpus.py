@@ -1,0 +1,55 @@
+"""GPUs in words: what a job asks for, what it uses, and who has a card."""
+
+from __future__ import annotations
+
+from depalma.ctl.render.output import Row
+from depalma.ctl.render.text_format import duration, listed, size
+
+#: A shorter pause is not worth a remark.
+_IDLE_SHOWN_S = 60
+
+
+def asked_text(asked: Row) -> str:
+    """Returns `2 GPUs of model a100`; empty if the job asks for none."""
+    gpus, model, memory_bytes = asked.get("gpus", 0), asked.get("gpu_model", ""), asked.get("gpu_memory_bytes", 0)
+    if not (gpus or model or memory_bytes):
+        return ""
+    from depalma.model.cards import CardFilter
+
+    number = "1 GPU" if gpus in (0, 1) else f"{gpus:g} GPUs"
+    return CardFilter(model, memory_bytes, shares=bool(memory_bytes) and not gpus).described(number)
+
+
+def use_text(use: Row | None, limit_s: float = 0) -> str:
+    """Returns `85% busy, 12 GiB`, and says if the task is idle. `limit_s` is the job's `--idle-gpu`."""
+    if not use:
+        return ""
+    words = [] if use["busy_percent"] is None else [f"{use['busy_percent']:.0f}% busy"]
+    if use["memory_bytes"] is not None:
+        words.append(size(use["memory_bytes"]))
+    if use["idle_s"] and limit_s:
+        words.append(f"idle for {duration(use['idle_s'])}: it is ended after {duration(limit_s)}")
+    elif use["idle_s"] >= _IDLE_SHOWN_S:
+        words.append(f"idle for {duration(use['idle_s'])}")
+    return listed(words)
+
+
+def holders_text(gpu: Row) -> str:
+    """Returns who has a GPU, and why no task gets it."""
+    texts = []
+    for holder in gpu["holders"]:
+        who = f"{holder['user']} {holder['task'] or 'worker of job ' + str(holder['job'])}".strip()
+        texts.append(f"{who} ({use_text(holder)})" if use_text(holder) else who)
+    return "; ".join(filter(None, [*texts, gpu["reason"]]))
+
+
+def free_text(gpu: Row) -> str:
+    """Returns what a task can still get of a GPU."""
+    if not gpu["free_share"]:
+        return "-"
+    return size(int(gpu["memory_bytes"] * gpu["free_share"])) if gpu["memory_bytes"] else f"{gpu['free_share']:g}"
+
+
+def states_text(states: Row) -> str:
+    """Returns `3 free, 5 taken`."""
+    return listed(f"{number} {state}" for state, number in states.items())

@@ -1,0 +1,30 @@
+"""Hides GPUs from tasks that have asked for none."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from depalma.config import Settings
+from depalma.model import JobSpec
+from depalma.state.cluster_state import ClusterState
+from depalma.state.hosts import Host
+
+
+def hides_gpus(settings: Settings, state: ClusterState) -> bool:
+    """Returns whether this cluster does so."""
+    return state.hides_gpus if settings.hide_gpus is None else settings.hide_gpus
+
+
+def may_have_gpus(host: Host | None) -> bool:
+    """Returns whether a host may have something to hide, also before its agent has told its cards."""
+    return host is not None and host.facts is not None and (host.facts.finds_cards or host.gpu_count > 0)
+
+
+def with_gpus_hidden(spec: JobSpec, host: Host) -> JobSpec:
+    """Returns a job whose tasks see only the GPUs that they are given, unless it names devices itself."""
+    if any(f"{runtime}_VISIBLE_DEVICES" in spec.env for runtime in ("CUDA", "ROCR", "HIP")):
+        return spec
+    hidden = {"CUDA_VISIBLE_DEVICES": ""}
+    if host.cards and host.cards[0].vendor == "amd":
+        hidden["ROCR_VISIBLE_DEVICES"] = ""
+    return replace(spec, env=spec.env | hidden)

@@ -1,0 +1,128 @@
+"""Finding GPUs: NVIDIA's real binding over a stand-in for its library, and a tree like AMD's in sysfs."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from depalma.agent.gpus import nvidia
+from depalma.agent.gpus.meter import GpuMeter
+from depalma.agent.gpus.variables import CUDA, HIP, ROCR, gpu_variables
+from depalma.model import JobSpec
+from depalma.model.cards import Card
+from depalma.model.protocol import Assignment
+from tests.support.gpus import GPU_IS_LOST, VERSION_MISMATCH, Device, Nvml
+
+GIB = 1 << 30
+DEVICES = (
+    Device("GPU-aa11", "NVIDIA T400", 4),
+    Device("GPU-aa22", "NVIDIA A100-SXM4-40GB", 40),
+    Device("MIG-1", "NVIDIA A100-SXM4-40GB MIG 3g.20gb", 20, parent=1),
+    Device("MIG-2", "NVIDIA A100-SXM4-40GB MIG 1g.5gb", 5, parent=1),
+)
+
+
+@pytest.fixture(autouse=True)
+def _without_this_machines_gpus(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(nvidia, "is_installed", lambda: False)
+    for name in CUDA, ROCR, HIP:
+        monkeypatch.delenv(name, raising=False)
+
+
+@pytest.fixture
+def nvml(tmp_path: Path) -> Nvml:
+    return Nvml(tmp_path, *DEVICES)
+
+
+@pytest.fixture
+def meter(nvml: Nvml, monkeypatch: pytest.MonkeyPatch) -> Iterator[GpuMeter]:
+    monkeypatch.setenv("LD_LIBRARY_PATH", str(nvml.directory))
+    monkeypatch.setattr(nvidia, "is_installed", lambda: True)  # only new processes obey that variable
+    with closing(GpuMeter(nvml.directory)) as made:
+        yield made
+
+
+def found(meter: GpuMeter) -> list[str]:
+    meter.measure()
+    return [card.uuid for card in meter.cards or ()]
+
+
+def test_cards_and_mig_instances_are_found_as_far_as_the_agent_sees_them(meter, nvml, monkeypatch):
+    nvml.use(os.getpid(), "MIG-1", 3, 50)
+    assert found(meter) == ["GPU-aa11", "MIG-1", "MIG-2"]
+    assert meter.cards[1] == Card("MIG-1", DEVICES[2].name, 20 * GIB)
+    own = {os.getpid()}
+    assert meter.readings["MIG-1"].memory_of(own) == 3 * GIB
+    assert [meter.readings[uuid].busy_percent_of(own, own, shares=False) for uuid in ("MIG-1", "MIG-2")] == [None, 0]
+    lists = {
+        "": [],
+        "1": ["MIG-1", "MIG-2"],
+        "MIG-2, GPU-aa1": ["MIG-2", "GPU-aa11"],
+        "0,-1,1": ["GPU-aa11"],
+        "GPU-aa": [],
+    }
+    for listed, expected in lists.items():
+        monkeypatch.setenv(CUDA, listed)
+        assert found(meter) == expected, listed
+
+
+def test_a_failing_driver_is_named_once_and_takes_no_card_off_the_list(meter, nvml, monkeypatch, caplog):
+    cards = found(meter)
+    nvml.plug(DEVICES[0]._replace(error=GPU_IS_LOST), *DEVICES[1:])
+    assert found(meter) == found(meter) == cards
+    assert caplog.messages == [meter.problem()] == ["NVIDIA's driver says of GPU 0: GPU is lost"]
+    for fault, words in (VERSION_MISMATCH, "version mismatch"), ("crash", "ended with 139"), ("hang", "not answer"):
+        with monkeypatch.context() as patch:
+            patch.setattr(nvidia, "ANSWER_S", 0.1 if fault == "hang" else 60)
+            nvml.fail(fault)
+            assert (found(meter), meter.latest) == (cards, ())
+            assert words in meter.problem()
+    nvml.plug(DEVICES[0])
+    assert (found(meter), meter.problem()) == (["GPU-aa11"], "")
+
+
+def put(directory: Path, **files: object) -> None:
+    directory.mkdir(parents=True, exist_ok=True)
+    for name, text in files.items():
+        (directory / name).write_text(f"{text}\n")
+
+
+def amd_card(root: Path, node: int, unique_id: int, memory_bytes: int) -> Path:
+    properties = f"simd_count 440\ngfx_target_version 90010\ndrm_render_minor {127 + node}\nunique_id {unique_id}"
+    put(root / f"sys/class/kfd/kfd/topology/nodes/{node}", properties=properties, gpu_id=5000 + node)
+    put(root / "dev/dri", **{f"renderD{127 + node}": ""})
+    device = root / f"sys/class/drm/renderD{127 + node}/device"
+    put(device, gpu_busy_percent=61, mem_info_vram_total=memory_bytes, mem_info_vram_used=GIB)
+    return device
+
+
+def test_amd_cards_are_named_as_rocm_takes_them(tmp_path, monkeypatch):
+    assert not GpuMeter(tmp_path).has_driver
+    put(tmp_path / "sys/class/kfd/kfd/topology/nodes/0", properties="cpu_cores_count 8\nsimd_count 0", gpu_id=0)
+    amd_card(tmp_path, 1, 0, GIB // 2)  # integrated
+    put(amd_card(tmp_path, 2, 0xABC, 64 * GIB), product_name="AMD Instinct MI210")
+    amd_card(tmp_path, 10, 0, 16 * GIB)
+    put(tmp_path / "sys/class/kfd/kfd/proc/77", vram_5002=GIB, vram_5010=0)
+    meter, uuid = GpuMeter(tmp_path), "GPU-0000000000000abc"
+    assert found(meter) == [uuid, "2"]
+    assert meter.cards[0] == Card(uuid, "AMD Instinct MI210 gfx90a", 64 * GIB, "amd")
+    assert [(each.memory_of({77}), each.busy_percent) for each in meter.readings.values()] == [(GIB, 61), (0, 61)]
+    variables = gpu_variables(Assignment(1, 0, 1, 1, gpus=(1,), cards=meter.cards[:1]), JobSpec(kind="command"), {})
+    assert [variables[name] for name in (ROCR, HIP, CUDA)] == [uuid, "0", "0"]
+    monkeypatch.setenv(ROCR, "2,1")
+    monkeypatch.setenv(CUDA, "1")
+    assert found(meter) == [uuid]
+
+
+def test_a_sleeping_amd_gpu_is_idle_and_not_lost(tmp_path):
+    device, meter = amd_card(tmp_path, 1, 0, 16 * GIB), GpuMeter(tmp_path)
+    (device / "gpu_busy_percent").unlink()
+    (device / "gpu_busy_percent").mkdir()  # so that reading it fails
+    put(device / "power", runtime_status="suspended")
+    assert (found(meter), meter.latest[0].busy_percent, meter.problem()) == (["0"], 0, "")
+    put(device / "power", runtime_status="error")
+    assert (found(meter), meter.problem()) == (["0"], "AMD's GPU 0 does not answer")
