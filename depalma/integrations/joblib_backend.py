@@ -18,7 +18,22 @@ from depalma.shipping.large_data import SteadyArrays, steady_arrays
 
 #: Options that nested jobs do not inherit: they name files of this machine, or what a parent keeps while it waits.
 _OUTERMOST_ONLY = frozenset(
-    {"inputs", "stdin", "after", "after_each", "hold", "limits", "gang", "memory", "gpus", "resources", "alternatives"}
+    {
+        "inputs",
+        "stdin",
+        "after",
+        "after_each",
+        "hold",
+        "limits",
+        "gang",
+        "memory",
+        "gpus",
+        "gpu_memory",
+        "gpu_model",
+        "idle_gpu_s",
+        "resources",
+        "alternatives",
+    }
 )
 
 
