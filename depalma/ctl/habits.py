@@ -46,7 +46,7 @@ _ADVICE = {
     "`set JOB` changes a job, for example with --timeout 4h": ("update", "edit", "patch", "extend", "scale", "modify"),
     "`submit` starts a job, and `submit -f FILE` starts the jobs of a YAML file": ("apply", "create", "start", "qsub"),
     "`result JOB --output DIR` downloads the files of a job": ("cp", "download", "fetch", "pull"),
-    "`run -- bash` opens a shell on a host, and `exec JOB` opens one in a running job": ("salloc", "ssh", "shell"),
+    "`run -- bash` opens a shell on a host, and `exec JOB` opens one in a running job": ("salloc", "shell"),
     "`jobs` lists jobs, `host ls` lists hosts, and `show JOB` shows one job": ("get", "job", "qstat"),
     "`top` shows the cluster, and `doctor` checks it": ("info", "cluster-info", "sdiag"),
     "`usage --users` shows who uses the cluster, and `user ls` lists the accounts": ("users", "sreport"),

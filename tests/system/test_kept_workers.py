@@ -67,7 +67,7 @@ def test_a_thousand_calls_load_twice_although_the_leader_dies(cluster, client, l
         cluster.kill(leader)
         (tmp_path / "killed").touch()
         assert first + list(results) == list(range(1000))
-        assert taken(client) == {"gpus": 2}
+        assert [[holder.job for holder in gpu.holders] for gpu in client.gpus()] == [[executor.job_id]] * 2
     assert len(loads(tmp_path)) == 2
     assert sorted(map(int, (tmp_path / "calls").read_text().split())) == list(range(1000))
     wait_until(lambda: not taken(client), timeout_s=IDLE_S / 2)

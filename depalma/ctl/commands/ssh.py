@@ -74,11 +74,11 @@ def _print_entry(session: CliSession) -> None:
 
 
 def _run_ssh(session: CliSession, name: str, words: tuple[str, ...]) -> int:
+    job, task = _find(session, name)
     program = shutil.which("ssh")
     if program is None:
         message = "ssh is not installed here; `depalmactl exec` gives a shell without it"
         raise Failure(message, exit_code=failures.OWN_FAILURE, code="no_ssh")
-    job, task = _find(session, name)
     host = f"{job}.{_DOMAIN}" if task is None else f"{job}.{task}.{_DOMAIN}"
     # A shared connection with this name could lead to another cluster.
     settings = _settings(session) | {"ControlPath": "none"}

@@ -56,6 +56,7 @@ NEEDS_CLUSTER = {
     "notebook": (["1"], 4),
     "exec": (["1", "--", "true"], 125),
     "attach": (["1"], 125),
+    "ssh": (["last"], 125),
     "ps": ([], 4),
     "top": ([], 4),
     "events": ([], 4),
