@@ -141,7 +141,7 @@ PATH=$(dirname $(which python)):$PATH  # as `module load` does
 
 
 def test_mpi_on_one_host_that_is_not_named_like_its_machine(lab, call, submit):
-    script = "#SBATCH -N 1 -n 2\n{} python -c 'from mpi4py import MPI; assert MPI.COMM_WORLD.size == 2'"
+    script = "{} python -c 'from mpi4py import MPI; assert MPI.COMM_WORLD.size == 2'"
     launchers = [("MPICH", "srun"), ("MPICH", "mpirun"), ("OPENMPI", "mpirun --allow-run-as-root")]
     with machine_named(lab, "h1", "localhost"):
         for job in [submit(script.format(launcher), "--on-host h1", mpi) for mpi, launcher in launchers]:
@@ -254,6 +254,12 @@ def test_srun_from_a_shell_spans_the_sandboxes_of_a_user(lab, call):
     Path("token").write_text(json.loads(call("user add ann -o json"))["token"])
     done = lab.ctl("--token-file", "token", "srun", "-N2", "hostname")
     assert sorted(done.stdout.split()) == ["h1", "h2"]
+
+
+def test_a_job_ends_with_its_script(call, submit):
+    job = submit("srun sh -c 'echo ready; sleep 900' > >(head -n 2 > seen) & until [ -s seen ]; do sleep 0.1; done")
+    assert output(call, job) == []
+    assert call(f"logs --stderr {job}.1") == ""
 
 
 def test_names_that_resolve_on_all_nodes_are_kept(lab, call, submit):

@@ -75,7 +75,7 @@ def at_line(line: int, text: str) -> str:
 class Translation:
     """What the options mean here. Arguments, notes and errors come with their lines."""
 
-    def __init__(self, given: Mapping[str, Given], lab: Lab) -> None:
+    def __init__(self, given: Mapping[str, Given], lab: Lab, *, may_span: bool = True) -> None:
         self.values = {name: one.value for name, one in given.items()}
         self.arguments: list[tuple[int, list[str]]] = []
         self.notes: list[tuple[int, str]] = []
@@ -86,6 +86,8 @@ class Translation:
         self._group = ""
         self.cpus = 1.0  #: on each host
         self.nodes = 1  #: the hosts that it runs on
+        self._may_span = may_span
+        self._unfit: set[str] = set()  #: the hosts that lack a label or resource
         self._needs: dict[str, float] = {}  #: of each host, by the field of its view
         self._by_the_lab()
         self.array = self._read("array", self._array)
@@ -244,6 +246,9 @@ class Translation:
                 self._note(name, f"no host has a label {term}, so any will do (see: depalmactl host set)")
                 continue
             self._add(name, option, rules[0])
+            if option == "--label":
+                key, _, values = rules[0].partition(" in ")
+                self._require("labels", key, features if values else None)
             if len(set(rules)) > 1:
                 self._note(name, f"only hosts with the label {rules[0]} count")
 
@@ -271,12 +276,18 @@ class Translation:
         self.nodes = 1
         return self._resources(asked or 1)
 
+    def _require(self, field: str, key: str, values: list[str] | None = None) -> None:
+        """Counts only hosts as nodes that have this label or resource, with one of the `values` if there are any."""
+        for host in self._lab.hosts:
+            if key not in host[field] or (values and host[field][key] not in values):
+                self._unfit.add(host["name"])
+
     def _fitting_hosts(self) -> int:
-        excluded = self._read("exclude", _host_names) or ()
+        excluded = self._unfit.union(self._read("exclude", _host_names) or ())
         return sum(
             all(host[field] >= amount for field, amount in self._needs.items())
             for host in self._hosts()
-            if host["name"] not in excluded and (self.nodes == 1 or self._lab.can_be_node(host))
+            if host["name"] not in excluded and (self.nodes == 1 or (self._may_span and self._lab.can_be_node(host)))
         )
 
     def _resources(self, asked_nodes: int) -> tuple[int, int]:
@@ -326,10 +337,12 @@ class Translation:
                 self._check_fit(name, "gpus", total, "so many GPUs")
             elif any(kind in host["resources"] for host in self._lab.hosts):
                 self._add(name, "--resource", f"{kind}={total}")
+                self._require("resources", kind)
             elif kind != "cpu":
                 self._note(name, f"no host has a resource {kind}, so it is not counted (see: depalmactl host set)")
             if model and any(host["labels"].get(kind) == model for host in self._lab.hosts):
                 self._add(name, "--label", f"{kind}={model}")
+                self._require("labels", kind, [model])
             elif model:
                 self._note(name, f"no host has the label {kind}={model}, so any type will do")
         return counted

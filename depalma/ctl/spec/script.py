@@ -60,13 +60,15 @@ class Script:
         """Returns the command of its job."""
         return [*SCRIPT_START, self.name, *arguments]
 
-    def directives(self, lab: Lab) -> list[Directive]:
+    def directives(self, lab: Lab, *, may_span: bool = True) -> list[Directive]:
         """Returns what it asks for, as arguments of `submit`, by line. Errors: ScriptError."""
         found = list(self._own)
         if self.for_slurm:
             if "singleton" in self.sbatch.get("dependency", Given(0, "")).value:  # it goes by the name
                 self.sbatch.setdefault("job-name", Given(0, self.name))
-            self.slurm = Translation(self.sbatch, lab)
+            if self.slurm:  # it is translated anew
+                self.notes = [note for note in self.notes if note not in self.slurm.notes]
+            self.slurm = Translation(self.sbatch, lab, may_span=may_span)
             if self.slurm.errors:
                 raise ScriptError(listed(self.slurm.errors))
             self.notes += self.slurm.notes

@@ -45,7 +45,10 @@ def script_spec(
     """Returns the job of a script with the options of `ctx`. Warns of what is not honoured. Errors: ScriptError."""
     session: CliSession = ctx.obj
     interpreter_of(script.text)
-    options = merged(ctx, script.directives(Lab(session)), defaults=defaults)
+    lab = Lab(session)
+    options = merged(ctx, script.directives(lab), defaults=defaults)
+    if script.slurm and script.slurm.nodes > 1 and not _may_span(lab, options, script.slurm.nodes):
+        options = merged(ctx, script.directives(lab, may_span=False), defaults=defaults)
     for name in ("array", "gang"):
         if options.get(name) and name not in ctx.params:
             raise ScriptError(f"it asks for --{name}, which {ctx.command.name} does not have; use submit")
@@ -55,8 +58,6 @@ def script_spec(
     put_after(session, spec, options)
     lines = []
     if script.slurm:
-        if script.slurm.nodes > 1 and spec.keys() & {"hosts", "gang", "indices", "on_host"}:
-            raise ScriptError("--nodes cannot go with depalmactl's --hosts, --gang, --on-host or an --array with gaps")
         spec["tags"] = [*spec.get("tags", ()), *script.slurm.remembered_tags()]
         spec = script.slurm.warning_fields(spec.get("timeout_s", 0)) | spec
         taken = exported(script.slurm.values, os.environ)
@@ -80,6 +81,14 @@ def script_spec(
             inputs = [*options["inputs"], f"{directory}=.depalma"]
             stage_files(session, options | {"inputs": inputs}, spec)
     return spec
+
+
+def _may_span(lab: Lab, options: dict[str, Any], nodes: int) -> bool:
+    """Returns whether Depalma's own options let a Slurm script have so many nodes."""
+    array, group = options.get("array"), options.get("group")
+    if any(map(options.get, ("on_host", "gang", "hosts"))) or (array and array.indices):
+        return False
+    return not group or sum(group in host["groups"] for host in lab.hosts) >= nodes
 
 
 def write_files(directory: Path, script: Script, before: Sequence[str] = (), project: Project | None = None) -> None:

@@ -43,6 +43,11 @@ def test_patterns_of_file_names(shell, pattern, name):
     assert shell('. job.sh; file_name /d "$0"; printf %s "$_d_name"', pattern) == name
 
 
+def test_srun_runs_on_this_python(shell):
+    assert shell("echo x | srun -l cat 2>&1") == "0: x\n"
+
+
+@pytest.mark.one_python
 @pytest.mark.parametrize(
     ("line", "said"),
     [

@@ -30,6 +30,8 @@ NODES = [nodes.Node(f"10.0.0.{number}", f"h{number}", f"pc{number}.lab") for num
         ("-N 2 -w n[01-02]", 2, "", ""),
         ("-N 2 -w n01", 2, "", "may get other hosts"),
         ("-N 3 --mem=1G", 1, "--memory 3G --cpus 3", "all tasks run on one host"),
+        ("-N 2 -C amd|intel", 2, "--label cpu in amd,intel", ""),
+        ("-N 2 -C avx", 1, "--label avx --cpus 2", "all tasks run on one host"),
         ("-N 2 -x n01", 1, "--cpus 2 --on-host n02", "all tasks run on one host"),
     ],
 )
@@ -37,7 +39,7 @@ def test_the_hosts_of_a_job(options, hosts, arguments, note):
     cluster, script = lab(), Script(f"#SBATCH {options}\n")
     cluster.hosts = [host | {"version": "0.4.0"} for host in cluster.hosts]
     cluster.has_level_0_4 = True
-    assert [word for directive in script.directives(cluster) for word in directive.arguments] == arguments.split()
+    assert " ".join(word for directive in script.directives(cluster) for word in directive.arguments) == arguments
     assert script.slurm.nodes == hosts
     assert [note in text for _, text in script.notes] == [True] * bool(note)
 
