@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator
 from itertools import chain, islice
 from typing import TYPE_CHECKING, Final
@@ -20,6 +21,8 @@ if TYPE_CHECKING:
 
 #: Tasks that are scanned before other work of the event loop gets a turn.
 _AT_ONCE = 1_000
+#: Forgotten jobs that wait for a scan. A follower that is behind makes none.
+_MOST_FORGOTTEN = 5_000
 #: The user and the submitter of something that refers to a blob.
 Owner = tuple[str, str] | None
 #: The owner of the code log, and of data sets without a user.
@@ -41,7 +44,8 @@ class ReferencedBlobs:
         self._transient: dict[int, set[str]] = {}  #: those of them that may be lost
         self._scanning = asyncio.Lock()
         self._unread: dict[int, set[str]] = {}  #: by job, blobs that may name attachments and are not here yet
-        self._forgotten: list[Job] = []  #: since the last scan, which may not have seen their results
+        #: since the last scan, which may not have seen their results
+        self._forgotten: deque[Job] = deque(maxlen=_MOST_FORGOTTEN)
         self._owners: dict[str, tuple[Owner, ...]] = {}
 
     def changed(self, jobs: Iterable[int], forgotten: Iterable[Job] = ()) -> None:
@@ -95,10 +99,10 @@ class ReferencedBlobs:
         """Returns the blobs of a job, as of the last `refresh`."""
         return self._by_job.get(job, ())
 
-    def jobs(self, digest: str = "") -> list[Job]:
-        """Returns the jobs that referenced this blob, or any, at the last `refresh`."""
+    def jobs(self, digest: str) -> list[Job]:
+        """Returns the jobs that referenced this blob at the last `refresh`."""
         jobs = self._state().jobs
-        numbers = (job for job, digests in self._by_job.items() if not digest or digest in digests)
+        numbers = (job for job, digests in self._by_job.items() if digest in digests)
         return [jobs[number] for number in numbers if number in jobs]
 
     async def refresh(self) -> None:
@@ -111,11 +115,10 @@ class ReferencedBlobs:
                 self._changed |= changed
                 raise
             while self._forgotten:
-                some = self._forgotten[:_AT_ONCE]
-                for job in some:
-                    self.note_owner(await _collected(blobs_of_job(job)), owner_of(job))
-                del self._forgotten[: len(some)]
-                await asyncio.sleep(0)
+                job = self._forgotten.popleft()
+                self.note_owner(await _collected(blobs_of_job(job)), owner_of(job))
+                if len(self._forgotten) % _AT_ONCE == 0:
+                    await asyncio.sleep(0)
 
     async def _scan_jobs(self, changed: set[int]) -> None:
         jobs = self._state().jobs
