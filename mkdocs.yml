@@ -64,6 +64,7 @@ nav:
           - interactive.md
           - gpus.md
           - placement.md
+          - several-hosts.md
           - code.md
           - Examples to copy: source/examples/README.md
       - Watch work:

@@ -33,6 +33,7 @@ COMMANDS = (
     "projects.py",
     "environments.py",
     "reports.py",
+    "first_collective.py",
     "ports.py",
     "gpu_placement.py",
     "kept_workers.py",

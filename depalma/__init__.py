@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from depalma.client.executor import Executor
     from depalma.client.forwarding.port_forward import PortForward as PortForward
     from depalma.client.futures import TaskFuture
+    from depalma.client.gang_secret import gang_secret as gang_secret
     from depalma.client.graphs import Graph as Graph
     from depalma.client.graphs import GraphError
     from depalma.client.in_task import checkpoint as checkpoint
@@ -75,6 +76,7 @@ _HOME = {
     "AsyncJobHandle": "depalma.client.aio",
     "AsyncTaskHandle": "depalma.client.aio",
     "Executor": "depalma.client.executor",
+    "gang_secret": "depalma.client.gang_secret",
     "LocalCluster": "depalma.local",
     "TaskFuture": "depalma.client.futures",
     "JobHandle": "depalma.client.job",

@@ -31,7 +31,7 @@ PURE = (
 HOMES = {
     "pysyncobj": ("consensus/",),
     "rich": ("ctl/",),
-    "psutil": ("remote.py", "monitor.py", "agent/", "deploy/joined_agents.py"),
+    "psutil": ("remote.py", "monitor.py", "agent/", "deploy/joined_agents.py", "integrations/dask_processes.py"),
     "click": ("ctl/",),
     "uvloop": ("master.py", "consensus/"),
     "yaml": ("files/yaml_files.py", "client/context_file.py", "ctl/", "local/"),
@@ -48,6 +48,7 @@ HOMES = {
     "packaging": ("files/package_files.py", "client/project/"),
     "tomli_w": ("client/project/lock.py",),
     "pyfastcdc": ("files/chunking.py",),
+    "distributed": ("integrations/dask.py", "integrations/dask_processes.py"),
     "joblib": ("integrations/joblib_backend.py",),
     "pytest": ("integrations/pytest_plugin.py",),
     "snakemake_interface_common": ("integrations/snakemake_executor.py",),

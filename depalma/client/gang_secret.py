@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import hmac
+import json
 import os
+import socket
 
-import msgspec
-
-from depalma.client.task_cluster import ask_agent
 from depalma.errors import ConfigError
 from depalma.model.nesting import AGENT_SOCKET
 
@@ -18,9 +17,17 @@ def gang_secret() -> str:
     Only processes of the job's tasks get it. It is in no variable and no file. Errors: ConfigError outside a task.
     """
     try:
-        token, fence = ask_agent(os.environ[AGENT_SOCKET]).token, os.environ["DEPALMA_FENCE"]
-    except (KeyError, OSError, msgspec.MsgspecError) as error:
+        token, fence = _token_of_job(), os.environ["DEPALMA_FENCE"]
+    except (KeyError, OSError, ValueError) as error:
         raise ConfigError("there is no secret of a gang here: this process is not part of a running task") from error
     if not token:
         raise ConfigError("there is no secret of a gang here: the leader is too old to give one")
     return hmac.new(token.encode(), f"gang {fence}".encode(), "sha256").hexdigest()
+
+
+def _token_of_job() -> str:
+    """Reads a `TaskAccess` without msgspec, which a project with another Python than the agent's may lack."""
+    with socket.socket(socket.AF_UNIX) as agent, agent.makefile("rb") as answer:
+        agent.settimeout(None)
+        agent.connect(f"\0{os.environ[AGENT_SOCKET]}")
+        return str(json.load(answer)["token"])

@@ -19,7 +19,7 @@ def access_of_task(environ: Mapping[str, str]) -> TaskAccess | None:
     """Returns how to reach it; None if the task names a cluster itself, or got no token. Errors: ConfigError."""
     named = {name: environ[name] for name in CLUSTER_VARIABLES if environ.get(name)}
     try:
-        access = ask_agent(environ[AGENT_SOCKET])
+        access = _ask(environ[AGENT_SOCKET])
     except (OSError, msgspec.MsgspecError) as error:
         if named:
             return None
@@ -30,8 +30,7 @@ def access_of_task(environ: Mapping[str, str]) -> TaskAccess | None:
     return access if access.token and named.items() <= access.inherited.items() else None
 
 
-def ask_agent(name: str) -> TaskAccess:
-    """Returns the answer of the agent at this socket. Errors: OSError, msgspec.MsgspecError."""
+def _ask(name: str) -> TaskAccess:
     with socket.socket(socket.AF_UNIX) as agent, agent.makefile("rb") as answer:
         agent.settimeout(None)  # the task may be suspended meanwhile, and does not outlive its agent
         agent.connect(f"\0{name}")

@@ -1,1 +1,1 @@
-"""Plugins for other libraries: joblib, Snakemake and pytest. Each is loaded by its library, which is no dependency."""
+"""Plugins for other libraries: Dask, joblib, Snakemake and pytest. None of these is a dependency."""

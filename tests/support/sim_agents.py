@@ -486,6 +486,8 @@ class SimAgent:
             | protocol.EnvironmentsWanted
             | protocol.AskPackageFiles
             | protocol.AskReach
+            | protocol.AskMember
+            | protocol.RendezvousStep
             | protocol.Question
             | protocol.ToStream
             | protocol.ToExecSession,

@@ -2,21 +2,31 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import socket
+import ssl
+import subprocess
+import sys
 import time
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing
+from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlsplit
 
 import pytest
 
 from chaos.shell import run
 from chaos.waiting import wait_until
-from depalma import Client
+from depalma import Client, gang_secret
 from tests.support.separate_hosts import SeparateHosts, separate_hosts
 
+pytestmark = pytest.mark.timeout(300)
+
+ROOT = Path(__file__).parents[2]
 #: Rank 0 saves each step. All ranks stand still before a step until the test allows it.
 TRAIN = """
 import os, pathlib, subprocess, sys, time
@@ -92,8 +102,8 @@ def test_torchrun_outlives_the_leader_and_resumes_after_the_loss_of_a_host(lab: 
     (lab.shared / "step-3").touch()
     assert job.wait(120).state == "succeeded"
     for rank in range(2):
-        assert f"rank {rank} of 2 begins after step 2\n" in job.logs(rank, "stdout")
-        assert job.logs(rank, "stdout").endswith("total 9\n")
+        assert f"rank {rank} of 2 begins after step 2\n" in job.logs(rank)
+        assert job.logs(rank).endswith("total 9\n")
     assert (job.checkpoint(lab.laptop / "last") / "state").read_text() == "3 9"
     lab.heal()
     lab.wait_ready()
@@ -101,8 +111,6 @@ def test_torchrun_outlives_the_leader_and_resumes_after_the_loss_of_a_host(lab: 
 
 def test_functions_reach_each_other_and_share_a_secret(lab: SeparateHosts, client: Client) -> None:
     def member(item: str) -> tuple[str, str, str, str, str]:
-        from depalma.client.gang_secret import gang_secret
-
         rank, master = int(os.environ["RANK"]), (os.environ["MASTER_ADDR"], int(os.environ["MASTER_PORT"]))
         if rank == 0:
             with socket.create_server(master) as server:
@@ -154,3 +162,88 @@ def test_each_index_of_an_array_is_a_gang_and_a_failure_ends_only_its_own(client
     script = 'case "$DEPALMA_TASK_INDEX $RANK" in "5 1") exit 3 ;; "5 0") sleep 600 ;; esac'
     job = client.command(["sh", "-c", script], array="4-5", hosts=2).wait(120)
     assert [task.state for task in job.tasks()] == ["succeeded", "succeeded", "cancelled", "failed"]
+
+
+def test_a_crash_that_an_eviction_has_caused_fails_nothing(lab: SeparateHosts, client: Client) -> None:
+    script = f"""
+    test "$DEPALMA_ATTEMPT" = 1 || exec cat state/by
+    echo "rank $RANK" >state/by
+    cd {lab.shared}
+    await() {{ until test -e "$1"; do sleep 0.05; done; }}
+    if test "$RANK" = 0; then trap 'touch evicted' TERM; await may-end; exit 1; fi
+    depalmactl checkpoint; await evicted; echo $$; exit 1
+    """
+    job = client.command(["sh", "-c", script], hosts=2, checkpoint="state", checkpoint_every_s=1, grace_s=300)
+    eventually(lambda: job.tasks()[0].checkpoint)
+    eventually(lambda: "only that of rank 0 is kept" in job.logs(1, "stderr"))
+    client.post(f"/v1/jobs/{job.id}/requeue", {"tasks": [0]})
+    crashed = eventually(lambda: job.logs(1)).strip()
+    eventually(lambda: not Path("/proc", crashed).exists())
+    lab.kill_leader()
+    (lab.shared / "may-end").touch()
+    assert job.wait(120).state == "succeeded"
+    assert job.logs(0) == job.logs(1) == "rank 0\n"
+
+
+def test_dask_shuffles_across_a_change_of_the_leader_and_scales(lab: SeparateHosts, client: Client) -> None:
+    def unfinished() -> list[str]:
+        return sorted(job.name for job in client.jobs(name="dask-*", state="queued,running"))
+
+    gate, project = lab.shared / "gate", lab.laptop / "project"
+    project.mkdir()
+    argv = [sys.executable, str(ROOT / "tests/system/scripts/dask_shuffle.py"), str(gate)]
+    pipes: Any = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "bufsize": 0}
+    with subprocess.Popen(argv, cwd=project, env=lab.client_environ, **pipes) as program, ExitStack() as stack:
+        stack.callback(program.kill)
+        told = json.loads(program.stdout.readline())
+        hosts, memory_limits = zip(*told["workers"].values(), strict=True)
+        assert (len(set(hosts)), set(memory_limits)) == (2, {2**30})
+        check_dask_is_closed_to_others(lab, told)
+
+        program.stdin.write(b"\n")
+        eventually(gate.with_suffix(".reached").exists)
+        lab.kill_leader()
+        gate.touch()
+
+        evicted = client.job(int(json.loads(program.stdout.readline())))
+        client.post(f"/v1/jobs/{evicted.id}/requeue", {})
+        eventually(evicted.tasks, lambda tasks: tasks[0].attempt == 2)
+        program.stdin.write(b"\n")
+
+        assert json.loads(program.stdout.readline()) == "idle"
+        eventually(unfinished, lambda names: names == ["dask-scheduler"])
+        program.stdin.write(b"\n")
+        assert json.loads(program.stdout.readline()) == 1024
+        program.stdin.write(b"\n")
+        assert program.wait(120) == 0
+    eventually(unfinished, lambda names: not names)
+
+
+def check_dask_is_closed_to_others(lab: SeparateHosts, told: dict[str, Any]) -> None:
+    dashboard = urlsplit(told["dashboard"])
+    with closing(HTTPConnection(dashboard.netloc, timeout=60)) as forwarded:
+        forwarded.request("GET", "/health")
+        assert forwarded.getresponse().read() == b"ok"
+    stranger = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    stranger.check_hostname, stranger.verify_mode = False, ssl.CERT_NONE
+    stranger.maximum_version = ssl.TLSVersion.TLSv1_2  # where the refusal is part of the handshake
+    for server in map(urlsplit, [told["scheduler"], *told["workers"]]):
+        with lab.network.visiting("m1"):
+            plain = socket.create_connection((server.hostname, server.port), 60)
+        with plain, pytest.raises((ssl.SSLError, ConnectionResetError)):
+            stranger.wrap_socket(plain)
+
+
+def test_the_example_starts_ray_on_two_hosts(lab: SeparateHosts) -> None:
+    for host in lab.agents:  # Whatever Ray may want of the world, it has no way there.
+        assert not run(*lab.network.inside(host, "ip", "route", "show", "default"))
+    options = [
+        "--python",
+        sys.executable,
+        "--hosts",
+        "2",
+        "--env",
+        f"RAY_DEFAULT_OBJECT_STORE_MAX_MEMORY_BYTES={10**8}",
+    ]
+    told = lab.ctl("run", *options, str(ROOT / "examples/ray_cluster.py")).stdout
+    assert len(set(re.findall(r"(h\d) has summed up 4999950000", told))) == 2

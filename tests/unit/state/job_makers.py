@@ -5,6 +5,8 @@ from __future__ import annotations
 import random
 from typing import Any
 
+import msgspec
+
 from depalma.model import Dependency, JobSpec
 from depalma.model.job_changes import JobChanges
 from depalma.model.manifests import Manifest
@@ -78,6 +80,8 @@ class JobMakers:
             restartable=rng.random() < 0.7,
             priority=9,
         )
+        if spec.gang == 2 and spec.count == 4:
+            spec = msgspec.structs.replace(spec, hosts=2)
         return c.SubmitJob(self.request(), spec, self.bench.now)
 
     def assign_gang(self) -> c.AnyCommand:
