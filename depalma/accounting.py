@@ -33,7 +33,6 @@ class HostUse(Struct, frozen=True, array_like=True, gc=False):
     slot_s: float = 0.0  #: this and the next are computed when a row is made, not stored
     memory_byte_s: float = 0.0
     gpu_s: float = 0.0  #: only the parts that were asked for by memory are stored
-    gpu_busy_s: float = 0.0
 
 
 class JobUse(Struct, frozen=True, kw_only=True):
@@ -63,6 +62,7 @@ class JobUse(Struct, frozen=True, kw_only=True):
     gpu_s: float  #: sum over attempts of time × GPUs
     hosts: tuple[HostUse, ...]
     gpu_busy_s: float = 0.0  #: sum over ended attempts of time × measured utilization of their GPUs
+    gpu_busy_s_by_host: dict[str, float] = {}
 
 
 class AccountingPage(Struct, frozen=True):
@@ -142,4 +142,4 @@ def _add_hosts(sums: dict[str, GroupUse], row: JobUse) -> None:
         group.slot_s += use.slot_s if mixed else row.slot_s * share
         group.memory_byte_s += use.memory_byte_s if mixed else row.memory_byte_s * share
         group.gpu_s += use.gpu_s if has_gpu_times else row.gpu_s * share
-        group.gpu_busy_s += use.gpu_busy_s
+        group.gpu_busy_s += row.gpu_busy_s_by_host.get(use.host, 0.0)

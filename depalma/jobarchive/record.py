@@ -14,9 +14,9 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from depalma.accounting import HostUse, JobUse
+from depalma.accounting import JobUse
 from depalma.jobarchive import detail as details
-from depalma.jobarchive.usage import asked_for, host_uses, use_row
+from depalma.jobarchive.usage import StoredHostUse, asked_for, host_uses, use_row
 from depalma.model import JobView, TaskCounts
 from depalma.model.job_changes import requests_of
 from depalma.model.jobs import Alternative, fixed_gpus
@@ -59,7 +59,7 @@ class Head(Struct, frozen=True, array_like=True, gc=False):
     cpus: float
     memory_bytes: int
     gpus: int | float
-    hosts: tuple[HostUse, ...]
+    hosts: tuple[StoredHostUse, ...]
     alternatives: tuple[Alternative, ...] = ()
     submitted_by: str = ""
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Generator, Sequence
 
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
 from depalma.accounting import HostUse, JobUse
 from depalma.model import slots_of
@@ -25,7 +25,13 @@ _STATES = (SUCCEEDED, FAILED, TIMED_OUT, CANCELLED, LOST)
 _COLUMN = {state: column for column, state in enumerate(_STATES, 2)}
 
 
-def host_uses(job: Job, now: float) -> Generator[None, None, tuple[HostUse, ...]]:
+class StoredHostUse(HostUse, frozen=True):
+    """With what is not in a `HostUse`, because scripts rely on the length of that list in the API."""
+
+    gpu_busy_s: float = 0.0
+
+
+def host_uses(job: Job, now: float) -> Generator[None, None, tuple[StoredHostUse, ...]]:
     """Returns what the attempts of a job have used so far, by host; yields between slices of the work.
 
     Attempts without a known start are counted without their time. Of a task with more than 20 attempts, only the latest
@@ -76,10 +82,12 @@ def host_uses(job: Job, now: float) -> Generator[None, None, tuple[HostUse, ...]
     queued = [job.tally[state] - sum(use[_COLUMN[state]] for use in found.values()) for state in _STATES]
     if any(queued):
         found[""] = [0.0, 0.0, *queued]
-    rows: dict[str, HostUse] = {}
+    rows: dict[str, StoredHostUse] = {}
     for host, (attempts, seconds, *tasks) in found.items():
         succeeded, failed, timed_out, cancelled, lost = map(int, tasks)
-        rows[host] = HostUse(host, int(attempts), round(seconds, 3), succeeded, failed, timed_out, cancelled, lost)
+        rows[host] = StoredHostUse(
+            host, int(attempts), round(seconds, 3), succeeded, failed, timed_out, cancelled, lost
+        )
     for host, times_s in by_alternative.items():
         rows[host] = replace(rows[host], ways_s=tuple(round(each, 3) for each in times_s))
     for host, seconds in part_s.items():
@@ -93,7 +101,7 @@ def asked_for(cpus: float, memory_bytes: int, gpus: float, alternatives: Sequenc
     return [(cpus, memory_bytes, gpus), *others]
 
 
-def job_use(job: Job, hosts: tuple[HostUse, ...], now: float) -> JobUse:
+def job_use(job: Job, hosts: tuple[StoredHostUse, ...], now: float) -> JobUse:
     """Returns the accounting row of a live job."""
     spec, tally = job.spec, job.tally
     first, *others = job.earlier_requests + requests_of(spec)
@@ -114,14 +122,14 @@ def use_row(
     times: tuple[float, float | None, float | None],
     tasks: Sequence[int],
     asked: Sequence[Asked],
-    hosts: tuple[HostUse, ...],
+    hosts: tuple[StoredHostUse, ...],
     now: float,
 ) -> JobUse:
     """Returns an accounting row.
 
     `times`: submitted, started, finished. `tasks`: their number, and the numbers by state. `asked`: see `asked_for`.
     """
-    hosts = tuple(_with_amounts(use, asked) for use in hosts)
+    uses = tuple(_with_amounts(use, asked) for use in hosts)
     submitted, started, finished = times
     attempt_s = sum(use.attempt_s for use in hosts)
     end = now if finished is None else finished
@@ -145,20 +153,21 @@ def use_row(
         lost=tasks[5],
         attempts=sum(use.attempts for use in hosts),
         attempt_s=round(attempt_s, 3),
-        slot_s=round(sum(use.slot_s for use in hosts), 3),
-        memory_byte_s=round(sum(use.memory_byte_s for use in hosts), 3),
-        gpu_s=round(sum(use.gpu_s for use in hosts), 3),
-        hosts=hosts,
+        slot_s=round(sum(use.slot_s for use in uses), 3),
+        memory_byte_s=round(sum(use.memory_byte_s for use in uses), 3),
+        gpu_s=round(sum(use.gpu_s for use in uses), 3),
+        hosts=uses,
+        gpu_busy_s_by_host={use.host: use.gpu_busy_s for use in hosts if use.gpu_busy_s},
         gpu_busy_s=round(sum(use.gpu_busy_s for use in hosts), 3),
     )
 
 
-def _with_amounts(use: HostUse, asked: Sequence[Asked]) -> HostUse:
+def _with_amounts(use: StoredHostUse, asked: Sequence[Asked]) -> HostUse:
     """Adds to a host's usage the resources that were reserved, multiplied by time."""
     first_s = use.attempt_s - sum(use.ways_s)
     times = list(zip((first_s, *use.ways_s), asked, strict=False))
     return replace(
-        use,
+        HostUse(*astuple(use)[: len(HostUse.__struct_fields__)]),
         slot_s=sum(seconds * slots_of(cpus) for seconds, (cpus, _, _) in times),
         memory_byte_s=sum(seconds * memory for seconds, (_, memory, _) in times),
         gpu_s=use.gpu_s + sum(seconds * gpus for seconds, (_, _, gpus) in times),

@@ -36,6 +36,7 @@ def cluster(nvml: Nvml) -> Iterator[LocalCluster]:
         patch.setenv("CUDA_VISIBLE_DEVICES", "1,2")
         with LocalCluster(masters=3, agents=1, slots=8, settings={"lease_s": 30.0}) as made:
             yield made
+        assert made.leftovers == [], "not even a probe that hangs"
 
 
 @pytest.fixture
@@ -109,12 +110,15 @@ def test_use_is_attributed_across_restarts_and_only_the_greedy_task_is_ended(clu
     assert 0 < row["gpu_busy_s"] <= 0.4 * row["attempt_s"]
 
 
-def test_a_kept_worker_is_shown_as_the_holder_and_kept_to_its_part(client, nvml):
+def test_a_kept_worker_is_shown_as_the_holder_and_kept_to_its_part(client, nvml, wait_until):
     with client.executor(gpu_memory="12G", keep_state=True) as executor:
         worker = executor.submit(os.getpid).result(60)
         assert [(holder.task, holder.share) for holder in client.gpus(model="4090")[0].holders] == [("", 0.5)]
         nvml.use(worker, "GPU-small", 13, 0)
         assert executor.submit(time.sleep, 600).exception(60).code == "gpu_memory_limit"
+    client.set_owner("h1", keep_gpus="all")  # otherwise it would hold its card for another minute
+    wait_until(client.gpus, lambda gpus: not gpus[0].holders)
+    client.set_owner("h1", keep_gpus="none")
 
 
 def test_idleness_and_the_owner_free_cards_after_a_warning(client, nvml, ctl, wait_until, tmp_path):
@@ -157,4 +161,3 @@ def test_a_failing_or_hanging_driver_stops_only_tasks_that_need_it(cluster, clie
     waiting = client.command(["true"], gpus=1)
     assert client.command(["true"]).wait(60).state == "succeeded"
     assert waiting.state == "queued"
-    assert cluster.stop() == []

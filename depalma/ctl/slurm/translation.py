@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import shlex
 import time
+from collections import Counter
 from collections.abc import Callable, Mapping
 from math import ceil
 from typing import Any, NamedTuple, TypeVar
@@ -343,9 +344,20 @@ class Translation:
             if model and any(host["labels"].get(kind) == model for host in self._lab.hosts):
                 self._add(name, "--label", f"{kind}={model}")
                 self._require("labels", kind, [model])
+            elif model and kind == "gpu" and (cards := self._cards_by_host(model)):
+                self._add(name, "--gpu-model", model)
+                self._unfit.update(host["name"] for host in self._lab.hosts if cards[host["name"]] < total)
             elif model:
-                self._note(name, f"no host has the label {kind}={model}, so any type will do")
+                self._note(name, f"no host has this type or the label {kind}={model}, so any type will do")
         return counted
+
+    def _cards_by_host(self, model: str) -> Counter[str]:
+        """Returns how many GPUs of a model each host offers."""
+        from depalma.client.methods.hosts import all_gpus
+
+        if not any(host["gpus"] and self._lab.can_be_node(host) for host in self._lab.hosts):
+            return Counter()  # only agents and masters since 0.4 know models
+        return Counter(gpu.host for gpu in self._lab.session.run(all_gpus(model=model)) if gpu.state != "kept")
 
     def _check_fit(self, name: str, field: str, amount: float, what: str) -> None:
         self._needs[field] = amount

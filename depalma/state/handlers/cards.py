@@ -34,16 +34,19 @@ def _is_valid(card: Card) -> bool:
     return has_names and 0 <= card.memory_bytes <= MAX_MEMORY_BYTES
 
 
-def named_cards(host: Host, names: object) -> tuple[str, ...] | CommandRejected:
+def named_cards(state: ClusterState, host: Host, names: object) -> tuple[str, ...] | CommandRejected:
     """Returns the UUIDs of the cards that an owner has named: `all`, `none`, or numbers and UUIDs with commas."""
     if names in ("", "none"):
         return ()
-    if not host.cards:
-        return bad_field("keep_gpus", names, f"none, since the agent of {host.name} has reported no GPU")
-    if names == "all":
+    if names == "all" and host.cards:
         return tuple(card.uuid for card in host.cards)
+    listed = {name.strip() for name in str(names).split(",")}
+    if not host.cards:
+        # A host that is renamed takes over the list of its old name before its agent has told any card.
+        if any(listed == set(other.kept_cards) for other in state.hosts.values()):
+            return tuple(sorted(listed))
+        return bad_field("keep_gpus", names, f"none, since the agent of {host.name} has reported no GPU")
     known = {card.uuid: card.uuid for card in host.cards} | {str(gpu): card.uuid for gpu, card in enumerate(host.cards)}
-    listed = [name.strip() for name in str(names).split(",")]
-    if not known.keys() >= set(listed):
+    if not known.keys() >= listed:
         return bad_field("keep_gpus", names, f"all, none, or UUIDs and numbers up to {len(host.cards) - 1} with commas")
     return tuple(sorted({known[name] for name in listed}))

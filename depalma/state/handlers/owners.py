@@ -31,7 +31,7 @@ def set_owner(state: ClusterState, command: SetOwner) -> Applied | CommandReject
     # The kept cards are no field of the policy, which older agents and clients could then not read.
     changes = dict(command.changes)
     kept = () if command.anew else host.kept_cards
-    named = named_cards(host, changes.pop("keep_gpus")) if "keep_gpus" in changes else kept
+    named = named_cards(state, host, changes.pop("keep_gpus")) if "keep_gpus" in changes else kept
     if isinstance(named, CommandRejected):
         return named
     try:

@@ -36,8 +36,16 @@ BAD = [
     ("outputs", "[[a]]", "['a'] given"),
     ("resources", "[a]", "['a'] given; allowed: a mapping"),
     ("alternatives", "x", "'x' given; allowed: a list of mappings such as {'cpus': 16}"),
-    ("alternatives", "[3]", "alternatives.0: 3 given; allowed: a mapping of cpus, memory, gpus, resources"),
-    ("alternatives", "[{cpus: 1}, {cpu: 1}]", "alternatives.1: 'cpu' given; allowed: cpus, memory, gpus, resources"),
+    (
+        "alternatives",
+        "[3]",
+        "alternatives.0: 3 given; allowed: a mapping of cpus, memory, gpus, gpu_memory, gpu_model, resources",
+    ),
+    (
+        "alternatives",
+        "[{cpus: 1}, {cpu: 1}]",
+        "alternatives.1: 'cpu' given; allowed: cpus, memory, gpus, gpu_memory, gpu_model, resources",
+    ),
     ("alternatives", "[{memory: lots}]", "allowed: bytes"),
     ("alternatives", "[{cpus: x}]", "alternatives.0: Expected `float`, got `str` - at `$.cpus`"),
     ("gpus", "half", "expected `int | float`, got `str`; 'half' given"),

@@ -62,6 +62,7 @@ NEEDS_CLUSTER = {
     "events": ([], 4),
     "load": ([], 4),
     "host ls": ([], 4),
+    "host gpus": ([], 4),
     "host show": (["h1"], 4),
     "host add": (["h9"], 4),
     "host set": (["h1", "--slots", "2"], 4),

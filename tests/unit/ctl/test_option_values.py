@@ -97,7 +97,11 @@ def test_alternatives() -> None:
 @pytest.mark.parametrize(
     ("text", "words"),
     [
-        ("", "'' given; allowed: NAME=VALUE with commas between: cpus, memory, gpus, or a resource"),
+        (
+            "",
+            "'' given; allowed: NAME=VALUE with commas between: cpus, memory, gpus, gpu-memory, gpu-model, or a "
+            "resource",
+        ),
         ("cpus", "'cpus' given; allowed: NAME=VALUE"),
         ("cpus=1,", "'cpus=1,' given; allowed: NAME=VALUE"),
         ("cpus=0", "cpus: '0' is not a number above 0"),

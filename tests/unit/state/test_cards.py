@@ -8,6 +8,7 @@ import pytest
 
 from depalma.config import Settings
 from depalma.leader.hidden_gpus import hides_gpus
+from depalma.leader.renamed_hosts import hand_over
 from depalma.model import JobSpec
 from depalma.model.cards import Card, is_model
 from depalma.model.job_changes import JobChanges, changed_spec
@@ -131,6 +132,9 @@ def test_held_and_kept_cards_stay_the_same_when_the_list_changes(bench):
     bench.finish((job.id, 0, 1))
     note(bench, LARGE, SMALL)
     assert host.offered_gpus == [0]
+    for command in hand_over(host, bench.host("renamed"), bench.now):
+        bench.ok(command)
+    assert note(bench, SMALL, LARGE, name="renamed").offered_gpus == [1]
 
 
 @pytest.mark.parametrize(("first_agent", "hides"), [("0.1.0", False), ("0.4.0", True)])
