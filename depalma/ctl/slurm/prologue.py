@@ -21,7 +21,7 @@ from depalma.model import saved_text
 #: Variables about the submitter's session or task, which would be wrong on the host, and the cluster's secrets.
 _NOT_EXPORTED = re.compile(
     r"(DEPALMA_|SLURM_|SLURMD_|SSH_|XDG_|DBUS_|BASH_FUNC_).*|HOME|USER|LOGNAME|HOSTNAME|TMPDIR|PWD|OLDPWD|SHLVL|_"
-    r"|DISPLAY|XAUTHORITY|KRB5CCNAME|CUDA_VISIBLE_DEVICES"
+    r"|DISPLAY|XAUTHORITY|KRB5CCNAME|(CUDA|ROCR|HIP)_VISIBLE_DEVICES"
 )
 #: What `--hosts` tells each member. Programs would believe these rather than Slurm's ranks.
 _OF_MEMBERS = (
