@@ -27,9 +27,11 @@ PLACES = {
 }  # fmt: skip
 #: Parameters that any text fits.
 FREE_TEXT = frozenset({"tag", "name", "user", "by", "host", "group", "hosts", "person", "action", "q", "kind"})
-#: The same for single paths: names that tasks choose, a kind, and opaque values that are only compared.
+#: The same for single paths: names that tasks choose, models of GPU, a kind, and opaque values that are only compared.
 FREE_TEXT_AT = {
     "/v1/jobs/{job}/progress": {"sort"},
+    "/v1/jobs/{job}/why": {"gpu_model"},
+    "/v1/gpus": {"model"},
     "/v1/history/marks": {"without"},
     "/v1/agent/blobs": {"incarnation"},
     "/v1/blobs/{digest}/manifest": {"ticket", "base"},

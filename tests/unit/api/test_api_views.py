@@ -213,6 +213,8 @@ async def test_blobs_go_in_and_out(bench: Bench) -> None:
     async with bench.http.get(f"{bench.url}/v1/blobs/{digest}", headers={"Range": "bytes=256-257"}) as answer:
         assert (answer.status, await answer.read()) == (206, b"\x00\x01")
     async with bench.http.head(f"{bench.url}/v1/blobs/{digest}", headers=AGENT) as answer:
+        assert answer.status == 404  # no task of that host needs it
+    async with bench.http.head(f"{bench.url}/v1/blobs/{digest}") as answer:
         assert (answer.status, answer.content_length) == (200, len(data))
     async with bench.http.head(f"{bench.url}/v1/blobs/{'0' * 64}") as answer:
         assert answer.status == 404
