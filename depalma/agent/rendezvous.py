@@ -14,8 +14,9 @@ from depalma.agent.core import events as ev
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.host.addresses import offered_addresses
 from depalma.agent.ports import free_port
+from depalma.model.arrays import MAX_HOSTS
 from depalma.model.protocol import AskMember, FromAgent, MemberState, RendezvousOffer, RendezvousStep
-from depalma.model.rendezvous import MAX_HOSTS, Endpoint, Offer, Probe, Roster, Unreachable
+from depalma.model.rendezvous import Endpoint, Offer, Probe, Roster, Unreachable
 
 log = logging.getLogger(__name__)
 

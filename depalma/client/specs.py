@@ -22,14 +22,13 @@ from depalma.client.options import FunctionOptions as FunctionOptions
 from depalma.client.options import JobOptions as JobOptions
 from depalma.files import whole_files
 from depalma.model import MAX_TASKS, Dependency, JobSpec
+from depalma.model.arrays import MAX_HOSTS, on_hosts, parse_array
 from depalma.model.arrays import Array as Array
-from depalma.model.arrays import on_hosts, parse_array
 from depalma.model.function_names import name_of
 from depalma.model.jobs import DataVersion
 from depalma.model.kept_state import KEEP_STATE
 from depalma.model.nesting import JOB_USER, parent_variables
 from depalma.model.quantities import Ambiguous, parse_size, parse_size_range
-from depalma.model.rendezvous import MAX_HOSTS
 from depalma.model.signals import parse_signal_option
 from depalma.shipping import log_levels
 from depalma.shipping.pickling import Packed

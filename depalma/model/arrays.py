@@ -14,6 +14,8 @@ _NUMBER = "[0-9]{1,18}"
 #: Word processors make dashes of hyphens.
 _SPAN = rf"(?P<first>{_NUMBER})(?:\s*(?:[-–]|\.\.)\s*(?P<last>{_NUMBER})(?::(?P<step>{_NUMBER}))?)?"
 _EXAMPLES = "such as 0-99, 1,3,7-9, or 0-99%10 for at most 10 tasks at once"
+#: Of one gang. At its start each agent has a connection to and from every other one, and may have 1,024 open files.
+MAX_HOSTS = 256
 
 
 class Array(NamedTuple):

@@ -11,8 +11,6 @@ from collections.abc import Sequence
 
 from msgspec import Struct
 
-#: Each agent has a connection to and from every other one at once, and may be limited to 1,024 open files.
-MAX_HOSTS = 256
 #: The prefix of what an attempt waits for on its host until the members have met.
 RENDEZVOUS_NEED = "rendezvous:"
 

@@ -21,7 +21,7 @@ import pytest
 
 from chaos.shell import run
 from chaos.waiting import wait_until
-from depalma import Client, gang_secret
+from depalma import Client, Rejected, gang_secret
 from tests.support.separate_hosts import SeparateHosts, separate_hosts
 
 pytestmark = pytest.mark.timeout(300)
@@ -162,6 +162,10 @@ def test_each_index_of_an_array_is_a_gang_and_a_failure_ends_only_its_own(client
     script = 'case "$DEPALMA_TASK_INDEX $RANK" in "5 1") exit 3 ;; "5 0") sleep 600 ;; esac'
     job = client.command(["sh", "-c", script], array="4-5", hosts=2).wait(120)
     assert [task.state for task in job.tasks()] == ["succeeded", "succeeded", "cancelled", "failed"]
+    with pytest.raises(Rejected, match="give the array too"):
+        client.submit_like(job, hosts=3)
+    with pytest.raises(Rejected, match="give the hosts too"):
+        client.post(f"/v1/jobs/{job.id}/like", {"changes": {"count": 2}})
 
 
 def test_a_crash_that_an_eviction_has_caused_fails_nothing(lab: SeparateHosts, client: Client) -> None:

@@ -82,6 +82,10 @@ def _copy_of(job: Job, changes: dict[str, Any]) -> JobSpec:
         raise Problem("bad_field", f"job {job.id} got its tasks after its submission, so it cannot be copied; retry it")
     if "inputs" in changes and "argv" not in changes and shown_argv(job.spec) != job.spec.argv:
         raise Problem("bad_field", f"the script of job {job.id} is among its inputs; to replace these, name it again")
+    if job.spec.hosts and "count" in changes and "hosts" not in changes:
+        raise Problem("bad_field", f"job {job.id} runs over several hosts; with another array, give the hosts too")
+    if changes.get("hosts") and not changes.get("indices") and job.total > (job.spec.hosts or 1):
+        raise Problem("bad_field", f"job {job.id} is an array; with another number of hosts, give the array too")
     env = {name: value for name, value in job.spec.env.items() if name != PARENT}
     inputs_from_jobs = tuple(dependency for dependency in job.spec.after if dependency.files)
     spec = replace(job.spec, after=inputs_from_jobs, hold=False, start_at=0.0, open=False)

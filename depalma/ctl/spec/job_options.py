@@ -30,7 +30,7 @@ from depalma.ctl.spec import dependency_options, long_job_options, mail_options,
 from depalma.ctl.spec.alternative_options import parse_alternatives
 from depalma.ctl.time_options import MOMENT
 from depalma.files import whole_files
-from depalma.model.arrays import Array, on_hosts, parse_array
+from depalma.model.arrays import MAX_HOSTS, Array, on_hosts, parse_array
 from depalma.model.jobs import Project
 from depalma.model.nesting import JOB_USER, parent_variables
 from depalma.model.quantities import parse_size_range
@@ -255,7 +255,7 @@ _GANG = click.option(
 )
 _HOSTS = click.option(
     "--hosts",
-    type=Whole(1),
+    type=Whole(1, MAX_HOSTS),
     metavar="N",
     help="Run it on N hosts at once, with one task on each. They get each other's addresses, also for torchrun.",
 )

@@ -16,12 +16,11 @@ from msgspec.structs import replace
 
 from depalma import items
 from depalma.model import MAX_TASKS, JobSpec, Payload, cards
-from depalma.model.arrays import MAX_LISTED_INDICES
+from depalma.model.arrays import MAX_HOSTS, MAX_LISTED_INDICES
 from depalma.model.data_sets import MAX_DATA_SETS_OF_JOB
 from depalma.model.gpu_fractions import parts_of
 from depalma.model.jobs import MAX_ALTERNATIVES, Alternative, wants_gpus
 from depalma.model.ports import unmet_rule
-from depalma.model.rendezvous import MAX_HOSTS
 from depalma.model.signals import WARNING_SIGNALS, is_warning_signal
 from depalma.state.commands import CommandRejected
 from depalma.state.printable_text import is_plain, shown

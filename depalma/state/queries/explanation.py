@@ -49,7 +49,7 @@ def needs_line(job: Job) -> str:
     preferred = f"; prefers {', '.join(request.prefer)}" if request.prefer else ""
     gang = f"; {request.gang} tasks at once" if request.gang else ""
     if request.one_per_host:
-        gang = f"; on each of {request.gang} hosts"
+        gang = f"; on each of {request.gang} hosts" if request.gang > 1 else ""
     return f"needs: {', '.join(parts)}{preferred}{gang}"
 
 

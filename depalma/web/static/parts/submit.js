@@ -60,6 +60,13 @@ function parseArray(text) {
   return { first_index: first, count: last - first + 1 };
 }
 
+function parseHosts(text, array) {
+  if (!text) return {};
+  if (!/^[1-9]\d*$/.test(text)) throw new Error("Hosts at once: give a number, like 2.");
+  if (array) throw new Error("For an array over several hosts, run the command below in a terminal.");
+  return { hosts: Number(text), count: Number(text) };
+}
+
 function opened({ id, warning }) {
   navigate(href(`/jobs/${id}`));
   return { message: `Job ${id} was submitted.`, warnings: warning ? [warning] : [] };
@@ -72,14 +79,19 @@ export function submitJob(me) {
     title: "Submit a job",
     verb: "Submit",
     lead: Program,
-    fields: [...fields, { name: "array", label: "Array", placeholder: "Such as 0-9", short: true }],
-    command({ text = "", file, array, ...values }) {
+    fields: [
+      ...fields,
+      { name: "array", label: "Array", placeholder: "Such as 0-9", short: true },
+      { name: "hosts", label: "Hosts at once", placeholder: "1", short: true },
+    ],
+    command({ text = "", file, array, hosts, ...values }) {
       const program = isScript(text, file) ? [file || "SCRIPT"] : ["--", "bash", "-c", text.trim() || "COMMAND"];
-      return ctl("submit", optionWords(edited(values)), flags({ array }), program);
+      return ctl("submit", optionWords(edited(values)), flags({ array, hosts }), program);
     },
-    async run({ text, file, array, ...values }) {
+    async run({ text, file, array, hosts, ...values }) {
       if (!text.trim()) throw new Error("Type a command, or open a script.");
-      const options = { ...parseOptions(edited(values)), ...parseArray(array.trim()) };
+      const tasks = { ...parseArray(array.trim()), ...parseHosts(hosts.trim(), array.trim()) };
+      const options = { ...parseOptions(edited(values)), ...tasks };
       return opened(await post("/v1/jobs", { kind: "command", ...(await programOf(text, file)), ...options }));
     },
   };
