@@ -190,7 +190,7 @@ class _WorkerJob(ProcessInterface):  # type: ignore[misc]
                 continue
             if view.state in FINAL_STATES:
                 if view.state != "succeeded":
-                    log.warning("Dask's worker %d, job %d, is %s: %s", self._name, job.id, view.state, view.reason)
+                    log.warning("Dask's worker %d (job %d) has ended: %s", self._name, job.id, view.reason)
                 return
 
     async def close(self) -> None:
