@@ -344,7 +344,9 @@ class Master:
             version = await self._newest_version() if version is None else version
             if version is not None and self.state.version >= version:
                 await self.audit.write()
-                return await self.replica.snapshot()
+                snapshot = await self.replica.snapshot()
+                await self._blob_upkeep.finish_copies()
+                return snapshot
             await asyncio.sleep(0.2)
         raise DepalmaError("this master reaches no leader, or is behind it")
 

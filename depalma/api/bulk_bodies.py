@@ -15,6 +15,8 @@ from depalma.api.context import Api
 from depalma.api.problems import Problem
 from depalma.api.request_parsing import BODY_TIMEOUT_S, check_encoding, too_large
 from depalma.api.socket_transport import WRITE_BYTES, broken, when_ready
+from depalma.event_loop import Slices
+from depalma.files.buffers import new_buffer
 from depalma.model.manifests import BATCH_BYTES, Bytes
 
 #: Fewer bytes cost the main loop less than handing them over does.
@@ -112,16 +114,17 @@ async def _past_the_parser(api: Api, request: web.Request, start: bytes) -> Asyn
         yield piece
 
 
-async def _receive(sock: socket.socket, start: bytes, size_bytes: int) -> bytearray:
-    data = bytearray(size_bytes)
+async def _receive(sock: socket.socket, start: bytes, size_bytes: int) -> memoryview:
+    data = new_buffer(size_bytes)
     data[: len(start)] = start
-    rest = memoryview(data)[len(start) :]
+    rest, slices = data[len(start) :], Slices()
     try:
         while rest:
             count = await when_ready(sock, partial(sock.recv_into, rest), BODY_TIMEOUT_S)
             if not count:
                 raise ConnectionResetError("the connection has ended in the middle of a body")
             rest = rest[count:]
+            await slices.pause_if_due()
     except TimeoutError:
         raise
     except OSError as error:

@@ -16,6 +16,8 @@ T = TypeVar("T")
 READ_BYTES, WRITE_BYTES = 64 * 1024, 1024 * 1024
 #: The protocol is asked to stop writing above the first, and to go on at the second. They are asyncio's.
 _HIGH_BYTES, _LOW_BYTES = 64 * 1024, 16 * 1024
+#: TLS gives one record at a time.
+_RECORD_BYTES = 16 * 1024
 _NOT_NOW = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 
 
@@ -100,11 +102,12 @@ class SocketTransport(asyncio.Transport):
         if not self.is_reading():
             return
         pieces, size_bytes, failure = [], 0, None
+        is_tls = isinstance(self._socket, ssl.SSLSocket)
         try:
-            while size_bytes < self.read_bytes:  # TLS gives one record at a time
-                pieces.append(self._socket.recv(self.read_bytes))
-                size_bytes += len(pieces[-1])
-                if not (pieces[-1] and isinstance(self._socket, ssl.SSLSocket)):
+            while size_bytes < self.read_bytes:
+                pieces.append(piece := self._socket.recv(_RECORD_BYTES if is_tls else self.read_bytes))
+                size_bytes += len(piece)
+                if not (piece and is_tls):
                     break
         except _NOT_NOW:
             pass

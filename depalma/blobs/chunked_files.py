@@ -191,10 +191,10 @@ class ChunkedFiles:
         manifest = await self.manifest(digest)
 
         def verify_and_write() -> None:
-            chunks = manifest.verified(numbers, data)
+            manifest.verified(numbers, data)
             # The part is gone if another sender has completed it. Otherwise `finish` notices.
             with contextlib.suppress(FileNotFoundError):
-                _write_chunks(self._part(digest), chunks, flush=self._synced)
+                _write_chunks(self._part(digest), _runs(manifest, numbers), data, flush=self._synced)
 
         with self._writing(digest):
             await asyncio.to_thread(verify_and_write)
@@ -408,22 +408,28 @@ def _interrupted(digest: str) -> BadBlob:
     return BadBlob(f"chunks of blob {digest[:12]} are missing; send its manifest to learn which", code=INTERRUPTED)
 
 
+def _runs(manifest: Manifest, numbers: list[int]) -> list[tuple[int, int]]:
+    """Returns the offsets and sizes of chunks; as one, if they follow each other as usual."""
+    if numbers and numbers == list(range(numbers[0], numbers[0] + len(numbers))):
+        return [(manifest[numbers[0]].offset, manifest.size_of(numbers))]
+    return [(chunk.offset, chunk.size_bytes) for chunk in map(manifest.__getitem__, numbers)]
+
+
 def _read_chunks(path: Path, manifest: Manifest, numbers: list[int]) -> bytes:
     with path.open("rb", buffering=0) as file:
-        if numbers and numbers == list(range(numbers[0], numbers[0] + len(numbers))):  # as usual; it saves a copy
-            return os.pread(file.fileno(), manifest.size_of(numbers), manifest[numbers[0]].offset)
-        chunks = (manifest[number] for number in numbers)
-        return b"".join(os.pread(file.fileno(), chunk.size_bytes, chunk.offset) for chunk in chunks)
+        return b"".join(os.pread(file.fileno(), size_bytes, offset) for offset, size_bytes in _runs(manifest, numbers))
 
 
-def _write_chunks(path: Path, chunks: list[tuple[Chunk, memoryview]], *, flush: bool) -> None:
+def _write_chunks(path: Path, runs: list[tuple[int, int]], data: Bytes, *, flush: bool) -> None:
     with path.open("r+b") as file:
-        for chunk, data in chunks:
-            file.seek(chunk.offset)
-            file.write(data)
-        if flush and chunks:
+        rest = memoryview(data)
+        for offset, size_bytes in runs:
+            file.seek(offset)
+            file.write(rest[:size_bytes])
+            rest = rest[size_bytes:]
+        if flush and runs:
             # Linux starts to write these pages now, which leaves little for the sync at the end.
-            begin = chunks[0][0].offset
+            begin = runs[0][0]
             os.posix_fadvise(file.fileno(), begin, max(1, file.tell() - begin), os.POSIX_FADV_DONTNEED)
 
 
@@ -456,25 +462,27 @@ def _prepare_part(part: Path, manifest: Manifest, bases: list[Path], reuse: Reus
                     file.write(data)
                     missing.remove(number)
 
+        wanted = {manifest[number].hash for number in missing}
         for base in bases:
-            with _chunks_in(base) as source:
-                fill_from(source)
+            with _chunks_in(base, wanted) as source:
+                if source is not None:
+                    fill_from(source)
         if reuse is not None:
             fill_from(reuse)
     return missing
 
 
 @contextlib.contextmanager
-def _chunks_in(blob: Path) -> Iterator[Reuse]:
+def _chunks_in(blob: Path, wanted: set[bytes]) -> Iterator[Reuse | None]:
     try:
-        offsets = {chunk.hash: chunk.offset for chunk in read_manifest(blob)}
+        offsets = read_manifest(blob).offsets_of(wanted)
         file = blob.open("rb", buffering=0)
     except (BadBlob, OSError):  # it has just been deleted, or is damaged
-        yield lambda _: None
+        yield None
         return
 
     def read(chunk: Chunk) -> bytes | None:
         return os.pread(file.fileno(), chunk.size_bytes, offsets[chunk.hash]) if chunk.hash in offsets else None
 
     with file:
-        yield read
+        yield read if offsets else None

@@ -6,17 +6,24 @@ import asyncio
 import ssl
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 import aiohttp
 import msgspec
 
 from depalma.blobs.chunked_files import ARRIVAL_S, ChunkedFiles
 from depalma.blobs.errors import BadBlob, NoRoom, UnknownBlob, Unreachable, error_of
-from depalma.model.manifests import Manifest, format_numbers
+from depalma.files.buffers import new_buffer
+from depalma.model.manifests import BATCH_BYTES, Bytes, Manifest, format_numbers
+
+if TYPE_CHECKING:
+    from aiohttp.abc import AbstractStreamWriter
+    from aiohttp.web import StreamResponse
 
 #: With two requests under way, the link is busy while a batch is read, hashed or written.
 REQUESTS_AT_ONCE = 2
+#: What a socket takes at once. A larger write is copied into the transport's buffer, and holds up the event loop.
+_WRITE_BYTES = 256 * 1024
 _TIMEOUT = aiohttp.ClientTimeout(total=None, sock_connect=5.0, sock_read=ARRIVAL_S + 10.0)
 
 
@@ -26,13 +33,35 @@ class Source(Protocol):
     async def manifest(self, digest: str) -> Manifest:
         """Returns a blob's manifest, verified."""
 
-    async def read(self, digest: str, numbers: list[int]) -> bytes:
+    async def read(self, digest: str, numbers: list[int]) -> Bytes:
         """Returns the bytes of some chunks, which the caller has to verify."""
 
 
 class _Problem(msgspec.Struct):
     code: str
     detail: str
+
+
+class Pieces(aiohttp.Payload):
+    """A body that is written in pieces and not copied. Unlike an iterator, it can be sent again."""
+
+    def __init__(self, data: Bytes) -> None:
+        super().__init__(data)
+        self._view = memoryview(data)
+
+    @property
+    def size(self) -> int:
+        """Its Content-Length."""
+        return len(self._view)
+
+    def decode(self, encoding: str = "utf-8", errors: str = "strict") -> str:
+        """Returns it as text, as every payload must."""
+        return str(self._view, encoding, errors)
+
+    async def write(self, writer: AbstractStreamWriter | StreamResponse) -> None:
+        """Sends all of it."""
+        for begin in range(0, len(self._view), _WRITE_BYTES):
+            await writer.write(self._view[begin : begin + _WRITE_BYTES])
 
 
 class HttpBlobs:
@@ -48,19 +77,26 @@ class HttpBlobs:
 
     async def manifest(self, digest: str) -> Manifest:
         """See `Source`."""
-        return await asyncio.to_thread(Manifest, await self.request("GET", f"{digest}/manifest"), digest)
+        return await asyncio.to_thread(Manifest, bytes(await self.request("GET", f"{digest}/manifest")), digest)
 
-    async def read(self, digest: str, numbers: list[int]) -> bytes:
+    async def read(self, digest: str, numbers: list[int]) -> Bytes:
         """See `Source`."""
         return await self.request("GET", f"{digest}/chunks?numbers={format_numbers(numbers)}")
 
-    async def request(self, method: str, path: str, **body: Any) -> bytes:
+    async def write(self, digest: str, numbers: list[int], data: Bytes) -> None:
+        """Sends chunks of an upload. Errors: as `request`."""
+        path = f"{digest}/chunks?numbers={format_numbers(numbers)}"
+        await self.request("PUT", path, data=Pieces(data))
+
+    async def request(self, method: str, path: str, **body: Any) -> Bytes:
         """Returns the body of a successful response. Errors: UnknownBlob, Unreachable, another BadBlob."""
         url = f"{self._url}/{path}"
         try:
-            request = self._http.request(method, url, params=self._query, ssl=self._tls, timeout=_TIMEOUT, **body)
+            request = self._http.request(
+                method, url, params=self._query, ssl=self._tls, timeout=_TIMEOUT, read_bufsize=BATCH_BYTES, **body
+            )
             async with request as answer:
-                data = await answer.read()
+                data = await _body_of(answer)
         except (aiohttp.ClientError, OSError) as error:
             raise Unreachable(f"{self._url}: {error or type(error).__name__}") from error
         if answer.status < 300:
@@ -70,6 +106,17 @@ class HttpBlobs:
         except msgspec.DecodeError:
             raise Unreachable(f"{self._url} answers HTTP {answer.status}") from None
         raise error_of(problem.code, problem.detail)
+
+
+async def _body_of(answer: aiohttp.ClientResponse) -> Bytes:
+    """Copies the pieces of a batch together as they arrive, while the processor's cache still has them."""
+    if not answer.content_length or answer.content_length > BATCH_BYTES or "Content-Encoding" in answer.headers:
+        return await answer.read()
+    body, filled = new_buffer(answer.content_length), 0
+    async for piece, _ in answer.content.iter_chunks():
+        body[filled : filled + len(piece)] = piece
+        filled += len(piece)
+    return body[:filled]
 
 
 async def pull(

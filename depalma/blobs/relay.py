@@ -12,12 +12,12 @@ BEHIND_BYTES = 32 * 1024 * 1024
 
 
 class Relay:
-    """One copy of a stream. `send` takes its chunks, and returns whether the receiver has stored them."""
+    """One copy of a stream. `send` takes its chunks, on any event loop, and returns whether they are stored."""
 
     def __init__(self, send: Callable[[AsyncIterator[Bytes]], Awaitable[bool]]) -> None:
         self._queue: asyncio.Queue[Bytes | None] = asyncio.Queue()
         self._behind_bytes = 0
-        self._sending = asyncio.ensure_future(send(self._chunks()))
+        self._sending = asyncio.ensure_future(send(self._chunks(asyncio.get_running_loop())))
 
     def add(self, chunk: Bytes | None) -> None:
         """Takes the next chunk; None is the end. Gives up a receiver that is too far behind."""
@@ -39,10 +39,14 @@ class Relay:
             self.cancel()
         return not self._sending.cancelled() and self._sending.result()
 
-    async def _chunks(self) -> AsyncIterator[Bytes]:
-        while (chunk := await self._queue.get()) is not None:
-            self._behind_bytes -= len(chunk)
+    async def _chunks(self, loop: asyncio.AbstractEventLoop) -> AsyncIterator[Bytes]:
+        while (chunk := await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(self._next(), loop))) is not None:
             yield chunk
+
+    async def _next(self) -> Bytes | None:
+        chunk = await self._queue.get()
+        self._behind_bytes -= len(chunk or b"")
+        return chunk
 
 
 async def relayed(stream: AsyncIterable[Bytes], relays: Collection[Relay]) -> AsyncIterator[Bytes]:

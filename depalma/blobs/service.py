@@ -24,13 +24,14 @@ import aiohttp
 import msgspec
 
 from depalma import items
+from depalma.blobs.bulk_client import BulkClient, MasterBlobs
 from depalma.blobs.bulk_loop import BulkLoop
 from depalma.blobs.chunked_files import budget_of
 from depalma.blobs.errors import BadBlob, NoMajority, NoRoom, UnknownBlob, Unreachable
 from depalma.blobs.host_copies import HostCopies
 from depalma.blobs.host_links import HostLinks
 from depalma.blobs.plain_names import PlainNames
-from depalma.blobs.pulling import HttpBlobs, Source, pull
+from depalma.blobs.pulling import Source, pull
 from depalma.blobs.readers import Readers
 from depalma.blobs.references import ReferencedBlobs
 from depalma.blobs.relay import Relay, relayed
@@ -112,6 +113,7 @@ class BlobService:
         self._holders: OrderedDict[str, dict[str, float]] = OrderedDict()  #: digest → peer → when it had the blob
         self.set_peers(peers)
         self._headers = {"Authorization": f"Bearer {token}"}
+        self._bulk_client = BulkClient(self.bulk, self._headers)
         self._session: aiohttp.ClientSession | None = None
         self.used_s: dict[str, float] = {}  #: when a blob here was last stored, read or relied on
         self.held_until_s = 0.0  #: nothing is deleted before, as a backup is being made
@@ -155,7 +157,7 @@ class BlobService:
 
     def set_token(self, token: str) -> None:
         """Uses another `master_token` from now on."""
-        self._http().headers["Authorization"] = f"Bearer {token}"
+        self._headers["Authorization"] = self._http().headers["Authorization"] = f"Bearer {token}"
 
     def set_peers(self, peers: Mapping[str, str]) -> None:
         """Sets the other masters: id to base URL."""
@@ -201,6 +203,7 @@ class BlobService:
         self._mapped.clear()
         if self._session is not None:
             await self._session.close()
+        await self._bulk_client.close()
         await self.bulk.close()
         self.store.close()
 
@@ -279,17 +282,17 @@ class BlobService:
             await self.copies.ensure(digest, size_bytes)
         return size_bytes
 
-    def copy_while_it_arrives(self, digest: str) -> None:
-        """Has the other masters fetch a chunked blob whose upload to this one has begun."""
-        for peer in self._peers:
-            self.tasks.start(("send", peer, digest), partial(self._ask_to_fetch, peer, digest))
+    def start_copy(self, digest: str, peer: str) -> asyncio.Task[bool]:
+        """Has another master fetch a chunked blob that is here or still arriving. The task says whether it did."""
+        return self.tasks.start(("send", peer, digest), partial(self._ask_to_fetch, peer, digest))
 
     async def _ask_to_fetch(self, peer: str, digest: str) -> bool:
         try:
             while peer in self._peers:
-                answer = await self._peer_blobs(peer).request("POST", f"{digest}/fetch?source={self._master_id}")
+                answer = await self._peer_blobs(peer).post(f"{digest}/fetch?source={self._master_id}")
                 if not msgspec.json.decode(answer, type=UploadState).pending:
                     self._full_peers.discard(peer)
+                    self._note_holder(digest, peer)
                     return True
         except (UnknownBlob, BadBlob) as error:
             log.info("blob %s could not be copied to master %s: %s", digest, peer, error)
@@ -405,16 +408,17 @@ class BlobService:
     async def _send_chunks(self, peer: str, digest: str, size: int, chunks: AsyncIterator[Bytes]) -> bool:
         if peer not in self._peers:
             return False
-        try:
-            async with self._http().put(
-                self._url(peer, digest),
-                data=chunks,
-                headers={"Content-Length": str(size)},
-                ssl=verifying(self._trust),
-            ) as answer:
+        url, headers, tls = self._url(peer, digest), {"Content-Length": str(size)}, verifying(self._trust)
+
+        async def put(http: aiohttp.ClientSession) -> bool:
+            async with http.put(url, data=chunks, headers=headers, ssl=tls, timeout=_TIMEOUT) as answer:
                 if answer.status in (200, 201):
                     return True
                 log.warning("master %s refused blob %s: %s %s", peer, digest, answer.status, await _start_of(answer))
+                return False
+
+        try:
+            return await self._bulk_client.run(put)
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
             log.info("blob %s could not be copied to master %s: %s", digest, peer, error or type(error).__name__)
         return False
@@ -472,7 +476,7 @@ class BlobService:
         self._holders.pop(digest, None)
         raise Unreachable(f"blob {digest[:12]} cannot be read: {'; '.join(problems)}")
 
-    async def stream(self, manifest: Manifest, begin: int, end: int) -> AsyncIterator[bytes]:
+    async def stream(self, manifest: Manifest, begin: int, end: int) -> AsyncIterator[Bytes]:
         """Yields a range of a chunked blob from wherever it is, verified. Errors: UnknownBlob, BadBlob."""
         for numbers in manifest.batches(manifest.covering(begin, end)):
             data = await self.read_chunked(manifest.digest, methodcaller("read", manifest.digest, numbers))
@@ -614,8 +618,8 @@ class BlobService:
             )
         return self._session
 
-    def _peer_blobs(self, peer: str) -> HttpBlobs:
-        return HttpBlobs(self._http(), f"{self._peers[peer]}/internal/blobs", verifying(self._trust))
+    def _peer_blobs(self, peer: str) -> MasterBlobs:
+        return MasterBlobs(self._bulk_client, f"{self._peers[peer]}/internal/blobs", verifying(self._trust))
 
     def _url(self, peer: str, digest: str) -> str:
         return f"{self._peers[peer]}/internal/blobs/{digest}"

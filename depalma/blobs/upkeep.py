@@ -90,6 +90,12 @@ class BlobUpkeep:
             await self._tend_hosts(referenced, on_no_master, grace_s)
         return await self._fetch(missing - on_no_master), deleted
 
+    async def finish_copies(self) -> None:
+        """Waits for the blobs of jobs that are on their way here: a result is acknowledged before its last copy."""
+        await self.referenced.refresh()
+        begun = self._blobs.store.chunked.part_sizes
+        await self._fetch({digest for digest in begun if digest in self._blobs.tasks and self.referenced.jobs(digest)})
+
     async def _tend_hosts(self, referenced: set[str], on_no_master: set[str], grace_s: float) -> None:
         copies = self._blobs.copies
         # A blob that a minority of masters has is kept on hosts too if the disks of the others were full.

@@ -5,6 +5,7 @@ The chunks go to one machine, the leader itself or a host. The other copies are 
 
 from __future__ import annotations
 
+import asyncio
 import time
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, NamedTuple
@@ -17,6 +18,9 @@ from depalma.model.manifests import Bytes, Manifest
 
 if TYPE_CHECKING:
     from depalma.blobs.service import BlobService
+
+#: How long a commit waits for the masters that were asked first, before it asks all.
+_FIRST_COPIES_S = 1.0
 
 
 class Sender(NamedTuple):
@@ -32,6 +36,7 @@ class _Upload:
     size_bytes: int
     host: HostLink | None  #: where the chunks go; None = to this master
     owed: set[int]  #: the chunks that have to be sent before the commit
+    copying: dict[str, asyncio.Task[bool]]  #: by the master that fetches the blob while it arrives
     began_s: float
     active_s: float
 
@@ -43,6 +48,7 @@ class Uploads:
         self._blobs = blobs
         self._files = blobs.store.chunked
         self._uploads: dict[tuple[str, str], _Upload] = {}
+        self._late_s: dict[str, float] = {}  #: when a commit last waited in vain for a master
 
     async def begin(self, manifest: Manifest, sender: Sender, base: str = "") -> list[int]:
         """Returns the chunks that have to be sent. `base`: an earlier version, if one is known. Errors: BadBlob."""
@@ -54,13 +60,14 @@ class Uploads:
         reusable = frozenset([base]) if base and (readable is None or base in readable) else readable
         earlier = self._uploads.get((digest, user))
         self._blobs.use(digest)
+        copying = {}
         try:
             host, resumed = None, self._files.has_any_of(digest)
             if not resumed:
                 self._check_budget(manifest)
             missing = await self._files.begin(manifest, reusable)
             if missing:
-                self._blobs.copy_while_it_arrives(digest)
+                copying = {peer: self._blobs.start_copy(digest, peer) for peer in self._first_peers(sender)}
         except NoRoom:
             host = await self._host_for(manifest, earlier.host.host if earlier and earlier.host else sender.host, base)
             reply = await host.call(Begin(manifest.encoded, reusable))
@@ -75,8 +82,17 @@ class Uploads:
             elif not await self._blobs.readers.was_first_sender(user, digest):
                 owed.update(range(len(manifest)))
         now_s = time.monotonic()
-        self._uploads[digest, user] = _Upload(manifest.size_bytes, host, owed, began_s=now_s, active_s=now_s)
+        self._uploads[digest, user] = _Upload(manifest.size_bytes, host, owed, copying, began_s=now_s, active_s=now_s)
         return sorted(owed)
+
+    def _first_peers(self, sender: Sender) -> list[str]:
+        """Returns the masters that fetch a blob while it arrives. The others do so once it is durable.
+
+        For a host those that make a majority are enough, so the others do not delay the result. A client
+        may be on a slow link, and has to be able to resume with any next leader.
+        """
+        peers = sorted(self._blobs.peers(), key=lambda peer: self._late_s.get(peer, 0.0))
+        return peers[: (len(peers) + 1) // 2] if sender.host else peers
 
     def _check_budget(self, manifest: Manifest) -> None:
         def fits() -> bool:
@@ -129,13 +145,24 @@ class Uploads:
         try:
             if upload.host is None:
                 await self._files.finish(digest)
+                await self._wait_for_first_copies(upload)
                 await self._blobs.ensure_majority(digest)
+                for peer in self._blobs.peers() if upload.copying else ():
+                    if peer not in upload.copying:
+                        self._blobs.start_copy(digest, peer)
                 return
             if upload.host not in self._blobs.hosts.holders(digest):
                 await upload.host.call(Keep(digest, upload.size_bytes))
         except (Unreachable, UnknownBlob) as error:
             raise BadBlob(str(error), code=INTERRUPTED) from error
         await self._blobs.copies.ensure(digest, upload.size_bytes)
+
+    async def _wait_for_first_copies(self, upload: _Upload) -> None:
+        if 0 < len(upload.copying) < len(self._blobs.peers()):
+            done, _ = await asyncio.wait(upload.copying.values(), timeout=_FIRST_COPIES_S)
+            for peer, task in upload.copying.items():
+                if task not in done or not task.result():
+                    self._late_s[peer] = time.monotonic()
 
     def _upload(self, digest: str, user: str) -> _Upload:
         upload = self._uploads.get((digest, user))

@@ -12,6 +12,7 @@ import msgspec
 from depalma.client.api_call import ApiCall
 from depalma.client.http.transport import BYTES, JSON, UPLOAD_BYTES_PER_S, Request
 from depalma.errors import DepalmaError, Rejected
+from depalma.files.buffers import new_buffer
 from depalma.files.chunking import manifest_of
 from depalma.model import Payload
 from depalma.model.attachments import AttachmentsMissing, AttachmentsToSend
@@ -115,6 +116,20 @@ def download(payload: Payload, write: Callable[[Bytes], object], progress: Progr
     write(data)
     if progress is not None:
         progress(len(data), len(data))
+
+
+def download_whole(payload: Payload) -> ApiCall[bytearray | memoryview]:
+    """Returns the bytes of a blob in writable memory. Errors: as `download`."""
+    if not is_chunked(payload.digest):
+        return bytearray((yield from _download_plain(payload)))
+    chunks = yield from manifest(payload.digest)
+    whole = new_buffer(chunks.size_bytes)
+
+    def take(chunk: Chunk, data: memoryview) -> None:
+        whole[chunk.offset : chunk.offset + chunk.size_bytes] = data
+
+    yield from download_chunks(chunks, range(len(chunks)), take)
+    return whole
 
 
 def _download_plain(payload: Payload) -> ApiCall[bytes]:

@@ -292,7 +292,7 @@ def output_chunk(
     )
 
 
-def blob(payload: Payload) -> ApiCall[bytes | bytearray]:
+def blob(payload: Payload) -> ApiCall[bytes | bytearray | memoryview]:
     """Returns the bytes of a payload. Those of a blob are writable, so that arrays can keep them as their memory.
 
     Errors: Rejected (unknown_blob); DepalmaError if they are not what the digest says.
@@ -301,9 +301,7 @@ def blob(payload: Payload) -> ApiCall[bytes | bytearray]:
         return payload.inline
     from depalma.client import blobs  # loads the hash library
 
-    data = bytearray()
-    yield from blobs.download(payload, data.extend)
-    return data
+    return (yield from blobs.download_whole(payload))
 
 
 def results_request(session: str, cursors: Mapping[int, int], follow: bool = True) -> Request:

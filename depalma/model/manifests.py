@@ -10,7 +10,7 @@ import re
 import struct
 from array import array
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from itertools import accumulate
 from typing import NamedTuple
 
@@ -94,6 +94,11 @@ class Manifest:
 
     def __iter__(self) -> Iterator[Chunk]:
         return map(self.__getitem__, range(len(self)))
+
+    def offsets_of(self, hashes: Container[bytes]) -> dict[bytes, int]:
+        """Returns where those of the chunks with these hashes begin that the blob has."""
+        entries = _ENTRY.iter_unpack(memoryview(self.encoded)[len(_MAGIC) :])
+        return {name: offset for (name, _), offset in zip(entries, self._offsets, strict=False) if name in hashes}
 
     def size_of(self, numbers: Iterable[int]) -> int:
         """Returns how many bytes these chunks have together."""

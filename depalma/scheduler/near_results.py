@@ -69,15 +69,19 @@ def nearer_hosts(
 
 
 def _with_neighbour(pool: HostPool, job: Job, position: int, best: HostCandidate) -> Counter[str]:
-    """Returns the host of the task before this one with the size of the job's latest result, if that is large."""
+    """Returns the host of the task before this one with the size of the job's latest results, if they are large."""
     task = job.first + position
     is_awaited = task in pool.state.dependents.results.by_job.get(job.id, ())
-    latest = job.outcome(job.done[-1]) if is_awaited and position % NEIGHBOURS and job.done else None
-    if latest is None or _size_of(latest) < LEAST_BYTES:
+    if not (is_awaited and position % NEIGHBOURS):
+        return Counter()
+    # Not the very latest alone: the last step of the previous round often returns something small.
+    latest = (job.outcome(job.done[-back]) for back in range(1, min(NEIGHBOURS, len(job.done)) + 1))
+    size_bytes = max((_size_of(each) for each in latest if each is not None), default=0)
+    if size_bytes < LEAST_BYTES:
         return Counter()
     before = job.running.get(task - 1) or job.outcome(task - 1)
     host = before.host if before is not None else pool.last_host
-    return Counter({host: _size_of(latest)} if host != best.host.name else {})
+    return Counter({host: size_bytes} if host != best.host.name else {})
 
 
 def _size_of(outcome: FinishedTask) -> int:

@@ -65,8 +65,10 @@ class Port:
         async def connect() -> None:
             async with asyncio.timeout(60), aiohttp.ClientSession(self.url) as http:
                 ends = await asyncio.gather(*(http.ws_connect("/relay", ssl=verifying(self.trust)) for _ in range(2)))
+                sockets = [raw for end in ends if (raw := end.get_extra_info("socket")) is not None]
                 await talk(*ends)
                 await asyncio.gather(*(end.close() for end in ends))
+                await wait_until(lambda: all(raw.fileno() < 0 for raw in sockets), "the end of TLS")
 
         await asyncio.to_thread(asyncio.run, connect())
 

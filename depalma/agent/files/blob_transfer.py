@@ -28,7 +28,7 @@ from depalma.files.chunking import manifest_of
 from depalma.model import Payload
 from depalma.model.blob_protocol import Sources, UploadState
 from depalma.model.digests import is_chunked, is_digest
-from depalma.model.manifests import CHUNKED_FROM_BYTES, Manifest, chunk_hash, format_numbers
+from depalma.model.manifests import CHUNKED_FROM_BYTES, Manifest, chunk_hash
 from depalma.security.trust import Trust, verifying
 
 __all__ = ["BlobLost", "BlobTransfer", "BlobUnavailable"]
@@ -255,8 +255,7 @@ class BlobTransfer:
 
         async def send_batches() -> None:
             for numbers in batches:
-                data = io.BytesIO(await self._files.read(manifest.digest, numbers))
-                await leader.request("PUT", f"{manifest.digest}/chunks?numbers={format_numbers(numbers)}", data=data)
+                await leader.write(manifest.digest, numbers, await self._files.read(manifest.digest, numbers))
 
         for error in await asyncio.gather(*(send_batches() for _ in range(REQUESTS_AT_ONCE)), return_exceptions=True):
             if error is not None:

@@ -24,7 +24,7 @@ from depalma.model.attachments import AttachmentsToSend
 from depalma.model.blob_protocol import POLL_S, UploadState
 from depalma.model.digests import CHUNKED_SUFFIX, is_chunked
 from depalma.model.features import LEVEL_0_4
-from depalma.model.manifests import BATCH_BYTES, MAX_MANIFEST_BYTES, Manifest, parse_numbers
+from depalma.model.manifests import BATCH_BYTES, MAX_MANIFEST_BYTES, Bytes, Manifest, parse_numbers
 from depalma.model.protocol import HOST_HEADER
 
 _DIGESTS = BodyDecoder(AttachmentsToSend)
@@ -98,7 +98,7 @@ async def get_chunks(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def _send(
-    api: Api, request: web.Request, digest: str, read: Callable[[Source], Awaitable[bytes]]
+    api: Api, request: web.Request, digest: str, read: Callable[[Source], Awaitable[Bytes]]
 ) -> web.StreamResponse:
     blobs = api.services.blobs
     if api.caller.role == "master":  # asks for this master's own copy, which may still be arriving

@@ -12,6 +12,8 @@ MAX_LINE_BYTES = 65_536
 MAX_HEADERS = 100
 #: A body is read in pieces of this size at most, so that a wrong length reserves no memory.
 PIECE_BYTES = 262_144
+#: But one up to this size, such as a batch of chunks, is read at once, which saves a copy.
+_AT_ONCE_BYTES = 4 * 1024 * 1024
 _STATUS_LINE = re.compile(rb"HTTP/1\.(\d) +([1-9]\d\d)\s")
 _CHUNK_SIZE = re.compile(rb"([0-9a-fA-F]{1,15})[ \t]*[;\r\n]")
 _EMPTY_LINES = (b"\r\n", b"\n")
@@ -63,6 +65,12 @@ class HttpResponse:
 
     def read(self) -> bytes:
         """Returns the rest of the body."""
+        if self._left and self._left <= _AT_ONCE_BYTES and not self._more_chunks:
+            whole = self._file.read(self._left)
+            self._left -= len(whole)
+            if self._left:
+                raise _incomplete()
+            return whole
         body = BytesIO()  # joining pieces would need the memory twice
         while piece := self.read_piece():
             body.write(piece)

@@ -30,6 +30,11 @@ async def test_all_successes_of_blobs_are_declared(bench: Bench) -> None:
     for method, status in (("put", 201), ("put", 200), ("get", 206)):
         await bench.call(method, path, status, data=b"123" * (method == "put"), headers={"Range": "bytes=0-1"})
         assert str(status) in declared[method]["responses"]
+    async with bench.http.get(bench.url + path, headers={"Range": "bytes=1-", "If-Range": '"other"'}) as answer:
+        assert (answer.status, await answer.read()) == (200, b"123")
+    await bench.get(path, 304, headers={"If-None-Match": answer.headers["ETag"]})
+    async with bench.http.get(bench.url + path, headers={"Range": "bytes=3-"}) as answer:
+        assert (answer.status, answer.headers["Content-Range"]) == (416, "bytes */3")
 
 
 async def test_a_wrong_method_gets_allow_and_the_scheme_has_no_case(bench: Bench) -> None:

@@ -18,6 +18,7 @@ from depalma.blobs.uploads import Sender
 from depalma.files.chunking import manifest_of
 from depalma.model import HostFacts, JobSpec, Payload, Report
 from depalma.model.attachments import Attached, header
+from depalma.model.manifests import Manifest, chunk_hash
 from depalma.state import commands as c
 from depalma.state.jobs import Job
 from depalma.state.machine import ClusterStateMachine
@@ -316,3 +317,19 @@ async def test_a_blob_outlasts_the_long_upload_of_another_one_of_its_job(keeping
 
     clock.now += 10 * GRACE_S
     assert await keeping.round() == (0, 1)
+
+
+async def test_a_backup_waits_for_a_copy_that_is_under_way(keeping: Keeping) -> None:
+    files, manifest = keeping.blobs.store.chunked, Manifest.of([(chunk_hash(b"abc"), 3)])
+    keeping.do(c.SubmitJob("", JobSpec(kind="command", argv=("cat",), stdin=manifest.payload), 1.0))
+    keeping.upkeep.referenced.changed(keeping.machine.drain_changes().jobs)
+    await files.begin(manifest)
+
+    async def copy() -> None:
+        await files.write(manifest.digest, [0], b"abc")
+        await files.finish(manifest.digest)
+
+    keeping.blobs.tasks.start(manifest.digest, copy)
+    await keeping.upkeep.finish_copies()
+
+    assert keeping.blobs.has(manifest.digest)

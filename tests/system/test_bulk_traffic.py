@@ -1,0 +1,77 @@
+"""Large blobs on a cluster with TLS: what they cost the leader's event loop, and when each master has them."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import psutil
+import pytest
+
+from depalma import Client, LocalCluster
+from depalma.client import blobs
+from depalma.client.http.transport import Request
+from depalma.model import Payload
+from tests.system.calm import START_S, STEADY
+
+MIB = 2**20
+WaitUntil = Callable[..., Any]
+
+
+@pytest.fixture(scope="module")
+def cluster(start_cluster: Callable[..., LocalCluster], wait_until: WaitUntil) -> Iterator[LocalCluster]:
+    settings = {**STEADY, "max_blob_bytes": 64 * MIB, "api_tls": "on", "copies": 1}
+    made = start_cluster(masters=3, agents=1, slots=1, settings=settings, start_s=START_S)
+    with made.client() as client:
+        wait_until(lambda: client._run(blobs.takes_chunks()))
+    yield made
+    assert made.stop() == []
+
+
+def cpu_s(process: psutil.Process) -> tuple[float, float]:
+    """Returns the processor time of the main thread, and that of all others."""
+    times = {thread.id: thread.user_time + thread.system_time for thread in process.threads()}
+    return times.pop(process.pid), sum(times.values())
+
+
+@pytest.mark.parametrize("kind", ["plain, as 0.3 sends it", "on masters", "relayed to a host"])
+def test_most_of_a_transfer_is_done_beside_the_leaders_loop(cluster: LocalCluster, client: Client, kind: str) -> None:
+    data = os.urandom(65 * MIB if kind == "relayed to a host" else 64 * MIB)
+    leader = psutil.Process({process.id: process.pid for process in cluster.processes}[cluster.leader()])
+    client.hosts()  # by which it learns who leads
+    before = cpu_s(leader)
+
+    if kind.startswith("plain"):
+        payload = Payload(digest=hashlib.sha256(data).hexdigest(), size_bytes=len(data))
+        client.request(Request("PUT", f"/v1/blobs/{payload.digest}", data))
+    else:
+        payload = client._run(blobs.upload(data))
+    received = client._run(blobs.download_whole(payload))
+    at_once = client.request(Request("GET", f"/v1/blobs/{payload.digest}", wait_s=30))
+
+    main_s, others_s = (now - then for now, then in zip(cpu_s(leader), before, strict=True))
+    assert (bytes(received) == data, at_once.body == data) == (True, True)
+    assert main_s < others_s
+
+
+def test_a_result_is_on_a_majority_whichever_follower_is_frozen_and_later_on_all(
+    cluster: LocalCluster, client: Client, wait_until: WaitUntil
+) -> None:
+    def files(size_bytes: int) -> list[Path]:
+        complete = (path for path in cluster.directory.glob("m*/blobs/*/*") if not path.suffix)
+        return [path for path in complete if path.stat().st_size // MIB == size_bytes // MIB]
+
+    followers = sorted({"m1", "m2", "m3"} - {cluster.leader()})
+    for follower, size_bytes in zip(followers, (2 * MIB, 3 * MIB), strict=True):
+        cluster.pause(follower)
+        try:
+            assert len(client.submit(os.urandom, size_bytes).result(60)) == size_bytes
+            assert len(files(size_bytes)) == 2
+        finally:
+            cluster.resume(follower)
+    client.submit(os.urandom, 4 * MIB).result(60)
+
+    wait_until(lambda: [len(files(count * MIB)) for count in (2, 3, 4)], [3, 3, 3].__eq__, timeout_s=90)
