@@ -61,7 +61,7 @@ class IdleTasks:
             now, before = boottime(), self._idle
             # An executor without weight has lent its slot to the nested jobs that its task waits for.
             executors = [each for each in self._core.executors.by_id.values() if each.weight and not each.suspended]
-            limited = [each.queue[0] for each in executors if each.queue and each.queue[0].job.spec.idle_s]
+            limited = [each.queue[0] for each in executors if each.queue and _has_limit(each.queue[0])]
             idle = [each for each in limited if not (each.was_used or each.is_being_ended or self._works(each))]
             self._idle = {each.ref: before.get(each.ref) or _Idleness(now) for each in idle}
             for attempt in limited:
@@ -71,8 +71,11 @@ class IdleTasks:
 
     def _works(self, attempt: ev.LocalAttempt) -> bool:
         cpus = self._progress.cpus_of(attempt.ref)
-        cards = (card for number, card in enumerate(self._meter.latest.gpus) if number in attempt.argument.gpus)
-        return cpus is None or cpus >= _BUSY_CPUS or any(card.busy_percent >= _BUSY_GPU_PERCENT for card in cards)
+        # Where the driver cannot say whose work it is, all work on a card counts.
+        percents = {card.uuid: card.busy_percent for card in self._meter.latest.gpus}
+        percents |= self._progress.gpu_percents_of(attempt)
+        uses_gpu = any(percents.get(card.uuid, 0.0) >= _BUSY_GPU_PERCENT for card in attempt.argument.cards)
+        return cpus is None or cpus >= _BUSY_CPUS or uses_gpu
 
     def _warn_or_end(self, attempt: ev.LocalAttempt, idleness: _Idleness, now: float) -> None:
         limit_s = attempt.job.spec.idle_s
@@ -93,6 +96,12 @@ class IdleTasks:
                 fd = os.open(f"{self._runner.spool_of(place)}.err", os.O_WRONLY | os.O_APPEND | UNTRUSTED)
                 with open(fd, "wb") as file:
                     file.write(f"{line}\n".encode())
+
+
+def _has_limit(attempt: ev.LocalAttempt) -> bool:
+    """In a job on several hosts, people work on the first. The end of any other task would take that one along."""
+    spec = attempt.job.spec
+    return bool(spec.idle_s) and (not spec.hosts or attempt.ref[1] == spec.first_index)
 
 
 def _spoken(seconds: float) -> str:

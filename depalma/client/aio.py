@@ -268,13 +268,12 @@ class AsyncClient(
 
     @contextlib.asynccontextmanager
     async def attach(
-        self, job: int | HasId, *, task: int | None = None
+        self, job: int | str | HasId, *, task: int | None = None
     ) -> AsyncIterator[tuple[asyncio.StreamReader, asyncio.StreamWriter]]:
         """Attaches to the terminal of a running task as `Client.attach` does, with a reader and a writer."""
-        from depalma.client.attaching import attached_async
+        from depalma.client.attaching import ask, attached_async
 
-        (job_id,) = ids_of([job])
-        async with attached_async(self._core.connections, await self._run(exec.ask_attach(job_id, task))) as ends:
+        async with attached_async(self._core.connections, await self._run(ask(job, task))) as ends:
             yield ends
 
     async def run_in(

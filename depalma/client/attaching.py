@@ -8,12 +8,22 @@ import socket
 from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 
+from depalma.client.api_call import ApiCall
+from depalma.client.exec import ask_attach
 from depalma.client.exec_session import Source, converse
+from depalma.client.forwarding.target import id_of_name
 from depalma.client.http.connections import ConnectionPool
+from depalma.client.methods.jobs import HasId, ids_of
 from depalma.errors import DepalmaError
 from depalma.model.exec_protocol import CHUNK_BYTES, STDIN, Data
 from depalma.model.terminals import DETACH, DISPLACED
 from depalma.model.views import ExecGranted
+
+
+def ask(job: int | str | HasId, task: int | None) -> ApiCall[ExecGranted]:
+    """Asks for the terminal of a job, which may be given by its name. Errors: Rejected."""
+    job_id = (yield from id_of_name(job)) if isinstance(job, str) else ids_of([job])[0]
+    return (yield from ask_attach(job_id, task))
 
 
 @contextlib.contextmanager

@@ -277,17 +277,16 @@ class Client(
                 return
             params["before"] = page.next
 
-    def attach(self, job: int | HasId, *, task: int | None = None) -> AbstractContextManager[socket.socket]:
+    def attach(self, job: int | str | HasId, *, task: int | None = None) -> AbstractContextManager[socket.socket]:
         """Attaches to the terminal of a running task that was started with `terminal=True` or `run --detach`.
 
         The `with` block gets a socket. It receives the scrollback and then all output, until the command ends; what is
         sent to it is typed. Leaving the block detaches. Errors: Rejected (no_terminal, and those of `run_in`);
         DepalmaError at the end of the block, if the task was killed or lost, or somebody else has attached.
         """
-        from depalma.client.attaching import attached
+        from depalma.client.attaching import ask, attached
 
-        (job_id,) = ids_of([job])
-        return attached(self._core.connections, self._run(exec.ask_attach(job_id, task)))
+        return attached(self._core.connections, self._run(ask(job, task)))
 
     def run_in(
         self,

@@ -61,6 +61,7 @@ async def converse(
     *,
     patience_s: int = COMMAND_PATIENCE_S,
     watcher: Watcher | None = None,
+    outlasts_resets: bool = False,
 ) -> Exited:
     """Carries an exec session to its end and returns its last message, after all output was given to `sink`.
 
@@ -75,7 +76,7 @@ async def converse(
 
     conversation = _Conversation(send, source, sink, LARGE)
     stream.on_message = conversation.take
-    async with connected(connections, granted, stream, patience_s, watcher):
+    async with connected(connections, granted, stream, patience_s, watcher, outlasts_resets=outlasts_resets):
         await conversation.run(stream.over.wait())
     return conversation.last or Exited(None, stream.reason)
 

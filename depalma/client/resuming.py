@@ -35,11 +35,20 @@ class ExecNotStarted(DepalmaError):
 
 @contextlib.asynccontextmanager
 async def connected(
-    connections: ConnectionPool, granted: ExecGranted, stream: Stream, patience_s: int, watcher: Watcher | None = None
+    connections: ConnectionPool,
+    granted: ExecGranted,
+    stream: Stream,
+    patience_s: int,
+    watcher: Watcher | None = None,
+    *,
+    outlasts_resets: bool = False,
 ) -> AsyncIterator[None]:
-    """Carries a stream meanwhile, and ends it afterwards. A cut may last `patience_s`. Errors: ExecNotStarted."""
+    """Carries a stream meanwhile, and ends it afterwards. A cut may last `patience_s`.
+
+    Unless it `outlasts_resets`, the host soon takes a closed connection for a killed client. Errors: ExecNotStarted.
+    """
     async with aiohttp.ClientSession(headers={"Authorization": f"Bearer {connections.token}"}) as http:
-        carrier = _Carrier(connections, http, granted, stream, patience_s, watcher)
+        carrier = _Carrier(connections, http, granted, stream, patience_s, watcher, outlasts_resets)
         task = asyncio.create_task(carrier.run())
         try:
             await carrier.has_outcome.wait()
@@ -66,6 +75,7 @@ class _Carrier:
         stream: Stream,
         patience_s: int,
         watcher: Watcher | None,
+        outlasts_resets: bool,
     ) -> None:
         self.has_outcome = asyncio.Event()  #: the stream has begun, or never will
         self._connections = connections
@@ -73,6 +83,7 @@ class _Carrier:
         self._granted = granted
         self._stream = stream
         self._patience_s = patience_s
+        self._outlasts_resets = outlasts_resets
         self._watcher = watcher or (lambda is_connected: None)
         self._give_up_s: float | None = time.monotonic() + _FIRST_CONNECTION_S  #: None while it is connected
         stream.on_connected = self._on_connected
@@ -118,7 +129,7 @@ class _Carrier:
                 continue
             if trust is not None:
                 trust.refresh()
-            url = f"{step.url}{path}&direct={endpoints.is_direct(step.url):d}"
+            url = f"{step.url}{path}&direct={endpoints.is_direct(step.url) and not self._outlasts_resets:d}"
             try:
                 async with dial(self._http, url, trust, _DIAL_S) as websocket:
                     if not await self._stream.carry(websocket, speaks_first=False):

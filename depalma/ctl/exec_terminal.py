@@ -68,6 +68,7 @@ class ExecTerminal:
         from depalma.model.stream_protocol import COMMAND_PATIENCE_S, PERSON_PATIENCE_S
 
         self._patience_s = patience_s or (PERSON_PATIENCE_S if on_tty else COMMAND_PATIENCE_S)
+        self._is_personal = self._patience_s > COMMAND_PATIENCE_S
         self._session = session
         self._on_tty = on_tty
         self._raw = on_tty and at_terminal()
@@ -90,6 +91,7 @@ class ExecTerminal:
 
     def _run(self, ask: Callable[..., ApiCall[ExecGranted]]) -> int:
         from depalma.client.resuming import TRIES, ExecNotStarted
+        from depalma.ctl.hang_up import watchdog
 
         for left in reversed(range(TRIES)):
             granted = self._session.run(ask(**self._terminal()))
@@ -97,8 +99,9 @@ class ExecTerminal:
                 keys = " (Enter ~d detaches)" if self._attaches else ""
                 self._session.narrate(f"task {granted.task} on host {granted.host}{keys}")
             try:
-                with self._raw_mode():
-                    exited = asyncio.run(self._attend(granted))
+                watched = watchdog(self._session, granted) if self._is_personal and granted.stream else None
+                with watched or contextlib.nullcontext(False) as has_watchdog, self._raw_mode():
+                    exited = asyncio.run(self._attend(granted, has_watchdog))
                 break
             except ExecNotStarted:
                 if not left:
@@ -159,7 +162,7 @@ class ExecTerminal:
             with contextlib.suppress(OSError):
                 self._session.narrate(f"\r\n[depalma: {text}]\r")
 
-    async def _attend(self, granted: ExecGranted) -> Exited:
+    async def _attend(self, granted: ExecGranted, has_watchdog: bool) -> Exited:
         from depalma.client.exec_session import converse
 
         session, loop = self._session, asyncio.get_running_loop()
@@ -182,6 +185,7 @@ class ExecTerminal:
                 sink,
                 patience_s=self._patience_s,
                 watcher=self._watch_connection,
+                outlasts_resets=has_watchdog,
             )
         finally:
             pool.shutdown(wait=False, cancel_futures=True)

@@ -9,6 +9,7 @@ import signal
 import socket
 import subprocess
 import sys
+import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -18,6 +19,10 @@ import pytest
 
 from chaos.network import HUB
 from depalma import AsyncClient, Client, DepalmaError, Rejected
+from depalma.client.exec_session import Source, converse
+from depalma.model.exec_protocol import End
+from depalma.model.views import ExecGranted
+from depalma.streams.stream import HEARTBEAT_S
 from tests.support.separate_hosts import SeparateHosts, separate_hosts
 
 WaitUntil = Callable[..., Any]
@@ -108,6 +113,61 @@ def test_a_shell_outlasts_a_silent_cut_and_its_leader(
     tmux.type("work", "echo typed $typed.; exit 7\r")
     screen = tmux.until("work", r"(?s)last (\d+).*typed abc\..*code 7")
     assert re.findall(r"<(\d+)>", screen.string) == [str(number + 1) for number in range(int(screen[1]))]
+
+
+def test_a_shell_outlasts_a_reset_that_ends_a_command(
+    lab: SeparateHosts, client: Client, tmux: Tmux, wait_until: WaitUntil
+) -> None:
+    job = tmux.run_shell("reset")
+    tmux.open("command", f"exec {job} sh -c 'echo pid $$.; exec cat'")
+    command = psutil.Process(int(tmux.until("command", r"pid (\d+)\.")[1]))
+    rules = "table inet offline { chain input { type filter hook input priority 0; reject with tcp reset; }; }"
+    subprocess.run(lab.network.inside(HUB, "nft", rules), check=True)
+    try:
+        wait_until(lambda: not command.is_running())
+        # A command is given up after a reset. The shell's connection was reset within a heartbeat of that one.
+        later_s = time.monotonic() + 2 * HEARTBEAT_S
+        wait_until(lambda: time.monotonic() > later_s)
+    finally:
+        subprocess.run(lab.network.inside(HUB, "nft", "delete table inet offline"), check=True)
+    tmux.type("reset", "exit 7\r")
+    assert tmux.until("reset", r"code (\d+)")[1] == "7"
+    tmux.until("command", "what ran there is ended with it\ncode 125")
+
+
+async def test_both_ends_give_up_after_their_patience(
+    lab: SeparateHosts, client: Client, wait_until: WaitUntil
+) -> None:
+    job = client.command(["sleep", "600"])
+    wait_until(lambda: job.state == "running")
+    granted = client.post(f"/v1/jobs/{job.id}/exec", {"argv": ["sh", "-c", "echo $$; exec sleep 600"]})
+    started = []
+
+    async def no_input() -> Source:
+        yield End()
+
+    async def cut_one_direction(_: int, pid: bytes) -> None:
+        started.append(psutil.Process(int(pid)))
+        lab.network.deafen(HUB, lab.masters)
+
+    exited = await converse(
+        client._core.connections, ExecGranted(**granted), no_input(), cut_one_direction, patience_s=1
+    )
+    assert "host h1 cannot be reached" in exited.error
+    wait_until(lambda: not started[0].is_running())
+    lab.heal()
+    client.cancel(job)
+
+
+def test_attach_takes_a_name_and_the_main_process_is_the_command(client: Client, tmux: Tmux) -> None:
+    script = "trap 'kill -0 $! && exit 5' USR1; sleep 600 & echo ready; wait"
+    job = client.command(["sh", "-c", script], terminal=True, name="dev")
+    tmux.open("named", "attach dev")
+    tmux.until("named", "ready")
+    with client.attach("dev") as terminal:
+        read_until(terminal, b"ready")
+    client.post(f"/v1/jobs/{job.id}/signal", {"signal": "main:USR1"})
+    assert job.wait(60).view().exit_code == 5
 
 
 def test_closing_the_terminal_of_a_plain_run_ends_it(client: Client, tmux: Tmux) -> None:

@@ -9,6 +9,8 @@ from depalma.agent.monitor.spawner import SpawnedProcess
 
 #: Our `srun` sets it for the program that it starts.
 _STEP = "DEPALMA_STEP"
+#: A command on a terminal is the only child of this program.
+_KEEPER = b"/depalma/agent/terminals/keeper.py\0"
 
 
 def send(task: SpawnedProcess, named: str) -> None:
@@ -17,7 +19,7 @@ def send(task: SpawnedProcess, named: str) -> None:
     number = task.last_signal = signal.Signals[f"SIG{name}"]
     found = {pid: stat for pid in task.pids() if (stat := process_tree.stat(pid))}
     if target == "main":
-        chosen = [task.pid]
+        chosen = process_tree.children(task.pid) if _keeps_terminal(task.pid) else [task.pid]
     elif target == "steps":
         in_step = {pid for pid in found if process_tree.environment_value(pid, _STEP)}
         chosen = [pid for pid in in_step if found[pid].ppid not in in_step]
@@ -34,6 +36,10 @@ def may_be_saving(task: SpawnedProcess) -> bool:
     """Returns whether a process that handles the last signal has outlived the main one."""
     others = [pid for pid in task.pids() if pid != task.pid] if task.last_signal else []
     return any(_handles(pid, task.last_signal) and not process_tree.is_stuck(pid) for pid in others)
+
+
+def _keeps_terminal(pid: int) -> bool:
+    return _KEEPER in process_tree.read(f"/proc/{pid}/cmdline")
 
 
 def _handles(pid: int, number: int) -> bool:

@@ -167,6 +167,12 @@ class ProgressTracker:
         curve = self._followed[ref].record.series.cpus if ref in self._followed else ()
         return curve[-1][1] if curve else None
 
+    def gpu_percents_of(self, attempt: ev.LocalAttempt) -> dict[str, float]:
+        """Returns how busy an attempt keeps each of its cards, by UUID, as far as that is known."""
+        record = self._followed[attempt.ref].record.gpu if attempt.ref in self._followed else None
+        uses = zip(attempt.argument.cards, record.now if record else (), strict=False)
+        return {card.uuid: use.busy_percent for card, use in uses if use.busy_percent is not None}
+
     def _samples(self) -> Iterable[TaskSample]:
         now = time.time()
         for ref, running_s in self._running_times().items():

@@ -93,3 +93,11 @@ def target_of(session: CliSession, text: str) -> Target:
         return Target(text)
     job, task = ids.TARGET.convert(text, None, click.get_current_context())
     return Target(ids.job_id(session, job), task)
+
+
+def task_of(session: CliSession, text: str) -> tuple[int, int | None]:
+    """Returns the id of the job that such a text means now, and the task if it names one."""
+    from depalma.client.forwarding.target import id_of_name
+
+    job, task = target_of(session, text)
+    return job if isinstance(job, int) else session.run(id_of_name(job)), task

@@ -9,7 +9,7 @@ import click
 
 from depalma.ctl import ids
 from depalma.ctl.command import command, refuse_other_options
-from depalma.ctl.commands.forward import target_of
+from depalma.ctl.commands.forward import task_of
 from depalma.ctl.failures import Failure
 from depalma.ctl.interruptions import attending, watching
 from depalma.ctl.notebook.job import NOT_FOR_NOTEBOOKS, local_root, notebook_spec
@@ -60,10 +60,7 @@ notebook.params = [option for option in notebook.params if option.name not in NO
 
 def _existing(session: CliSession, text: str) -> int:
     """Returns the id of a notebook job. Errors: Failure, Rejected."""
-    from depalma.client.forwarding.target import id_of_name
-
-    job = target_of(session, text).job
-    number = job if isinstance(job, int) else session.run(id_of_name(job))
+    number, _ = task_of(session, text)
     if NOTEBOOK_TAG not in session.get(f"/v1/jobs/{number}")["tags"]:
         raise Failure(f"job {number} is not a notebook; to reach a server in it: depalmactl forward {number}")
     session.be_patient()

@@ -1,0 +1,54 @@
+"""Ends a person's session when its `depalmactl` is killed.
+
+The cluster cannot tell a killed client from a laptop that resets its connections and goes to sleep, so it waits for
+both. A watchdog beside the client can tell, and frees the GPU at once.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import subprocess
+from collections.abc import Iterator
+
+import msgspec
+
+from depalma.ctl.own_command import own_command
+from depalma.ctl.session import CliSession
+from depalma.model.views import ExecGranted
+
+#: Its input ends when we do.
+_WATCHDOG = ("/bin/sh", "-c", 'read nothing; exec "$@"', "depalma-watchdog")
+
+
+@contextlib.contextmanager
+def watchdog(session: CliSession, granted: ExecGranted) -> Iterator[bool]:
+    """Has the stream hung up if this process dies meanwhile. Yields whether that is possible here."""
+    words = own_command(session, "attach", granted.task, "--hang-up", msgspec.json.encode(granted).decode())
+    quiet = subprocess.DEVNULL
+    try:
+        process = subprocess.Popen(
+            [*_WATCHDOG, *words], stdin=subprocess.PIPE, stdout=quiet, stderr=quiet, start_new_session=True
+        )
+    except OSError:  # Windows has no such shell.
+        yield False
+        return
+    with process:
+        try:
+            yield True
+        finally:
+            process.kill()
+
+
+def hang_up(session: CliSession, granted_json: str) -> None:
+    """Connects in place of the dead client, only to tell the host that it need not wait."""
+    from depalma.client.resuming import ExecNotStarted, connected
+    from depalma.streams.stream import Stream
+
+    async def connect_once() -> None:
+        granted = msgspec.json.decode(granted_json, type=ExecGranted)
+        async with connected(session.connections, granted, Stream(), patience_s=1):
+            pass
+
+    with contextlib.suppress(ExecNotStarted):  # Without the dead client's offsets, the stream cannot go on.
+        asyncio.run(connect_once())
