@@ -13,8 +13,9 @@ import click
 from depalma.ctl import failures
 from depalma.ctl.command import PASS_THROUGH, command
 from depalma.ctl.commands.exec import run_in_task
-from depalma.ctl.commands.forward import target_of
+from depalma.ctl.commands.forward import task_of
 from depalma.ctl.failures import Failure
+from depalma.ctl.own_command import own_command
 from depalma.ctl.render.output import print_document
 from depalma.ctl.session import CliSession
 from depalma.model.ssh import SSH_SERVER
@@ -74,7 +75,7 @@ def _print_entry(session: CliSession) -> None:
 
 
 def _run_ssh(session: CliSession, name: str, words: tuple[str, ...]) -> int:
-    job, task = _find(session, name)
+    job, task = task_of(session, name)
     program = shutil.which("ssh")
     if program is None:
         message = "ssh is not installed here; `depalmactl exec` gives a shell without it"
@@ -91,45 +92,15 @@ def _run_ssh(session: CliSession, name: str, words: tuple[str, ...]) -> int:
 def _be_proxy(session: CliSession, host: str) -> int:
     from depalma.model.stream_protocol import PERSON_PATIENCE_S
 
-    job, task = _find(session, host.rpartition(".")[0] or host)
+    job, task = task_of(session, host.rpartition(".")[0] or host)
     code = run_in_task(session, job, task, SSH_SERVER, wants_tty=False, patience_s=PERSON_PATIENCE_S)
     if code == _NOT_FOUND:
         session.warn("ssh needs Depalma 0.4 or later on the task's host")
     return code
 
 
-def _find(session: CliSession, name: str) -> tuple[int, int | None]:
-    from depalma.client.forwarding.target import id_of_name
-
-    job, task = target_of(session, name)
-    return job if isinstance(job, int) else session.run(id_of_name(job)), task
-
-
 def _settings(session: CliSession) -> dict[str, str]:
-    words = [sys.executable, "-P", "-m", "depalma.ctl", *_cluster_options(session), "ssh", "--proxy"]
+    words = own_command(session, "ssh", "--proxy")
     join = subprocess.list2cmdline if os.name == "nt" else shlex.join
     host = "%n" if os.name == "nt" else "'%n'"
     return {"ProxyCommand": f"{join(words).replace('%', '%%')} {host}", **_SETTINGS}
-
-
-def _cluster_options(session: CliSession) -> list[str]:
-    """Returns the options that name this cluster anywhere: an editor starts ssh without the shell's variables."""
-    connection, environ = session.connection, os.environ
-    if connection.origin.startswith("context "):
-        options = ["--context", connection.origin.removeprefix("context ")]
-        if environ.get("DEPALMA_TOKEN") and not session.context:
-            options = []  # A context that is named would bring its own token.
-    elif session.masters or connection.origin == "DEPALMA_MASTERS":
-        options = ["--masters", ",".join(connection.masters)]
-    else:
-        return []  # Inside a task, its agent names the cluster.
-    inherits = not session.context
-    inherits_token = inherits and not environ.get("DEPALMA_TOKEN")
-    files = {
-        "--token-file": session.token_file or (environ.get("DEPALMA_TOKEN_FILE") if inherits_token else None),
-        "--ca": session.ca or (environ.get("DEPALMA_CA") if inherits else None),
-    }
-    for option, path in files.items():
-        if path:
-            options += [option, os.path.abspath(os.path.expanduser(path))]
-    return options
