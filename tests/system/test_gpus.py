@@ -121,6 +121,15 @@ def test_a_kept_worker_is_shown_as_the_holder_and_kept_to_its_part(client, nvml,
     client.set_owner("h1", keep_gpus="none")
 
 
+def test_idle_counts_a_tasks_own_work_on_a_shared_card(client, nvml):
+    working, forgotten = (
+        client.command(["sh", "-c", f"{nvml.shell_use(5, percent)}; {STAY}"], gpu_memory="30G", idle_s=6)
+        for percent in (60, 0)
+    )
+    assert "idle for 6 s" in forgotten.wait(60).view().reason
+    assert working.state == "running"
+
+
 def test_idleness_and_the_owner_free_cards_after_a_warning(client, nvml, ctl, wait_until, tmp_path):
     def submit(percent, **options):
         script = (
