@@ -71,6 +71,18 @@ def eventually(look: Callable[[], Any], until: Callable[[Any], object] = bool) -
     return wait_until(look, until, within_s=120, what="the job's next step", every_s=0.05)
 
 
+def test_idle_hosts_stay_while_the_first_one_is_used(client: Client) -> None:
+    job = client.command(["sleep", "600"], hosts=2, idle_s=6)
+    clock = client.command(["sleep", "600"], hosts=2, idle_s=9)
+    wait_until(lambda: job.state == "running", within_s=60, what="the start of the job")
+    while clock.state in ("queued", "running"):
+        client.run_in(job, ["sleep", "1"], task=0)
+    assert "idle for 9 s" in clock.view().reason
+    assert job.state == "running"
+    client.cancel(job)
+    job.wait(60)
+
+
 def test_the_hosts_are_separate(lab: SeparateHosts) -> None:
     script = f"hostname; getent hosts h2; ls -d {lab.laptop} {lab.folder('h2')} {lab.shared}; true"
     assert lab.ctl("run", "--on-host", "h1", "--", "sh", "-c", script).stdout.split() == ["h1", str(lab.shared)]
