@@ -2,24 +2,60 @@
 
 from __future__ import annotations
 
+from collections import Counter, defaultdict
+from collections.abc import Iterator
+
 from depalma.leader.agent_session import AgentSession
+from depalma.model import AttemptRef
 from depalma.model.kept_state import KEEP_STATE, PRIVATE
 from depalma.model.protocol import EndWorkers
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import RetireWorkers
 from depalma.state.hosts import Host
 from depalma.state.kept_workers import IDLE_S, KeptWorker
+from depalma.state.queue.quotas import Holder, holders_of, in_units
 
 
 def unneeded_workers(state: ClusterState, now: float) -> list[RetireWorkers]:
     """Returns the commands that retire them."""
     commands = []
+    excess = set(_beyond_quotas(state)) if state.quotas else set()
     for host in state.hosts.values():
         if host.workers:
-            names = tuple(name for name, worker in host.workers.items() if _is_unneeded(state, host, worker, now))
+            names = tuple(
+                name
+                for name, worker in host.workers.items()
+                if (host.name, name) in excess or _is_unneeded(state, host, worker, now)
+            )
             if names:
                 commands.append(RetireWorkers(host.name, names, now))
     return commands
+
+
+def _beyond_quotas(state: ClusterState) -> Iterator[tuple[str, AttemptRef]]:
+    """Yields host and name of the idle workers for which a quota has no room beside tasks and more recent workers."""
+    quotas = state.quotas
+    workers = [(host.name, worker) for host in state.hosts.values() for worker in host.workers.values()]
+    # Quotas count each call, although those that are queued at a worker hold nothing more.
+    corrections: defaultdict[Holder, Counter[str]] = defaultdict(Counter)
+    for _, worker in workers:
+        for call in list(worker.calls)[1:]:
+            for holder in holders_of(state.jobs[call[0]]):
+                corrections[holder].subtract(dict(worker.needs))
+
+    def exceeds(holder: Holder, name: str, number: int) -> bool:
+        most = quotas.of(holder).get(name)
+        held = quotas.used.get(holder, {}).get(name, 0) + corrections[holder][name]
+        return most is not None and held + number > in_units(name, most)
+
+    for host, worker in sorted((each for each in workers if each[1].is_idle), key=lambda each: -each[1].used_at):
+        job = state.jobs.get(worker.job)
+        holders = [("user", worker.user)] if job is None else holders_of(job)
+        if any(exceeds(holder, *need) for holder in holders for need in worker.needs):
+            yield host, worker.name
+        else:
+            for holder in holders:
+                corrections[holder].update(dict(worker.needs))
 
 
 def _is_unneeded(state: ClusterState, host: Host, worker: KeptWorker, now: float) -> bool:

@@ -25,7 +25,7 @@ def open_worker(state: ClusterState, host: Host, job: Job, ref: AttemptRef, atte
 def join_worker(host: Host, name: AttemptRef, job: Job, attempt: Attempt) -> bool:
     """Makes a new attempt a call of a worker. Returns False if that takes none of this job."""
     worker = host.workers.get(name)
-    if worker is None or worker.retiring or worker.pool != job.request.pool:
+    if worker is None or worker.retiring or worker.pool != job.request.pool or host.feature_level < LEVEL_0_4:
         return False
     attempt.worker, attempt.gpus, attempt.gpu_parts = name, worker.gpus, worker.gpu_parts
     worker.job = job.id

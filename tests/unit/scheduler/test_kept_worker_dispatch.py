@@ -130,6 +130,45 @@ def test_an_older_agent_keeps_no_workers(bench, host):
     assert not host.taken
 
 
+def test_a_worker_ends_with_its_last_call_if_an_older_agent_has_taken_over(bench, host):
+    warm_up(bench)
+    run_round(bench)
+    calls = tuple(host.attempts)
+    bench.ok(c.HostUp("h1", "h1-2", facts(version="0.3.0"), bench.now, -1, calls))
+    assert not run_round(bench, {1: 0.1})
+    bench.finish(*calls, life=2)
+    assert not host.taken
+
+
+def test_a_worker_whose_card_vanishes_gets_no_call_and_the_other_keeps_its_own(bench, host):
+    cards = tuple(Card(uuid=f"GPU-{name}", model="A100", memory_bytes=40 << 30) for name in "ab")
+    bench.ok(c.NoteCards("h1", "h1-1", cards, bench.now))
+    warm_up(bench, gpus=0, gpu_memory_bytes=30 << 30)
+    bench.ok(c.NoteCards("h1", "h1-1", cards[1:], bench.now))
+    run_round(bench, {1: 0.1})
+    bench.check_snapshot()
+    assert {host.cards_of(call.gpus) for call in host.attempts.values()} == {cards[1:]}
+    assert [each.workers for each in unneeded_workers(bench.state, bench.now)] == [(FIRST,)]
+
+
+def test_idle_workers_end_if_they_exceed_a_quota(bench, host):
+    bench.ok(c.SetQuota("", "user", "ann", {"gpus": 1}, bench.now))
+    bench.submit(**POOL)
+    run_round(bench)
+    bench.finish(FIRST)
+    assert not unneeded_workers(bench.state, bench.now)
+    bench.submit(gpus=1, user="ann")
+    assert run_round(bench) == [2]
+    assert [each.workers for each in unneeded_workers(bench.state, bench.now)] == [(FIRST,)]
+
+
+def test_calls_that_are_queued_at_one_worker_do_not_cost_another_its_card(bench, host):
+    bench.ok(c.SetQuota("", "user", "ann", {"gpus": 2}, bench.now))
+    warm_up(bench)
+    assert not bench.ok(c.AssignTasks(1, "h1", "h1-1", ((1, 2, 1), (1, 3, 1)), bench.now, worker=FIRST)).refused
+    assert not unneeded_workers(bench.state, bench.now)
+
+
 @pytest.mark.parametrize("seed", range(6))
 def test_any_mixture_of_jobs_ends_without_waiting_for_idle_times(bench, host, seed):
     rng = random.Random(seed)
