@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import os
 from collections.abc import AsyncIterator, Callable, Mapping
+from email.utils import formatdate
 from functools import partial
 from operator import methodcaller
 from typing import IO
@@ -31,7 +32,9 @@ async def send_file(api: Api, digest: str, headers: Mapping[str, str]) -> web.St
         manifest = await blobs.read_chunked(digest, methodcaller("manifest", digest))
         return await _send(api, digest, headers, manifest.size_bytes, partial(blobs.stream, manifest))
     with (await blobs.fetch(digest)).open("rb", buffering=0) as file:
-        return await _send(api, digest, headers, os.fstat(file.fileno()).st_size, partial(_range_of, file))
+        status = os.fstat(file.fileno())
+        headers = {"Last-Modified": formatdate(status.st_mtime, usegmt=True), **headers}
+        return await _send(api, digest, headers, status.st_size, partial(_range_of, file))
 
 
 async def _range_of(file: IO[bytes], begin: int, end: int) -> AsyncIterator[bytes]:

@@ -51,12 +51,12 @@ COMMANDS = {
         "attach": Entry("commands.attach:attach", "Return to the terminal of an interactive job"),
         "exec": Entry("commands.exec:exec_command", "Run a command or a shell inside a running task"),
         "ssh": Entry("commands.ssh:ssh", "Connect to a running task with ssh"),
-        "doctor": Entry("commands.doctor:doctor", "Check the cluster and your connection to it"),
     },
     "Your setup": {
         "dev": Entry("commands.dev:dev", "Start a small cluster on this machine"),
         "context": Entry("commands.context:context", "Choose which cluster to use"),
         "data": Entry("commands.data:data", "Upload and manage data sets for your jobs"),
+        "doctor": Entry("commands.doctor:doctor", "Check the cluster and your connection to it"),
         "whoami": Entry("commands.users:whoami", "Show your user name and role"),
         "slurm": Entry("slurm.commands:slurm", "Install sbatch, squeue and Slurm's other commands"),
         "completion": Entry("commands.completion:completion", "Set up Tab completion for your shell"),

@@ -35,6 +35,11 @@ def note_expiry(attempt: LocalAttempt, error_code: str) -> None:
         attempt.forced_outcome, attempt.reason = "lost", LEASE_EXPIRED
 
 
+def _has_ended_its_gang(attempt: LocalAttempt, report: Report) -> bool:
+    """When the kernel kills a rank for its memory, the crash of a peer may cancel it before the monitor has noticed."""
+    return bool(attempt.job.spec.hosts) and (attempt.forced_outcome, report.error_code) == ("cancelled", "memory_limit")
+
+
 def of_exit(attempt: LocalAttempt, report: Report, *, worker_stops: bool) -> Report:
     """Returns the report of a command that has exited, or of a function that has answered."""
     warnings.note_end(attempt)
@@ -42,7 +47,7 @@ def of_exit(attempt: LocalAttempt, report: Report, *, worker_stops: bool) -> Rep
     was_signalled = worker_stops or not attempt.job.is_function or attempt.polls or attempt.notice is not None
     attempt.commits_at_exit = warnings.commits_at_exit(attempt, report)
     was_still_saving = report.error_code == STILL_SAVING
-    if attempt.is_being_ended and was_signalled:
+    if attempt.is_being_ended and was_signalled and not _has_ended_its_gang(attempt, report):
         code, error = _forced_code(attempt), attempt.reason
         if report.error_code == STUCK:
             error = f"{error}; {report.error}"

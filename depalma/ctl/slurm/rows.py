@@ -79,7 +79,8 @@ class Job:
             members = tasks[start : start + self.nodes]
             untagged = tasks[0]["index"] + number if len(tasks) > self.nodes else None
             # The first member runs the script. Only the failure of another one says more about the job.
-            telling = min(members, key=lambda task: task["state"] not in _FAILURES)
+            # A rank that is killed for a limit makes the script fail too, so the limit is the cause.
+            telling = min(members, key=lambda task: (task["state"] not in _FAILURES, not task["error_code"]))
             is_over = _STATES.get(members[0]["state"], "PENDING") not in ACTIVE
             yield Row(self, telling if is_over else members[0], indices[number] if indices else untagged, members)
 

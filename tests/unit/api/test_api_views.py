@@ -210,6 +210,7 @@ async def test_blobs_go_in_and_out(bench: Bench) -> None:
     async with bench.http.get(f"{bench.url}/v1/blobs/{digest}") as answer:
         assert await answer.read() == data
         assert answer.content_type == "application/octet-stream"
+        assert answer.headers["Last-Modified"].endswith(" GMT")
     async with bench.http.get(f"{bench.url}/v1/blobs/{digest}", headers={"Range": "bytes=256-257"}) as answer:
         assert (answer.status, await answer.read()) == (206, b"\x00\x01")
     async with bench.http.head(f"{bench.url}/v1/blobs/{digest}", headers=AGENT) as answer:
