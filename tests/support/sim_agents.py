@@ -320,6 +320,9 @@ class SimAgent:
                 self._renew(action)
             case ev.RequestLeases(leases):
                 self._send(protocol.AskLeases(leases))
+            case ev.ConfirmWorkersEnded(workers):
+                self.hosts.faults["kept workers ended"] += 1
+                self._send(protocol.WorkersEnded(workers))
             case ev.Keep(command):
                 monitor(partial(processes.keep, command))
             case ev.Release(ref):

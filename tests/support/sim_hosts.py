@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from depalma.agent.core.agent_core import AgentCore
 from depalma.model import AttemptRef, JobSpec
 from depalma.model.features import LEVEL_0_4
+from depalma.model.kept_state import KEEP_STATE
 from depalma.model.lease import CONFIRM_WITHIN_S
 from depalma.state.commands import RaiseFeatureLevel, SubmitJob
 from depalma.state.machine import ClusterStateMachine
@@ -33,6 +34,8 @@ _LONG_SPECS = (
     replace(_LONG_COMMAND, memory_bytes=1 << 30, memory_max_bytes=4 << 30, priority=3, preempt=True),
     JobSpec(kind="function", function="pkg:f", priority=2, checkpoint="state"),
 )
+_GPU_CALLS = JobSpec(kind="function", function="pkg:f", priority=2, tags=("model",))
+_GPU_JOBS = 3
 
 
 class SimHosts:
@@ -53,6 +56,7 @@ class SimHosts:
         self.masters.on_committed = self.executions.checkpoints.committed
         #: whether the cluster gets the feature level at which tasks outlive the lease and their agent
         self.has_long_leases = False
+        self.has_kept_workers = False
         self.make_core: Callable[..., AgentCore] = AgentCore
         self.agents = [
             SimAgent(self, name, (SLOW,) if worst else (SLOW, 1.0, FAST), exits=random.random() < 0.3) for name in names
@@ -81,6 +85,23 @@ class SimHosts:
             self._rate /= 2  # or few tasks would get old enough
             self._kinds += [self._kill, self._cut_for_long]
             self._submit_long_task()
+        if self.has_kept_workers:
+            self._submit_gpu_calls()
+
+    def _submit_gpu_calls(self) -> None:
+        """Lets several pools, and calls that keep no state, compete for the GPUs."""
+        if not self._active:
+            return
+        self.timeline.after(0.3, self._submit_gpu_calls)
+        choice = self.random.choice
+        for master in self.masters.leaders():
+            state = master.state
+            if state.feature_level < LEVEL_0_4:
+                master.propose(RaiseFeatureLevel(LEVEL_0_4, tuple(self.masters.cluster.names), master.wall()))
+            elif sum(job.spec.tags == _GPU_CALLS.tags and not job.is_final for job in state.jobs.values()) < _GPU_JOBS:
+                variables = {KEEP_STATE: choice(["1", "1", "2", ""])}
+                spec = replace(_GPU_CALLS, count=choice([1, 3, 6]), gpus=choice([0.5, 1]), env=variables)
+                master.propose(SubmitJob("", spec, master.wall()))
 
     def _submit_long_task(self) -> None:
         """Keeps about one long task for each host under way, which leaves a slot for short ones."""

@@ -95,6 +95,7 @@ class SimProcesses:
         self._workers: dict[int, deque[ev.LocalAttempt]] = {}  #: worker → tasks that it has not read yet
         self._started: set[int] = set()  #: workers that can read tasks
         self._current: dict[int, ev.LocalAttempt] = {}
+        self._loaded: dict[int, ev.LocalAttempt] = {}  #: kept worker → its last call, whose GPUs it still fills
         self._suspended: set[int | AttemptRef] = set()  #: suspended workers and commands
         self._postponed: list[Callable[[], None]] = []  #: their actions, postponed until they are resumed
 
@@ -166,6 +167,7 @@ class SimProcesses:
             self._workers,
             self._started,
             self._current,
+            self._loaded,
             self._suspended,
             self._postponed,
         ):
@@ -291,6 +293,8 @@ class SimProcesses:
             self._postponed.append(lambda: self._read(worker, queue))
         elif self._workers.get(worker) is queue and worker not in self._current and queue:
             self._current[worker] = queue.popleft()
+            if self._current[worker].argument.worker is not None:
+                self._loaded[worker] = self._current[worker]
             self._start(self._current[worker], partial(self._function_ended, worker, queue))
 
     def _function_ended(
@@ -312,6 +316,7 @@ class SimProcesses:
             return
         del self._workers[worker]
         self._started.discard(worker)
+        self._loaded.pop(worker, None)
         current = self._current.pop(worker, None)
         if current is not None and current.ref in self.live:
             self._die(current.ref)
@@ -352,7 +357,7 @@ class SimProcesses:
     def _look_at_gpus(self, begun: ev.LocalAttempt) -> None:
         """Checks that an attempt has the GPUs that it asked for, and that none of them is overcommitted."""
         taken: Counter[int] = Counter()
-        for attempt in self.live.values():
+        for attempt in {*self.live.values(), *self._loaded.values()}:
             taken.update(dict.fromkeys(attempt.argument.gpus, min(WHOLE, parts_of(attempt.job.spec.gpus))))
         given = sum(taken[gpu] > 0 for gpu in begun.argument.gpus)
         if given * WHOLE < parts_of(begun.job.spec.gpus) or max(taken.values(), default=0) > WHOLE:

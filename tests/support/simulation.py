@@ -121,6 +121,7 @@ class Simulation:
             kind = SingleCallLoad if 0.3 <= rng < 0.4 else JobLoad
             self.load = load = (PipelineLoad if has_pipelines else kind)(self.cluster, random)
             load.hosts.has_long_leases = self.seed % 4 == 3
+            load.hosts.has_kept_workers = self.seed >= 10_000 and self.seed % 10 in (3, 7)
             if self.agent_bug is not None:
                 self.agent_bug.plant(load.hosts)
             self.fault_injector = FaultInjector(self.cluster, random)
