@@ -27,7 +27,7 @@ LEFT = "depalma_left_behind"
 GRACE_S = 20.0
 #: Files that take longest or wait most. They begin first, while other work fills the cores that they leave idle.
 LONGEST = (
-    "test_several_hosts",
+    "test_several_hosts", "test_slurm_nodes", "test_sessions", "test_notebook", "test_blob_faults", "test_data_disks",
     "test_mixed_releases", "test_page", "test_stored", "test_slurm_tools",
     "test_jobs_by_schedule", "test_code_log", "test_ctl_faults", "test_agent_code_entries", "test_hosts_run_time",
     "test_example_runs", "test_client_faults", "test_masters_change", "test_jobs_in_order",

@@ -85,6 +85,8 @@ def test_a_job_whose_data_fits_on_no_host_fails_and_says_why(
     cluster: LocalCluster, client: Client, tmp_path: Path, mount_small_disk: Call
 ) -> None:
     mount_small_disk(cluster.directory / "h2" / "trees")
+    for cached in cluster.directory.glob("h3/blobs/cache/*"):
+        cached.unlink()  # hidden by the mount, it would be forgotten, and stay for ever
     mount_small_disk(cluster.directory / "h3" / "blobs" / "cache")
     for host in ("h2", "h3"):
         client.set_host(host, labels={"disk": "small"})
