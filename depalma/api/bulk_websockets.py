@@ -12,7 +12,7 @@ from aiohttp import web
 
 from depalma.api.connection import transport_of
 from depalma.api.problems import Problem
-from depalma.api.socket_transport import WRITE_BYTES, SocketTransport, broken
+from depalma.api.socket_transport import SocketTransport, broken
 
 _UPGRADE = (
     "GET / HTTP/1.1\r\nHost: master\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n"
@@ -67,7 +67,6 @@ async def accepted(upgrade: Upgrade, max_message_bytes: int) -> AsyncIterator[we
     except OSError as error:
         raise broken(error) from None
     try:
-        transport.read_bytes = WRITE_BYTES
         transport.pause_reading()
         protocol.data_received(_UPGRADE.format(key=upgrade.key).encode())
         await websocket.prepare(await requests.get())

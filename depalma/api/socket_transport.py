@@ -39,7 +39,6 @@ class SocketTransport(asyncio.Transport):
         self._unsent_bytes = 0
         self._flushed = asyncio.Event()
         self._is_reading_paused = self._is_writing_paused = self._is_lent = self._is_closing = self._has_ended = False
-        self.read_bytes = READ_BYTES
         self._protocol.connection_made(self)
         self._watch_reading()
 
@@ -104,8 +103,8 @@ class SocketTransport(asyncio.Transport):
         pieces, size_bytes, failure = [], 0, None
         is_tls = isinstance(self._socket, ssl.SSLSocket)
         try:
-            while size_bytes < self.read_bytes:
-                pieces.append(piece := self._socket.recv(_RECORD_BYTES if is_tls else self.read_bytes))
+            while size_bytes < READ_BYTES:
+                pieces.append(piece := self._socket.recv(_RECORD_BYTES if is_tls else READ_BYTES))
                 size_bytes += len(piece)
                 if not (piece and is_tls):
                     break
