@@ -38,9 +38,9 @@ LONGEST = (
 )  # fmt: skip
 
 # Whoever starts the tests in the background may have these ignored, which every process started here would inherit.
-for _number in (signal.SIGINT, signal.SIGQUIT):
+for _number in (signal.SIGINT, signal.SIGQUIT, signal.SIGHUP):
     if signal.getsignal(_number) is signal.SIG_IGN:
-        signal.signal(_number, signal.SIG_DFL if _number is signal.SIGQUIT else signal.default_int_handler)
+        signal.signal(_number, signal.default_int_handler if _number is signal.SIGINT else signal.SIG_DFL)
 signal.pthread_sigmask(signal.SIG_SETMASK, ())  # nor blocked ones: `perf` blocks SIGWINCH
 
 # Importing aiohttp loads all public CAs twice, a seventh of a daemon's start. Here only pip needs them.
