@@ -3,7 +3,7 @@
 
     benchmarks/table.py        on an otherwise idle machine, as root (some hosts are network namespaces)
 
-It takes a quarter of an hour, and 50 GB in the temporary directory.
+It takes about 25 minutes, and 50 GB in the temporary directory.
 Each JSON line of a benchmark that has the key `work` becomes a row (see `print_row` in rows.py).
 """
 
@@ -27,7 +27,7 @@ COMMANDS = (
     "latency.py --rounds 5",
     "shell_peers.py --tasks 2000 --rounds 1",
     "python_peers.py --only grid_search closure no_ops --rounds 1",
-    "data_flow.py",
+    "data_flow.py --rounds 3",
     "fan_out.py --megabytes 2000",
     "data_sets.py --gigabytes 10 --files 200000",
     "projects.py",
