@@ -55,7 +55,7 @@ def shoot_for_manual(page: Page, directory: Path) -> None:
         shoot(page, directory / f"{name}.png", look, whole=False)
     page.get_by_role("button", name="Submit a job").click()
     for label, text in {"Command or script": "python train.py", "Memory": "8G", "Time limit": "2d"}.items():
-        page.get_by_label(label).fill(text)
+        page.get_by_label(re.compile(f"^{label}")).fill(text)
     page.locator("dialog").screenshot(path=directory / "submit.png")
 
 

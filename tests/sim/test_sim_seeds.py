@@ -39,6 +39,12 @@ def test_known_seeds_keep_every_promise() -> None:
         assert fault in done.stdout
 
 
+def test_an_agent_rejoins_if_its_frozen_monitor_dies_while_it_is_cut_off() -> None:
+    done = simulate("--seeds", "1", "--start", "258158913")
+
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
 def test_fresh_seeds_keep_every_promise() -> None:
     """Other seeds at each run (.ci/run does many more of them); a failure names them."""
     done = simulate("--seeds", "4", "--fresh")

@@ -96,6 +96,7 @@ class SimAgent:
         self._journal: dict[AttemptRef, Report] = {}
         self._held: list[Callable[[], None]] = []  #: events that arrived while it was frozen
         self._events: deque[ev.AnyEvent] = deque()
+        self._rejoin_order: Callable[[], None] | None = None  #: while it waits for a frozen monitor
         self._handling = False
         self._connection: SimConnection | None = None
         self._whole = False
@@ -170,6 +171,8 @@ class SimAgent:
         def found_out() -> None:
             self.processes.kill_everything()
             self.tell(ev.LeaseLost("the monitor died"))
+            if self._rejoin_order is not None:  # The dead monitor never got to it.
+                self.processes.monitor(self._rejoin_order)
 
         self.hosts.timeline.after(self.hosts.random.uniform(0.0, KILLED_WITHIN_S), found_out)
 
@@ -390,7 +393,12 @@ class SimAgent:
             if self._exits and not must_rejoin:
                 self.kill("the agent left")
             else:
-                self.processes.monitor(lambda: self.hosts.timeline.after(0.01, lambda: self._run_or_hold(rejoin)))
+                self._rejoin_order = confirm
+                self.processes.monitor(confirm)
+
+        def confirm() -> None:
+            self._rejoin_order = None
+            self.hosts.timeline.after(0.01, lambda: self._run_or_hold(rejoin))
 
         def rejoin() -> None:
             if (self._generation, self._epoch) == (generation, epoch):
