@@ -83,6 +83,11 @@ def test_idle_hosts_stay_while_the_first_one_is_used(client: Client) -> None:
     job.wait(60)
 
 
+def test_each_gang_of_an_array_has_the_idle_limit(client: Client) -> None:
+    job = client.command(["sleep", "600"], hosts=2, array="0-1", idle_s=2)
+    assert job.wait(60).view().tasks.cancelled == 4
+
+
 def test_the_hosts_are_separate(lab: SeparateHosts) -> None:
     script = f"hostname; getent hosts h2; ls -d {lab.laptop} {lab.folder('h2')} {lab.shared}; true"
     assert lab.ctl("run", "--on-host", "h1", "--", "sh", "-c", script).stdout.split() == ["h1", str(lab.shared)]
