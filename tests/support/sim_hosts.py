@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from depalma.agent.core.agent_core import AgentCore
 from depalma.model import AttemptRef, JobSpec
-from depalma.model.features import LEVEL_0_4
+from depalma.model.features import CURRENT_LEVEL
 from depalma.model.kept_state import KEEP_STATE
 from depalma.model.lease import CONFIRM_WITHIN_S
 from depalma.state.commands import RaiseFeatureLevel, SubmitJob
@@ -96,8 +96,8 @@ class SimHosts:
         choice = self.random.choice
         for master in self.masters.leaders():
             state = master.state
-            if state.feature_level < LEVEL_0_4:
-                master.propose(RaiseFeatureLevel(LEVEL_0_4, tuple(self.masters.cluster.names), master.wall()))
+            if state.feature_level < CURRENT_LEVEL:
+                master.propose(RaiseFeatureLevel(CURRENT_LEVEL, tuple(self.masters.cluster.names), master.wall()))
             elif sum(job.spec.tags == _GPU_CALLS.tags and not job.is_final for job in state.jobs.values()) < _GPU_JOBS:
                 variables = {KEEP_STATE: choice(["1", "1", "2", ""])}
                 spec = replace(_GPU_CALLS, count=choice([1, 3, 6]), gpus=choice([0.5, 1]), env=variables)
@@ -110,8 +110,8 @@ class SimHosts:
         self.timeline.after(0.3, self._submit_long_task)
         for master in self.masters.leaders():
             state = master.state
-            if state.feature_level < LEVEL_0_4:
-                master.propose(RaiseFeatureLevel(LEVEL_0_4, tuple(self.masters.cluster.names), master.wall()))
+            if state.feature_level < CURRENT_LEVEL:
+                master.propose(RaiseFeatureLevel(CURRENT_LEVEL, tuple(self.masters.cluster.names), master.wall()))
             elif sum(LONG in job.spec.tags and not job.is_final for job in state.jobs.values()) < len(state.hosts):
                 spec = self.random.choice(_LONG_SPECS)
                 spec = replace(spec, tags=(LONG,), survive_s=self.random.choice([-1.0, 0.0, 1.5, 3.0]))

@@ -59,7 +59,7 @@ from depalma.state.machine import ClusterStateMachine
 from depalma.state.steps import Steps, at_once
 
 SECRETS = Secrets(token="u" * 40, agent_token="a" * 40, raft_secret=b"r" * 40, folder=Path("secrets"))
-FACTS = HostFacts(slots=4, cpus=4, memory_bytes=2**33, gpus=0, version="0.4.0", python="3.11", address="127.0.0.1")
+FACTS = HostFacts(slots=4, cpus=4, memory_bytes=2**33, gpus=0, version="0.5.0", python="3.11", address="127.0.0.1")
 
 
 @dataclass

@@ -38,7 +38,7 @@ WATCHED_TASKS = 300
 
 def facts(slots: int = 2, **changes: object) -> HostFacts:
     values: dict[str, object] = {
-        "slots": slots, "cpus": slots, "memory_bytes": 8 << 30, "gpus": 0, "version": "0.4.0", "python": "3.11",
+        "slots": slots, "cpus": slots, "memory_bytes": 8 << 30, "gpus": 0, "version": "0.5.0", "python": "3.11",
         "address": "10.0.0.11",
     }  # fmt: skip
     return HostFacts(**(values | changes))  # type: ignore[arg-type]
