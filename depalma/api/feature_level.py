@@ -16,13 +16,7 @@ from depalma.errors import Rejected
 from depalma.leader.change_notifier import LEADER
 from depalma.leader.known_masters import known_masters
 from depalma.model import MasterAddress
-from depalma.model.features import (
-    CURRENT_LEVEL,
-    LEVEL_0_1,
-    LEVEL_0_4,
-    level_of_release,
-    release_of_level,
-)
+from depalma.model.features import CURRENT_LEVEL, LEVEL_0_1, Capability, level_of_release, release_of_level
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import RaiseFeatureLevel
 
@@ -59,7 +53,7 @@ class FeatureGate:
             return
         masters = known_masters(self._state, self._services.config)
         # Levels before 0.4 cannot be recorded, since the command for it would stop the very masters that have them.
-        can_be_recorded = level >= LEVEL_0_4
+        can_be_recorded = level >= Capability.RECORDED_LEVEL
         if can_be_recorded or time.monotonic() > self._asked_s + _TRUST_S or self._lacking(masters, level):
             await asyncio.gather(*map(self._ask, masters))
             self._asked_s = time.monotonic()
@@ -117,7 +111,7 @@ class FeatureGate:
             release = self._releases.get(master)
             if release is not None and level_of_release(release) < level:
                 found.append(f"{master.id} ({release})")
-            elif master in self._silent and level >= LEVEL_0_4:
+            elif master in self._silent and level >= Capability.RECORDED_LEVEL:
                 # It may be on its way back to an older release. Older features do not wait for it: a token or a
                 # stolen host must be revoked even while a master is down.
                 found.append(f"{master.id} (it does not answer: start or remove it)")

@@ -12,7 +12,7 @@ from depalma.blobs.errors import BadBlob, NoRoom, UnknownBlob
 from depalma.blobs.host_links import HostLink, HostLinks
 from depalma.blobs.shared_tasks import SharedTasks
 from depalma.model.blob_protocol import Drop, Keep, Release
-from depalma.model.features import LEVEL_0_4
+from depalma.model.features import Capability
 from depalma.state.hosts import Host
 
 log = logging.getLogger(__name__)
@@ -65,7 +65,7 @@ class HostCopies:
 
     def drain_obstacle(self, host: str) -> str:
         """Returns why a host cannot be switched off yet; empty if no blob depends on it."""
-        if self._links.state().feature_level < LEVEL_0_4:
+        if self._links.state().feature_level < Capability.COPIES_ON_HOSTS:
             return ""
         if self._links.of(host) is None and host in self._links.awaited():
             return "its agent has not yet said which data it keeps"

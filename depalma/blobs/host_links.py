@@ -13,7 +13,7 @@ from itertools import count
 from depalma.blobs.errors import BadBlob, UnknownBlob, Unreachable, error_of
 from depalma.leader.data_locations import DataLocations
 from depalma.model.blob_protocol import Allow, Call, Holding, Holdings, Listen, Order, Peer, Ping, Read, Reply
-from depalma.model.features import LEVEL_0_4
+from depalma.model.features import Capability
 from depalma.model.manifests import Manifest
 from depalma.state.cluster_state import ClusterState
 
@@ -182,7 +182,11 @@ class HostLinks:
         """Returns the hosts that are neither connected nor lost; with a digest, only those that may have the blob."""
         found = []
         for name, host in self.state().hosts.items():
-            if host.state in ("up", "suspect") and host.feature_level >= LEVEL_0_4 and not self.of(name):
+            if (
+                host.state in ("up", "suspect")
+                and host.feature_level >= Capability.COPIES_ON_HOSTS
+                and not self.of(name)
+            ):
                 link = self._links.get(name)
                 if link is None or not digest or digest in link.blobs:
                     found.append(name)

@@ -13,7 +13,7 @@ from depalma.blobs.receipts import UNKNOWN_UPLOADER, Receipts
 from depalma.blobs.references import EVERYBODY
 from depalma.model.digests import is_chunked
 from depalma.model.environments import digest_of
-from depalma.model.features import LEVEL_0_4
+from depalma.model.features import Capability
 from depalma.model.sources import jobs_read_by
 from depalma.state.hosts import Host
 from depalma.state.snapshot.new_cluster import blobs_of_code
@@ -53,7 +53,7 @@ class Readers:
         """Returns whether the caller may read a blob, if it exists."""
         if self.is_known_reader(caller, digest):
             return True
-        if caller.reads_all and self._blobs.state().feature_level < LEVEL_0_4:
+        if caller.reads_all and self._blobs.state().feature_level < Capability.BLOB_PERMISSIONS:
             return True  # the upload may have gone to an older master, which issues no receipts
         await self._referenced.refresh_owners()
         holders = [f"user {caller.name}", UNKNOWN_UPLOADER] if caller.reads_all else [f"user {caller.name}"]

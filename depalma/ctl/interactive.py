@@ -90,10 +90,10 @@ def _with_terminal(spec: dict[str, Any], terminal: str) -> dict[str, Any]:
 
 def _submit_attached(session: CliSession, spec: dict[str, Any]) -> int | None:
     """Returns the job's id; None if a master, or a host that might be the one for it, is older than 0.4."""
-    from depalma.model.features import LEVEL_0_4, level_of_release
+    from depalma.model.features import Capability, level_of_release
 
     hosts = [] if spec.get("hosts") else session.get("/v1/hosts")["hosts"]
-    if any(host["state"] == "up" and level_of_release(host["version"]) < LEVEL_0_4 for host in hosts):
+    if any(host["state"] == "up" and level_of_release(host["version"]) < Capability.TERMINALS for host in hosts):
         return None
     try:
         return post_job(session, _with_terminal(spec, "attached"))

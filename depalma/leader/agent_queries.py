@@ -9,11 +9,7 @@ from collections.abc import Callable, Iterable, Mapping
 from depalma.leader.agent_session import AgentSession
 from depalma.leader.context import LeaderContext
 from depalma.model import AttemptRef, LoadHistory, ProcessView
-from depalma.model.features import (
-    LEVEL_0_1,
-    LEVEL_0_2,
-    LEVEL_0_4,
-)
+from depalma.model.features import LEVEL_0_1, Capability
 from depalma.model.output_lines import Search
 from depalma.model.progress import AttemptCurves
 from depalma.model.protocol import (
@@ -61,12 +57,14 @@ class AgentQueries:
     async def installed(self, modules: tuple[str, ...], timeout_s: float) -> dict[str, str]:
         """Returns those of the modules that are installed on a host which answers in time, each with such a host."""
         names = self._by_host.keys() | {host.name for host in self._context.state.hosts.values() if host.state == "up"}
-        answers, _ = await self._ask_all(names, lambda number: AskInstalled(number, modules), timeout_s, LEVEL_0_2)
+        answers, _ = await self._ask_all(
+            names, lambda number: AskInstalled(number, modules), timeout_s, Capability.INSTALLED_MODULES
+        )
         return {module: host for host, one in answers.items() if isinstance(one, Installed) for module in one.modules}
 
     async def curves(self, host: str, refs: tuple[AttemptRef, ...], timeout_s: float) -> tuple[AttemptCurves, ...]:
         """Returns the curves of attempts on a host, in their order; none if it does not answer."""
-        answer = await self._ask_host(host, lambda number: AskCurves(number, refs), timeout_s, LEVEL_0_4)
+        answer = await self._ask_host(host, lambda number: AskCurves(number, refs), timeout_s, Capability.PROGRESS)
         return answer.curves if isinstance(answer, CurvesAnswer) else ()
 
     async def output(

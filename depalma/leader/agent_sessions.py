@@ -34,7 +34,7 @@ from depalma.leader.samples import replace_samples
 from depalma.leader.suspensions import Suspensions
 from depalma.leader.task_messages import TaskMessages, frames_of, warns_gangs
 from depalma.model import AttemptRef, Load, Report, protocol
-from depalma.model.features import LEVEL_0_4
+from depalma.model.features import Capability
 from depalma.model.lease import RENEWALS
 from depalma.model.protocol import (
     AskLeases,
@@ -190,7 +190,7 @@ class AgentSessions:
                 await context.execute(FinishTasks(host, incarnation, part, context.wall()))
             if not surviving:
                 await context.execute(HostLost(host, incarnation, reason, context.wall()))
-            elif host in context.state.hosts and context.state.feature_level >= LEVEL_0_4:
+            elif host in context.state.hosts and context.state.feature_level >= Capability.ATTEMPT_LEASES:
                 known = context.state.hosts[host]
                 if known.state == "up":
                     await context.execute(HostSuspect(host, incarnation, reason, context.wall()))
@@ -270,7 +270,7 @@ class AgentSessions:
                 session.slots_told,
                 takes_problems=True,
                 feature_level=self._context.state.feature_level,
-                survival=settings.survival if self._context.state.feature_level >= LEVEL_0_4 else None,
+                survival=settings.survival if self._context.state.feature_level >= Capability.ATTEMPT_LEASES else None,
                 owner_policy=session.policy_told,
                 pause=host.pause,
                 owner_known=OwnerReport(known.reason, known.step, known.suspended) if known else OwnerReport(),
@@ -366,7 +366,7 @@ class AgentSessions:
             case Started():
                 command = StartTasks(session.host, session.incarnation, frame.tasks, self._context.wall())
                 self._spawn(self._propose(session, command))
-            case AskLeases() if self._context.state.feature_level >= LEVEL_0_4:
+            case AskLeases() if self._context.state.feature_level >= Capability.ATTEMPT_LEASES:
                 self._spawn(self._extend_leases(session, frame))
             case protocol.WorkersEnded(workers) if session.retired_workers.issuperset(workers):
                 self._spawn(self._propose(session, ReleaseWorkers(session.host, workers, self._context.wall())))
@@ -381,7 +381,7 @@ class AgentSessions:
             case OwnerReport(reason, step, suspended):
                 told = NoteOwner(session.host, session.incarnation, reason, step, suspended, self._context.wall())
                 self._spawn(self._propose(session, told))
-            case protocol.CardList() if self._context.state.feature_level >= LEVEL_0_4:
+            case protocol.CardList() if self._context.state.feature_level >= Capability.GPU_CARDS:
                 self._spawn(self._note_cards(session, frame))
             case Samples():
                 replace_samples(self._context.state, session, frame.tasks)

@@ -21,7 +21,7 @@ from depalma.leader.data_locations import DataLocations
 from depalma.model import protocol
 from depalma.model.environments import EnvironmentCheck, Platform, PlatformNeeds, digest_of
 from depalma.model.exit_words import NOT_INSTALLED
-from depalma.model.features import LEVEL_0_4
+from depalma.model.features import Capability
 from depalma.scheduler.installations import Failure, InstallationPlanner, Installer, queues_with_environments
 from depalma.state.commands import AnyCommand, FailQueuedTasks, NoteEnvironments
 from depalma.state.queue.ready_jobs import JobQueue
@@ -271,7 +271,7 @@ class EnvironmentService:
         while context.clock() < until_s:
             up = [host for host in context.state.hosts.values() if host.state == "up"]
             reported = {session.host for session in self._connected()}
-            if all(host.name in reported for host in up if host.feature_level >= LEVEL_0_4):
+            if all(host.name in reported for host in up if host.feature_level >= Capability.PROJECTS):
                 return
             await asyncio.sleep(_PAUSE_S)
 

@@ -9,10 +9,7 @@ from depalma.leader.agent_session import AgentSession
 from depalma.leader.agent_sessions import AgentSessions
 from depalma.leader.context import LeaderContext
 from depalma.model import Load
-from depalma.model.features import (
-    LEVEL_0_2,
-    LEVEL_0_4,
-)
+from depalma.model.features import Capability
 from depalma.scheduler.foreign_load import foreign_share, is_gpu_busy
 from depalma.scheduler.placement import HostOffer
 
@@ -70,7 +67,7 @@ class HostCapacity:
                 foreign=self._foreign.get(session, _UNKNOWN)[1],
                 busy_gpus=self._busy_gpus(session, now),
                 holds=holdings.of(session.host),
-                lends_slots=session.facts.feature_level >= LEVEL_0_2,
+                lends_slots=session.facts.feature_level >= Capability.NESTED_TASKS,
             )
             for session in sessions
         }
@@ -106,7 +103,10 @@ class HostCapacity:
         if not (session.load.gpus or session.health.problems or session.awaits_cards):
             return ()
         state = self._context.state
-        host, is_unknown = state.hosts[session.host], session.awaits_cards and state.feature_level >= LEVEL_0_4
+        host, is_unknown = (
+            state.hosts[session.host],
+            session.awaits_cards and state.feature_level >= Capability.GPU_CARDS,
+        )
         if is_unknown or any(problem.check == "gpu" for problem in session.health.problems):
             return tuple(host.offered_gpus)
         free = self._free_gpus(session, now)

@@ -21,7 +21,7 @@ from depalma.leader.task_blobs import AGENT_TOO_OLD, blobs_named, needs_chunks
 from depalma.model import INLINE_LIMIT_BYTES, AttemptRef, Payload
 from depalma.model.attachments import Table, attached_to, table_of
 from depalma.model.code_tree import CodeEntry
-from depalma.model.features import LEVEL_0_4
+from depalma.model.features import Capability
 from depalma.model.protocol import Assign, Assignment, JobTemplate, Kill
 from depalma.model.sources import Source
 from depalma.scheduler.data_locality import data_of
@@ -159,7 +159,7 @@ class TaskMessages:
         self._send(session, templates, live)
 
     def _send(self, session: AgentSession, templates: dict[int, JobTemplate], tasks: list[Assignment]) -> None:
-        if session.facts.feature_level < LEVEL_0_4:
+        if session.facts.feature_level < Capability.JOB_CHANGES:
             tasks = self._without_unreadable(session, tasks)
         # The state would allow these too, but only after a scan of their jobs.
         for digest in blobs_named([template.spec for template in templates.values()], tasks):

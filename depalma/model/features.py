@@ -9,9 +9,7 @@ import re
 from functools import lru_cache
 
 LEVEL_0_1 = 1
-#: Users, revoked hosts, mail, nested tasks, cancelling single tasks, user code and large data beside calls.
 LEVEL_0_2 = 2
-#: The feature level itself, long leases, checkpoints, signals, and ranges of memory.
 LEVEL_0_4 = 4
 LEVEL_0_5 = 5
 #: The level of this release.
@@ -20,6 +18,41 @@ CURRENT_LEVEL = LEVEL_0_5
 UNNUMBERED = "0.1.0"
 
 _LEVELS_PER_MAJOR = 100
+
+
+class Capability:
+    """The level that brought each thing which an older master or agent would not understand.
+
+    Code compares the level of the cluster or of a host with one of these names, never with a release.
+    """
+
+    ATTACHMENTS = LEVEL_0_2  #: user code and large data travel beside a call
+    HOST_REVOCATION = LEVEL_0_2
+    INSTALLED_MODULES = LEVEL_0_2  #: an agent says which modules it can import
+    MAIL = LEVEL_0_2
+    NESTED_TASKS = LEVEL_0_2  #: a task that waits for its own jobs lends them its slots
+    RETRY_OF_DEPENDENTS = LEVEL_0_2
+    TASK_CANCELLATION = LEVEL_0_2  #: single tasks of a job can be cancelled
+    USERS = LEVEL_0_2
+
+    ATTEMPT_LEASES = LEVEL_0_4  #: each attempt has a lease of its own, and a command can outlive its agent
+    BLOB_PERMISSIONS = LEVEL_0_4  #: knowing a digest is not enough to read a blob
+    CHECKPOINTS = LEVEL_0_4
+    CHUNKED_BLOBS = LEVEL_0_4
+    COPIES_ON_HOSTS = LEVEL_0_4  #: hosts hold the blobs for which the masters have no room
+    DATA_SETS = LEVEL_0_4
+    GPU_CARDS = LEVEL_0_4  #: a host reports each of its cards, not only their number
+    JOB_CHANGES = LEVEL_0_4  #: `set` and `retry` change the limits and resources of a job
+    KEPT_WORKERS = LEVEL_0_4
+    PROGRESS = LEVEL_0_4
+    PROJECTS = LEVEL_0_4
+    RECORDED_LEVEL = LEVEL_0_4  #: the feature level is part of the replicated state
+    RESULTS_AS_INPUTS = LEVEL_0_4  #: a task takes the result or the output files of another
+    RETRY_OF_CANCELLED = LEVEL_0_4
+    SEVERAL_HOSTS = LEVEL_0_4
+    SIGNALS = LEVEL_0_4
+    STREAMS = LEVEL_0_4  #: resumable streams into a task, for shells and ports
+    TERMINALS = LEVEL_0_4
 
 
 @lru_cache(maxsize=64)

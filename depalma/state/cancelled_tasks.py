@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from depalma.model import AttemptRef
-from depalma.model.features import LEVEL_0_4
+from depalma.model.features import Capability
 from depalma.state.completions import reason_for
 
 if TYPE_CHECKING:
@@ -33,7 +33,7 @@ class CancelledTasks:
         """Cancels a batch of tasks that wait. Their records get `reason`, as `reason_for` fills it in."""
         job = self._job
         self._refs += [(job.id, job.first + position, 0) for position in positions]
-        if self._state.feature_level < LEVEL_0_4:
+        if self._state.feature_level < Capability.RETRY_OF_CANCELLED:
             for position in positions:
                 job.cancel_waiting([position], self._at, reason_for(job.first + position, reason))
             return

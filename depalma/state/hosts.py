@@ -8,10 +8,7 @@ from msgspec import Struct
 
 from depalma.model import AttemptRef, GpuLoad, HostFacts, HostState, Load
 from depalma.model.cards import ANY_CARD, Card, CardFilter
-from depalma.model.features import (
-    LEVEL_0_1,
-    LEVEL_0_4,
-)
+from depalma.model.features import LEVEL_0_1, Capability
 from depalma.model.gpu_fractions import WHOLE
 from depalma.model.health import failed_check
 from depalma.model.identity import HostIdentity
@@ -346,7 +343,9 @@ class Host:
             worker.end_call(ref, at)
             if not worker.calls:
                 self.used -= worker.slots
-                if self.feature_level < LEVEL_0_4:  # An older agent has taken over, and would never confirm its end.
+                if (
+                    self.feature_level < Capability.KEPT_WORKERS
+                ):  # An older agent has taken over, and would never confirm its end.
                     self.remove_worker(worker.name)
         else:
             self.used -= request.slots

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from depalma.model import AttemptRef, Dependency, JobSpec, Payload, Report, TaskCounts, TaskState
 from depalma.model.cards import recorded_use
 from depalma.model.environments import environment_key
-from depalma.model.features import LEVEL_0_4
+from depalma.model.features import Capability
 from depalma.model.job_changes import spec_of_attempt
 from depalma.model.jobs import Alternative, spec_as
 from depalma.model.output_tail import OutputTail
@@ -354,8 +354,8 @@ class Job:
         """Returns what a task takes at a step of the job's range of memory."""
         request = request_of(spec_as(self.spec, memory_step), self.code_index, self.request.environment)
         if self.revision:  # older agents would go on with the specification that they were sent first
-            alternatives = tuple(each._replace(feature_level=LEVEL_0_4) for each in request.alternatives)
-            request = request._replace(feature_level=LEVEL_0_4, alternatives=alternatives)
+            alternatives = tuple(each._replace(feature_level=Capability.CHUNKED_BLOBS) for each in request.alternatives)
+            request = request._replace(feature_level=Capability.CHUNKED_BLOBS, alternatives=alternatives)
         return request
 
     @property

@@ -17,7 +17,7 @@ from depalma.blobs.errors import BadBlob, UnknownBlob, Unreachable
 from depalma.blobs.shared_tasks import SharedTasks
 from depalma.model import blob_protocol as protocol
 from depalma.model.blob_protocol import Reply
-from depalma.model.features import LEVEL_0_4
+from depalma.model.features import Capability
 from depalma.model.manifests import Manifest
 from depalma.security.trust import Trust, verifying
 
@@ -46,7 +46,7 @@ class BlobLink:
 
     def welcomed(self, leader_url: str, incarnation: str, feature_level: int) -> None:
         """Connects anew: whatever has broken the main connection may have broken this one without a sign."""
-        self._blobs.cluster_takes_chunks = feature_level >= LEVEL_0_4
+        self._blobs.cluster_takes_chunks = feature_level >= Capability.CHUNKED_BLOBS
         if self._blobs.cluster_takes_chunks:
             self._url = f"{leader_url}/v1/agent/blobs?incarnation={incarnation}"
             self._welcomed.set()

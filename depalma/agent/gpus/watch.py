@@ -18,7 +18,7 @@ from depalma.agent.progress.tracker import ProgressTracker
 from depalma.agent.runner import Runner
 from depalma.model import ProcessView
 from depalma.model.cards import Card, CardUse
-from depalma.model.features import LEVEL_0_4
+from depalma.model.features import Capability
 from depalma.model.gpu_fractions import WHOLE
 from depalma.model.protocol import CardList, FromAgent, Welcome
 from depalma.monitor import boottime
@@ -57,7 +57,7 @@ class GpuWatch:
 
     def welcomed(self, welcome: Welcome) -> None:
         """Tells a leader the cards; it gives out none before."""
-        self._leader_listens, self._told = welcome.feature_level >= LEVEL_0_4, None
+        self._leader_listens, self._told = welcome.feature_level >= Capability.GPU_CARDS, None
         self._tell_cards()
 
     def _tell_cards(self) -> None:

@@ -27,7 +27,7 @@ from depalma.agent.progress.record import AttemptRecord
 from depalma.agent.runner import Runner
 from depalma.model import AttemptRef, Report
 from depalma.model.cards import GpuUse
-from depalma.model.features import LEVEL_0_1, LEVEL_0_4
+from depalma.model.features import LEVEL_0_1, Capability
 from depalma.model.in_task import REPORT_SUFFIX, report_file_name
 from depalma.model.progress import AttemptCurves, LastValues, TaskSample, thinned
 from depalma.model.protocol import AskCurves, CurvesAnswer, FromAgent, Samples
@@ -81,7 +81,7 @@ class ProgressTracker:
             for ref, running_s in running.items():
                 cost_s += self._read(ref, running_s)
                 await asyncio.sleep(0)
-            if self._has_news and self.feature_level >= LEVEL_0_4:
+            if self._has_news and self.feature_level >= Capability.PROGRESS:
                 self._has_news = False
                 self._send(Samples(tuple(self._samples())))
             if self._followed and running and boottime() >= next_measuring_s:
@@ -239,7 +239,7 @@ class ProgressTracker:
         if ref not in self._followed:
             return _NO_VALUES
         record = self._finish(ref)
-        return record.last_values if self.feature_level >= LEVEL_0_4 else _NO_VALUES
+        return record.last_values if self.feature_level >= Capability.PROGRESS else _NO_VALUES
 
     def _finish(self, ref: AttemptRef) -> AttemptRecord:
         followed = self._followed.pop(ref)

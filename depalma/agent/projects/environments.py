@@ -40,7 +40,7 @@ from depalma.errors import DepalmaError
 from depalma.files.package_files import is_reachable, this_platform
 from depalma.model import protocol
 from depalma.model.environments import ENVIRONMENT_NEED, MAX_ENVIRONMENTS, FailureKind, digest_of, user_of
-from depalma.model.features import LEVEL_0_4
+from depalma.model.features import Capability
 
 log = logging.getLogger(__name__)
 
@@ -114,7 +114,7 @@ class ProjectEnvironments:
 
     def welcomed(self, welcome: protocol.Welcome) -> None:
         """Tells a new leader what is here."""
-        self._leader_listens = welcome.feature_level >= LEVEL_0_4
+        self._leader_listens = welcome.feature_level >= Capability.PROJECTS
         self._tell_leader()
 
     def _tell_leader(self) -> None:

@@ -12,7 +12,7 @@ from depalma.api.route import Mode, Permission, Route
 from depalma.api.submission import check_digest
 from depalma.blobs.service import UnknownBlob
 from depalma.model.attachments import AttachmentsMissing, AttachmentsToSend
-from depalma.model.features import LEVEL_0_2, LEVEL_0_4
+from depalma.model.features import Capability
 from depalma.state.cluster_state import ClusterState
 
 _ASKED = BodyDecoder(AttachmentsToSend)
@@ -29,7 +29,7 @@ async def missing(api: Api, request: web.Request) -> web.StreamResponse:
             check_digest(digest, "digests")
         held = await asyncio.gather(*(_is_held(api, digest) for digest in some))
         lacking += [digest for digest, is_held in zip(some, held, strict=True) if not is_held]
-    everywhere = _agents_take_attachments(api.state) and await api.features.allows(LEVEL_0_2)
+    everywhere = _agents_take_attachments(api.state) and await api.features.allows(Capability.ATTACHMENTS)
     return api.reply(
         request, AttachmentsMissing(tuple(lacking), everywhere, blobs.limit_bytes, _all_take_chunks(api.state))
     )
@@ -51,7 +51,7 @@ async def _is_held(api: Api, digest: str) -> bool:
 def _all_take_chunks(state: ClusterState) -> bool:
     """Here a machine that is switched off counts: plain blobs work too, and it may come back without an upgrade."""
     known = (host.feature_level for host in state.hosts.values() if host.facts is not None)
-    return min([state.feature_level, *known]) >= LEVEL_0_4
+    return min([state.feature_level, *known]) >= Capability.CHUNKED_BLOBS
 
 
 def _agents_take_attachments(state: ClusterState) -> bool:

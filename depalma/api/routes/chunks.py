@@ -23,7 +23,7 @@ from depalma.blobs.uploads import Sender
 from depalma.model.attachments import AttachmentsToSend
 from depalma.model.blob_protocol import POLL_S, UploadState
 from depalma.model.digests import CHUNKED_SUFFIX, is_chunked
-from depalma.model.features import LEVEL_0_4
+from depalma.model.features import Capability
 from depalma.model.manifests import BATCH_BYTES, MAX_MANIFEST_BYTES, Bytes, Manifest, parse_numbers
 from depalma.model.protocol import HOST_HEADER
 
@@ -44,7 +44,7 @@ async def put_manifest(api: Api, request: web.Request) -> web.StreamResponse:
     """Begins or resumes an upload, and says which chunks are missing."""
     digest, blobs = chunked_digest_in(request), api.services.blobs
     manifest = await asyncio.to_thread(Manifest, bytes(await whole_body(api, request, MAX_MANIFEST_BYTES)), digest)
-    await api.features.require(LEVEL_0_4)
+    await api.features.require(Capability.CHUNKED_BLOBS)
     sender = Sender(_user(api), blobs.readers.readable(api.caller), request.headers.get(HOST_HEADER, ""))
     return await _polled(api, request, blobs.uploads.begin(manifest, sender, request.query.get("base", "")))
 

@@ -20,7 +20,7 @@ from depalma.api.routes.task_streams import require_upgrade
 from depalma.leader.exec_sessions import COME_WITHIN_S, ExecRequest
 from depalma.model import AttemptRef
 from depalma.model.exec_protocol import MAX_MESSAGE_BYTES, MAX_SIDE
-from depalma.model.features import LEVEL_0_4
+from depalma.model.features import Capability
 from depalma.model.protocol import OpenExec, OpenTerminal, OpenTunnel
 from depalma.model.views import ExecGranted
 from depalma.state.commands import CommandRejected, ExecTask
@@ -86,7 +86,7 @@ async def tunnel(api: Api, request: web.Request) -> web.StreamResponse:
     job = find_job(api, request.match_info["job"])
     wanted = await api.parsed(request, _TUNNEL)
     key = _key(request)
-    await api.features.require(LEVEL_0_4)
+    await api.features.require(Capability.STREAMS)
     ref, host = _target(api, job, wanted.task)
     if not _has_streams(api, host):
         raise Problem("rejected", f"the agent of host {host} is older than 0.4, and cannot forward ports; upgrade it")
@@ -128,7 +128,7 @@ def _target(api: Api, job: Job, task: int | None) -> tuple[AttemptRef, str]:
 
 def _has_streams(api: Api, host: str) -> bool:
     agent = api.services.sessions.by_host.get(host)
-    return agent is not None and min(agent.facts.feature_level, api.state.feature_level) >= LEVEL_0_4
+    return agent is not None and min(agent.facts.feature_level, api.state.feature_level) >= Capability.STREAMS
 
 
 def _grant(api: Api, key: str, opens: OpenExec | OpenTunnel, host: str) -> ExecGranted:

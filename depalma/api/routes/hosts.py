@@ -30,7 +30,7 @@ from depalma.api.schemas import (
 )
 from depalma.leader.change_notifier import HOSTS
 from depalma.model import HostView, LoadHistory
-from depalma.model.features import LEVEL_0_4
+from depalma.model.features import Capability
 from depalma.model.lease import outlives_agent
 from depalma.model.views import GroupView, HostLoad, HostRemoval, Processes
 from depalma.state.commands import (
@@ -85,7 +85,7 @@ def _copies_obstacle(api: Api, host: Host) -> str:
 
 
 def _outliving(api: Api, host: Host) -> int:
-    if min(api.state.feature_level, host.feature_level) < LEVEL_0_4:
+    if min(api.state.feature_level, host.feature_level) < Capability.ATTEMPT_LEASES:
         return 0
     return sum(count for job, count in host.by_job.items() if outlives_agent(api.state.jobs[job].spec))
 

@@ -20,7 +20,7 @@ from depalma.api.route import Mode, Permission, Route
 from depalma.api.routes.jobs import find_job
 from depalma.api.stream_relay import splice
 from depalma.leader.agent_session import AgentSession
-from depalma.model.features import LEVEL_0_4
+from depalma.model.features import Capability
 from depalma.model.protocol import ConnectStream, StreamClosed
 from depalma.model.stream_protocol import COMMAND_PATIENCE_S, MAX_PATIENCE_S
 
@@ -72,7 +72,7 @@ def _agent(api: Api, name: str) -> AgentSession:
     agent, host = api.services.sessions.by_host.get(name), api.state.hosts.get(name)
     if agent is None and host is not None and host.state in ("up", "suspect"):
         raise _away(name)
-    if agent is None or agent.facts.feature_level < LEVEL_0_4:
+    if agent is None or agent.facts.feature_level < Capability.STREAMS:
         raise _gone()
     return agent
 

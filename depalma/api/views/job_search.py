@@ -23,7 +23,7 @@ from depalma.event_loop import in_slices
 from depalma.jobarchive.archive import ArchivePaused
 from depalma.jobarchive.matches import ArchivedMatches
 from depalma.model import JobView
-from depalma.model.features import LEVEL_0_4
+from depalma.model.features import Capability
 from depalma.model.job_views import BulkAction, BulkOutcome, JobsFound
 from depalma.state.commands import (
     AnyCommand,
@@ -160,7 +160,7 @@ async def _act(api: Api, wanted: BulkAction, request_id: str, jobs: list[int]) -
 def _reruns_cancelled(api: Api, wanted: BulkAction) -> bool:
     """Only a search for cancelled jobs retries them: one for a tag must not undo cancellations."""
     asks_for_them = wanted.action == "retry" and "cancelled" in states_of(wanted.search, STATES)
-    return asks_for_them and api.state.feature_level >= LEVEL_0_4
+    return asks_for_them and api.state.feature_level >= Capability.RETRY_OF_CANCELLED
 
 
 def _possible(api: Api, wanted: BulkAction, jobs: list[int]) -> tuple[int, ...]:

@@ -11,7 +11,7 @@ from depalma.ctl.render.text_format import count
 from depalma.ctl.selftest import checks
 from depalma.ctl.selftest.context import Failed, Result, Selftest, only_task
 from depalma.ctl.selftest.daemons import Daemons
-from depalma.model.features import LEVEL_0_1, LEVEL_0_4, level_of_release
+from depalma.model.features import LEVEL_0_1, Capability, level_of_release
 
 _STAY = "exec sleep 86400"
 BESIDE_FIRST = 42
@@ -99,7 +99,7 @@ def _ends_with_agent(test: Selftest, host: str) -> dict[str, float]:
     """Returns the option that keeps the next agent from taking a command over; releases before 0.4 need none."""
     cluster_level = test.client.get("/v1/masters").get("feature_level", LEVEL_0_1)
     agent_level = level_of_release(test.client.host(host).version)
-    return {"survive_s": 0.0} if min(cluster_level, agent_level) >= LEVEL_0_4 else {}
+    return {"survive_s": 0.0} if min(cluster_level, agent_level) >= Capability.ATTEMPT_LEASES else {}
 
 
 def _second_attempt(test: Selftest, job: JobHandle, host: str) -> str:

@@ -9,7 +9,7 @@ from typing import Any
 from depalma.ctl.session import CliSession
 from depalma.ctl.slurm import notation
 from depalma.errors import Rejected
-from depalma.model.features import LEVEL_0_4, level_of_release
+from depalma.model.features import Capability, level_of_release
 
 #: The partition of all hosts, and of jobs that name none.
 DEFAULT_PARTITION = "all"
@@ -51,15 +51,19 @@ class Lab:
     def sends_signals(self) -> bool:
         """Whether the masters and all hosts that may get a job can warn it by a signal."""
         versions = [host["version"] for host in self.hosts if host["version"] and host["state"] not in ("lost", "down")]
-        return all(level_of_release(version) >= LEVEL_0_4 for version in versions) and self.has_level_0_4
+        return all(level_of_release(version) >= Capability.SEVERAL_HOSTS for version in versions) and self.has_level_0_4
 
     def can_be_node(self, host: View) -> bool:
         """Returns whether a host can take part in a job with several nodes, now or when it is back."""
-        return bool(host["version"]) and level_of_release(host["version"]) >= LEVEL_0_4 and self.has_level_0_4
+        return (
+            bool(host["version"])
+            and level_of_release(host["version"]) >= Capability.SEVERAL_HOSTS
+            and self.has_level_0_4
+        )
 
     @cached_property
     def has_level_0_4(self) -> bool:
-        return bool(self.session.get("/v1/masters").get("feature_level", 0) >= LEVEL_0_4)
+        return bool(self.session.get("/v1/masters").get("feature_level", 0) >= Capability.SEVERAL_HOSTS)
 
     def act_on_running(self, action: str, tasks: Sequence[View], **fields: str) -> None:
         """Asks for `signal` or `requeue` of tasks. Errors: Rejected."""

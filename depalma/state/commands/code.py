@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from depalma.model.features import LEVEL_0_4
+from depalma.model.features import Capability
 from depalma.state.commands.base import Command
 
 
@@ -37,7 +37,7 @@ class AppendCode(Command, frozen=True, tag="code.append"):
 
     def needed_level(self) -> int:
         """See `Command`."""
-        return LEVEL_0_4 if self.chunked else self.since
+        return Capability.CHUNKED_BLOBS if self.chunked else self.since
 
 
 class AckCode(Command, frozen=True, tag="code.ack"):

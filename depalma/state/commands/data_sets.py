@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from depalma.model import Payload
-from depalma.model.features import LEVEL_0_4
+from depalma.model.features import Capability
 from depalma.state.commands.base import Command
 
 
 class AddDataSet(Command, frozen=True, tag="data.add"):
     """Makes a stored tree the next version of a data set, unless it is the newest already. Answers Applied(version)."""
 
-    since = LEVEL_0_4
+    since = Capability.DATA_SETS
 
     request: str
     name: str
@@ -26,7 +26,7 @@ class AddDataSet(Command, frozen=True, tag="data.add"):
 class RemoveDataSet(Command, frozen=True, tag="data.remove"):
     """Removes a data set. Jobs and schedules keep the versions that they have."""
 
-    since = LEVEL_0_4
+    since = Capability.DATA_SETS
 
     request: str
     name: str

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from depalma.model.features import LEVEL_0_4
+from depalma.model.features import Capability
 from depalma.state.commands.base import Command
 
 
 class NoteEnvironments(Command, frozen=True, tag="host.note_environments"):
     """All environments that a host has, and that it is installing, by their keys (model/environments.py)."""
 
-    since = LEVEL_0_4
+    since = Capability.PROJECTS
 
     host: str
     incarnation: str
@@ -21,7 +21,7 @@ class NoteEnvironments(Command, frozen=True, tag="host.note_environments"):
 class FailQueuedTasks(Command, frozen=True, tag="task.fail_queued"):
     """Fails the tasks that these jobs have in the queue, without an attempt or a retry: no host can run them."""
 
-    since = LEVEL_0_4
+    since = Capability.PROJECTS
 
     jobs: tuple[int, ...]
     error: str

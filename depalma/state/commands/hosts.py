@@ -8,10 +8,7 @@ import msgspec
 
 from depalma.model import AttemptRef, HostFacts
 from depalma.model.cards import Card
-from depalma.model.features import (
-    LEVEL_0_2,
-    LEVEL_0_4,
-)
+from depalma.model.features import Capability
 from depalma.state.commands.base import Command
 
 
@@ -74,7 +71,7 @@ class HostLost(Command, frozen=True, tag="host.lost"):
 class ExtendLeases(Command, frozen=True, tag="task.extend_leases"):
     """These attempts may go on for so many seconds after their host's last heartbeat."""
 
-    since = LEVEL_0_4
+    since = Capability.ATTEMPT_LEASES
 
     host: str
     incarnation: str
@@ -85,7 +82,7 @@ class ExtendLeases(Command, frozen=True, tag="task.extend_leases"):
 class LoseAttempts(Command, frozen=True, tag="task.lose"):
     """These attempts are dead and run elsewhere, while others of their host may still live."""
 
-    since = LEVEL_0_4
+    since = Capability.ATTEMPT_LEASES
 
     host: str
     incarnation: str
@@ -135,13 +132,13 @@ class DrainHost(Command, frozen=True, tag="host.drain"):
 
     def needed_level(self) -> int:
         """See `Command`."""
-        return LEVEL_0_4 if self.awaits_copies else self.since
+        return Capability.COPIES_ON_HOSTS if self.awaits_copies else self.since
 
 
 class NoteCopies(Command, frozen=True, tag="host.note_copies"):
     """No data depends any more on a host whose drain began at `drain_at`."""
 
-    since: ClassVar[int] = LEVEL_0_4
+    since: ClassVar[int] = Capability.COPIES_ON_HOSTS
 
     host: str
     drain_at: float
@@ -169,7 +166,7 @@ class SetOwner(Command, frozen=True, tag="host.set_owner"):
 
     def needed_level(self) -> int:
         """See `Command`. Among the changes, `keep_gpus` names the cards that are kept out."""
-        return LEVEL_0_4 if "keep_gpus" in self.changes else self.since
+        return Capability.GPU_CARDS if "keep_gpus" in self.changes else self.since
 
 
 class NoteOwner(Command, frozen=True, tag="host.note_owner"):
@@ -186,7 +183,7 @@ class NoteOwner(Command, frozen=True, tag="host.note_owner"):
 class NoteCards(Command, frozen=True, tag="host.note_cards"):
     """All GPUs that the agent of a host has found."""
 
-    since = LEVEL_0_4
+    since = Capability.GPU_CARDS
 
     host: str
     incarnation: str
@@ -218,7 +215,7 @@ class RevokeHost(Command, frozen=True, tag="host.revoke"):
     """Ends the credentials of a host for good, and removes it by force if it is there. `token_hash`: of the agents'
     common token, if that ends too. Answers Applied(1 if it did)."""
 
-    since = LEVEL_0_2
+    since = Capability.HOST_REVOCATION
 
     request: str
     host: str

@@ -3,10 +3,7 @@
 from __future__ import annotations
 
 from depalma.model import JobSpec, Payload
-from depalma.model.features import (
-    LEVEL_0_2,
-    LEVEL_0_4,
-)
+from depalma.model.features import Capability
 from depalma.model.job_changes import JobChanges
 from depalma.model.jobs import spec_level
 from depalma.model.sources import SourceGroup
@@ -50,7 +47,7 @@ class AddTasks(Command, frozen=True, tag="job.add_tasks"):
 
     def needed_level(self) -> int:
         """See `Command`."""
-        return LEVEL_0_4 if self.sources else self.since
+        return Capability.RESULTS_AS_INPUTS if self.sources else self.since
 
 
 class CloseJob(Command, frozen=True, tag="job.close"):
@@ -113,14 +110,14 @@ class RetryJobs(Command, frozen=True, tag="job.retry"):
 
     def needed_level(self) -> int:
         """See `Command`."""
-        return LEVEL_0_4 if self.changes or self.cancelled else self.since
+        return Capability.JOB_CHANGES if self.changes or self.cancelled else self.since
 
 
 class RetryWithDependents(RetryJobs, frozen=True, tag="job.retry_with_dependents"):
     """Also lets the jobs and tasks wait again that were cancelled because these had failed. It is a kind of its own, so
     that logs of earlier releases give the state that they gave."""
 
-    since = LEVEL_0_2
+    since = Capability.RETRY_OF_DEPENDENTS
 
 
 class SetJobs(Command, frozen=True, tag="job.set"):
@@ -138,7 +135,7 @@ class SetJobs(Command, frozen=True, tag="job.set"):
 
     def needed_level(self) -> int:
         """See `Command`."""
-        return LEVEL_0_4 if self.changes else self.since
+        return Capability.JOB_CHANGES if self.changes else self.since
 
 
 class CancelJobs(Command, frozen=True, tag="job.cancel"):
@@ -154,7 +151,7 @@ class CancelTasks(Command, frozen=True, tag="task.cancel"):
     """The same for single tasks, each with its gang. Answers Applied(places in `tasks` of those that had ended): the
     answer is kept for an hour, and these are few."""
 
-    since = LEVEL_0_2
+    since = Capability.TASK_CANCELLATION
 
     request: str
     tasks: tuple[tuple[int, int], ...]  #: job and index

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 from depalma.model import MasterAddress
-from depalma.model.features import (
-    LEVEL_0_4,
-)
+from depalma.model.features import Capability
 from depalma.state.commands.base import Command
 
 
@@ -21,7 +19,7 @@ class ChangeMasters(Command, frozen=True, tag="master.change"):
 class RaiseFeatureLevel(Command, frozen=True, tag="cluster.raise_level"):
     """All of `masters` have said that they have this level. Refused if the cluster has another master by now."""
 
-    since = LEVEL_0_4
+    since = Capability.RECORDED_LEVEL
 
     level: int
     masters: tuple[str, ...]

@@ -6,10 +6,7 @@ import msgspec
 
 from depalma.model import AttemptRef, Report
 from depalma.model.checkpoints import Checkpoint
-from depalma.model.features import (
-    LEVEL_0_2,
-    LEVEL_0_4,
-)
+from depalma.model.features import Capability
 from depalma.state.commands.base import Command
 
 
@@ -45,7 +42,7 @@ class AssignNested(Command, frozen=True, tag="task.assign_nested"):
     """An assignment for which limits and quotas of slots do not count the tasks that wait for their own tasks.
     Proposed only while one of these is under a limit or a quota, and all masters know it."""
 
-    since = LEVEL_0_2
+    since = Capability.NESTED_TASKS
 
     assignment: AssignTasks | AssignGang
     at: float
@@ -87,7 +84,7 @@ class CommitCheckpoint(Command, frozen=True, tag="task.checkpoint"):
     """Records a checkpoint whose archive a majority has. Refused unless the attempt with this fence lives on the host.
     Repeating it changes nothing."""
 
-    since = LEVEL_0_4
+    since = Capability.CHECKPOINTS
 
     host: str
     attempt: AttemptRef
@@ -100,7 +97,7 @@ class RecomputeResult(Command, frozen=True, tag="task.recompute"):
     """The result of this attempt was only on its host, and is lost: the task runs again. Repeating it changes
     nothing."""
 
-    since = LEVEL_0_4
+    since = Capability.RESULTS_AS_INPUTS
 
     attempt: AttemptRef
     at: float
@@ -110,7 +107,7 @@ class RequeueTasks(Command, frozen=True, tag="task.requeue"):
     """These tasks of a job (None: all) are to be ended and queued again if they are on a host, at no cost in retries.
     Answers Applied(how many are)."""
 
-    since = LEVEL_0_4
+    since = Capability.CHECKPOINTS
 
     request: str
     job: int
@@ -122,7 +119,7 @@ class RequeueTasks(Command, frozen=True, tag="task.requeue"):
 class RetireWorkers(Command, frozen=True, tag="worker.retire"):
     """Those of these kept workers that are idle get no more calls. They keep what they hold until they are released."""
 
-    since = LEVEL_0_4
+    since = Capability.KEPT_WORKERS
 
     host: str
     workers: tuple[AttemptRef, ...]
@@ -132,7 +129,7 @@ class RetireWorkers(Command, frozen=True, tag="worker.retire"):
 class ReleaseWorkers(Command, frozen=True, tag="worker.release"):
     """The agent has confirmed that no process of these retired workers is left."""
 
-    since = LEVEL_0_4
+    since = Capability.KEPT_WORKERS
 
     host: str
     workers: tuple[AttemptRef, ...]

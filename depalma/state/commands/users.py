@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-from depalma.model.features import (
-    LEVEL_0_2,
-)
+from depalma.model.features import Capability
 from depalma.state.commands.base import Command
 
 
 class AddUser(Command, frozen=True, tag="user.add"):
     """Adds a user with a first token. Answers Applied(the token's id, as a number)."""
 
-    since = LEVEL_0_2
+    since = Capability.USERS
 
     request: str
     name: str
@@ -26,7 +24,7 @@ class AddUser(Command, frozen=True, tag="user.add"):
 class SetUser(Command, frozen=True, tag="user.set"):
     """Changes what is given; None leaves as it is."""
 
-    since = LEVEL_0_2
+    since = Capability.USERS
 
     request: str
     name: str
@@ -38,7 +36,7 @@ class SetUser(Command, frozen=True, tag="user.set"):
 class RemoveUser(Command, frozen=True, tag="user.remove"):
     """Removes a user with all tokens. Jobs and schedules stay."""
 
-    since = LEVEL_0_2
+    since = Capability.USERS
 
     request: str
     name: str
@@ -48,7 +46,7 @@ class RemoveUser(Command, frozen=True, tag="user.remove"):
 class AddToken(Command, frozen=True, tag="user.token"):
     """Gives a user a further token. Answers Applied(its id, as a number)."""
 
-    since = LEVEL_0_2
+    since = Capability.USERS
 
     request: str
     name: str
@@ -61,7 +59,7 @@ class AddToken(Command, frozen=True, tag="user.token"):
 class RevokeTokens(Command, frozen=True, tag="user.revoke"):
     """Ends one token of a user, or all. Answers Applied(their ids, as numbers)."""
 
-    since = LEVEL_0_2
+    since = Capability.USERS
 
     request: str
     name: str
@@ -72,7 +70,7 @@ class RevokeTokens(Command, frozen=True, tag="user.revoke"):
 class NoteTokenUses(Command, frozen=True, tag="user.note_uses"):
     """When tokens were last used, by id. Unknown ones are skipped."""
 
-    since = LEVEL_0_2
+    since = Capability.USERS
 
     uses: dict[str, float]
     at: float
@@ -81,7 +79,7 @@ class NoteTokenUses(Command, frozen=True, tag="user.note_uses"):
 class SetHostUser(Command, frozen=True, tag="host.set_person"):
     """Says whose workstation a host is; empty = nobody's."""
 
-    since = LEVEL_0_2
+    since = Capability.USERS
 
     request: str
     host: str
@@ -92,7 +90,7 @@ class SetHostUser(Command, frozen=True, tag="host.set_person"):
 class PauseHost(Command, frozen=True, tag="host.pause"):
     """The host evicts its tasks as if its owner were there, until a time or until UnpauseHost."""
 
-    since = LEVEL_0_2
+    since = Capability.USERS
 
     request: str
     host: str
@@ -104,7 +102,7 @@ class PauseHost(Command, frozen=True, tag="host.pause"):
 class UnpauseHost(Command, frozen=True, tag="host.unpause"):
     """Ends PauseHost."""
 
-    since = LEVEL_0_2
+    since = Capability.USERS
 
     request: str
     host: str

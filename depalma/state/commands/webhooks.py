@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from depalma.model.features import (
-    LEVEL_0_2,
-)
+from depalma.model.features import Capability
 from depalma.state.commands.base import Command
 
 
@@ -83,6 +81,6 @@ class DeliverWebhooks(Command, frozen=True, tag="webhook.deliver"):
 class QueueMail(Command, frozen=True, tag="mail.queue"):
     """From now on, the mail that jobs ask for is collected; warnings of time limits that are due by `at` are queued."""
 
-    since = LEVEL_0_2
+    since = Capability.MAIL
 
     at: float

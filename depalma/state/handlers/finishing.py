@@ -12,7 +12,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from depalma.model import AttemptRef, Report
-from depalma.model.features import LEVEL_0_4
+from depalma.model.features import Capability
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import Applied, CommandRejected, FinishOutcome, FinishTasks
 from depalma.state.event_log import MOVED, RETURNED
@@ -153,7 +153,9 @@ def _decide(state: ClusterState, job: Job, attempt: Attempt, report: Report) -> 
     if outcome == "moved":
         again = job.spec.restartable and not cancelled
         return _Decision(CANCELLED if cancelled else LOST, again, False, outcome)
-    if outcome == "lost" and state.feature_level >= LEVEL_0_4:  # its lease ended while others of its host went on
+    if (
+        outcome == "lost" and state.feature_level >= Capability.ATTEMPT_LEASES
+    ):  # its lease ended while others of its host went on
         again = job.spec.restartable and not cancelled and _may_retry(job, report.task, LOST, None)
         return _Decision(CANCELLED if cancelled else LOST, again, True, outcome)
     lacked_memory = report.error_code == "memory_limit" and not cancelled

@@ -6,7 +6,7 @@ or replaced it is over for good, and nothing that it still says counts.
 
 from __future__ import annotations
 
-from depalma.model.features import LEVEL_0_4
+from depalma.model.features import Capability
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AddHost, Applied, CommandRejected, HostLost, HostRecovered, HostSuspect, HostUp
 from depalma.state.event_log import Detail
@@ -100,7 +100,7 @@ def host_up(state: ClusterState, command: HostUp) -> Steps[Applied | CommandReje
     if host.state != "up":
         host.set_state("up", "", command.at)
     is_first_agent = not state.term and all(each.facts is None for each in state.hosts.values())
-    if is_first_agent and command.facts.feature_level >= LEVEL_0_4:
+    if is_first_agent and command.facts.feature_level >= Capability.GPU_CARDS:
         state.hides_gpus = True
     host.facts = command.facts
     if not command.facts.finds_cards:

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from depalma.model import JobSpec
-from depalma.model.features import LEVEL_0_4
+from depalma.model.features import Capability
 from depalma.model.job_changes import MAX_EARLIER_REQUESTS, changed_spec, requests_of
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import CommandRejected
@@ -34,7 +34,7 @@ def change_problem(state: ClusterState, job: Job, changes: dict[str, Any], at: f
         return CommandRejected("bad_field", f"job {job.id} {why}, so its resources cannot be changed; {advice}")
     if _concerns_agents(job, spec):
         for name in sorted({attempt.host for attempt in job.running.values()}):
-            if state.hosts[name].feature_level < LEVEL_0_4:
+            if state.hosts[name].feature_level < Capability.JOB_CHANGES:
                 message = f"job {job.id} runs on {name}, whose agent cannot change jobs; upgrade it to 0.4 or newer"
                 return CommandRejected("host_too_old", message)
     return None

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from depalma.model import AttemptRef
-from depalma.model.features import LEVEL_0_4
+from depalma.model.features import Capability
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import Applied, CommandRejected, ReleaseWorkers, RetireWorkers
 from depalma.state.handlers.host_lifecycle import unknown_host
@@ -14,7 +14,7 @@ from depalma.state.kept_workers import KeptWorker
 
 def open_worker(state: ClusterState, host: Host, job: Job, ref: AttemptRef, attempt: Attempt) -> None:
     """Gives a new worker what a new attempt of a pool has got. Earlier releases run it in a process of its own."""
-    if min(state.feature_level, host.feature_level) < LEVEL_0_4:
+    if min(state.feature_level, host.feature_level) < Capability.KEPT_WORKERS:
         return
     request, at = job.request.sized(attempt.gpu_parts), attempt.assigned_at
     claim = request.slots, request.needs, attempt.gpus, attempt.gpu_parts
@@ -25,7 +25,12 @@ def open_worker(state: ClusterState, host: Host, job: Job, ref: AttemptRef, atte
 def join_worker(host: Host, name: AttemptRef, job: Job, attempt: Attempt) -> bool:
     """Makes a new attempt a call of a worker. Returns False if that takes none of this job."""
     worker = host.workers.get(name)
-    if worker is None or worker.retiring or worker.pool != job.request.pool or host.feature_level < LEVEL_0_4:
+    if (
+        worker is None
+        or worker.retiring
+        or worker.pool != job.request.pool
+        or host.feature_level < Capability.KEPT_WORKERS
+    ):
         return False
     attempt.worker, attempt.gpus, attempt.gpu_parts = name, worker.gpus, worker.gpu_parts
     worker.job = job.id
