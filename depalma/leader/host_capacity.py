@@ -103,10 +103,8 @@ class HostCapacity:
         if not (session.load.gpus or session.health.problems or session.awaits_cards):
             return ()
         state = self._context.state
-        host, is_unknown = (
-            state.hosts[session.host],
-            session.awaits_cards and state.feature_level >= Capability.GPU_CARDS,
-        )
+        host = state.hosts[session.host]
+        is_unknown = session.awaits_cards and state.feature_level >= Capability.GPU_CARDS
         if is_unknown or any(problem.check == "gpu" for problem in session.health.problems):
             return tuple(host.offered_gpus)
         free = self._free_gpus(session, now)

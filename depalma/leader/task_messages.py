@@ -159,7 +159,7 @@ class TaskMessages:
         self._send(session, templates, live)
 
     def _send(self, session: AgentSession, templates: dict[int, JobTemplate], tasks: list[Assignment]) -> None:
-        if session.facts.feature_level < Capability.JOB_CHANGES:
+        if session.facts.feature_level < Capability.CHUNKED_BLOBS:
             tasks = self._without_unreadable(session, tasks)
         # The state would allow these too, but only after a scan of their jobs.
         for digest in blobs_named([template.spec for template in templates.values()], tasks):

@@ -37,6 +37,7 @@ class Capability:
 
     ATTEMPT_LEASES = LEVEL_0_4  #: each attempt has a lease of its own, and a command can outlive its agent
     BLOB_PERMISSIONS = LEVEL_0_4  #: knowing a digest is not enough to read a blob
+    CANCELLATION_IN_BATCHES = LEVEL_0_4  #: waiting tasks that are cancelled together share their records
     CHECKPOINTS = LEVEL_0_4
     CHUNKED_BLOBS = LEVEL_0_4
     COPIES_ON_HOSTS = LEVEL_0_4  #: hosts hold the blobs for which the masters have no room

@@ -33,7 +33,7 @@ class CancelledTasks:
         """Cancels a batch of tasks that wait. Their records get `reason`, as `reason_for` fills it in."""
         job = self._job
         self._refs += [(job.id, job.first + position, 0) for position in positions]
-        if self._state.feature_level < Capability.RETRY_OF_CANCELLED:
+        if self._state.feature_level < Capability.CANCELLATION_IN_BATCHES:
             for position in positions:
                 job.cancel_waiting([position], self._at, reason_for(job.first + position, reason))
             return

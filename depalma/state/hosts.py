@@ -343,9 +343,8 @@ class Host:
             worker.end_call(ref, at)
             if not worker.calls:
                 self.used -= worker.slots
-                if (
-                    self.feature_level < Capability.KEPT_WORKERS
-                ):  # An older agent has taken over, and would never confirm its end.
+                if self.feature_level < Capability.KEPT_WORKERS:
+                    # An older agent has taken over, and would never confirm its end.
                     self.remove_worker(worker.name)
         else:
             self.used -= request.slots

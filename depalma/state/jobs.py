@@ -354,8 +354,8 @@ class Job:
         """Returns what a task takes at a step of the job's range of memory."""
         request = request_of(spec_as(self.spec, memory_step), self.code_index, self.request.environment)
         if self.revision:  # older agents would go on with the specification that they were sent first
-            alternatives = tuple(each._replace(feature_level=Capability.CHUNKED_BLOBS) for each in request.alternatives)
-            request = request._replace(feature_level=Capability.CHUNKED_BLOBS, alternatives=alternatives)
+            alternatives = tuple(each._replace(feature_level=Capability.JOB_CHANGES) for each in request.alternatives)
+            request = request._replace(feature_level=Capability.JOB_CHANGES, alternatives=alternatives)
         return request
 
     @property

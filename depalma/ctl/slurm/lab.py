@@ -51,19 +51,15 @@ class Lab:
     def sends_signals(self) -> bool:
         """Whether the masters and all hosts that may get a job can warn it by a signal."""
         versions = [host["version"] for host in self.hosts if host["version"] and host["state"] not in ("lost", "down")]
-        return all(level_of_release(version) >= Capability.SEVERAL_HOSTS for version in versions) and self.has_level_0_4
+        return min([self.feature_level, *map(level_of_release, versions)]) >= Capability.SIGNALS
 
     def can_be_node(self, host: View) -> bool:
         """Returns whether a host can take part in a job with several nodes, now or when it is back."""
-        return (
-            bool(host["version"])
-            and level_of_release(host["version"]) >= Capability.SEVERAL_HOSTS
-            and self.has_level_0_4
-        )
+        return min(self.feature_level, level_of_release(host["version"])) >= Capability.SEVERAL_HOSTS
 
     @cached_property
-    def has_level_0_4(self) -> bool:
-        return bool(self.session.get("/v1/masters").get("feature_level", 0) >= Capability.SEVERAL_HOSTS)
+    def feature_level(self) -> int:
+        return int(self.session.get("/v1/masters").get("feature_level", 0))
 
     def act_on_running(self, action: str, tasks: Sequence[View], **fields: str) -> None:
         """Asks for `signal` or `requeue` of tasks. Errors: Rejected."""

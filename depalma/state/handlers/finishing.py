@@ -153,9 +153,8 @@ def _decide(state: ClusterState, job: Job, attempt: Attempt, report: Report) -> 
     if outcome == "moved":
         again = job.spec.restartable and not cancelled
         return _Decision(CANCELLED if cancelled else LOST, again, False, outcome)
-    if (
-        outcome == "lost" and state.feature_level >= Capability.ATTEMPT_LEASES
-    ):  # its lease ended while others of its host went on
+    if outcome == "lost" and state.feature_level >= Capability.ATTEMPT_LEASES:
+        # The lease of this attempt ended, while other attempts on its host went on.
         again = job.spec.restartable and not cancelled and _may_retry(job, report.task, LOST, None)
         return _Decision(CANCELLED if cancelled else LOST, again, True, outcome)
     lacked_memory = report.error_code == "memory_limit" and not cancelled
