@@ -523,7 +523,7 @@ class Agent:
             ev.Signal: lambda a: self._runner.tell_monitor("signal_task", a.attempt, a.name),
             ev.LetSave: lambda a: self._runner.tell_monitor("let_save", a.attempt, None),
             ev.StartWorker: lambda a: self._runner.start_worker(
-                a.worker, a.key, self._code_reconciler.sync.folder.digest(a.key.code_index), a.limits
+                a.worker, a.key, self._code_reconciler.sync.directory.digest(a.key.code_index), a.limits
             ),
             ev.SendTasks: lambda a: self._runner.send_tasks(a.worker, self._output_retention.noted(a.attempts)),
             ev.Recall: lambda a: self._runner.recall(a.executor),

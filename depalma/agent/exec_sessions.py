@@ -365,7 +365,7 @@ class ExecSessions:
         words = [os.fsencode(word) for word in self._command(frame, attempt)]
         cwd = start_directory(attempt.job.spec, directory) or directory
         isolated = attempt.worker_key is not None and attempt.worker_key.isolated
-        self._runner.tell_environment(attempt.job, attempt.job.template.person)
+        self._runner.tell_environment(attempt.job, attempt.job.template.proven_user)
         sizes = LARGE if has_stream else SMALL
         session = ExecSession(frame.session, next(self._keys), ref, self._send_frame, sizes, tty=frame.tty)
         session.marker = marker
@@ -383,7 +383,7 @@ class ExecSessions:
         """Returns the monitor's key for the process of an attempt, its scratch directory, and the marker file of its
         worker; None if it has no process now."""
         runner = self._runner
-        directory = runner.directories.of(self._core.attempts[ref].job.template.person).path
+        directory = runner.directories.of(self._core.attempts[ref].job.template.proven_user).path
         slot = runner.command_slot(ref)
         if slot is not None:
             return runner.commands[ref].key, f"{directory}/scratch/{slot}", ""
@@ -409,7 +409,7 @@ class ExecSessions:
 
     def _command(self, frame: OpenExec, attempt: LocalAttempt) -> tuple[str, ...]:
         if isinstance(frame, OpenTerminal):
-            directory = self._runner.directories.of(attempt.job.template.person).path
+            directory = self._runner.directories.of(attempt.job.template.proven_user).path
             return viewer(directory, self._runner.commands[attempt.ref].slot)
         if frame.argv == SSH_SERVER:
             return server_command()

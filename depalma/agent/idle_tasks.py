@@ -99,7 +99,7 @@ class IdleTasks:
 
 
 def _has_limit(attempt: ev.LocalAttempt) -> bool:
-    """In a job on several hosts, people work on the first. The end of any other task would take that one along."""
+    """In a job on several hosts, users work on the first. The end of any other task would take that one along."""
     spec = attempt.job.spec
     return bool(spec.idle_s) and (not spec.hosts or attempt.rank == 0)
 

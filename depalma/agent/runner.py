@@ -32,7 +32,7 @@ from depalma.agent.core.events import (
 from depalma.agent.core.worker_key import WorkerKey, environment_of
 from depalma.agent.files import project_source
 from depalma.agent.files.agent_directory import OutputFiles, cut, empty_directory
-from depalma.agent.files.scratch_meter import Folders, ScratchMeter
+from depalma.agent.files.scratch_meter import ScratchDirectories, ScratchMeter
 from depalma.agent.files.staging import name_of as name_of_attempt
 from depalma.agent.host.host_facts import printable
 from depalma.agent.inheritance import Inheritance
@@ -119,7 +119,7 @@ class Runner:
         self.output_limit_bytes = output_limit_bytes
         self.result_limit_bytes = result_limit_bytes
         self.output = OutputFiles(root)
-        at_work = {each.command.template.person for each in inheritance.commands} if inheritance else ()
+        at_work = {each.command.template.proven_user for each in inheritance.commands} if inheritance else ()
         self.directories = TaskDirectories(root, users_only=users_only, at_work=at_work)
         self.scratch_meter = ScratchMeter(self._scratch_directories)
         self.environment_of: Callable[[int], Path | None] = lambda code_index: None  #: virtual environments
@@ -189,16 +189,16 @@ class Runner:
         variables = {
             "PYTHONUNBUFFERED": "1",  # or what it prints comes at its end, and never if it is killed
             **environment_of(job.spec),
-            **self.project_runtime.variables(job.spec, job.template.person),
+            **self.project_runtime.variables(job.spec, job.template.proven_user),
             "DEPALMA_JOB_ID": str(job.id),
             JOB_USER: job.spec.user,
             AGENT_SOCKET: self.socket_name,
-            REPORT_DIRECTORY: f"{self.directories.of(job.template.person).path}/spool",
+            REPORT_DIRECTORY: f"{self.directories.of(job.template.proven_user).path}/spool",
             "DEPALMA_CPUS": f"{job.spec.cpus:g}",
             "DEPALMA_CODE_INDEX": str(job.code_index),
             "DEPALMA_CODE_DIR": self.code_dir(job.code_index),
         }
-        return project_source.with_project(variables, job.spec, self.root, job.template.person)
+        return project_source.with_project(variables, job.spec, self.root, job.template.proven_user)
 
     def task_variables(self, attempt: LocalAttempt, scratch: str) -> dict[bytes, bytes]:
         """Returns the variables of a command, or of what a user runs in a task, that differ from task to task."""
@@ -214,7 +214,7 @@ class Runner:
         queue = self.queues.setdefault(slot, CommandQueue(executor))
         queue.executor = executor
         for attempt in attempts:
-            job, user = attempt.job, attempt.job.template.person
+            job, user = attempt.job, attempt.job.template.proven_user
             try:
                 directory = self.directories.prepare(user)
                 directory.hand_over(attempt)
@@ -250,7 +250,7 @@ class Runner:
                 inputs,
                 keep_scratch,
                 stdin,
-                person=user,
+                user=user,
                 report_file=f"{directory.path}/spool/{report_file_name(attempt.ref)}",
             )
             self.link.send(("spawn", *request))
@@ -295,7 +295,7 @@ class Runner:
             before = variables.get("PYTHONPATH", os.environ.get("PYTHONPATH", ""))
             variables["PYTHONPATH"] = os.pathsep.join(filter(None, [self.code_dir(job.code_index), before]))
             environment = self.environment_of(job.code_index)
-            if environment is not None and not python_of(job.spec, authenticated=bool(job.template.person)):
+            if environment is not None and not python_of(job.spec, authenticated=bool(job.template.proven_user)):
                 path = variables.get("PATH") or os.environ.get("PATH", os.defpath)
                 variables = {**variables, "VIRTUAL_ENV": str(environment), "PATH": f"{environment}/bin:{path}"}
         if job.spec.checkpoint:  # for `depalmactl checkpoint`; last, so that it hides none of the host's programs
@@ -320,7 +320,7 @@ class Runner:
     def _target(self, wanted: str, attempt: LocalAttempt, ending: str) -> str:
         job, task, count = attempt.ref
         if not wanted:
-            return f"{self.directories.of(attempt.job.template.person).path}/output/{job}/{task}.{count}{ending}"
+            return f"{self.directories.of(attempt.job.template.proven_user).path}/output/{job}/{task}.{count}{ending}"
         return ">" + wanted.replace("%j", str(job)).replace("%t", str(task)).replace("%a", str(count))
 
     def stop_command(self, ref: AttemptRef, grace_s: float) -> None:
@@ -333,7 +333,7 @@ class Runner:
         if command is None:
             return None
         self.queues[command.slot].refs.pop(ref, None)
-        self.directories.of(command.attempt.job.template.person).collect(
+        self.directories.of(command.attempt.job.template.proven_user).collect(
             ref, "", wrote=end.wrote, left_files=end.left_files
         )
         code, error = os.waitstatus_to_exitcode(end.status), printable(end.error)
@@ -350,7 +350,7 @@ class Runner:
         error_code = end.error_code
         if end.was_still_saving and command.attempt.job.spec.checkpoint:
             error_code = error_code or STILL_SAVING
-        return msgspec.structs.replace(report, error_code=error_code, usage=end.usage, folder=directory)
+        return msgspec.structs.replace(report, error_code=error_code, usage=end.usage, directory=directory)
 
     def _fail(self, attempt: LocalAttempt, problem: str) -> None:
         now = time.time()
@@ -378,14 +378,14 @@ class Runner:
     def start_worker(self, number: int, worker_key: WorkerKey, code_digest: str, limits: JobSpec | None = None) -> None:
         """Starts a worker process; a kept one under the limits of a job."""
         handle = self.workers[number] = WorkerHandle(number, worker_key, code_digest)
-        self.tell_environment(None, worker_key.person)
+        self.tell_environment(None, worker_key.proven_user)
         handle.key = self._new_key(handle)
         # After a cut-off the numbers begin again.
-        self.directories.of(worker_key.person).collect_slot(f"w{number}")
+        self.directories.of(worker_key.proven_user).collect_slot(f"w{number}")
         self.output.salvage(f"w{number}", None, self.root / "trash" / f"old.{handle.key}")
         asyncio.get_running_loop().add_reader(handle.near, self._readable, handle)
         try:
-            self.directories.prepare(worker_key.person)
+            self.directories.prepare(worker_key.proven_user)
         except OSError as error:
             self.link.send(("spawn", *SpawnRequest(handle.key, [], _WORKERS, {}, "", ("", ""), refusal=str(error))))
         else:
@@ -397,7 +397,7 @@ class Runner:
 
     def _spawn_worker(self, handle: WorkerHandle, limits: tuple[object, ...] = ()) -> None:
         """Starts a worker without a fork server."""
-        directory = self.directories.of(handle.worker_key.person).path
+        directory = self.directories.of(handle.worker_key.proven_user).path
         spool = f">{directory}/spool/w{handle.number}"
         program = [worker_program.__file__, directory, str(handle.number)]
         fd, files = handle.descriptor_for_child(), (f"{spool}.out", f"{spool}.err")
@@ -416,7 +416,7 @@ class Runner:
 
     def _start_fork_server(self, server: ForkServerClient) -> None:
         server.key = self._new_key(server)
-        directory = self.directories.of(server.worker_key.person).path
+        directory = self.directories.of(server.worker_key.proven_user).path
         program, fd = [forkserver.__file__, directory], os.dup(server.far.fileno())
         self._spawn_python(server.key, program, server.worker_key, ("", ""), FORK_SERVER, fd)
 
@@ -438,17 +438,17 @@ class Runner:
             command = self.project_runtime.worker_command(worker_key.python, *program)
         given = (*command, self.code_dir(code_index), self.output_limit_bytes, self.result_limit_bytes)
         words = [os.fsencode(str(word)) for word in given]
-        number = _WORKERS_OF_USERS if worker_key.person else _WORKERS
+        number = _WORKERS_OF_USERS if worker_key.proven_user else _WORKERS
         extra = {os.fsencode(name): os.fsencode(value) for name, value in worker_key.start_variables.items()}
         request = SpawnRequest(
-            key, words, number, extra, "", files, slot, limits, has_descriptor=True, person=worker_key.person
+            key, words, number, extra, "", files, slot, limits, has_descriptor=True, user=worker_key.proven_user
         )
         self.link.send(("spawn", *request), fd)
 
     def send_tasks(self, number: int, attempts: tuple[LocalAttempt, ...]) -> None:
         """Hands attempts to a worker; those that do not fit are recalled at once."""
         handle = self.workers[number]
-        directory = self.directories.of(handle.worker_key.person)
+        directory = self.directories.of(handle.worker_key.proven_user)
         for position, attempt in enumerate(attempts):
             job = attempt.job
             message: Message | None = None
@@ -560,10 +560,12 @@ class Runner:
                 else:
                     ref = report.job, report.task, report.attempt
                     self._drop_argument(ref)
-                    left = report.folder is not None
+                    left = report.directory is not None
                     if ref in self.scratch_meter.peaks:
-                        report = msgspec.structs.replace(report, folder=self.scratch_meter.report(ref, left_files=left))
-                    if user := handle.worker_key.person:
+                        report = msgspec.structs.replace(
+                            report, directory=self.scratch_meter.report(ref, left_files=left)
+                        )
+                    if user := handle.worker_key.proven_user:
                         digest = report.result.digest if report.result is not None else ""
                         self.directories.of(user).collect(ref, digest, wrote=report.tail is not None, left_files=left)
                     reports.append(self._with_tail(report) if report.tail is not None else report)
@@ -588,7 +590,7 @@ class Runner:
         code = os.waitstatus_to_exitcode(end.status)
         how = f"signal {-code} ({signal_name(-code)})" if code < 0 else f"exit code {code}"
         reason = printable(end.error) or f"worker process died: {how}"
-        self.directories.of(handle.worker_key.person).collect_slot(f"w{handle.number}")
+        self.directories.of(handle.worker_key.proven_user).collect_slot(f"w{handle.number}")
         if not handle.ready:
             reason += self.output.last_words(f"w{handle.number}")
         ref = next(iter(handle.sent), None)
@@ -602,7 +604,7 @@ class Runner:
         trash = self.root / "trash" / f"w{handle.number}.{handle.key}"
         wrote = self.output.salvage(f"w{handle.number}", ref, trash)
         if handle.worker_key.source:
-            self.directories.of(handle.worker_key.person).collect_slot(f"w{handle.number}{COPY_SUFFIX}")
+            self.directories.of(handle.worker_key.proven_user).collect_slot(f"w{handle.number}{COPY_SUFFIX}")
             self.output.clear_scratch(f"w{handle.number}{COPY_SUFFIX}", Path(f"{trash}{COPY_SUFFIX}"))
         exit_code, number = (None, -code) if code < 0 else (code, None)
         self.emit(
@@ -695,20 +697,20 @@ class Runner:
         running += [(next(iter(handle.sent)), self.spool_of(handle)) for handle in self.workers.values() if handle.sent]
         self.output.cut(running, self.output_limit_bytes)
 
-    def _scratch_directories(self) -> Folders:
+    def _scratch_directories(self) -> ScratchDirectories:
         heads = [self.commands[next(iter(queue.refs))] for queue in self.queues.values() if queue.refs]
-        running = [(one.attempt.ref, one.attempt.job.template.person, str(one.slot)) for one in heads]
+        running = [(one.attempt.ref, one.attempt.job.template.proven_user, str(one.slot)) for one in heads]
         busy = [handle for handle in self.workers.values() if handle.sent]
-        running += [(next(iter(one.sent)), one.worker_key.person, f"w{one.number}") for one in busy]
+        running += [(next(iter(one.sent)), one.worker_key.proven_user, f"w{one.number}") for one in busy]
         of = self.directories.of
         return {ref: (f"{of(who).scratch}/{slot}", f"{of(who).path}/scratch/{slot}") for ref, who, slot in running}
 
     def spool_of(self, running: int | WorkerHandle) -> Path:
         """Returns the path of the spool files of a worker, or of the command on a slot, without their ending."""
         if isinstance(running, WorkerHandle):
-            return self.directories.of(running.worker_key.person).spool / f"w{running.number}"
+            return self.directories.of(running.worker_key.proven_user).spool / f"w{running.number}"
         command = self.commands[next(iter(self.queues[running].refs))]
-        return self.directories.of(command.attempt.job.template.person).spool / str(running)
+        return self.directories.of(command.attempt.job.template.proven_user).spool / str(running)
 
 
 def _checkpoint_path(job: LocalJob, directory: TaskDirectory, slot: str) -> str:

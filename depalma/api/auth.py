@@ -172,12 +172,12 @@ class Authentication:
         user, proven = job.spec.user, bool(job.submitted_by)
         role: Role = "user"
         if proven:
-            person, now = state.users.by_name.get(job.submitted_by), time.time()
-            if person is None or user not in (person.name, *person.submits_for):
+            submitter, now = state.users.by_name.get(job.submitted_by), time.time()
+            if submitter is None or user not in (submitter.name, *submitter.submits_for):
                 raise UnknownToken(advice)
-            if all(each.expires_at <= now for each in person.tokens.values()):
+            if all(each.expires_at <= now for each in submitter.tokens.values()):
                 raise UnknownToken(advice)
-            role = "viewer" if person.role == "viewer" else "user"
+            role = "viewer" if submitter.role == "viewer" else "user"
         return Caller(role, "task", f"job/{job.id}", user, proven, self._others, job=job.id)
 
     # ------------------------------------------------------------ hosts

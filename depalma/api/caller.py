@@ -39,7 +39,7 @@ class Caller(Struct, frozen=True, gc=False):
         return self.role == "admin" and not self.proven
 
     @property
-    def is_in_person(self) -> bool:
+    def is_user_directly(self) -> bool:
         """Whether a user asks, and not one of their tasks."""
         return self.proven and self.kind != "task"
 

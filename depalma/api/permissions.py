@@ -65,7 +65,7 @@ def check_job(caller: Caller, permission: Permission, job: Job) -> None:
 def check_host(caller: Caller, state: ClusterState, name: str) -> None:
     """Returns if the host is the caller's workstation. Errors: Problem not_authorised, also if there is none."""
     host = state.hosts.get(name)
-    is_own = host is not None and caller.is_in_person and host.person == caller.name
+    is_own = host is not None and caller.is_user_directly and host.person == caller.name
     if caller.role != "admin" and not is_own:
         advice = "an administrator says whose it is (depalmactl host set HOST --person NAME)"
         raise refusal(f"this host is not your workstation; {advice}")

@@ -53,7 +53,7 @@ class AuditFiles:
     """One directory, for one thread at a time. Errors of all methods: OSError."""
 
     def __init__(self, directory: Path) -> None:
-        self._folder = directory
+        self._directory = directory
         #: more than one file of a block only after a crash between writing the new and removing the old one
         self._blocks: dict[int, set[BlockFile]] = {}
         self.damaged: set[BlockFile] = set()  #: set aside, and not yet replaced from another master
@@ -103,15 +103,15 @@ class AuditFiles:
         file = BlockFile(block, int(min(times)), math.ceil(max(times)), zlib.crc32(data))
         if file in self._blocks.get(block, ()):
             return
-        if (free_bytes := shutil.disk_usage(self._folder).free) < BALLAST_BYTES:
+        if (free_bytes := shutil.disk_usage(self._directory).free) < BALLAST_BYTES:
             raise OSError(f"{free_bytes >> 20} MiB are free, {BALLAST_BYTES >> 20} MiB are reserved for the log")
-        new = self._folder / "new"
+        new = self._directory / "new"
         with new.open("wb") as opened:
             opened.write(zlib.compress(data, 1))
             opened.flush()
             os.fsync(opened.fileno())
         new.replace(self._path(file))
-        sync_to_disk(self._folder)
+        sync_to_disk(self._directory)
         self._blocks.setdefault(block, set()).add(file)
         self._drop(self._blocks[block] - {file})
 
@@ -128,4 +128,4 @@ class AuditFiles:
             self.damaged.remove(file)
 
     def _path(self, file: BlockFile, suffix: str = "") -> Path:
-        return self._folder / ("-".join(map(str, file)) + suffix)
+        return self._directory / ("-".join(map(str, file)) + suffix)

@@ -65,7 +65,7 @@ class AuditArchive:
     """The audit log in a directory of a master. Use it on the event loop; the files have a thread of their own."""
 
     def __init__(self, directory: Path, peers: Peers) -> None:
-        self._folder = directory
+        self._directory = directory
         self._peers = peers
         self._thread = ThreadPoolExecutor(1, "audit")
         self._files: AuditFiles | None = None
@@ -126,7 +126,7 @@ class AuditArchive:
                 await self._with_files(lambda files: files.add(entries))
             except OSError as error:
                 if not self._problem:
-                    log.error("the audit log cannot be written to %s: %s", self._folder, error)
+                    log.error("the audit log cannot be written to %s: %s", self._directory, error)
                 self._problem = f"the audit log cannot be written, and new entries wait in memory: {error}"
                 self._dropped += max(0, len(self._unwritten) - _MAX_UNWRITTEN)
                 del self._unwritten[:-_MAX_UNWRITTEN]
@@ -189,7 +189,7 @@ class AuditArchive:
 
     async def _with_files(self, work: Callable[[AuditFiles], T]) -> T:
         def run() -> T:
-            self._files = self._files or AuditFiles(self._folder)
+            self._files = self._files or AuditFiles(self._directory)
             return work(self._files)
 
         return await asyncio.get_running_loop().run_in_executor(self._thread, run)

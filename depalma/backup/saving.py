@@ -32,7 +32,7 @@ class NewBackup:
 
     def __init__(self, directory: BackupDirectory, config: ClusterConfig, master_id: str, secrets: Path) -> None:
         self.lacks: list[str] = []
-        self._folder = directory
+        self._backups = directory
         self._config = config
         self._master_id = master_id
         self._directory = config.master(master_id).directory
@@ -43,7 +43,7 @@ class NewBackup:
 
     def save(self, snapshot: IO[bytes], at: float) -> Manifest:
         """Saves it, if a state can be restored from the snapshot. Errors: Damaged, OSError."""
-        directory = self._folder
+        directory = self._backups
         snapshot.seek(0)
         digest = directory.add(snapshot)
         state = load(directory.path(digest)).machine.state
@@ -76,7 +76,7 @@ class NewBackup:
         """Adds the blobs of both kinds, and returns the plain ones."""
 
         def table(digest: str) -> Table:
-            return table_at(self._folder.path(self._chunked[digest].data if digest in self._chunked else digest))
+            return table_at(self._backups.path(self._chunked[digest].data if digest in self._chunked else digest))
 
         named = durable_blobs_of(state)
         found = set(filter(self._add_blob, named))
@@ -87,30 +87,30 @@ class NewBackup:
         return tuple(sorted(found - self._chunked.keys()))
 
     def _add_blob(self, digest: str) -> bool:
-        folder, path = self._folder, blob_path(self._directory / "blobs", digest)
+        backups, path = self._backups, blob_path(self._directory / "blobs", digest)
         if not is_chunked(digest):
-            return folder.link(path, digest)
+            return backups.link(path, digest)
         known = self._previous.chunked_blobs.get(digest) if self._previous else None
-        if known and folder.size(known.data) is not None and folder.size(known.manifest) is not None:
+        if known and backups.size(known.data) is not None and backups.size(known.manifest) is not None:
             self._chunked[digest] = known
         elif not manifest_path(path).exists():
             self._on_hosts.add(digest)
         else:
             with contextlib.suppress(BadBlob, FileNotFoundError):
-                data = folder.link_new(path)
-                verify_file(path, folder.progress)
+                data = backups.link_new(path)
+                verify_file(path, backups.progress)
                 if data:
-                    self._chunked[digest] = ChunkedBlob(data, folder.add_bytes(manifest_path(path).read_bytes()))
+                    self._chunked[digest] = ChunkedBlob(data, backups.add_bytes(manifest_path(path).read_bytes()))
         return digest in self._chunked
 
     def _still_here(self, files: dict[str, str]) -> dict[str, str]:
-        return {name: digest for name, digest in files.items() if self._folder.size(digest) is not None}
+        return {name: digest for name, digest in files.items() if self._backups.size(digest) is not None}
 
     def _archive(self) -> dict[str, str]:
         known = self._still_here(self._previous.archive if self._previous else {})
         try:
             blocks = export_archive(self._directory, known)
-            return {name: known[name] if data is None else self._folder.add_bytes(data) for name, data in blocks}
+            return {name: known[name] if data is None else self._backups.add_bytes(data) for name, data in blocks}
         except DatabaseFailed as error:
             self.lacks.append(f"the latest archived jobs ({error})")
             return known
@@ -120,7 +120,7 @@ class NewBackup:
         found = {}
         for name in file_names(source):
             with contextlib.suppress(FileNotFoundError):  # it just got more entries; the latest are in the snapshot too
-                found[name] = known.get(name) or self._folder.add_bytes((source / name).read_bytes())
+                found[name] = known.get(name) or self._backups.add_bytes((source / name).read_bytes())
         return found
 
     def _history(self) -> str | None:
@@ -129,14 +129,14 @@ class NewBackup:
         except DatabaseFailed as error:
             self.lacks.append(f"the history ({error})")
             return None
-        return None if data is None else self._folder.add_bytes(data)
+        return None if data is None else self._backups.add_bytes(data)
 
     def _secret_files(self) -> dict[str, str]:
         if not self._config.settings.backup_secrets:
             return {}
         names = (*TOKEN_FILES, CA_FILE, HOSTS_FILE, HOSTS_KEY_FILE, member_file(self._master_id))
         paths = (self._secrets / name for name in names)
-        return {path.name: self._folder.add_bytes(path.read_bytes()) for path in paths if path.exists()}
+        return {path.name: self._backups.add_bytes(path.read_bytes()) for path in paths if path.exists()}
 
     def _cluster_file(self, state: ClusterState) -> bytes:
         hosts = tuple(host for host in self._config.hosts if host.name not in state.removed)

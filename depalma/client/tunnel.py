@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 
 from depalma.client.http.connections import ConnectionPool
 from depalma.client.resuming import TRIES, ExecNotStarted, connected
-from depalma.model.stream_protocol import PERSON_PATIENCE_S
+from depalma.model.stream_protocol import INTERACTIVE_PATIENCE_S
 from depalma.model.views import ExecGranted
 from depalma.streams.channels import Channel, Channels
 from depalma.streams.stream import Stream
@@ -48,7 +48,7 @@ async def open_tunnel(
         tunnel = Tunnel(await grant(), stream)
         ending = asyncio.create_task(tunnel.wait_over())
         try:
-            async with connected(connections, tunnel.granted, stream, PERSON_PATIENCE_S):
+            async with connected(connections, tunnel.granted, stream, INTERACTIVE_PATIENCE_S):
                 yield tunnel
             return
         except ExecNotStarted:

@@ -59,15 +59,15 @@ class ExecTerminal:
     """Connects an exec session to this process.
 
     `attaches`: it shows the task's own terminal, from which the user may detach; if that `stays`, the end of the input
-    detaches too. A cut may last `patience_s`; 0 chooses by whether a person is at work.
+    detaches too. A cut may last `patience_s`; 0 chooses by whether a user is at work.
     """
 
     def __init__(
         self, session: CliSession, *, on_tty: bool, patience_s: int = 0, attaches: bool = False, stays: bool = False
     ) -> None:
-        from depalma.model.stream_protocol import COMMAND_PATIENCE_S, PERSON_PATIENCE_S
+        from depalma.model.stream_protocol import COMMAND_PATIENCE_S, INTERACTIVE_PATIENCE_S
 
-        self._patience_s = patience_s or (PERSON_PATIENCE_S if on_tty else COMMAND_PATIENCE_S)
+        self._patience_s = patience_s or (INTERACTIVE_PATIENCE_S if on_tty else COMMAND_PATIENCE_S)
         self._is_personal = self._patience_s > COMMAND_PATIENCE_S
         self._session = session
         self._on_tty = on_tty

@@ -1,4 +1,4 @@
-"""Ends a person's session when its `depalmactl` is killed.
+"""Ends a user's session when its `depalmactl` is killed.
 
 The cluster cannot tell a killed client from a laptop that resets its connections and goes to sleep, so it waits for
 both. A watchdog beside the client can tell, and frees the GPU at once.

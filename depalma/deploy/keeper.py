@@ -62,8 +62,8 @@ class RecordedDaemon:
     """A daemon of this machine, by its directory and the record in it."""
 
     def __init__(self, cluster: str, name: str) -> None:
-        self.folder = clusters_directory() / cluster / name
-        self._service = ServiceDirectory(self.folder)
+        self.directory = clusters_directory() / cluster / name
+        self._service = ServiceDirectory(self.directory)
         self.role, _, self.id = name.partition("-")
         self.record = self._read()
 
@@ -106,17 +106,17 @@ class RecordedDaemon:
 
     def files_digest(self) -> str:
         """Returns the digest of the files that `start` writes."""
-        paths = [self.folder / "cluster.yaml", *(self.folder / "secrets").glob("*")]
-        return digest({str(path.relative_to(self.folder)): path.read_bytes() for path in paths if path.is_file()})
+        paths = [self.directory / "cluster.yaml", *(self.directory / "secrets").glob("*")]
+        return digest({str(path.relative_to(self.directory)): path.read_bytes() for path in paths if path.is_file()})
 
     def write(self, files: dict[str, bytes]) -> None:
         """Writes changed files, and deletes secrets that are no longer needed."""
-        (self.folder / "secrets").mkdir(mode=0o700, exist_ok=True)
-        for path in (self.folder / "secrets").glob("*"):
-            if str(path.relative_to(self.folder)) not in files:
+        (self.directory / "secrets").mkdir(mode=0o700, exist_ok=True)
+        for path in (self.directory / "secrets").glob("*"):
+            if str(path.relative_to(self.directory)) not in files:
                 path.unlink()
         for name, data in files.items():
-            write(self.folder / name, data)
+            write(self.directory / name, data)
 
     # ------------------------------------------------------------ the process
 
@@ -196,7 +196,7 @@ class RecordedDaemon:
         return self._await_start(spec, "")
 
     def _config(self, spec: DaemonSpec) -> Path:
-        return Path(spec.config) if spec.config else self.folder / "cluster.yaml"
+        return Path(spec.config) if spec.config else self.directory / "cluster.yaml"
 
     def _definition(self, spec: DaemonSpec) -> Definition:
         module, option = PROGRAMS[spec.role]
@@ -207,7 +207,7 @@ class RecordedDaemon:
         journal = Path.home() / os.path.expanduser(data) / "raft"
         return Definition(
             argv=argv + (["--join"] if spec.join else []),
-            unit=f"depalma-{self.folder.parent.name}-{self.folder.name}.service",
+            unit=f"depalma-{self.directory.parent.name}-{self.directory.name}.service",
             fingerprint=spec.fingerprint,
             environment={k: v for k, v in os.environ.items() if not k.startswith(("SSH_", "XDG_SESSION_"))},
             state=str(journal) if spec.role == "master" and os.path.isdir(journal) else "",
@@ -249,7 +249,7 @@ class RecordedDaemon:
         return problem
 
     def _answers(self, url: str, page: str) -> bool:
-        trust = Trust(self.folder / "secrets" / CA_FILE) if url.startswith("https:") else None
+        trust = Trust(self.directory / "secrets" / CA_FILE) if url.startswith("https:") else None
         connection = HttpConnection.to(url, trust, timeout_s=2.0)
         try:
             connection.request("GET", f"/{page}")
@@ -297,8 +297,8 @@ class RecordedDaemon:
 
     def _survivors(self) -> set[ProcessIdentity]:
         """Returns the living processes that have this directory in their environment, or its brand."""
-        brand = b" %d " % launch.brand(str(self.folder))
-        mark = f"{MARK}={self.folder}".encode()
+        brand = b" %d " % launch.brand(str(self.directory))
+        mark = f"{MARK}={self.directory}".encode()
         found = set()
         for pid in (int(name) for name in os.listdir("/proc") if name.isdigit()):
             try:

@@ -137,12 +137,12 @@ def _verified(request: HelperRequest, master: DaemonSpec) -> DaemonReport:
     while not problem and time.monotonic() < since + STEADY_S:
         if not daemon.identity:
             problem = daemon.look(master).problem or "ended"
-        elif not _serves(daemon.folder, master.url):
+        elif not _serves(daemon.directory, master.url):
             since = time.monotonic()
             if since > deadline:
                 problem = f"does not serve at {master.url}/readyz after {request.patience_s:g} s"
         time.sleep(0.1)
-    directory = daemon.folder.parent
+    directory = daemon.directory.parent
     return _with_release(replace(daemon.look(master), problem=problem), directory, _records(directory))
 
 

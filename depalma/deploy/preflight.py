@@ -29,10 +29,10 @@ def findings(needs: dict[str, Any]) -> dict[str, Any]:
     """Returns the answer."""
     state = Path.home() / ".local/state/depalma"
     missing = [*_modules(), *_kernel(), *_clock(needs["now"]), *_names(needs["masters"])]
-    missing += _folder(state, RELEASE_BYTES if needs["release"] else 0)
+    missing += _directory_problems(state, RELEASE_BYTES if needs["release"] else 0)
     directories = {name: Path.home() / os.path.expanduser(directory) for name, directory in needs["folders"].items()}
     for directory in directories.values():
-        missing += _folder(directory, 0)
+        missing += _directory_problems(directory, 0)
     own = [state / directory for directory in needs["cluster_folders"]]
     # else the ports may be a master's own
     if not any(any(directory.glob("master-*/process.json")) for directory in own):
@@ -80,7 +80,7 @@ def _names(masters: list[str]) -> Iterator[str]:
         yield f"it cannot look up {', '.join(masters)}: give the masters' full names or addresses as `host`"
 
 
-def _folder(directory: Path, needed_bytes: int) -> Iterator[str]:
+def _directory_problems(directory: Path, needed_bytes: int) -> Iterator[str]:
     nearest = next(place for place in (directory, *directory.parents) if os.path.exists(place))
     try:
         with tempfile.TemporaryFile(dir=nearest, buffering=0) as file:

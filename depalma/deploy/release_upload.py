@@ -86,7 +86,7 @@ class Uploads:
 
     def __enter__(self) -> Uploads:
         self._temporary = tempfile.TemporaryDirectory(prefix="depalma-wheels-")
-        self._folder = Path(self._temporary.name)
+        self._directory = Path(self._temporary.name)
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -102,7 +102,7 @@ class Uploads:
         with self._lock:
             if remote.kind not in self._gathered:
                 try:
-                    directory = Path(tempfile.mkdtemp(dir=self._folder))
+                    directory = Path(tempfile.mkdtemp(dir=self._directory))
                     self._gathered[remote.kind] = dependencies.gather(remote, directory, self._wheelhouse)
                 except wheels.CannotPack as error:
                     self._gathered[remote.kind] = str(error)
@@ -119,7 +119,7 @@ class Uploads:
 
     def _bundle(self, kind: object, others: list[Path]) -> Path:
         if kind not in self._made:
-            directory = Path(tempfile.mkdtemp(dir=self._folder))
+            directory = Path(tempfile.mkdtemp(dir=self._directory))
             contents = [wheels.pack_own(directory), *others]
             if not any(path.name.startswith("pip-") for path in contents):
                 contents.append(wheels.pack_pip(directory))

@@ -47,11 +47,11 @@ class ControlSockets:
     def __enter__(self) -> Path:
         usual = tempfile.gettempdir()
         place = usual if len(usual) <= _LONGEST_DIRECTORY else "/tmp"
-        self._folder = tempfile.TemporaryDirectory(prefix="dpc-", dir=place)
-        return Path(self._folder.name)
+        self._directory = tempfile.TemporaryDirectory(prefix="dpc-", dir=place)
+        return Path(self._directory.name)
 
     def __exit__(self, *_: object) -> None:
-        self._folder.cleanup()
+        self._directory.cleanup()
 
 
 class Ssh:

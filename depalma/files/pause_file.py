@@ -39,7 +39,7 @@ class LocalAgent(NamedTuple):
     """An agent on this machine."""
 
     host: str
-    folder: Path
+    directory: Path
     runs: bool
 
 

@@ -178,8 +178,8 @@ def _shortened(table: list[SharedOutcome]) -> list[SharedOutcome]:
         if len(error) > LINE_CHARACTERS:
             long += 1
             error = error[-ERROR_CHARACTERS:] if long <= LONG_ERRORS else error.strip()[-LINE_CHARACTERS:]
-        directory = note.folder and DirectoryReport(note.folder.in_submit_dir, note.folder.disk_bytes)
-        made.append(replace(note, error=error, outputs=None, folder=directory))
+        directory = note.directory and DirectoryReport(note.directory.in_submit_dir, note.directory.disk_bytes)
+        made.append(replace(note, error=error, outputs=None, directory=directory))
     return made
 
 

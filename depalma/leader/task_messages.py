@@ -194,7 +194,7 @@ class TaskMessages:
             spec,
             job.code_index,
             state.tree_digest(job.code_index),
-            person=user,
+            proven_user=user,
             token=token,
             job_outputs=job_outputs,
             revision=job.revision,

@@ -24,7 +24,7 @@ from depalma.client.http.connections import FAILURES, HttpConnection
 from depalma.client.methods.cluster import move_master
 from depalma.config import ClusterConfig, MasterConfig, load
 from depalma.errors import ConfigError, DepalmaError, NoLeader, Rejected
-from depalma.local import directory as folder
+from depalma.local import directory as cluster_directory
 from depalma.local.directory import LocalClusterRecord, ProcessEntry
 from depalma.local.forked_daemons import DaemonForkServer
 from depalma.local.orphan_guard import remove_directory
@@ -110,12 +110,14 @@ class LocalCluster:
 
     def _launch(self, masters: int, agents: int, slots: int, settings: dict[str, Any] | None, start_s: float) -> None:
         for attempt in range(_TRIES):
-            config = folder.make(self.directory, masters=masters, agents=agents, slots=slots, settings=settings)
-            displaced = folder.displaced(config.masters)
+            config = cluster_directory.make(
+                self.directory, masters=masters, agents=agents, slots=slots, settings=settings
+            )
+            displaced = cluster_directory.displaced(config.masters)
             if len(displaced) > masters // 2:  # taken this very moment: they end with PortTaken
                 displaced = []
             self._record = LocalClusterRecord(
-                processes=folder.entries(config, self.directory),
+                processes=cluster_directory.entries(config, self.directory),
                 masters=[config.url(master) for master in config.masters if master not in displaced],
                 token_file=str(self.directory / "secrets" / "token"),
                 ca=str(self.directory / "secrets" / CA_FILE),
@@ -139,13 +141,13 @@ class LocalCluster:
     def _move(self, config: ClusterConfig, master: MasterConfig, start_s: float) -> ClusterConfig:
         """Starts a master on other ports. The others have to know them first: they would forward requests to the old
         ones if it were elected."""
-        moved = folder.on_free_ports(master)
+        moved = cluster_directory.on_free_ports(master)
         self._tell_address(moved)
         place = config.masters.index(master)
         config = replace(config, masters=(*config.masters[:place], moved, *config.masters[place + 1 :]))
-        folder.save(self.directory, config)
+        cluster_directory.save(self.directory, config)
         self._record.masters.insert(place, config.url(moved))
-        self._record.processes[place] = folder.master_entry(moved, config.url(moved), self.directory)
+        self._record.processes[place] = cluster_directory.master_entry(moved, config.url(moved), self.directory)
         self._start(self._record.processes[place])
         self._save()
         self.wait_ready(start_s)
@@ -170,7 +172,7 @@ class LocalCluster:
         return {**os.environ, MARK: str(self.directory)}
 
     def _save(self) -> None:
-        folder.save_record(self.directory, self._record)
+        cluster_directory.save_record(self.directory, self._record)
 
     def wait_ready(self, timeout_s: float = START_S) -> None:
         """Returns when every running master is ready and every running agent is up. Errors: DepalmaError."""
@@ -298,11 +300,11 @@ class LocalCluster:
 
         Errors: ConfigError, Rejected, DepalmaError.
         """
-        config = load(self.directory / folder.CLUSTER_FILE)
+        config = load(self.directory / cluster_directory.CLUSTER_FILE)
         kept = list(config.masters[:masters])
         new: list[MasterConfig] = []
         while len(kept) + len(new) < masters:
-            new.append(folder.new_master(self.directory, [*self._daemons, *(master.id for master in new)]))
+            new.append(cluster_directory.new_master(self.directory, [*self._daemons, *(master.id for master in new)]))
         self._change_masters(replace(config, masters=(*kept, *new)), config.masters[masters:])
         return [master.id for master in (*kept, *new)]
 
@@ -310,8 +312,8 @@ class LocalCluster:
         """Replaces a master that is lost for good by a new one; returns the new one's id.
         Errors: ConfigError, Rejected, DepalmaError.
         """
-        config = load(self.directory / folder.CLUSTER_FILE)
-        old, new = config.master(name), folder.new_master(self.directory, self._daemons)
+        config = load(self.directory / cluster_directory.CLUSTER_FILE)
+        old, new = config.master(name), cluster_directory.new_master(self.directory, self._daemons)
         if self._daemon(name).running():
             raise DepalmaError(f"{name} runs; kill it first")
         self._change_masters(
@@ -321,7 +323,7 @@ class LocalCluster:
 
     def _change_masters(self, config: ClusterConfig, leaving: Iterable[MasterConfig]) -> None:
         """Removes masters first, as dead ones count against the majority; then adds new ones, one at a time."""
-        folder.save(self.directory, config)
+        cluster_directory.save(self.directory, config)
         with self.client() as client:
             for old in leaving:
                 client.remove_master(old.id)
@@ -330,7 +332,7 @@ class LocalCluster:
                 if new.id in self._daemons:
                     continue
                 url = config.url(new)
-                entry = folder.master_entry(new, url, self.directory)
+                entry = cluster_directory.master_entry(new, url, self.directory)
                 entry.argv.append("--join")
                 self._record.processes.append(entry)
                 self._start(entry)
@@ -391,7 +393,7 @@ class LocalCluster:
             if self._temporary:
                 remove_directory(self.directory)
             else:
-                (self.directory / folder.RECORD_FILE).unlink(missing_ok=True)
+                (self.directory / cluster_directory.RECORD_FILE).unlink(missing_ok=True)
         return self.leftovers
 
     def _stop_in_order(self, timeout_s: float) -> None:
@@ -453,7 +455,7 @@ class LocalCluster:
         """Returns the running cluster of a directory; leaving its context stops it, too. Errors: ConfigError."""
         self = cls.__new__(cls)
         self.directory = Path(directory).resolve()
-        self._record = folder.load_record(self.directory)
+        self._record = cluster_directory.load_record(self.directory)
         self._temporary = self._detached = self._stopped = False
         self.leftovers = []
         self._orphan_guard = None
@@ -483,7 +485,7 @@ class PortTaken(DepalmaError):
 
 def _refuse_running(directory: Path) -> None:
     with contextlib.suppress(ConfigError):
-        for entry in folder.load_record(directory).processes:
+        for entry in cluster_directory.load_record(directory).processes:
             now = identify(entry.pid) if entry.pid else None
             if now is not None and now.started == entry.started:
                 raise DepalmaError(

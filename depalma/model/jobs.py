@@ -310,7 +310,7 @@ class Report(Struct, frozen=True, array_like=True, gc=False):
     outputs: Payload | None = None  #: an archive of the files that it was asked for
     tail: OutputTail | None = None  #: the end of what it wrote; None = it wrote nothing
     usage: tuple[float, int] | None = None  #: processor seconds and peak resident bytes; None = not measured
-    folder: DirectoryReport | None = None
+    directory: DirectoryReport | None = None
     values: LastValues = ()  #: what it has reported last; since 0.4
     gpu: GpuUse | None = None  #: since 0.4
 

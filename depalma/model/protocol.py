@@ -324,7 +324,7 @@ class JobTemplate(Struct, frozen=True, array_like=True, gc=False):
     spec: JobSpec
     code_index: int
     tree_digest: str
-    person: str = ""  #: `spec.user` if a personal token has authenticated it; empty = that name is unauthenticated
+    proven_user: str = ""  #: `spec.user` if a personal token has authenticated it; empty = that name is unauthenticated
     token: str = ""  #: with which its tasks may submit
     job_outputs: tuple[JobOutput, ...] = ()
     revision: int = 0  #: a template of a higher revision replaces the one that the agent has

@@ -19,9 +19,9 @@ HELLO, MESSAGE, ACK, END = range(4)
 MAX_FRAME_BYTES = 300 * 1024
 #: Streams at once on one host.
 STREAMS_PER_HOST = 64
-#: How long a stream waits for its next connection: that of a command, that at which a person works, and at most.
+#: How long a stream waits for its next connection: that of a command, that at which a user works, and at most.
 COMMAND_PATIENCE_S = 60
-PERSON_PATIENCE_S = 600
+INTERACTIVE_PATIENCE_S = 600
 MAX_PATIENCE_S = 3600
 #: More than all windows allow: only an end that withholds its acknowledgements gets there.
 MAX_KEPT_BYTES = 96 * 1024 * 1024

@@ -23,7 +23,7 @@ def is_account_home() -> bool:
 def add(unit: str, script: Path) -> str:
     """Returns why the service will not start at boot and what to do, or nothing."""
     if not is_account_home():
-        return "does not start at boot: $HOME is not the account's home folder"
+        return "does not start at boot: $HOME is not the account's home directory"
     refusals = []
     try:
         systemd.enable_lingering()

@@ -37,7 +37,7 @@ class Supervisor:
     """Supervises the daemon of one directory; takes over the signals of this process."""
 
     def __init__(self, directory: ServiceDirectory, *, in_unit: bool) -> None:
-        self._folder = directory
+        self._directory = directory
         self._in_unit = in_unit
         self._stopping = False
         self._woken, wake = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
@@ -48,7 +48,7 @@ class Supervisor:
 
     def run(self) -> None:
         """Returns when the daemon has ended for good; at once if it has a supervisor."""
-        if not self._folder.claim():
+        if not self._directory.claim():
             return
         if self._in_unit:
             _leave_root_group()
@@ -68,7 +68,7 @@ class Supervisor:
             if code == HANDED_OVER:
                 failing_since = time.monotonic()
                 continue
-            self._folder.note_ending(Ending(code, final=code in FINAL_CODES))
+            self._directory.note_ending(Ending(code, final=code in FINAL_CODES))
             if code in FINAL_CODES:
                 return
             if time.monotonic() - began > _STEADY_S:
@@ -78,12 +78,12 @@ class Supervisor:
             self._pause(pause)
         # cron must not undo `systemctl stop`. Elsewhere the signal may be that of a logout, which it should undo.
         if self._stopping and self._in_unit:
-            self._folder.note_ending(Ending(0, final=True))
+            self._directory.note_ending(Ending(0, final=True))
 
     def _await_data(self) -> Definition | None:
         """Returns what to run once it may; None if nothing should run here any more."""
         told = ""
-        while not self._stopping and (definition := self._folder.definition()) and definition.is_for_this_machine:
+        while not self._stopping and (definition := self._directory.definition()) and definition.is_for_this_machine:
             if not (awaited := definition.awaited()):
                 return definition
             if awaited != told:
@@ -93,7 +93,7 @@ class Supervisor:
         return None
 
     def _run_once(self, definition: Definition) -> int:
-        directory = self._folder
+        directory = self._directory
         self._say("INFO", log_file.STARTING)
         launcher = [definition.argv[0], "-I", "-S", str(directory.launcher), str(directory.record_file)]
         with log_file.appending(directory.log) as log:
@@ -115,7 +115,7 @@ class Supervisor:
     def _watch_orphan(self) -> None:
         """Returns when no daemon runs whose supervisor was killed."""
         told = False
-        while pid := self._folder.daemon_pid():
+        while pid := self._directory.daemon_pid():
             if self._stopping and not told:
                 told = True
                 with contextlib.suppress(ProcessLookupError):
@@ -129,7 +129,7 @@ class Supervisor:
 
     def _wait(self, timeout_s: float) -> None:
         """Returns after a signal, or after the time."""
-        log_file.trim(self._folder.log)
+        log_file.trim(self._directory.log)
         if select.select([self._woken], [], [], timeout_s)[0]:
             os.read(self._woken, 4096)
 
@@ -137,7 +137,7 @@ class Supervisor:
         self._stopping = True
 
     def _say(self, level: str, text: str) -> None:
-        log_file.say(self._folder.log, level, text)
+        log_file.say(self._directory.log, level, text)
 
 
 def _leave_root_group() -> None:

@@ -77,7 +77,7 @@ class _Finder:
 
     def __init__(self, directory: str, homes: dict[str, str], first: frozenset[str]) -> None:
         self._first = first
-        self._folder = directory
+        self._directory = directory
         self._homes = homes
 
     def find_spec(self, name: str, path: Sequence[str] | None = None, target: object = None) -> ModuleSpec | None:
@@ -98,8 +98,8 @@ class _Finder:
             # A namespace package keeps its other parts, but does not yield to an installed package of its name.
             whole = PathFinder.find_spec(name, [sys.path[0], home, *sys.path[1:]])
             return whole if whole is not None and whole.origin is None else spec
-        if home != self._folder and spec.origin and spec.origin.startswith(home) and spec.origin.endswith(".py"):
-            sent = self._folder + spec.origin[len(home) :]
+        if home != self._directory and spec.origin and spec.origin.startswith(home) and spec.origin.endswith(".py"):
+            sent = self._directory + spec.origin[len(home) :]
             if os.path.exists(sent):
                 spec.loader = _SentSource(name, spec.origin, sent)
         return spec

@@ -124,7 +124,7 @@ def _why_not_sent(error: BaseException) -> list[str]:
     """Returns a note for a file that is missing beside user code."""
     if not isinstance(error, FileNotFoundError) or not isinstance(error.filename, str | os.PathLike):
         return []
-    for directory in loading.folders:
+    for directory in loading.directories:
         before, found, path = os.path.normpath(error.filename).partition(f"{directory}/")
         if found and not before:
             with open(f"{directory}/{bundle.LEFT_OUT}", encoding="utf-8") as file:

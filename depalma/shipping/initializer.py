@@ -16,7 +16,7 @@ from depalma.shipping import coroutines, script
 
 #: In a worker, which serves one executor: the globals of the script, once the initializer has returned.
 _kept: dict[str, Any] | None = None
-_folder = ""  #: where the initializer has gone
+_directory = ""  #: where the initializer has gone
 
 
 def anchor_of(initializer: Callable[..., object]) -> FunctionType:
@@ -34,8 +34,8 @@ def call_after(setup: bytes, anchor: FunctionType, function: Callable[..., Any],
     global _kept
     if _kept is None:
         _kept = _initialize(*script.load(setup, "initializer"))
-    if _folder:
-        os.chdir(_folder)
+    if _directory:
+        os.chdir(_directory)
     namespace = anchor.__globals__
     # The call keeps its own copies of helper functions: those share its globals.
     namespace.update({name: kept for name, kept in _kept.items() if not _is_copy(namespace.get(name), kept)})
@@ -51,8 +51,8 @@ def _is_copy(one: object, other: object) -> bool:
 
 
 def _initialize(anchor: FunctionType, initializer: Callable[..., object], arguments: Iterable[Any]) -> dict[str, Any]:
-    global _folder
+    global _directory
     before = os.getcwd()
     coroutines.completed(initializer(*arguments))
-    _folder = os.getcwd() if os.getcwd() != before else ""
+    _directory = os.getcwd() if os.getcwd() != before else ""
     return anchor.__globals__

@@ -14,7 +14,7 @@ _root = ""
 _entered: tuple[str, ...] = ()
 _shipped: set[str] = set()
 #: Where the bundles of this worker are unpacked.
-folders: list[str] = []
+directories: list[str] = []
 #: While a function is loaded: collects the mapped arrays that it may write to.
 writable: list[memoryview] | None = None
 
@@ -26,8 +26,8 @@ def enter(root: str, user_code: tuple[str, ...], *, of_user: bool) -> None:
     if user_code != _entered:
         from depalma.shipping import bundle_directories, bundle_imports
 
-        folders[:] = [bundle_directories.unpacked(_path(digest), f"{root}/scratch/shipped") for digest in user_code]
-        for directory in reversed(folders):
+        directories[:] = [bundle_directories.unpacked(_path(digest), f"{root}/scratch/shipped") for digest in user_code]
+        for directory in reversed(directories):
             names = bundle_imports.install(directory, before_code_log=of_user)
             _shipped.update(name.partition(".")[0] for name in names)
         _entered = user_code

@@ -24,7 +24,7 @@ from depalma.shipping import bundle, import_scan, installed
 #: Of data files together; the largest are left out.
 DATA_BYTES = 64 << 20
 #: A directory in a package that is no package itself, and has more entries, is taken for a data set.
-FOLDER_ENTRIES = 2000
+DIRECTORY_ENTRIES = 2000
 #: Left out of packages like hidden files, unless `.depalmaignore` takes them back.
 NOT_SENT = (
     "*.pem", "*.key", "*.p12", "*.pfx", "*.token", "*.env", "id_rsa*", "id_ecdsa*", "id_ed25519*", "secret.*",
@@ -322,7 +322,7 @@ def _why_no_code(directory: str) -> str:
     paths = [directory]
     for path in paths:
         if not os.path.islink(path):
-            paths += [os.path.join(path, name) for name in _listing(path, FOLDER_ENTRIES + 1)]
-        if len(paths) > FOLDER_ENTRIES + 1:
-            return f"its directory has more than {FOLDER_ENTRIES} entries"
+            paths += [os.path.join(path, name) for name in _listing(path, DIRECTORY_ENTRIES + 1)]
+        if len(paths) > DIRECTORY_ENTRIES + 1:
+            return f"its directory has more than {DIRECTORY_ENTRIES} entries"
     return ""

@@ -59,12 +59,12 @@ def entry_of(command: AnyCommand, origin: Origin, answer: Any, version: int) -> 
     if len(detail) > _DETAIL_CHARACTERS:
         detail = _json({"too_long": list(values)}).decode()
     return AuditEntry(
-        version, command.at, origin.person, origin.proven, origin.token, origin.address, action, target, detail
+        version, command.at, origin.user, origin.proven, origin.token, origin.address, action, target, detail
     )
 
 
 def _for(user: str, origin: Origin) -> dict[str, Any]:
-    return {} if user == origin.person else {"for": user}
+    return {} if user == origin.user else {"for": user}
 
 
 def _described(command: AnyCommand, origin: Origin, answer: Any) -> tuple[str, str, dict[str, Any]]:

@@ -150,7 +150,7 @@ class ClusterState:
     @property
     def authenticated_user(self) -> str:
         """Returns who sent the command that is being applied; empty unless a personal token proves it."""
-        return self.origin.person if self.origin is not None and self.origin.proven else ""
+        return self.origin.user if self.origin is not None and self.origin.proven else ""
 
     def code_in_force(self) -> dict[str, CodeEntry]:
         """Returns the newest tree: the entry of each name."""

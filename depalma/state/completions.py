@@ -39,7 +39,7 @@ class SharedOutcome(Struct, frozen=True, array_like=True, gc=False):
     error_code: str = ""
     outputs: Payload | None = None
     alternative: int = 0
-    folder: DirectoryReport | None = None
+    directory: DirectoryReport | None = None
     values: LastValues = ()
     gpu: GpuUse | None = None
 
@@ -70,7 +70,7 @@ class FinishedTask(Struct, frozen=True, gc=False):
     outputs: Payload | None = None
     tail: OutputTail | None = None
     alternative: int = 0
-    folder: DirectoryReport | None = None
+    directory: DirectoryReport | None = None
     values: LastValues = ()
     gpu: GpuUse | None = None
 
@@ -122,7 +122,7 @@ class Completions(Sequence[int]):
     __slots__ = (
         "_finished", "_first", "_last_result", "_ordinals", "_outcome_ids", "_outcomes", "_results", "_started",
         "_table", "_tails", "_tasks", "_usage", "_withdrawn", "bulk_at", "bulk_count", "bulk_first", "bulk_time",
-        "has_folders", "has_gpu_use", "has_values",
+        "has_directories", "has_gpu_use", "has_values",
     )  # fmt: skip
 
     def __init__(self, first_index: int) -> None:
@@ -143,7 +143,7 @@ class Completions(Sequence[int]):
         self.bulk_first = 0
         self.bulk_count = 0
         self.bulk_time = 0.0
-        self.has_folders = False  #: some outcome says something about its directory
+        self.has_directories = False  #: some outcome says something about its directory
         self.has_gpu_use = False
         self.has_values = False  #: some task has reported
 
@@ -283,7 +283,7 @@ class Completions(Sequence[int]):
             outcome.outputs,
             self._tails[place] if self._tails else None,
             outcome.alternative,
-            outcome.folder,
+            outcome.directory,
             outcome.values,
             outcome.gpu,
         )
@@ -481,7 +481,7 @@ class Completions(Sequence[int]):
         self._table.append(outcome)
         self.has_gpu_use |= outcome.gpu is not None
         self.has_values |= bool(outcome.values)
-        self.has_folders |= outcome.folder is not None
+        self.has_directories |= outcome.directory is not None
         return len(self._table) - 1
 
     def _padded_usage(self, rows: int) -> array[float]:

@@ -598,7 +598,7 @@ class Job:
             report.error_code,
             report.outputs,
             attempt.alternative,
-            report.folder,
+            report.directory,
             report.values,
             recorded_use(report.gpu, attempt.gpu_parts) if attempt.gpus else None,
         )

@@ -199,7 +199,7 @@ def _apply_in_steps(state: ClusterState, command: AnyCommand, origin: Origin | N
         entry = entry_of(command, origin, outcome.value, state.version)
         state.audit.append(entry)
         state.changes.audited.append(entry)
-        state.events.sign(first_event, origin.person, claimed=not origin.proven and bool(state.users.by_name))
+        state.events.sign(first_event, origin.user, claimed=not origin.proven and bool(state.users.by_name))
     if type(command) not in _OF_TASKS:
         state.host_index.note(state.changes.hosts, state.hosts)
         if state.changes.hosts:

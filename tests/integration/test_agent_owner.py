@@ -256,5 +256,5 @@ async def test_a_switch_that_cannot_be_read_is_a_pause(leader: FakeLeader, agent
 
 
 async def test_the_agents_of_a_machine_are_found(agent: AgentProcess) -> None:
-    agent_here = next(each for each in pause_file.local_agents() if each.folder == agent.root)
+    agent_here = next(each for each in pause_file.local_agents() if each.directory == agent.root)
     assert agent_here == pause_file.LocalAgent("h1", agent.root, True) == pause_file.agent_of(agent.root)

@@ -150,7 +150,7 @@ async def test_links_that_lead_out_are_no_outputs(leader: FakeLeader) -> None:
     report = await leader.run(sh("ln -s /etc absolute; ln -s .. relative", outputs=("*",)))
 
     assert (report.outcome, report.outputs) == ("succeeded", None)
-    assert report.folder.names == ("absolute", "relative")
+    assert report.directory.names == ("absolute", "relative")
 
 
 async def test_a_pattern_that_nothing_matches_is_no_error(leader: FakeLeader) -> None:

@@ -72,7 +72,7 @@ class Host:
 
     def define(self, user: str, spec: JobSpec) -> int:
         job = next(_numbers)
-        self.leader._specs[job] = wire.JobTemplate(job, spec, 0, "", person=user)
+        self.leader._specs[job] = wire.JobTemplate(job, spec, 0, "", proven_user=user)
         return job
 
     async def submit(self, user: str, spec: JobSpec, argument: bytes | None = None) -> AttemptRef:

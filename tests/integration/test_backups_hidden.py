@@ -23,7 +23,7 @@ async def test_a_user_cannot_look_into_it(
     try:
         await wait_until(lambda: leader.connected, "connection")
         spec = JobSpec(kind="command", argv=("test", "-r", str(place / "token")))
-        leader._specs[1] = JobTemplate(1, spec, 0, "", person="ada")
+        leader._specs[1] = JobTemplate(1, spec, 0, "", proven_user="ada")
         await leader.assign(Assignment(1, 0, 1, 1))
         assert (await leader.report((1, 0, 1))).exit_code == 1
     finally:

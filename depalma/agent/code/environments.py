@@ -49,7 +49,7 @@ class Environments:
     """The environments of this host, of which the `keep` last used stay."""
 
     def __init__(self, directory: CodeDirectory, blobs: BlobTransfer, commands: HostCommands, keep: int) -> None:
-        self._folder = directory
+        self._directory = directory
         self._root = directory.root / "envs"
         self._blobs = blobs
         self._commands = commands
@@ -127,7 +127,7 @@ class Environments:
                 [sys.executable, "-m", "venv", str(path)],
                 [python, "-m", "pip", "install", "--no-input", "--disable-pip-version-check", *files],
             ]
-        log = self._folder.runs / f"{path.name}.log"
+        log = self._directory.runs / f"{path.name}.log"
         for step in steps:
             done = await self._commands.run(step, log, cwd=self._root, variables={}, timeout_s=_INSTALL_FOR_S)
             if done.exit_code:
@@ -149,7 +149,7 @@ class Environments:
 
     async def run_command(self, entry: CodeEntry, needs: tuple[str, ...]) -> tuple[int, str]:
         """Runs a host-wide command. Returns (0, its last lines). Errors: CommandFailed, Interrupted."""
-        tree = str(self._folder.root / "trees" / str(entry.index))
+        tree = str(self._directory.root / "trees" / str(entry.index))
         python_path = os.pathsep.join(filter(None, [tree, os.environ.get("PYTHONPATH", "")]))
         variables = {
             "DEPALMA_CODE_INDEX": str(entry.index),
@@ -157,9 +157,9 @@ class Environments:
             "PYTHONPATH": python_path,
             **self.variables(needs, os.environ.get("PATH", os.defpath)),
         }
-        log = self._folder.runs / f"{entry.index}.log"
+        log = self._directory.runs / f"{entry.index}.log"
         done = await self._commands.run(
-            list(entry.argv), log, cwd=self._folder.runs, variables=variables, timeout_s=entry.timeout_s
+            list(entry.argv), log, cwd=self._directory.runs, variables=variables, timeout_s=entry.timeout_s
         )
         if done.exit_code:
             raise CommandFailed(entry.index, done.reason, done.exit_code, done.output)

@@ -64,7 +64,7 @@ class HostCommands:
         words = [os.fsencode(word) for word in argv]
         ended: asyncio.Future[ProcessExit] = asyncio.get_running_loop().create_future()
         self._waiting[key] = ended
-        self._link.send(("spawn", *SpawnRequest(key, words, environment, extra, str(cwd), files, person=user)))
+        self._link.send(("spawn", *SpawnRequest(key, words, environment, extra, str(cwd), files, user=user)))
         self._link.flush()
         late = False
         try:

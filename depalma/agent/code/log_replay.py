@@ -52,7 +52,7 @@ class CodeLogReplay:
     """Applies entries to the code directory, one change after the other."""
 
     def __init__(self, directory: CodeDirectory, blobs: BlobTransfer, environments: Environments) -> None:
-        self.folder = directory
+        self.directory = directory
         self.environments = environments
         self._blobs = blobs
         self._applying = asyncio.Lock()
@@ -73,9 +73,9 @@ class CodeLogReplay:
             self._failed = None
             self.environments.try_again()
         for entry in entries:
-            if entry.index > self.folder.index:
+            if entry.index > self.directory.index:
                 self._coming[entry.index] = entry
-            elif self.folder.entries[entry.index - 1] != entry:
+            elif self.directory.entries[entry.index - 1] != entry:
                 return f"entry {entry.index} of the code log is another one here"
             else:
                 self._again.add(entry.index)
@@ -89,7 +89,7 @@ class CodeLogReplay:
         """
         async with self._applying:
             again, self._again = self._again, set()
-            known = sorted(index for index in again if index <= self.folder.index)[-_ACKNOWLEDGED_AT_ONCE:]
+            known = sorted(index for index in again if index <= self.directory.index)[-_ACKNOWLEDGED_AT_ONCE:]
             if known:
                 digests = await self._digests(known[0], known[-1])
                 return [EntryApplied(index, digests[index]) for index in known]
@@ -108,7 +108,7 @@ class CodeLogReplay:
 
     def _next(self) -> list[CodeEntry]:
         """Returns the entries to apply next: one command, or all entries up to the next command."""
-        have = self.folder.index
+        have = self.directory.index
         for index in [index for index in self._coming if index <= have]:
             del self._coming[index]
         if not self._coming:
@@ -129,7 +129,7 @@ class CodeLogReplay:
             if problem:
                 raise EntryFailed(entry.index, ArchiveError(problem))
         resets, index = self._resets, fresh[-1].index
-        log_then = self.folder.entries + fresh
+        log_then = self.directory.entries + fresh
         try:
             await self._ready(log_then, index)
         except Interrupted:
@@ -144,7 +144,7 @@ class CodeLogReplay:
         async with self._lock:
             if self._resets != resets:
                 return []
-            await asyncio.get_running_loop().run_in_executor(None, self.folder.append, fresh)
+            await asyncio.get_running_loop().run_in_executor(None, self.directory.append, fresh)
         self._advanced.set()
         self._advanced = asyncio.Event()
         latest = fresh[-_ACKNOWLEDGED_AT_ONCE:]
@@ -152,7 +152,7 @@ class CodeLogReplay:
         return [EntryApplied(entry.index, digests[entry.index], code, output) for entry in latest]
 
     async def _digests(self, first: int, last: int) -> dict[int, str]:
-        return await asyncio.get_running_loop().run_in_executor(None, self.folder.digests, first, last)
+        return await asyncio.get_running_loop().run_in_executor(None, self.directory.digests, first, last)
 
     async def _run(self, entry: CodeEntry) -> tuple[int, str]:
         if self._failed is not None and self._failed.index == entry.index:
@@ -165,7 +165,7 @@ class CodeLogReplay:
 
     def requirements(self, index: int) -> tuple[str, ...]:
         """Returns the digests of the requirements at an index of this host's log."""
-        return requirements_of(tree_at(self.folder.entries, index))
+        return requirements_of(tree_at(self.directory.entries, index))
 
     def drop_coming(self) -> None:
         """Forgets entries that were taken and not applied."""
@@ -177,7 +177,7 @@ class CodeLogReplay:
         self._resets += 1
         self._failed = None
         async with self._lock:
-            await asyncio.get_running_loop().run_in_executor(None, self.folder.reset)
+            await asyncio.get_running_loop().run_in_executor(None, self.directory.reset)
 
     async def have(self, index: int, for_s: float) -> str:
         """Returns the digest of the tree at `index`, once the log has reached that, and tree and environment are
@@ -186,17 +186,17 @@ class CodeLogReplay:
         Errors: TimeoutError, BlobUnavailable, ArchiveError, EnvironmentFailed.
         """
         async with asyncio.timeout(for_s):
-            while self.folder.index < index:
+            while self.directory.index < index:
                 await self._advanced.wait()
-        await self._ready(self.folder.entries, index)
-        return self.folder.digest(index)
+        await self._ready(self.directory.entries, index)
+        return self.directory.digest(index)
 
     async def _ready(self, entries: list[CodeEntry], index: int) -> None:
         """Completes and checks the tree at an index, and installs its environment."""
         tree = tree_at(entries, index)
         async with self._lock:
             await self._complete(tree)
-            await asyncio.get_running_loop().run_in_executor(None, self.folder.build, index, tree)
+            await asyncio.get_running_loop().run_in_executor(None, self.directory.build, index, tree)
         needs = requirements_of(tree)
         if needs:
             await self.environments.have(needs)
@@ -208,36 +208,36 @@ class CodeLogReplay:
         """
         broken: set[int] = set()
         for index in sorted(indices):
-            tree = tree_at(self.folder.entries, index)
+            tree = tree_at(self.directory.entries, index)
             async with self._lock:
-                if index > self.folder.index:
+                if index > self.directory.index:
                     continue
-                if await self._complete(tree) or not self.folder.is_built(index, tree):
+                if await self._complete(tree) or not self.directory.is_built(index, tree):
                     broken.add(index)
-                    await asyncio.get_running_loop().run_in_executor(None, self.folder.build, index, tree)
+                    await asyncio.get_running_loop().run_in_executor(None, self.directory.build, index, tree)
         return frozenset(broken)
 
     async def evict(self, in_use: Callable[[], frozenset[int]], on_evicted: Callable[[int], None]) -> None:
         """Removes old trees that nothing uses; `have` builds them again. Errors: OSError."""
         async with self._lock:
-            old = set(sorted(self.folder.built())[:-TREES_KEPT]) - in_use()
+            old = set(sorted(self.directory.built())[:-TREES_KEPT]) - in_use()
             if old and not self._applying.locked():  # the tree of an entry that is being applied is not in the log yet
                 for index in old:
                     on_evicted(index)  # first, so that a task that comes meanwhile waits for the lock
-                await asyncio.to_thread(self.folder.remove, old)
+                await asyncio.to_thread(self.directory.remove, old)
 
     async def _complete(self, tree: dict[str, CodeEntry]) -> bool:
         """Fetches the archives of a tree that are missing or were changed; returns whether there were any."""
         loop = asyncio.get_running_loop()
         touched = False
         for digest, blob in sorted({(entry.digest, entry.blob) for entry in tree.values()}):
-            if await loop.run_in_executor(None, self.folder.is_sound, digest):
+            if await loop.run_in_executor(None, self.directory.is_sound, digest):
                 continue
             touched = True
-            archive = self.folder.root / f"archive-{digest}"
+            archive = self.directory.root / f"archive-{digest}"
             try:
                 await self._blobs.fetch(blob, archive, for_s=_FETCH_FOR_S)
-                await loop.run_in_executor(None, self.folder.add, archive, digest)
+                await loop.run_in_executor(None, self.directory.add, archive, digest)
             finally:
                 archive.unlink(missing_ok=True)
         return touched

@@ -52,7 +52,7 @@ class CodeReconciler:
         self._wake = asyncio.Event()
         self._reported: tuple[int, str] | None = None  #: the problem that this leader was told
         self.takes_problems = False
-        core.code_index = sync.folder.index
+        core.code_index = sync.directory.index
 
     def welcomed(self, takes_problems: bool) -> None:
         """Handles the welcome of a leader, which does not know earlier reports."""
@@ -96,7 +96,7 @@ class CodeReconciler:
                 slow = isinstance(error.cause, EnvironmentFailed)
                 pause_s = min(_LONGEST_AGAIN_S, pause_s * 2) if slow else _AGAIN_S
             except (DepalmaError, OSError, ValueError) as error:
-                self._report(self.sync.folder.index + 1, str(error), None, "")
+                self._report(self.sync.directory.index + 1, str(error), None, "")
             try:
                 async with asyncio.timeout(pause_s):
                     await self._wake.wait()
@@ -115,7 +115,7 @@ class CodeReconciler:
 
     def _acknowledge(self, reached: list[EntryApplied]) -> None:
         self._reported = None
-        self._deliver(ev.CodeReached(self.sync.folder.index))
+        self._deliver(ev.CodeReached(self.sync.directory.index))
         for each in reached:
             signature = sign(self.token, self._host, each.index, each.tree_digest)
             self._send(
@@ -145,7 +145,7 @@ class CodeReconciler:
                 log.warning("files of the code were changed and are as they were again; trees %s", sorted(broken))
                 self._deliver(ev.CodeRepaired(broken))
             await self._evict_environments()
-            for printed in self.sync.folder.runs.glob("*.log"):
+            for printed in self.sync.directory.runs.glob("*.log"):
                 cut(printed, self._output_limit_bytes)
             took_s = loop.time() - begin_s
             pause_s, before_s = pause_after(took_s, before_s), took_s
@@ -153,10 +153,10 @@ class CodeReconciler:
     def _in_use(self) -> frozenset[int]:
         used = {attempt.job.code_index for attempt in self._core.attempts.values()}
         used |= {worker.key.code_index for worker in self._core.executors.by_id.values() if worker.key}
-        return frozenset(index for index in used | {self.sync.folder.index} if index > 0)
+        return frozenset(index for index in used | {self.sync.directory.index} if index > 0)
 
     async def _evict_environments(self) -> None:
-        if not self.sync.folder.index:
+        if not self.sync.directory.index:
             return
         environments = self.sync.environments
         kept = {environments.lock_of(needs) for i in self._in_use() if (needs := self.sync.requirements(i))}

@@ -384,7 +384,7 @@ class AgentCore:
         if spec.kind == "function" and spec.python and spec.python != self.python:
             problem = f"HostMismatch: made by Python {spec.python}, this host runs Python {self.python}"
         needs = []
-        environment = environment_key(spec, authenticated=bool(template.person))
+        environment = environment_key(spec, authenticated=bool(template.proven_user))
         if environment:
             needs.append(ENVIRONMENT_NEED + environment)
         if template.code_index > 0:
@@ -394,7 +394,7 @@ class AgentCore:
         if spec.stdin is not None and spec.stdin.digest:
             needs.append(spec.stdin.digest)
         if spec.project is not None and spec.project.source is not None and not has_staged_files(spec):
-            needs.append(f"source:{template.person}:{spec.project.source.digest}")
+            needs.append(f"source:{template.proven_user}:{spec.project.source.digest}")
         self.jobs[template.job] = LocalJob(template, tuple(dict.fromkeys(needs)), problem)
         if len(self.jobs) > _IDLE_JOBS:
             for number in [number for number, job in self.jobs.items() if not job.has_attempts][: _IDLE_JOBS // 10]:
@@ -611,7 +611,7 @@ class AgentCore:
             return
         self._take_back(worker, event.unread)
         self.executors.remove_worker(worker.id, self._actions)
-        tail, directory = event.tail, event.folder
+        tail, directory = event.tail, event.directory
         for attempt in worker.queue:
             outcomes.note_expiry(attempt, event.error_code)
             warnings.note_end(attempt)
@@ -619,7 +619,7 @@ class AgentCore:
                 self._drop(attempt)
             else:
                 report = outcomes.died_with_worker(attempt, event, now - worker.head_since_s)
-                self._report_or_upload(attempt, msgspec.structs.replace(report, tail=tail, folder=directory))
+                self._report_or_upload(attempt, msgspec.structs.replace(report, tail=tail, directory=directory))
             tail = directory = None  # only the first one can have written
         was_ended = (worker.stopping and not worker.start_timed_out) or event.error_code == LEASE_OVER
         if not worker.ready and not worker.queue and not was_ended:
@@ -819,7 +819,7 @@ class AgentCore:
         outputs = attempt.job.spec.outputs if report.outcome == "succeeded" else ()
         result = report.result if report.result is not None and report.result.digest else Payload()
         due = report.tail is not None and report.tail.is_due
-        directory = report.folder if report.folder is not None and report.folder.is_due else None
+        directory = report.directory if report.directory is not None and report.directory.is_due else None
         if not (result.digest or outputs or due or directory or attempt.commits_at_exit):
             self._drop(attempt)
             self.ready_reports.append(report)

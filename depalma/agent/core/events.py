@@ -72,7 +72,7 @@ class Uploaded(Event, frozen=True):
     outputs: Payload | None = None
     error_code: str = ""
     tail: OutputTail | None = None  #: where the end of its output is, or why it is lost
-    folder: DirectoryReport | None = None
+    directory: DirectoryReport | None = None
     checkpoint_problem: str = ""  #: why the checkpoint that it left was not committed
     result: Payload | None = None  #: with the digest that the result's file has got
 
@@ -106,7 +106,7 @@ class WorkerEnded(Event, frozen=True):
     at: float  #: wall clock
     tail: OutputTail | None = None  #: the end of the output of the task that it ran
     error_code: str = ""  #: see `ProcessExit`
-    folder: DirectoryReport | None = None
+    directory: DirectoryReport | None = None
     values: dict[AttemptRef, LastValues] = {}  #: what its tasks had reported
     gpu_uses: dict[AttemptRef, GpuUse | None] = {}
 
@@ -318,7 +318,7 @@ class LocalJob:
         self.spec: JobSpec = template.spec
         self.is_function = template.spec.kind == "function"
         self.code_index: int = max(0, template.code_index)
-        self.worker_key = worker_key(self.spec, self.code_index, template.person) if self.is_function else None
+        self.worker_key = worker_key(self.spec, self.code_index, template.proven_user) if self.is_function else None
         self.needs = needs  #: blobs and trees that every attempt waits for
         self.problem = problem  #: why this host cannot run it; empty = it can
         self.average_s = -1.0  #: how long its tasks take; negative = not known yet
@@ -525,7 +525,7 @@ class Upload(Action, frozen=True):
     size_bytes: int
     outputs: tuple[str, ...] = ()
     tail: bool = False
-    folder: DirectoryReport | None = None  #: if the files of its scratch directory are to be kept
+    directory: DirectoryReport | None = None  #: if the files of its scratch directory are to be kept
     checkpoint: bool = False  #: commit its checkpoint directory first
     durable: bool = True  #: False: the result stays on this host
 

@@ -94,6 +94,6 @@ def after_upload(attempt: LocalAttempt, report: Report, event: ev.Uploaded) -> R
         report = msgspec.structs.replace(report, outputs=event.outputs)
     if event.tail is not None:
         report = msgspec.structs.replace(report, tail=event.tail)
-    if event.folder is not None:
-        report = msgspec.structs.replace(report, folder=event.folder)
+    if event.directory is not None:
+        report = msgspec.structs.replace(report, directory=event.directory)
     return report

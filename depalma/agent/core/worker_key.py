@@ -36,7 +36,7 @@ class WorkerKey(NamedTuple):
     user: str = ""
     environment: tuple[tuple[str, str], ...] = ()
     isolated: bool = False  #: the worker runs no task itself, so that it is safe to fork
-    person: str = ""  #: the user, if a personal token has authenticated the name
+    proven_user: str = ""  #: the user, if a personal token has authenticated the name
     user_code: tuple[str, ...] = ()  #: digests of the code that came with the call
     python: str = ""  #: the key of a project's environment, or the path of an interpreter; empty = the agent's
     source: tuple[str, ...] = ()  #: the digest of a project's snapshot, and its directories on `sys.path`

@@ -67,7 +67,9 @@ class AttemptInputs:
         if project is None or project.source is None:
             return None
         with _errors_about("the project's files"):
-            return await self.trees.have(project.source.digest, attempt.job.template.person, f"project {project.name}")
+            return await self.trees.have(
+                project.source.digest, attempt.job.template.proven_user, f"project {project.name}"
+            )
 
     async def _stage(self, attempt: ev.LocalAttempt) -> None:
         spec, template = attempt.job.spec, attempt.job.template
@@ -77,7 +79,7 @@ class AttemptInputs:
         for data in spec.data:
             with _errors_about(f"data set {data.name}"):
                 digest = data.tree.digest if data.tree else ""
-                files.data_sets[data.name] = await self.trees.have(digest, template.person, f"data {data.name}")
+                files.data_sets[data.name] = await self.trees.have(digest, template.proven_user, f"data {data.name}")
         with contextlib.ExitStack() as pins:
 
             async def fetched(digest: str) -> Path:
@@ -98,7 +100,7 @@ class AttemptInputs:
                     await asyncio.to_thread(self._staging.place_checkpoint, archive, attempt.ref, spec.checkpoint)
 
     def _uses_tree(self, digest: str, user: str) -> bool:
-        jobs = {attempt.job for attempt in self._core.attempts.values() if attempt.job.template.person == user}
+        jobs = {attempt.job for attempt in self._core.attempts.values() if attempt.job.template.proven_user == user}
         return any(tree.digest == digest for job in jobs for tree in trees_of(job.spec))
 
     def _on_tree_removed(self, digest: str, user: str) -> None:

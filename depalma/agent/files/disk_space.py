@@ -43,7 +43,7 @@ class Ballast:
     """Space and inodes that are given up on a full disk: for reports, and for the start of an agent."""
 
     def __init__(self, root: Path) -> None:
-        self._folder = root / "reserve"
+        self._directory = root / "reserve"
         self._is_whole = False
 
     def fill(self) -> None:
@@ -51,13 +51,13 @@ class Ballast:
         if self._is_whole:
             return
         with contextlib.suppress(OSError):
-            self._folder.mkdir(mode=0o700, exist_ok=True)
+            self._directory.mkdir(mode=0o700, exist_ok=True)
             data = os.urandom(_BALLAST_FILE_BYTES)  # zeros take no space where files are compressed
             for number in range(_BALLAST_FILES):
-                (self._folder / str(number)).write_bytes(data)
+                (self._directory / str(number)).write_bytes(data)
             self._is_whole = True
 
     def release(self) -> None:
         """Gives it up."""
         self._is_whole = False
-        remove_tree(self._folder)
+        remove_tree(self._directory)

@@ -15,13 +15,13 @@ _LOOK_S = 1.0
 #: The share of a CPU that it may take at most.
 _SHARE = 0.01
 #: The scratch directory of each attempt: as the agent reaches it, and as the table of mounts would name it.
-Folders = dict[AttemptRef, tuple[str, str]]
+ScratchDirectories = dict[AttemptRef, tuple[str, str]]
 
 
 class ScratchMeter:
     """Knows the most that was seen in the directory of each attempt."""
 
-    def __init__(self, running: Callable[[], Folders]) -> None:
+    def __init__(self, running: Callable[[], ScratchDirectories]) -> None:
         self._running = running
         self.peaks: dict[AttemptRef, int] = {}
 
@@ -42,6 +42,6 @@ class ScratchMeter:
         return DirectoryReport(in_submit_dir, peak, is_due=left_files) if peak or left_files or in_submit_dir else None
 
 
-def _measure(directories: Folders) -> tuple[dict[AttemptRef, int], float]:
+def _measure(directories: ScratchDirectories) -> tuple[dict[AttemptRef, int], float]:
     begin_s = time.thread_time()
     return {ref: disk_bytes_of(*paths) for ref, paths in directories.items()}, time.thread_time() - begin_s

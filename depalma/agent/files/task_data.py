@@ -99,7 +99,9 @@ class TaskData:
                 self._result_file(action).unlink()
         tail = await self._tails.keep(action.attempt) if action.tail else None
         self._deliver(ev.FilesStored(action.attempt))
-        directory = action.folder and await asyncio.to_thread(self._staging.keep_rest, action.attempt, action.folder)
+        directory = action.directory and await asyncio.to_thread(
+            self._staging.keep_rest, action.attempt, action.directory
+        )
         self._deliver(
             ev.Uploaded(action.attempt, printable(problem), outputs, code, tail, directory, checkpoint_problem, result)
         )

@@ -26,7 +26,7 @@ def main(host: str) -> None:
     while _has_monitor(host):  # systemd limits the time
         for agent in local_agents():
             if agent.host == host:
-                takeover.dismiss(str(agent.folder))
+                takeover.dismiss(str(agent.directory))
         time.sleep(_LOOK_S)
 
 

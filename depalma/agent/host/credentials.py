@@ -41,7 +41,7 @@ class HostCredentials:
         on_revoked: Callable[[str], None],
     ) -> None:
         self._host, self._key, self._token_in_file = host, key, token
-        self._folder, self._trust = directory, trust
+        self._directory, self._trust = directory, trust
         self._on_token, self._on_revoked = on_token, on_revoked
         self._refusals: dict[str, BaseException | None] = {}  #: by base URL; None: it refused the token
         self._refused = asyncio.Event()
@@ -101,7 +101,7 @@ class HostCredentials:
     async def _take_token_of_file(self) -> bool:
         """Returns whether somebody has brought another token."""
         with contextlib.suppress(ConfigError):
-            token = await asyncio.to_thread(read_agent_token, self._folder)
+            token = await asyncio.to_thread(read_agent_token, self._directory)
             if token != self._token_in_file:
                 self._token_in_file = token
                 self._on_token(token)
@@ -122,7 +122,7 @@ class HostCredentials:
             return
         answer = msgspec.json.decode(data, type=CredentialsAnswer)
         self._on_token(answer.agent_token)
-        if await asyncio.to_thread(keep_secret, self._folder / "agent.token", answer.agent_token + "\n"):
+        if await asyncio.to_thread(keep_secret, self._directory / "agent.token", answer.agent_token + "\n"):
             self._token_in_file = answer.agent_token
         if trust is not None:
             await asyncio.to_thread(keep_secret, trust.authority, answer.authority)

@@ -43,7 +43,7 @@ class LoadMeter:
     def __init__(self, directory: str, tasks_below: Callable[[], int], gpus: GpuMeter | None = None) -> None:
         self.latest = Load()
         self.period_s = PERIOD_S
-        self._folder = directory
+        self._directory = directory
         self._tasks_below = tasks_below
         self.gpus = gpus or GpuMeter()
         self._ring = LoadRing(boottime())
@@ -89,7 +89,7 @@ class LoadMeter:
         before, self._last = self._last, now
         seconds = max(now.at_s - before.at_s, 0.001)
         if self._samples % _ROOM_SAMPLES == 0:
-            self._room = (*kernel_counters.room_bytes(self._folder), *kernel_counters.room_bytes("/"))
+            self._room = (*kernel_counters.room_bytes(self._directory), *kernel_counters.room_bytes("/"))
         self._samples += 1
         self._tasks.look(self._tasks_below())
         memory = kernel_counters.memory_bytes()

@@ -25,7 +25,7 @@ class SpawnRequest(NamedTuple):
     keep_scratch: str = ""  #: where its scratch directory goes at the end; empty = to the trash
     stdin: bytes | str = b""  #: what it reads, or the file that it reads
     has_descriptor: bool = False  #: a descriptor comes with the message, and becomes number 3 of the process
-    person: str = ""  #: in whose sandbox it runs; empty = in none
+    user: str = ""  #: in whose sandbox it runs; empty = in none
     refusal: str = ""  #: it is not started, and ends with these words
     report_file: str = ""  #: where the lines go that it writes to descriptor 3; empty = it has no such descriptor
 

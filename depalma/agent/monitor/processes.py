@@ -255,7 +255,7 @@ class Monitor:
                 raise SpawnError(request.refusal, 126)
             if request.slot == SANDBOX:
                 request.variables[sandbox.METHOD.encode()] = self.sandbox_method.encode()
-            if request.person and request.slot >= 0:
+            if request.user and request.slot >= 0:
                 self.spool_labels.write(request.slot, out or err)
             self.spawner.spawn(process, request, fd, self.deadlines.last_s)
         except SpawnError as error:

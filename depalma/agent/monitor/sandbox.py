@@ -42,7 +42,7 @@ _ANSWER_S = 3.0
 class SandboxRequest(NamedTuple):
     """What an agent asks for."""
 
-    person: str
+    user: str
     own_account: bool
     paths: list[tuple[str, str]]  #: each with what it is in the view; of equal ones the last counts
     argv: list[str]
@@ -182,7 +182,7 @@ def _run(request: SandboxRequest) -> int:
     view, environment = view_of(paths, method), request.environment
     if method == ACCOUNTS:
         del environment["TMPDIR"]  # the usual permissions keep her files in /tmp apart
-        words = ["sudo", "-n", run_as.PROGRAM, request.person, json.dumps([view, request.argv, environment])]
+        words = ["sudo", "-n", run_as.PROGRAM, request.user, json.dumps([view, request.argv, environment])]
         try:
             os.execvp(words[0], words)
         except FileNotFoundError:

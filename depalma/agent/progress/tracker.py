@@ -106,7 +106,7 @@ class ProgressTracker:
             now = time.time()
             # Only a command that the monitor keeps can have been followed by an earlier agent.
             saved = files.load(self._runner.output.root, attempt.ref) if attempt.kept else None
-            lines_file = self._spool_of(attempt.job.template.person) / report_file_name(attempt.ref)
+            lines_file = self._spool_of(attempt.job.template.proven_user) / report_file_name(attempt.ref)
             self._followed[attempt.ref] = _Followed(saved or AttemptRecord(now - running_s), lines_file, now)
         return self._followed[attempt.ref]
 
@@ -218,7 +218,7 @@ class ProgressTracker:
             attempt, values = self._core.attempts.get(ref), _NO_VALUES
             gpu = self._gpu_use(ref) if attempt is not None and attempt.argument.cards else None
             if attempt is not None:
-                user = attempt.job.template.person
+                user = attempt.job.template.proven_user
                 if user not in names_by_user:
                     names_by_user[user] = _lines_files_in(self._spool_of(user))
                 names = names_by_user[user]

@@ -35,7 +35,7 @@ log = logging.getLogger(__name__)
 _FIRST_KEY = -(1 << 40)
 #: In the agent's pings, of which there is one a second.
 _SILENT_PINGS, _IDLE_PINGS = 30, 300
-_KEY, _SLOT, _USER = (1 + SpawnRequest._fields.index(name) for name in ("key", "slot", "person"))
+_KEY, _SLOT, _USER = (1 + SpawnRequest._fields.index(name) for name in ("key", "slot", "user"))
 _ERROR = ProcessExit._fields.index("error")
 _CANNOT_START = 126 << 8
 
@@ -46,7 +46,7 @@ class _Sandbox:
     connection: MonitorConnection
 
     def __init__(self, user: str, key: int) -> None:
-        self.person = user
+        self.user = user
         self.name = user  #: the new processes of a user go to the sandbox of that name
         self.key = key  #: by which the agent's own monitor knows it
         self.ready = False
@@ -60,7 +60,7 @@ class _Slot:
     """The commands of a slot run one after the other, so only one monitor at a time has any."""
 
     def __init__(self) -> None:
-        self.person = ""
+        self.user = ""
         self.sent = 0
         self.held: deque[Message] = deque()
 
@@ -88,7 +88,7 @@ class MonitorRouter(MonitorLink):
 
     def has_sandbox(self, user: str) -> bool:
         """Returns whether a user's sandbox runs."""
-        return any(sandbox.person == user for sandbox in self._by_name.values())
+        return any(sandbox.user == user for sandbox in self._by_name.values())
 
     def take_over(self, root: Path, lock_fd: int, output_limit_bytes: int, inheritance: Inheritance) -> None:
         """Goes on with the sandboxes too. They get no new tasks: what they show is that of another release, maybe."""
@@ -100,11 +100,11 @@ class MonitorRouter(MonitorLink):
             if not sandbox_key:
                 continue
             if sandbox_key not in self._by_key:
-                sandbox = _Sandbox(command.template.person, sandbox_key)
+                sandbox = _Sandbox(command.template.proven_user, sandbox_key)
                 sandbox.name, sandbox.ready = f"inherited {sandbox_key}", True
                 self._add(sandbox, socket.socket(fileno=inheritance.sandboxes[sandbox_key]))
-            slot.person = self._by_key[sandbox_key].name
-            self._place(key, slot.person)
+            slot.user = self._by_key[sandbox_key].name
+            self._place(key, slot.user)
 
     # ------------------------------------------------------------ to the monitors
 
@@ -118,8 +118,8 @@ class MonitorRouter(MonitorLink):
         match message:
             case ("spawn", *_):
                 self._spawn(message, *fds)
-            case ("adopt", key, pid, start, person):
-                self._send_to(self._place(key, person), ("adopt", key, pid, start))
+            case ("adopt", key, pid, start, user):
+                self._send_to(self._place(key, user), ("adopt", key, pid, start))
             case ("exec", _, task, *_) if task in self._by_key:
                 self._exec(ExecRequest(*message[1:]), fds)
             case (
@@ -187,9 +187,9 @@ class MonitorRouter(MonitorLink):
             sandbox.connection.send(message, *fds)
 
     def _send_held(self, slot: _Slot) -> None:
-        while slot.held and (not slot.sent or slot.held[0][_USER] == slot.person):
+        while slot.held and (not slot.sent or slot.held[0][_USER] == slot.user):
             message = slot.held.popleft()
-            slot.person = message[_USER]
+            slot.user = message[_USER]
             slot.sent += 1
             self._slot_of[message[_KEY]] = slot
             self._spawn(message)
@@ -212,7 +212,7 @@ class MonitorRouter(MonitorLink):
         slot = self._slots[number]
         self._recalled.setdefault(executor, []).extend(message[_KEY] for message in slot.held)
         slot.held.clear()
-        sandbox = self._by_name.get(slot.person) if slot.sent else None
+        sandbox = self._by_name.get(slot.user) if slot.sent else None
         if sandbox is not None:
             sandbox.recalls.append(executor)
         self._send_to(sandbox, ("recall", executor, number))
@@ -259,7 +259,7 @@ class MonitorRouter(MonitorLink):
         if boottime() < self._lease[1]:  # during an outage it may keep a command whose files wait for their upload
             sandbox.idle_pings += not sandbox.keys
         if sandbox.silent_pings == _SILENT_PINGS:
-            log.error("the monitor of %s does not answer: it is killed", sandbox.person)
+            log.error("the monitor of %s does not answer: it is killed", sandbox.user)
             self._kill(sandbox)
         elif sandbox.idle_pings > _IDLE_PINGS:
             del self._by_name[sandbox.name]
@@ -277,14 +277,14 @@ class MonitorRouter(MonitorLink):
             return
         if sandbox.ready and end.status and sandbox.keys:
             # Nobody vouches that its tasks are dead, so none is reported: that would let it run again.
-            self._deliver([("lost", f"the sandbox of {sandbox.person} was killed")])
+            self._deliver([("lost", f"the sandbox of {sandbox.user} was killed")])
             return
         if self._by_name.get(sandbox.name) is sandbox:
             del self._by_name[sandbox.name]
-        status, error = int(signal.SIGKILL), f"the monitor of {sandbox.person}'s tasks on this host died"
+        status, error = int(signal.SIGKILL), f"the monitor of {sandbox.user}'s tasks on this host died"
         if not sandbox.ready:
-            why = end.error or self._sandboxes.last_words(sandbox.person)
-            status, error = _CANNOT_START, f"tasks of {sandbox.person} cannot start on this host: {why}"
+            why = end.error or self._sandboxes.last_words(sandbox.user)
+            status, error = _CANNOT_START, f"tasks of {sandbox.user} cannot start on this host: {why}"
             log.warning("%s", error)
         now = time.time()
         code = LEASE_OVER if end.error_code == LEASE_OVER else ""

@@ -140,7 +140,7 @@ class UserDirectory(TaskDirectory):
 
     def _discard(self, path: str) -> None:
         with contextlib.suppress(OSError):
-            move(path, f"{self._root}/trash/person.{next(_numbers)}")
+            move(path, f"{self._root}/trash/user.{next(_numbers)}")
 
     def sweep(self, live: set[AttemptRef]) -> None:
         """Hands to the agent's trash what none of these attempts needs, and the blobs that were evicted."""
@@ -217,7 +217,7 @@ class TaskDirectories:
             return
         live: dict[str, set[AttemptRef]] = {}
         for attempt in attempts:
-            live.setdefault(attempt.job.template.person, set()).add(attempt.ref)
+            live.setdefault(attempt.job.template.proven_user, set()).add(attempt.ref)
         for user, directory in list(self._of_users.items()):
             if user in live or has_sandbox(user):
                 directory.sweep(live.get(user, set()))

@@ -222,7 +222,7 @@ class ForkServerClients:
             else:
                 _, number, pid, start = message
                 handle = server.asked.pop(number)
-                user = (server.worker_key.person,) if server.worker_key.person else ()
+                user = (server.worker_key.proven_user,) if server.worker_key.proven_user else ()
                 self._link.send(("adopt", handle.key, pid, start, *user))
                 self._repeat(handle)
                 self._link.flush()

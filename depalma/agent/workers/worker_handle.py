@@ -198,7 +198,7 @@ class WorkerHandle:
             error_code=outcome.error_code,
             tail=OutputTail() if wrote else None,
             usage=usage,
-            folder=DirectoryReport(is_due=True) if left_files else None,
+            directory=DirectoryReport(is_due=True) if left_files else None,
         )
 
     def close(self) -> None:
@@ -222,7 +222,7 @@ def job_message(
     inline = spec.function_pickle.inline if spec.function_pickle is not None else b""
     limits = tuple(limits_of(spec)) if key.isolated else ()
     shared = (job.key, spec.function, inline, function_path, environment, spec.cwd, limits)
-    rest = key.user_code, unforkable, bool(job.template.person), spec.count == 1 and not spec.open
+    rest = key.user_code, unforkable, bool(job.template.proven_user), spec.count == 1 and not spec.open
     data = marshal.dumps(shared)
     if len(data) <= ARGUMENT_LIMIT_BYTES:
         return shared, rest

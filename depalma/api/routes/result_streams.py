@@ -280,7 +280,7 @@ class CompletionStream:
 def _task_result(job: Job, index: int, done: FinishedTask) -> TaskResult:
     # The digest of a longer tail is not sent: its blob also holds the output of other jobs.
     tail = OutputTail(done.tail.inline) if done.tail is not None else None
-    leftover_files = done.folder.names[:1] if done.folder is not None else ()
+    leftover_files = done.directory.names[:1] if done.directory is not None else ()
     return TaskResult(
         index,
         done.state,

@@ -78,7 +78,7 @@ async def whoami(api: Api, request: web.Request) -> web.StreamResponse:
         expires_at=caller.expires_at,
         others=caller.others,
         submits_for=caller.submits_for,
-        hosts=_hosts_by_user(api).get(caller.name, ()) if caller.is_in_person else (),
+        hosts=_hosts_by_user(api).get(caller.name, ()) if caller.is_user_directly else (),
         has_people=bool(api.state.users.by_name),
     )
     return api.reply(request, identity)
@@ -161,7 +161,7 @@ async def revoke(api: Api, request: web.Request) -> web.StreamResponse:
 
 def _is_in_charge(api: Api, name: str) -> bool:
     caller = api.caller
-    return caller.role == "admin" or (caller.is_in_person and caller.name == name)
+    return caller.role == "admin" or (caller.is_user_directly and caller.name == name)
 
 
 def _checked_name(name: str) -> str:

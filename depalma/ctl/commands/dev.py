@@ -77,15 +77,15 @@ def dev(
     if stop:
         _stop(session, (directory or _directory_of_context(session) or default_directory()).resolve())
         return
-    folder = (directory or default_directory()).resolve()
+    directory = (directory or default_directory()).resolve()
     from depalma.local import LocalCluster
 
-    session.narrate(f"starting {count(int(masters), 'master')} and {count(agents, 'agent')} in {folder} …")
-    with _orderly_termination(), LocalCluster(int(masters), agents, slots=slots, directory=folder) as cluster:
-        name = context_name(folder)
-        _add_context(name, cluster, folder, use=detach)
+    session.narrate(f"starting {count(int(masters), 'master')} and {count(agents, 'agent')} in {directory} …")
+    with _orderly_termination(), LocalCluster(int(masters), agents, slots=slots, directory=directory) as cluster:
+        name = context_name(directory)
+        _add_context(name, cluster, directory, use=detach)
         try:
-            _tell(session, cluster, folder, name, detached=detach)
+            _tell(session, cluster, directory, name, detached=detach)
             if detach:
                 cluster.detach()
             else:
@@ -93,7 +93,7 @@ def dev(
         finally:
             if not detach:
                 session.narrate("stopping …")
-                _remove_context(name, folder)
+                _remove_context(name, directory)
 
 
 def default_directory() -> Path:

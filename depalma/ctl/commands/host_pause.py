@@ -1,4 +1,4 @@
-"""`host pause` and `host unpause` for the person at the machine, and the values of `host set --owner`."""
+"""`host pause` and `host unpause` for the user at the machine, and the values of `host set --owner`."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def _value(name: str, text: str) -> object:
 
 _DIR = click.option(
     "--dir",
-    "folder",
+    "directory",
     type=click.Path(exists=True, file_okay=False, path_type=Path),
     metavar="DIR",
     help="Use the agent in this directory (default: every agent on this machine).",
@@ -86,7 +86,7 @@ def _remote_host(session: CliSession, name: str | None, directory: Path | None, 
         raise click.UsageError("--remote needs a HOST and cannot be used with --dir")
     if remote or name is None or directory is not None:
         return name if remote else None
-    if any(agent.host == name and os.access(agent.folder, os.W_OK) for agent in pause_file.local_agents()):
+    if any(agent.host == name and os.access(agent.directory, os.W_OK) for agent in pause_file.local_agents()):
         return None
     try:
         return name if session.connection.masters else None
@@ -107,7 +107,7 @@ def _ask_masters(session: CliSession, name: str, action: str, body: object = Non
 
 def _show(session: CliSession, agents: Sequence[LocalAgent], until: float | None, state: str) -> None:
     rows = [
-        {"host": agent.host, "dir": str(agent.folder), "runs": agent.runs, "until": until, "state": state}
+        {"host": agent.host, "dir": str(agent.directory), "runs": agent.runs, "until": until, "state": state}
         for agent in agents
     ]
     if session.structured or session.output == "name":
@@ -133,7 +133,7 @@ def _show(session: CliSession, agents: Sequence[LocalAgent], until: float | None
 @_REMOTE
 @_HERE
 @click.pass_obj
-def pause(session: CliSession, name: str | None, for_s: float | None, folder: Path | None, remote: bool) -> None:
+def pause(session: CliSession, name: str | None, for_s: float | None, directory: Path | None, remote: bool) -> None:
     """Free your workstation from cluster tasks now.
 
     Its tasks get the lowest CPU priority, are suspended, and move elsewhere, as its owner policy says (see `host
@@ -145,15 +145,15 @@ def pause(session: CliSession, name: str | None, for_s: float | None, folder: Pa
     from depalma.files import pause_file
     from depalma.model.owner_policy import HostPause
 
-    if (asked := _remote_host(session, name, folder, remote)) is not None:
+    if (asked := _remote_host(session, name, directory, remote)) is not None:
         _ask_masters(session, asked, "pause", {"for_s": for_s, "by": login_name()})
         return
     now = time.time()
     until = None if for_s is None else now + for_s
-    agents = _agents(name, folder)
+    agents = _agents(name, directory)
     for agent in agents:
         try:
-            pause_file.begin(agent.folder, HostPause(now, until, login_name()))
+            pause_file.begin(agent.directory, HostPause(now, until, login_name()))
         except OSError as error:
             raise _denied(agent, error) from error
     _show(session, agents, until, "paused")
@@ -164,20 +164,20 @@ def pause(session: CliSession, name: str | None, for_s: float | None, folder: Pa
 @_REMOTE
 @_HERE
 @click.pass_obj
-def unpause(session: CliSession, name: str | None, folder: Path | None, remote: bool) -> None:
+def unpause(session: CliSession, name: str | None, directory: Path | None, remote: bool) -> None:
     """Let the cluster use your workstation again.
 
     Its owner policy still applies. A pause that was set through the masters is also ended through them.
     """
     from depalma.files import pause_file
 
-    if (asked := _remote_host(session, name, folder, remote)) is not None:
+    if (asked := _remote_host(session, name, directory, remote)) is not None:
         _ask_masters(session, asked, "unpause")
         return
-    agents = _agents(name, folder)
+    agents = _agents(name, directory)
     for agent in agents:
         try:
-            pause_file.end(agent.folder)
+            pause_file.end(agent.directory)
         except OSError as error:
             raise _denied(agent, error) from error
     _show(session, agents, None, "not paused")
@@ -185,5 +185,5 @@ def unpause(session: CliSession, name: str | None, folder: Path | None, remote: 
 
 def _denied(agent: LocalAgent, error: OSError) -> failures.Failure:
     return failures.Failure(
-        f"{agent.folder}: {error.strerror}; run this as the user of the agent, or give a HOST", code="denied"
+        f"{agent.directory}: {error.strerror}; run this as the user of the agent, or give a HOST", code="denied"
     )

@@ -13,7 +13,7 @@ from depalma.ctl.command import command, refuse_other_options
 from depalma.ctl.commands import search
 from depalma.ctl.option_values import Parsed, Whole
 from depalma.ctl.render.job_table import STATES, progress, show_job_rows
-from depalma.ctl.render.output import is_read_by_person, print_json
+from depalma.ctl.render.output import is_read_at_terminal, print_json
 from depalma.ctl.render.text_format import clean
 from depalma.ctl.session import CliSession
 from depalma.ctl.time_options import PAST
@@ -84,7 +84,7 @@ def jobs(ctx: click.Context, /, waiting: bool, watch: bool, action: str | None, 
     id, name, user, tags and command. With words or --failed, older jobs are listed too.
     """
     session: CliSession = ctx.obj
-    limit = given["limit"] or (100 if is_read_by_person(session) else sys.maxsize)
+    limit = given["limit"] or (100 if is_read_at_terminal(session) else sys.maxsize)
     if waiting:
         refuse_other_options(ctx, "--waiting", "--limit", "--me", "--user")
     elif watch:

@@ -17,7 +17,7 @@ from depalma.ctl.failures import Failure
 from depalma.ctl.follow_output import cleaned, follow_task
 from depalma.ctl.option_values import Whole
 from depalma.ctl.render.job_ending import FINAL
-from depalma.ctl.render.output import Row, is_read_by_person, print_document, print_json
+from depalma.ctl.render.output import Row, is_read_at_terminal, print_document, print_json
 from depalma.ctl.render.text_format import clean, count, listed
 from depalma.ctl.session import CliSession
 from depalma.ctl.waiting import say_why_it_waits
@@ -119,7 +119,7 @@ def grep(
 
 def _default_stream(session: CliSession) -> str:
     """Scripts rely on `logs 42 > data.csv` to be stdout alone."""
-    return BOTH if is_read_by_person(session) else "stdout"
+    return BOTH if is_read_at_terminal(session) else "stdout"
 
 
 def _search(text: str, match_case: bool) -> Search:

@@ -9,7 +9,7 @@ import click
 
 from depalma.ctl.command import SubGroup
 from depalma.ctl.option_values import DURATION, Number
-from depalma.ctl.render.output import Column, is_read_by_person, show_rows, show_value
+from depalma.ctl.render.output import Column, is_read_at_terminal, show_rows, show_value
 from depalma.ctl.render.text_format import count, duration, size
 from depalma.ctl.session import CliSession
 from depalma.model.quantities import parse_size
@@ -86,7 +86,7 @@ def order_users(session: CliSession) -> None:
 
     USAGE is in slot seconds, and older use counts less.
     """
-    columns = _USERS_AT_TERMINAL if is_read_by_person(session) else _USERS
+    columns = _USERS_AT_TERMINAL if is_read_at_terminal(session) else _USERS
     show_rows(session, session.get("/v1/order")["users"], columns, key="user")
 
 

@@ -16,7 +16,7 @@ from depalma.ctl.command import command
 from depalma.ctl.commands.checkpoint import fetch_checkpoints
 from depalma.ctl.option_values import Whole
 from depalma.ctl.render.job_ending import FINAL
-from depalma.ctl.render.output import Column, is_read_by_person, print_document, print_json, show_rows
+from depalma.ctl.render.output import Column, is_read_at_terminal, print_document, print_json, show_rows
 from depalma.ctl.render.text_format import clean, count, moment
 from depalma.ctl.render.working_directories import tell_directories
 from depalma.ctl.session import CliSession
@@ -132,7 +132,7 @@ def _get_files(
         why = "it has left none in a scratch directory" if view["state"] in FINAL else f"the job is {view['state']}"
         raise failures.Failure(f"{where} has no output files: {why}; see: depalmactl show {job}", code="no_outputs")
     columns = (Column("TASK", lambda row: row["task"]), Column("DIRECTORY", lambda row: row["folder"]))
-    if is_read_by_person(session):
+    if is_read_at_terminal(session):
         whose = f"task {rows[0]['task']}" if len(rows) == 1 else count(len(rows), "task")
         session.narrate(clean(f"saved the files of {whose} in {directory}"))
     else:

@@ -12,7 +12,7 @@ from depalma.ctl.command import command
 from depalma.ctl.failures import REFUSED, Failure
 from depalma.ctl.option_values import Whole
 from depalma.ctl.render.job_table import show_job_rows
-from depalma.ctl.render.output import is_read_by_person, show_value
+from depalma.ctl.render.output import is_read_at_terminal, show_value
 from depalma.ctl.render.text_format import clean, count
 from depalma.ctl.session import CliSession
 from depalma.ctl.time_options import PAST
@@ -104,7 +104,7 @@ def act_on_all(ctx: click.Context, action: str, filters: Mapping[str, Any], *, y
     body = {"action": action, "search": wanted, "newest": found["newest"], "by": login_name()}
     done = session.post("/v1/jobs/bulk", body)
     matched, refused = done["matched"], done["not_allowed"]
-    if not is_read_by_person(session):
+    if not is_read_at_terminal(session):
         lines = [("Found", matched), ("Changed", done["changed"]), ("Not yours", refused)]
         show_value(session, done, lines if refused else lines[:2], key="changed")
     elif not refused or refused < matched:

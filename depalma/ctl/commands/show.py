@@ -35,7 +35,7 @@ from depalma.ctl.render.job_details import (
     use_lines,
 )
 from depalma.ctl.render.job_table import STATES, running_time
-from depalma.ctl.render.output import Column, Row, is_read_by_person, plain_table, show_rows, show_value
+from depalma.ctl.render.output import Column, Row, is_read_at_terminal, plain_table, show_rows, show_value
 from depalma.ctl.render.projects import project_lines
 from depalma.ctl.render.text_format import ago, clean, duration, listed, moment, outage_text, size
 from depalma.ctl.session import CliSession
@@ -127,7 +127,7 @@ def _show_report(
     elif index is not None:
         raise click.UsageError(f"this table is about all tasks: give the job, {job}, instead of one task")
     elif topic == "progress":
-        default = _ROWS if is_read_by_person(ctx.obj) else sys.maxsize
+        default = _ROWS if is_read_at_terminal(ctx.obj) else sys.maxsize
         _show_reported_numbers(ctx.obj, ids.job_id(ctx.obj, job), sort, limit or default)
     elif topic in ("failures", "usage"):
         ctx.invoke(report.report.commands[topic], job=job)
@@ -141,9 +141,9 @@ def _show_job(session: CliSession, view: Row, state: str | None, limit: int | No
     if (session.structured and state is None) or session.output == "name":
         show_value(session, with_failure_groups(session, view), [], key="id")
         return
-    limit = limit or (_ROWS if state is None or is_read_by_person(session) else view["tasks"]["total"])
+    limit = limit or (_ROWS if state is None or is_read_at_terminal(session) else view["tasks"]["total"])
     tasks = list(islice(ids.tasks(session, view["id"], None, state=state, page_size=limit + 1), limit + 1))
-    if state is None and view["tasks"]["total"] == 1 and is_read_by_person(session):
+    if state is None and view["tasks"]["total"] == 1 and is_read_at_terminal(session):
         _print_job(session, view, only_task=tasks[0])
         return
     if not session.structured:

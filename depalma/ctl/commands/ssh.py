@@ -90,10 +90,10 @@ def _run_ssh(session: CliSession, name: str, words: tuple[str, ...]) -> int:
 
 
 def _be_proxy(session: CliSession, host: str) -> int:
-    from depalma.model.stream_protocol import PERSON_PATIENCE_S
+    from depalma.model.stream_protocol import INTERACTIVE_PATIENCE_S
 
     job, task = task_of(session, host.rpartition(".")[0] or host)
-    code = run_in_task(session, job, task, SSH_SERVER, wants_tty=False, patience_s=PERSON_PATIENCE_S)
+    code = run_in_task(session, job, task, SSH_SERVER, wants_tty=False, patience_s=INTERACTIVE_PATIENCE_S)
     if code == _NOT_FOUND:
         session.warn("ssh needs Depalma 0.4 or later on the task's host")
     return code

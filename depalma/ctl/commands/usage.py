@@ -14,7 +14,7 @@ from depalma.ctl.commands.order import order_users
 from depalma.ctl.csv_option import OUTPUT_WITH_CSV, refuse_csv
 from depalma.ctl.failures import Failure
 from depalma.ctl.option_values import Whole
-from depalma.ctl.render.output import Column, is_read_by_person, show_rows
+from depalma.ctl.render.output import Column, is_read_at_terminal, show_rows
 from depalma.ctl.render.text_format import clean, duration, size
 from depalma.ctl.session import CliSession
 
@@ -114,7 +114,7 @@ def _show_advice(session: CliSession, name: str | None, user: str | None, runs: 
     for row in rows:
         for option in row["too_low"]:
             session.narrate(f"{clean(row['name'])}: the last job hit its --{option}; twice as much is a guess")
-    if len(rows) == 1 and is_read_by_person(session):
+    if len(rows) == 1 and is_read_at_terminal(session):
         options = _COLUMNS[-1].cell(rows[0])
         session.narrate(f"to use this advice: depalmactl submit --like {rows[0]['jobs'][0]} {options}")
     if len(by_name) > len(rows):

@@ -116,7 +116,7 @@ def user_ls(session: CliSession) -> None:
     """
     rows = session.get("/v1/users")["users"]
     if session.output in ("table", "wide"):
-        rows = [{**person, **token} for person in rows for token in person["tokens"] or [{}]]
+        rows = [{**user, **token} for user in rows for token in user["tokens"] or [{}]]
     show_rows(session, rows, _COLUMNS, key="name")
 
 

@@ -49,13 +49,13 @@ def why(session: CliSession, /, target: ids.Target | None, verbose: bool, **what
         _why_task(session, ids.job_id(session, job), task)
     else:
         found = session.get(f"/v1/jobs/{job}/why", **what_if)
-        is_for_people = not session.structured and session.output != "name"
-        if is_for_people:
+        is_prose = not session.structured and session.output != "name"
+        if is_prose:
             click.echo(("With these changes: " if found["what_if"] else "") + _verdict(found))
         if verbose and session.structured:
             found["lines"] = session.get(f"/v1/jobs/{job}/explain")["lines"]
         show_value(session, found, _details(found), key="job")
-        if is_for_people and (verbose or not found["waiting"]):
+        if is_prose and (verbose or not found["waiting"]):
             click.echo()
             _explain(session, f"/v1/jobs/{job}")
 

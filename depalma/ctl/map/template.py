@@ -35,7 +35,7 @@ def _without_extension(value: str) -> str:
     return re.sub(r"\.[^/.]*\Z", "", value)
 
 
-def _folder(value: str) -> str:
+def _directory(value: str) -> str:
     return posixpath.dirname(value.rstrip("/")).rstrip("/") or ("/" if value.startswith("/") else ".")
 
 
@@ -44,7 +44,7 @@ _PARTS: dict[str | None, tuple[str, Callable[[str], str]]] = {
     None: ("", str),
     ".": ("_noext", _without_extension),
     "/": ("_base", posixpath.basename),
-    "//": ("_dir", _folder),
+    "//": ("_dir", _directory),
     "/.": ("_stem", lambda value: _without_extension(posixpath.basename(value))),
 }
 

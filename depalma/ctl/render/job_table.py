@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 from depalma.ctl.render.eta import progress_bar, tasks_over
 from depalma.ctl.render.job_ending import FINAL, cause
-from depalma.ctl.render.output import Column, Row, is_read_by_person, show_rows
+from depalma.ctl.render.output import Column, Row, is_read_at_terminal, show_rows
 from depalma.ctl.render.text_format import ago, duration, listed
 from depalma.ctl.session import CliSession
 
@@ -82,7 +82,7 @@ _PROGRESS = Column("PROGRESS", progress_bar, wide=True)
 def show_job_rows(session: CliSession, jobs: Sequence[Row]) -> None:
     """Prints jobs. A terminal gets a bar for each running one, and a reason for those that wait or have failed."""
     columns: Sequence[Column] = JOB_COLUMNS
-    if session.output == "table" and is_read_by_person(session):
+    if session.output == "table" and is_read_at_terminal(session):
         columns = _TERMINAL_COLUMNS
     elif any(job.get("progress") for job in jobs):
         columns = (*JOB_COLUMNS, _PROGRESS)

@@ -44,7 +44,7 @@ class Column(NamedTuple):
     optional: bool = False  #: is left out if the terminal is too narrow
 
 
-def is_read_by_person(session: CliSession) -> bool:
+def is_read_at_terminal(session: CliSession) -> bool:
     """Returns whether the output may be shortened and arranged for the eye, which would mislead a script."""
     return session.output in ("table", "wide") and sys.stdout.isatty()
 

@@ -14,7 +14,7 @@ from msgspec import Struct
 class Origin(Struct, frozen=True, array_like=True, gc=False):
     """Who sent a request. Fields are only added, at the end, with a default."""
 
-    person: str
+    user: str
     proven: bool
     token: str  #: its id
     address: str

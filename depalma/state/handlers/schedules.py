@@ -104,10 +104,10 @@ def drop_schedule(state: ClusterState, name: str, at: float) -> None:
 
 def _lost_permission(state: ClusterState, schedule: Schedule) -> str:
     """Returns why the user who added a schedule could not submit its job now; empty if they could."""
-    person, user = state.users.by_name.get(schedule.submitted_by), schedule.spec.user
-    if person is None or (person.role != "viewer" and user in (person.name, *person.submits_for)):
+    submitter, user = state.users.by_name.get(schedule.submitted_by), schedule.spec.user
+    if submitter is None or (submitter.role != "viewer" and user in (submitter.name, *submitter.submits_for)):
         return ""
-    return f"{person.name} may no longer submit jobs of {user}"
+    return f"{submitter.name} may no longer submit jobs of {user}"
 
 
 def tick_schedule(state: ClusterState, command: TickSchedule) -> Applied | CommandRejected:

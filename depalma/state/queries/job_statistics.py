@@ -144,16 +144,16 @@ class JobFigures:
             first = self.rows - self.rows % ROWS
             stop = min(rows, first + ROWS)
             self._read(first, partial(self.job.done.columns, self.rows, stop))
-            if self.job.done.has_folders or self.job.done.has_gpu_use or self.job.first_bad >= 0:
+            if self.job.done.has_directories or self.job.done.has_gpu_use or self.job.first_bad >= 0:
                 self._read_outcomes(stop)
             self.rows = stop
             yield
 
     def _read_outcomes(self, stop: int) -> None:
         outcomes = self.job.done.outcomes_in(self.rows, stop)
-        if any(one.folder or one.error_code or one.gpu for one in outcomes):
+        if any(one.directory or one.error_code or one.gpu for one in outcomes):
             ends = {index: one for index, one, _, _ in self.job.done.attempts(self.rows, stop)}
-            self._disk.add(list(ends), [(one.folder and one.folder.disk_bytes) or -1 for one in ends.values()])
+            self._disk.add(list(ends), [(one.directory and one.directory.disk_bytes) or -1 for one in ends.values()])
             self._error_codes.update(one.error_code for one in ends.values() if one.error_code)
             uses = {index: one.gpu for index, one in ends.items() if one.gpu}
             self._gpu_busy_s.add(list(uses), [-1 if use.busy_s is None else use.busy_s for use in uses.values()])

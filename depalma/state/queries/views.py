@@ -195,8 +195,8 @@ def _final_view(
     last = None
     cpu_s, peak_memory_bytes = job.done.usage_of(index) or (None, None)
     disk_bytes = None if cpu_s is None else 0  # an attempt that was measured and wrote nothing reports no directory
-    if record.folder:
-        disk_bytes = record.folder.disk_bytes
+    if record.directory:
+        disk_bytes = record.directory.disk_bytes
     if record.host:
         last = AttemptView(
             number=record.attempt,
@@ -230,8 +230,10 @@ def _final_view(
         disk_bytes=disk_bytes,
         gpu_busy_s=record.gpu.busy_s if record.gpu else None,
         peak_gpu_memory_bytes=record.gpu.peak_memory_bytes if record.gpu else None,
-        folder=job.spec.env.get(SUBMIT_DIR, "") if record.folder and record.folder.in_submit_dir else job.spec.cwd,
-        left_files=left_files(record.folder),
+        folder=job.spec.env.get(SUBMIT_DIR, "")
+        if record.directory and record.directory.in_submit_dir
+        else job.spec.cwd,
+        left_files=left_files(record.directory),
     )
 
 

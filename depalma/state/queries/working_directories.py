@@ -19,12 +19,12 @@ def directories_of(job: Job) -> Generator[None, None, JobDirectories]:
     first: dict[str, LeftoverFiles] = {}
     first_killed: dict[str, str] = {}
     tasks = tasks_with_killed = 0
-    for start in range(0, job.done.rows if submit_dir or job.done.has_folders else 0, _ROWS):
+    for start in range(0, job.done.rows if submit_dir or job.done.has_directories else 0, _ROWS):
         for index, outcome, _, _ in job.done.attempts(start, start + _ROWS):
             has_run = outcome.exit_code is not None or outcome.signal is not None
-            if submit_dir and has_run and not (outcome.folder and outcome.folder.in_submit_dir):
+            if submit_dir and has_run and not (outcome.directory and outcome.directory.in_submit_dir):
                 hosts.add(outcome.host)
-            if left := left_files(outcome.folder):
+            if left := left_files(outcome.directory):
                 tasks += 1
                 if tasks <= _NAMED:
                     first[f"{job.id}.{index}"] = left

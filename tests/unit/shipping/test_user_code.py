@@ -35,7 +35,7 @@ def write(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Write:
 
 def test_what_is_imported_goes_and_nothing_else(write: Write, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(user_files, "DATA_BYTES", 100)
-    monkeypatch.setattr(user_files, "FOLDER_ENTRIES", 5)
+    monkeypatch.setattr(user_files, "DIRECTORY_ENTRIES", 5)
     sent = {
         "start.py": "import os, yaml, depalma, vendored, unwanted\ndef f():\n from space import one\n import pkg.sub",
         "space/one.py": "from . import two\nopen(Path(__file__).parent / 'in' / 'named.csv')",

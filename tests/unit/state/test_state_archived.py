@@ -157,7 +157,7 @@ def test_secrets_arguments_results_and_outputs_are_not_kept(bench):
 def test_what_a_task_used_and_where_it_ran_are_kept(bench):
     bench.now = AT
     spec = JobSpec(kind="command", argv=("true",), env={SUBMIT_DIR: "/project"})
-    job = finished(bench, spec, usage=(1.5, 2**30), folder=DirectoryReport(True, 4096, 1, 5, ("model.txt",)))
+    job = finished(bench, spec, usage=(1.5, 2**30), directory=DirectoryReport(True, 4096, 1, 5, ("model.txt",)))
     bench.check_snapshot()
     (task,) = task_views(ClusterState.empty(), records.unpack(archived(job).detail))
     assert (task.cpu_s, task.peak_memory_bytes, task.disk_bytes) == (1.5, 2**30, 4096)

@@ -28,7 +28,7 @@ const ADD = {
   verb: "Add",
   fields: [{ name: "name", label: "Name", required: true }, ROLE, VALID],
   command: ({ name, ...options }) => ctl("user", "add", name || "NAME", flags(options)),
-  run: ({ valid, ...person }) => post("/v1/users", { ...person, valid_s: parseDuration(valid) }).then(shownOnce),
+  run: ({ valid, ...user }) => post("/v1/users", { ...user, valid_s: parseDuration(valid) }).then(shownOnce),
 };
 
 const setRole = ({ name, role }) => ({
@@ -102,9 +102,9 @@ export default function Users({ me }) {
     { title: "Tokens", cell: ({ tokens }) => (tokens.length ? tokens.map(token) : "None") },
     {
       title: "Actions",
-      cell: (person) => html`
+      cell: (user) => html`
         <div class="row">
-          ${actions.map((make) => html`<${ActionButton} action=${make(person)} />`)}
+          ${actions.map((make) => html`<${ActionButton} action=${make(user)} />`)}
         </div>
       `,
     },

@@ -35,8 +35,8 @@ class Masters:
 class Host:
     def __init__(self, root: Path) -> None:
         self.masters: Any = Masters()
-        self.folder = CodeDirectory(root / "agent")
-        self.sync = CodeLogReplay(self.folder, self.masters, Environments(self.folder, self.masters, None, 1))  # type: ignore[arg-type]
+        self.directory = CodeDirectory(root / "agent")
+        self.sync = CodeLogReplay(self.directory, self.masters, Environments(self.directory, self.masters, None, 1))  # type: ignore[arg-type]
         self._source = root / "m.py"
 
     def entry(self, index: int, text: str, *, there: bool = True, **fields: Any) -> CodeEntry:
@@ -55,13 +55,13 @@ async def host(tmp_path: Path) -> Host:
 
 async def test_entries_that_cannot_be_written_down_do_not_count_and_are_tried_again(host: Host) -> None:
     """They counted here and were never acknowledged; two of them at once ended the agent."""
-    in_the_way = host.folder.root / "entries.new"
+    in_the_way = host.directory.root / "entries.new"
     in_the_way.mkdir()
     host.sync.take((host.entry(1, "a = 1"), host.entry(2, "a = 2")), again=False)
     for _ in range(2):
         with pytest.raises((OSError, EntryFailed)):
             await host.sync.apply()
-    assert (host.folder.index, host.folder.entries) == (0, [])
+    assert (host.directory.index, host.directory.entries) == (0, [])
     in_the_way.rmdir()
 
     reached: list[EntryApplied] = []
@@ -69,7 +69,7 @@ async def test_entries_that_cannot_be_written_down_do_not_count_and_are_tried_ag
         reached += more
 
     assert [each.index for each in reached] == [1, 2]
-    assert CodeDirectory(host.folder.root.parent).index == 2
+    assert CodeDirectory(host.directory.root.parent).index == 2
 
 
 async def test_entries_of_the_new_log_are_not_forgotten_behind_one_of_the_old(host: Host) -> None:
@@ -88,7 +88,7 @@ async def test_entries_of_the_new_log_are_not_forgotten_behind_one_of_the_old(ho
     await resetting
 
     assert reached.index == 1
-    assert (host.folder.root / "trees/1/m.py").read_text() == "new"
+    assert (host.directory.root / "trees/1/m.py").read_text() == "new"
 
 
 async def test_an_entry_that_goes_back_to_itself_is_refused(host: Host) -> None:
@@ -120,7 +120,7 @@ async def test_what_is_changed_as_soon_as_it_is_in_place_does_not_pass_for_what_
 
     def move(self: Path, target: Path) -> Path:
         moved = rename(self, target)
-        if target == host.folder.root / "store" / added.digest:
+        if target == host.directory.root / "store" / added.digest:
             before = (target / "module").stat().st_ctime_ns
             while (target / "module").stat().st_ctime_ns == before:  # the clock of files has a coarse tick
                 (target / "module").write_text("a = 9")
@@ -131,7 +131,7 @@ async def test_what_is_changed_as_soon_as_it_is_in_place_does_not_pass_for_what_
     await host.sync.apply()
     monkeypatch.undo()
 
-    assert not host.folder.is_sound(added.digest)
+    assert not host.directory.is_sound(added.digest)
 
 
 def test_one_look_that_took_long_does_not_put_off_the_next() -> None:

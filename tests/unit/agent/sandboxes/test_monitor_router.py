@@ -35,7 +35,7 @@ class Agent:
 
     def spawn(self, key: int, user: str, *argv: str) -> None:
         self.directories.prepare(user)
-        self.say("spawn", *SpawnRequest(key, list(map(os.fsencode, argv)), 0, {}, "", ("", ""), 0, person=user))
+        self.say("spawn", *SpawnRequest(key, list(map(os.fsencode, argv)), 0, {}, "", ("", ""), 0, user=user))
 
     async def answer(self, *question: Any, name: str) -> Any:
         since = len(self.heard)
