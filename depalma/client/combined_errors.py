@@ -8,7 +8,7 @@ import sys
 from collections.abc import Callable
 from typing import Any
 
-from depalma.client.remote_errors import remote_exception
+from depalma.client.remote_errors import is_remote_traceback, remote_exception
 from depalma.errors import JobFailed
 from depalma.shipping import exception_parts, results
 from depalma.shipping.rebuilding import Applied, if_loaded
@@ -80,7 +80,9 @@ def _copy_as(kind: type, raised: BaseException) -> CombinedFailure:
     arguments, attributes = exception_parts.contents_of(raised)
     if isinstance(raised, BaseExceptionGroup):
         arguments = (*arguments, raised.exceptions)
-    attributes.pop("__notes__", None)  # a traceback shows them with the cause
+    # The remote traceback stays with the cause alone, or Python would print it twice.
+    if notes := [note for note in attributes.pop("__notes__", ()) if not is_remote_traceback(note)]:
+        attributes["__notes__"] = notes
     error = exception_parts.from_contents(kind, arguments, attributes)
     assert isinstance(error, CombinedFailure)
     return error

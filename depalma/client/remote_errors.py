@@ -9,7 +9,7 @@ import sys
 from functools import partial
 
 from depalma.model import missing_modules
-from depalma.shipping import exception_parts, installed, results
+from depalma.shipping import exception_parts, installed, merging_keys, results
 from depalma.shipping.exception_parts import add_note, set_field
 from depalma.shipping.results import Data
 
@@ -23,7 +23,7 @@ def remote_exception(data: Data, host: str, traceback: str) -> BaseException | N
     errors = exception_parts.put_together(details["exceptions"], partial(results.loads, python=python))
     for error in errors:
         # One that has a note of ours comes from a task that this task submitted, and is about another host.
-        is_new = not any(str(note).startswith("On ") for note in getattr(error, "__notes__", ()))
+        is_new = not any(is_remote_traceback(note) for note in getattr(error, "__notes__", ()))
         if isinstance(error, ModuleNotFoundError) and error.name and is_new:
             text = f"{error.msg} on {host}. {_advice(error.name, python, details.get('project', ''))}"
             set_field(error, "msg", text)
@@ -34,9 +34,27 @@ def remote_exception(data: Data, host: str, traceback: str) -> BaseException | N
                 f"The script's global {name} was not sent: a task gets only the globals that its code names, and not "
                 f"those named in a text or a file. Pass it as an argument, or add the line `{name}` to the function.",
             )
+        if is_new and (advice := _advice_on_futures(error, traceback)):
+            add_note(error, advice)
     if python != results.PYTHON:
         add_note(errors[0], f"{host} runs Python {python}, this program Python {results.PYTHON}.")
     return errors[0]
+
+
+def is_remote_traceback(note: object) -> bool:
+    """Returns whether a note of an exception is the traceback that the client has added."""
+    return re.match(r"On (\S+|its host):\n", str(note)) is not None
+
+
+def _advice_on_futures(error: BaseException, traceback: str) -> str:
+    """Returns advice for an error that looks as if it comes from a value that has taken the place of a future."""
+    message = exception_parts.message_of(error)
+    if isinstance(error, AttributeError) and message.endswith("object has no attribute 'result'"):
+        return "If that object was a future, the task has got its value instead: leave out `.result()`."
+    was_unpickling = "depalma/shipping/" in traceback.rpartition('File "')[2]
+    if isinstance(error, TypeError) and "unhashable type" in message and was_unpickling:
+        return f"A future in a set, or as a key, needs a value that can be hashed. {merging_keys.ADVICE}."
+    return ""
 
 
 def _missing_global(error: BaseException, traceback: str) -> str | None:

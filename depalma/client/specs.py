@@ -31,7 +31,7 @@ from depalma.model.nesting import JOB_USER, parent_variables
 from depalma.model.quantities import Ambiguous, parse_size, parse_size_range
 from depalma.model.signals import parse_signal_option
 from depalma.shipping import log_levels
-from depalma.shipping.pickling import Packed
+from depalma.shipping.pickling import FutureArgument, Nested, Packed
 
 T = TypeVar("T")
 #: What replaces `{}` in the command of one task.
@@ -122,6 +122,9 @@ def _of_options(options: Mapping[str, Any], also: Iterable[str]) -> dict[str, An
     if "retry_exit_codes" in values:
         values["retry_exit_codes"] = several("retry_exit_codes", values["retry_exit_codes"], int)
     if "env" in values:
+        for name, value in values["env"].items():
+            if isinstance(value, FutureArgument | Nested):
+                raise TypeError(f"env: {name} is a future or a stored value: give the value, as in future.result()")
         values["env"] = {str(name): str(value) for name, value in values["env"].items()}
     after = (*dependencies("after", values.pop("after", ())), *dependencies("after_each", values.pop("after_each", ())))
     if "inputs" in values:

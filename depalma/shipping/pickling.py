@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import functools
+import operator
 import pickle
 import sys
 import types
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Self
 
-from depalma.shipping import import_scan, installed, loading
+from depalma.shipping import import_scan, installed, loading, merging_keys
 from depalma.shipping.large_data import (
     LARGE_BYTES,
     REPEATED_BYTES,
@@ -50,6 +51,8 @@ class Nested:
     data: bytes
     #: The step of `rebuilding.py` that takes the place of the opener in a pickle that may have definitions.
     _step = ""
+    #: The user holds it in place of the value, and may have put it into a set.
+    is_placeholder = False
 
     def _opener(self) -> Callable[[bytes], Any]:
         return pickle.loads
@@ -64,11 +67,21 @@ class FutureArgument:
     def _as_argument(self) -> Nested:
         raise NotImplementedError
 
+    def __copy__(self) -> Self:
+        return self
+
+    def __deepcopy__(self, memo: object) -> Self:
+        return self
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        raise TypeError("a future can be pickled only as a part of a call: use its result() in its place")
+
 
 class ResultOfTask(Nested):
     """What a future is pickled as. The classes of the script in its value become those of the task's script."""
 
     _step = "stored_value"
+    is_placeholder = True
 
     def __init__(self, data: Packed) -> None:
         self.data = data
@@ -106,10 +119,10 @@ def _dumps_plain(value: object, stored: bool) -> bytes | None:
         pickler.dump(value)
     except (pickle.PicklingError, AttributeError, TypeError):
         return None
-    return dump.result()
+    return None if dump.sizes_at_risk(pickler) else dump.result()
 
 
-def _dumps_by_value(value: object, stored: bool, extras: Extras | None) -> bytes:
+def _dumps_by_value(value: object, stored: bool, extras: Extras | None, *, has_sizes: bool = False) -> bytes:
     from depalma.shipping import by_value  # importing cloudpickle takes time, and many programs do without it
 
     dump = _Dump(stored)
@@ -118,7 +131,10 @@ def _dumps_by_value(value: object, stored: bool, extras: Extras | None) -> bytes
     pickler.extras = pickler.wanted_extras = extras or by_value.Extras()
     pickler.dump(value)
     if pickler.wanted_extras != pickler.extras:
-        return _dumps_by_value(value, stored, pickler.wanted_extras)
+        return _dumps_by_value(value, stored, pickler.wanted_extras, has_sizes=has_sizes)
+    if not has_sizes and (sizes := dump.sizes_at_risk(pickler)):
+        checked = Applied(step("check_sizes", operator.itemgetter(0)), (value, sizes))
+        return _dumps_by_value(checked, stored, extras, has_sizes=True)
     dump.modules |= pickler.modules
     dump.has_bytecode |= pickler.has_bytecode
     dump.has_definitions |= pickler.has_bytecode or pickler.has_classes
@@ -177,6 +193,7 @@ class _Dump:
         self.has_definitions = False
         self.extras: Extras | None = None
         self._stored = stored
+        self._has_placeholders = False
         self._large_bytes = REPEATED_BYTES if stored else LARGE_BYTES
         self._buffers: list[Blob | Packed] = []
         self._written: list[Any] = []
@@ -206,6 +223,7 @@ class _Dump:
             value = value._as_argument()
         if not issubclass(type(value), Nested):
             return None
+        self._has_placeholders |= value.is_placeholder
         data = value.data
         opener = step(value._step, value._opener()) if with_step and value._step else value._opener()
         if isinstance(data, Packed):
@@ -216,6 +234,14 @@ class _Dump:
             if data.blobs:  # as a buffer, so that `self_contained` can exchange it
                 return opener, (Applied(bytes, pickle.PickleBuffer(data)),)
         return opener, (bytes(data),)
+
+    def sizes_at_risk(self, pickler: pickle.Pickler) -> merging_keys.Sizes:
+        """Returns the collections that have futures or stored values as keys, after the pickler has run."""
+        if not self._has_placeholders:
+            return []
+        # A pickler shows built-in collections to no `reducer_override`, but its memo has all that it has written.
+        pickled = (value for _, value in pickler.memo.copy().values())
+        return merging_keys.sizes_at_risk(pickled, (FutureArgument, Nested))
 
     def stays_inside(self, buffer: pickle.PickleBuffer) -> bool:
         """Returns whether a buffer stays in the pickle; takes it as an attachment otherwise."""

@@ -23,7 +23,7 @@ from functools import partial
 from types import FunctionType
 from typing import Any
 
-from depalma.shipping import class_building, loaded_functions, script, script_classes
+from depalma.shipping import class_building, loaded_functions, merging_keys, script, script_classes
 from depalma.shipping.script import KeptClass, Load, running_load
 
 Default = Callable[..., Any]
@@ -92,6 +92,12 @@ def _shared_function(default: Default, data: bytes) -> object:
 
 def _stored_value(default: Default, data: bytes) -> object:
     return default(data) if running_load.get() is None else script.load(data, "stored")
+
+
+def _check_sizes(default: Default, value_and_sizes: tuple[object, merging_keys.Sizes]) -> object:
+    value, sizes = value_and_sizes
+    merging_keys.check_sizes(sizes)
+    return value
 
 
 # ---------------------------------------------------------------- functions, and other objects that have a name
@@ -267,6 +273,7 @@ def _fill_class_of_task(load: Load, class_id: str, cls: type, body: class_buildi
 _STEPS: dict[str, Callable[..., Any]] = {
     "job_function": _job_function,
     "shared_function": _shared_function,
+    "check_sizes": _check_sizes,
     "stored_value": _stored_value,
     "globals": _globals,
     "make_named": _make_named,

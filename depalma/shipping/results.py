@@ -57,9 +57,12 @@ def dump_pieces(value: object) -> list[Data]:
     except Exception as error:
         from depalma.shipping.unpicklable import culprit
 
+        part = culprit("result", value, dumps)
+        if part.is_future:
+            raise RuntimeError(f"{part.path} is a future, which cannot leave its task: return its result()") from None
         raise RuntimeError(
             f"the result, of type {type(value).__qualname__}, cannot be pickled: {error}; "
-            f"{culprit('result', value, dumps)}: return plain data in its place"
+            f"{part}: return plain data in its place"
         ) from None
     pieces, places = _aligned(parts)
     if parts.mention(pickle.STACK_GLOBAL):

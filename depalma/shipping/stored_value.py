@@ -11,6 +11,8 @@ class StoredValue(Nested):
     The handle keeps the pickled value, so it holds whatever happens to the masters. Dropping it frees that memory.
     """
 
+    is_placeholder = True
+
     def __init__(self, data: bytes, type_name: str) -> None:
         self.data = data
         self._type_name = type_name

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import types
 from collections.abc import Callable, Iterator
+from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
 from itertools import islice
 from typing import NamedTuple
 
 from depalma.shipping.code_scan import nested_code
+from depalma.shipping.pickling import FutureArgument
 from depalma.shipping.standard_objects import PER_PROCESS
 
 _DEPTH = 12
@@ -24,6 +26,11 @@ class Part(NamedTuple):
     #: It is a global or an attribute of a class, which a process that imports the code would make for itself.
     belongs_to_code: bool = False
 
+    @property
+    def is_future(self) -> bool:
+        """Whether the value is a future, of Depalma or of another executor."""
+        return isinstance(self.value, Future | FutureArgument)
+
     def __str__(self) -> str:
         """Returns words like `config['db'].lock is a _thread.lock`."""
         kind = type(self.value)
@@ -37,6 +44,8 @@ def culprit(name: str, value: object, dumps: Callable[[object], object]) -> Part
     classes: list[Part] = []  # refused, though none of their parts is to blame
 
     def search(outer: Part, depth: int) -> Part | None:
+        if outer.is_future:  # naming the lock within a future would help nobody
+            return outer
         leads_back = False
         for part in islice(_parts(outer.path, outer.value), _PARTS if depth < _DEPTH else 0):
             is_made_anew = part.belongs_to_code and type(part.value) in PER_PROCESS

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import copy
 import re
 import subprocess
 import sys
 import time
+from collections import Counter
 from collections.abc import Callable, Iterator
 from functools import partial
 from operator import add, truediv
@@ -209,3 +211,53 @@ def test_a_pipeline_goes_on_without_its_client_and_its_leader(fresh_cluster: Cal
         client.release(held.job_id)
         cluster.kill(leader)
         assert list(client.job(last).results(WAIT_S)) == [bytes(100_000) + b"x" * 20]
+
+
+@pytest.mark.parametrize(
+    "collect",
+    [set, frozenset, dict.fromkeys, Counter, lambda futures: {("label", future): 0 for future in futures}],
+    ids=["set", "frozenset", "keys", "counter", "within keys"],
+)
+def test_futures_with_equal_values_never_merge_in_silence(client: Client, gate: Gate, collect: Any) -> None:
+    two, also_two, three = (gate.submit(len, word) for word in ("ab", "cd", "efg"))
+    equal = collect([two, also_two, three])
+    merging = [client.submit(len, equal), client.submit(lambda: len(equal)), client.submit(len, collect([two, 2]))]
+    distinct = client.submit(len, collect([two, three]))
+    gate.open()
+    assert distinct.result(WAIT_S) == 2
+    merging.append(client.submit(len, equal))  # these futures are done
+    merging.append(client.submit(len, collect([client.put(2), client.put(2)])))
+    for future in merging:
+        with pytest.raises(ValueError, match=r"equal values.*Pass a list"):
+            future.result(WAIT_S)
+
+
+def test_mistakes_with_futures_get_advice(client: Client) -> None:
+    three = client.submit(add, 1, 2)
+    with pytest.raises(TypeError, match=r"env: .*result\(\)"):
+        client.command(["true"], env={"N": three})
+    with pytest.raises(TypeError, match=r"env: .*result\(\)"):
+        client.executor(env={"N": three})
+    with pytest.raises(AttributeError, match=r"leave out `.result\(\)`"):
+        client.submit(lambda: three.result()).result(WAIT_S)
+    with pytest.raises(TypeError, match="Pass a list"):
+        client.submit(len, {client.submit(list)}).result(WAIT_S)
+    with pytest.raises(JobFailed, match=r"result\[0\] is a future.*return its result\(\)"):
+        client.submit(lambda: [Client().submit(abs, 1)]).result(WAIT_S)
+
+
+def test_a_copy_of_a_future_is_that_future(client: Client) -> None:
+    three = client.submit(add, 1, 2)
+    assert copy.copy(three) is three
+    assert copy.deepcopy({"size": three})["size"] is three
+
+
+def test_a_failure_keeps_the_notes_of_its_exception(client: Client) -> None:
+    def fail() -> None:
+        error = KeyError("x")
+        error.add_note("On row 3")
+        raise error
+
+    error = client.submit(fail).exception(WAIT_S)
+    assert isinstance(error, JobFailed)
+    assert error.__notes__ == ["On row 3"]
