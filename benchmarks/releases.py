@@ -20,10 +20,13 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from statistics import median, quantiles
 from typing import Any
+
+import psutil
 
 ROOT = Path(__file__).resolve().parents[1]
 
@@ -54,6 +57,14 @@ def executor(cluster: Any, client: Any) -> float:
         return 3000 * 1000 / milliseconds(lambda: list(pool.map(nothing, range(3000))))
 
 
+def submits(cluster: Any, client: Any) -> float:
+    def work() -> None:
+        for future in [client.submit(nothing, number) for number in range(1000)]:
+            future.result()
+
+    return 1000 * 1000 / milliseconds(work)
+
+
 def commands(cluster: Any, client: Any) -> float:
     return 400 * 1000 / milliseconds(lambda: client.command(["/bin/true"], array=400).wait())
 
@@ -74,16 +85,31 @@ def memory(cluster: Any, client: Any) -> float:
     return pages * os.sysconf("SC_PAGE_SIZE") / 2**20
 
 
+def processor_ms(pids: list[int], work: Callable[[], object]) -> float:
+    """Returns the processor time that the threads of these processes use during some work."""
+
+    def used_ns() -> dict[Path, int]:
+        found = {}
+        for file in (file for pid in pids for file in Path(f"/proc/{pid}/task").glob("*/schedstat")):
+            with suppress(OSError):  # the thread has ended
+                found[file] = int(file.read_text().split()[0])
+        return found
+
+    before = used_ns()
+    work()
+    return sum(used - before.get(thread, 0) for thread, used in used_ns().items()) / 1e6
+
+
+def cost(figure: Callable[[Any, Any], float], cluster: Any, client: Any) -> float:
+    """The processor time of client, masters, agents and workers in one round. It varies less than the clock."""
+    daemons = [psutil.Process(process.pid) for process in cluster.processes]
+    pids = [each.pid for daemon in daemons for each in (daemon, *daemon.children(recursive=True))]
+    return processor_ms([os.getpid(), *pids], partial(figure, cluster, client))
+
+
 def idle(cluster: Any, client: Any) -> float:
     """The processor time that masters and agents use together in a second without work."""
-
-    def used_ns() -> int:
-        threads = (thread for process in cluster.processes for thread in Path(f"/proc/{process.pid}/task").iterdir())
-        return sum(int((thread / "schedstat").read_text().split()[0]) for thread in threads)
-
-    before_ns = used_ns()
-    time.sleep(1.0)
-    return (used_ns() - before_ns) / 1e6
+    return processor_ms([process.pid for process in cluster.processes], partial(time.sleep, 1.0))
 
 
 def failover(cluster: Any, client: Any) -> float:
@@ -103,8 +129,13 @@ def failover(cluster: Any, client: Any) -> float:
 FIGURES: dict[str, tuple[Callable[[Any, Any], float], str]] = {
     "functions": (functions, "tasks/s"),
     "executor": (executor, "tasks/s"),
+    "submits": (submits, "tasks/s"),
     "commands": (commands, "tasks/s"),
     "one_call": (one_call, "ms"),
+    "functions_cpu": (partial(cost, functions), "ms"),
+    "executor_cpu": (partial(cost, executor), "ms"),
+    "submits_cpu": (partial(cost, submits), "ms"),
+    "one_call_cpu": (partial(cost, one_call), "ms"),
     "ctl_version": (partial(ctl, "--version"), "ms"),
     "ctl_jobs": (partial(ctl, "jobs -q --limit 20"), "ms"),
     "ctl_run": (partial(ctl, "run -q -- true"), "ms"),
