@@ -23,6 +23,8 @@ MAGIC = b"\0DPR1"
 PYTHON = f"{sys.version_info.major}.{sys.version_info.minor}"
 _END_BYTES = 8 + len(MAGIC)
 _ALIGNMENT = 64
+#: Values of these types name no class and have no buffer.
+_SCALARS = frozenset({type(None), bool, int, float})
 #: The opcodes that may stand before a large buffer, and how many bytes its length has after each.
 _LENGTH_BYTES = {pickle.BYTEARRAY8: 8, pickle.BINBYTES8: 8, pickle.BINBYTES: 4}
 
@@ -52,6 +54,8 @@ class _Parts(list[_Written]):
 def dump_pieces(value: object) -> list[Data]:
     """Returns the bytes of what a function returned, in pieces. Errors: RuntimeError that says what is wrong with
     it."""
+    if type(value) in _SCALARS:  # the results of most short tasks
+        return [pickle.dumps(value, 5)]
     try:
         parts = _dump(value)
     except Exception as error:
