@@ -77,6 +77,8 @@ _WORKERS, _WORKERS_OF_USERS = _OF_WORKERS = -1, -3
 _SECRET = frozenset(["DEPALMA_TOKEN", "DEPALMA_TOKEN_FILE"])
 #: Answers that come soon after others are collected for this long.
 _COALESCE_S = 0.001
+#: A worker with so many tasks stays busy for longer, and each reading costs the agent as much as a dozen answers.
+_BACKLOG_TASKS, _BACKLOG_COALESCE_S = 64, 0.004
 
 
 class CommandQueue:
@@ -529,7 +531,8 @@ class Runner:
         loop = asyncio.get_running_loop()
         loop.remove_reader(handle.near)
         if not self._unread:
-            loop.call_later(_COALESCE_S, self._read_collected)
+            has_backlog = len(handle.sent) >= _BACKLOG_TASKS
+            loop.call_later(_BACKLOG_COALESCE_S if has_backlog else _COALESCE_S, self._read_collected)
         self._unread.append(handle)
 
     def _awaits_one_answer(self, handle: WorkerHandle) -> bool:

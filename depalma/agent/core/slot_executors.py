@@ -29,7 +29,7 @@ from depalma.model import AttemptRef
 
 #: Work handed ahead to an executor, in seconds and in tasks.
 AHEAD_S = 0.05
-AHEAD_TASKS = 32
+AHEAD_TASKS = 128
 
 
 class SlotExecutor:

@@ -210,11 +210,11 @@ def test_forgetting_drops_reports_that_wait(rig_of: Any) -> None:
 # ---------------------------------------------------------------- functions
 
 
-def ready_worker(rig: Any) -> int:
+def ready_worker(rig: Any, took_s: float = 0.001) -> int:
     """Runs three short tasks, so that a worker is warm and its tasks are known to be short."""
     worker = rig.one(rig.assign((1, 1000, 1), spec=FUNCTION), StartWorker).worker
     rig(WorkerReady(worker))
-    rig.end((1, 1000, 1))
+    rig.end((1, 1000, 1), took_s=took_s)
     number: int = worker
     return number
 
@@ -229,16 +229,17 @@ def test_the_first_task_of_a_job_goes_alone(rig_of: Any) -> None:
     assert rig.sent(actions) == {worker: [(1, 0, 1)]}
 
 
-def test_short_tasks_are_handed_ahead_in_order(rig_of: Any) -> None:
+@pytest.mark.parametrize(("took_s", "ahead"), [(0.0001, 128), (0.004, 12)])
+def test_short_tasks_are_handed_ahead_in_order(rig_of: Any, took_s: float, ahead: int) -> None:
     rig = rig_of(slots=1)
-    worker = ready_worker(rig)
+    worker = ready_worker(rig, took_s)
 
-    actions = rig.assign(*[(1, index, 1) for index in range(100)], spec=FUNCTION)
+    actions = rig.assign(*[(1, index, 1) for index in range(200)], spec=FUNCTION)
 
-    assert rig.sent(actions) == {worker: [(1, index, 1) for index in range(32)]}
+    assert rig.sent(actions) == {worker: [(1, index, 1) for index in range(ahead)]}
     rig.none(actions, StartWorker)
-    actions = rig.end(*[(1, index, 1) for index in range(10)])
-    assert rig.sent(actions) == {worker: [(1, index, 1) for index in range(32, 42)]}
+    actions = rig.end(*[(1, index, 1) for index in range(10)], took_s=took_s)
+    assert rig.sent(actions) == {worker: [(1, index, 1) for index in range(ahead, ahead + 10)]}
 
 
 def test_single_calls_go_ahead_after_a_short_one_but_not_behind_one_that_has_stalled(rig_of: Any) -> None:
