@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
 from depalma.agent.core.events import (
     CodeRepaired,
     Connected,
