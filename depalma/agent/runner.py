@@ -37,7 +37,7 @@ from depalma.agent.files.staging import name_of as name_of_attempt
 from depalma.agent.host.host_facts import printable
 from depalma.agent.inheritance import Inheritance
 from depalma.agent.monitor.channel import Message
-from depalma.agent.monitor.messages import STILL_SAVING, ProcessExit, SpawnRequest
+from depalma.agent.monitor.messages import ProcessExit, SpawnRequest
 from depalma.agent.monitor.process_tree import OWNER
 from depalma.agent.monitor.spawner import FORK_SERVER
 from depalma.agent.monitor.task_limits import encode
@@ -349,10 +349,8 @@ class Runner:
             note = printable(KILLED_AT_END + ", ".join(end.left_running[:5]))
             report = msgspec.structs.replace(report, error=f"{note}; {error}" if error else note)
             directory = directory or DirectoryReport()  # the masters look for such notes only in jobs that have one
-        error_code = end.error_code
-        if end.was_still_saving and command.attempt.job.spec.checkpoint:
-            error_code = error_code or STILL_SAVING
-        return msgspec.structs.replace(report, error_code=error_code, usage=end.usage, directory=directory)
+        command.attempt.deciding_exits = end.deciding_exits
+        return msgspec.structs.replace(report, error_code=end.error_code, usage=end.usage, directory=directory)
 
     def _fail(self, attempt: LocalAttempt, problem: str) -> None:
         now = time.time()

@@ -221,7 +221,7 @@ def test_a_task_in_the_sandbox_of_a_user_commits_and_resumes(ctl, value, tmp_pat
 )
 def test_an_exit_that_leaves_a_child_commits_only_if_that_cannot_be_saving(client, evict, child, found):
     saves = "echo old >ckpt/a; depalmactl checkpoint; echo new >ckpt/a"
-    job = shell(client, f"{SHOW_OR}{saves}; trap 'exit 0' TERM; ({child}) & wait")
+    job = shell(client, f"{SHOW_OR}{saves}; trap 'exit 0' TERM; ({child}) & wait", grace_s=1)
     evict(job)
     assert job.logs() == found
-    assert ("did not wait" in job.tasks()[0].attempts[0].reason) == (found == "old\n")
+    assert ("was killed before it had ended" in job.tasks()[0].attempts[0].reason) == (found == "old\n")

@@ -649,7 +649,7 @@ class AgentCore:
             self._actions.append(ev.LetSave(attempt.ref))
 
     def _warn(self, attempt: LocalAttempt, notice: ev.Notice) -> None:
-        executor, signal = self.executors.by_id[attempt.executor], attempt.job.spec.warn_signal
+        executor, signal = self.executors.by_id[attempt.executor], warnings.signal_of(attempt)
         heard_before = attempt.notice is not None and attempt.notice.heard
         attempt.notice = msgspec.structs.replace(notice, heard=heard_before or bool(signal))
         executor.outdated |= executor.is_worker  # after `LetSave`, its next task could not be suspended
@@ -827,13 +827,14 @@ class AgentCore:
         attempt.state = "uploading"
         self.uploading[attempt.ref] = report
         durable = attempt.job.spec.durable or report.outcome != "succeeded"  # an exception cannot be computed again
+        named = () if report.outcome == "moved" else attempt.job.spec.outputs  # The next attempt writes them anew.
+        commits = attempt.commits_at_exit
         self._actions.append(
-            ev.Upload(
-                attempt.ref, result.digest, result.size_bytes, outputs, due, directory, attempt.commits_at_exit, durable
-            )
+            ev.Upload(attempt.ref, result.digest, result.size_bytes, outputs, due, directory, commits, durable, named)
         )
-        goes_on_if_committed = attempt.commits_at_exit and report.outcome == "failed"  # its checkpoint exit code
-        if not (result.digest or outputs or goes_on_if_committed):
+        # A failed commit makes a success a failure, and a good one makes the checkpoint exit code a move.
+        commit_decides = attempt.commits_at_exit and report.outcome in ("succeeded", "failed")
+        if not (result.digest or outputs or commit_decides):
             # Its outcome is certain: if this agent dies now, its monitor reports it, and only the output is lost.
             tail = _OUTPUT_LOST if due else report.tail
             provisional = self.provisional[attempt.ref] = msgspec.structs.replace(report, tail=tail)

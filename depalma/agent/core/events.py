@@ -360,6 +360,7 @@ class LocalAttempt:
         "asked_lease_s",
         "assigned_s",
         "commits_at_exit",
+        "deciding_exits",
         "executor",
         "forced_outcome",
         "grace_s",
@@ -399,6 +400,7 @@ class LocalAttempt:
         self.ports: dict[str, int] = {}  #: by name, once the runner has chosen them
         self.polls = False  #: it has asked `should_stop()`
         self.notice: Notice | None = None
+        self.deciding_exits: tuple[tuple[str, int], ...] | bool = ()  #: see `ProcessExit`; the runner sets them
         self.commits_at_exit = False  #: it has exited, and left a checkpoint
 
     @property
@@ -528,6 +530,7 @@ class Upload(Action, frozen=True):
     directory: DirectoryReport | None = None  #: if the files of its scratch directory are to be kept
     checkpoint: bool = False  #: commit its checkpoint directory first
     durable: bool = True  #: False: the result stays on this host
+    named_files: tuple[str, ...] = ()  #: patterns of its outputs; what is not uploaded of them stays on this host
 
 
 class KeepReports(Action, frozen=True):

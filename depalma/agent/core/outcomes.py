@@ -7,12 +7,11 @@ import msgspec
 from depalma.agent.core import events as ev
 from depalma.agent.core import warnings
 from depalma.agent.core.events import LocalAttempt
-from depalma.agent.monitor.messages import LEASE_OVER, STILL_SAVING, STUCK
+from depalma.agent.monitor.messages import LEASE_OVER, STUCK
 from depalma.model import Report, cards
 from depalma.model.jobs import ERROR_CODES
 
 LEASE_EXPIRED = "its host heard no leader for longer than the task may go on without one"
-_STILL_SAVING = "no checkpoint was committed at its end, since it did not wait for a process that may have been saving"
 
 
 def _forced_code(attempt: LocalAttempt) -> str:
@@ -46,7 +45,7 @@ def of_exit(attempt: LocalAttempt, report: Report, *, worker_stops: bool) -> Rep
     # A task may handle SIGTERM and end well. But a function that returned before its worker got it was in time.
     was_signalled = worker_stops or not attempt.job.is_function or attempt.polls or attempt.notice is not None
     attempt.commits_at_exit = warnings.commits_at_exit(attempt, report)
-    was_still_saving = report.error_code == STILL_SAVING
+    exit_problem = warnings.exit_problem(attempt, report)
     if attempt.is_being_ended and was_signalled and not _has_ended_its_gang(attempt, report):
         code, error = _forced_code(attempt), attempt.reason
         if report.error_code == STUCK:
@@ -54,12 +53,9 @@ def of_exit(attempt: LocalAttempt, report: Report, *, worker_stops: bool) -> Rep
         report = msgspec.structs.replace(report, outcome=attempt.forced_outcome, error=error, error_code=code)
         if report.outcome == "failed":  # the result of a failed call would be taken for its exception
             report = msgspec.structs.replace(report, result=None)
-        report = warnings.with_exit_note(attempt, report)
-    elif report.error_code in (STUCK, STILL_SAVING):
+    elif report.error_code == STUCK:
         report = msgspec.structs.replace(report, error_code="")
-    if was_still_saving:
-        report = msgspec.structs.replace(report, error=f"{report.error}; {_STILL_SAVING}".removeprefix("; "))
-    return report
+    return warnings.without_commit(report, exit_problem) if exit_problem else report
 
 
 def died_with_worker(attempt: LocalAttempt, event: ev.WorkerEnded, age_s: float) -> Report:

@@ -9,10 +9,19 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from depalma.agent.core.events import LocalAttempt
+from depalma.agent.monitor.messages import SAVERS
 from depalma.model import Report
 from depalma.model.signals import DEFAULT_WARNING_S
 
-_CLEAN_EXIT_NEEDED = "no checkpoint was committed at its end, since it did not exit with 0"
+_SIGKILL, _SIGTERM = 9, 15
+
+
+def signal_of(attempt: LocalAttempt) -> str:
+    """Returns the signal that warns an attempt, as the monitor is told it; empty if the job names none."""
+    spec = attempt.job.spec
+    if spec.checkpoint and spec.warn_signal and ":" not in spec.warn_signal:
+        return f"{SAVERS}:{spec.warn_signal}"
+    return spec.warn_signal
 
 
 def lead_time_s(attempt: LocalAttempt) -> float:
@@ -27,7 +36,7 @@ def time_limit_lead_s(attempt: LocalAttempt) -> float:
     """Returns how long before its time limit an attempt is to be warned; 0 if it would not notice."""
     spec, lead_s = attempt.job.spec, lead_time_s(attempt)
     if not spec.warn_before_s or lead_s >= spec.timeout_s:
-        return min(lead_s, spec.timeout_s / 2)  # a task that is warned at its start would never get on
+        return min(lead_s, spec.timeout_s / 2)  # A task that is warned at its start would never make progress.
     return lead_s
 
 
@@ -58,34 +67,59 @@ def note_end(attempt: LocalAttempt) -> None:
 
 
 def commits_at_exit(attempt: LocalAttempt, report: Report) -> bool:
-    """Returns whether the checkpoint directory is complete and wanted. `report` is the process's own outcome.
+    """Returns whether the checkpoint directory is complete and wanted. `report` is the process's own outcome."""
+    return _wants_commit(attempt, report) and not exit_problem(attempt, report)
 
-    Any other exit may have come in the middle of saving: a wrapper exits with 143 when its program was killed.
-    """
+
+def _wants_commit(attempt: LocalAttempt, report: Report) -> bool:
     spec = attempt.job.spec
     if not attempt.keeps_checkpoints or report.error_code:
         return False
+    if _was_told_to_end(attempt):
+        return report.outcome == "succeeded" or bool(_deciding_exits(attempt, report))
     if spec.checkpoint_exit_code and report.exit_code == spec.checkpoint_exit_code:
         return True
-    if _was_told_to_end(attempt):
-        return report.outcome == "succeeded" or report.exit_code == 0
     # Whoever fetches the checkpoint of a finished task expects its final state. Members of a gang finish at different
     # times, though, and the state of one that has finished does not go with that of one that was then evicted.
     return report.outcome == "succeeded" and not attempt.is_being_ended and (not spec.gang or spec.hosts > 0)
 
 
-def with_exit_note(attempt: LocalAttempt, report: Report) -> Report:
-    """Returns the report of an attempt that was told to end; it says so if its exit code has prevented a commit."""
-    if attempt.keeps_checkpoints and not attempt.commits_at_exit and report.exit_code:
-        return replace(report, error=f"{report.error}; {_CLEAN_EXIT_NEEDED}")
-    return report
+def _deciding_exits(attempt: LocalAttempt, report: Report) -> tuple[tuple[str, int], ...]:
+    """Returns name and exit code of the processes that may have been saving (agent/monitor/save_watch.py)."""
+    if attempt.deciding_exits is True:  # from a monitor of 0.4
+        return (("a process", -_SIGKILL),)
+    return attempt.deciding_exits or (() if report.exit_code is None else (("the command", report.exit_code),))
+
+
+def exit_problem(attempt: LocalAttempt, report: Report) -> str:
+    """Returns which exit prevents a commit, because it may have come in the middle of a save; empty if none does."""
+    if not _wants_commit(attempt, report):
+        return ""
+    for name, code in _deciding_exits(attempt, report):
+        if code == -_SIGKILL:
+            return f"{name} was killed before it had ended (see --grace and --signal)"
+        # A command that went on to its own end after a signal of its user has dealt with the failures of its programs.
+        if code in (0, attempt.job.spec.checkpoint_exit_code) or not _was_told_to_end(attempt):
+            continue
+        if code == -_SIGTERM:
+            return f"{name} died of SIGTERM (--signal USR1 warns only the processes that handle that signal)"
+        return f"{name} died of signal {-code}" if code < 0 else f"{name} exited with {code}, not with 0"
+    return ""
+
+
+def without_commit(report: Report, problem: str) -> Report:
+    """Returns the report of an attempt whose last state was not committed. Such an attempt has not succeeded."""
+    error = f"{report.error}; its checkpoint was not committed: {problem}".removeprefix("; ")
+    if report.outcome == "succeeded":  # The result is dropped, or it would be taken for the exception of the call.
+        return replace(report, outcome="failed", error=error, error_code="bad_outputs", result=None)
+    return replace(report, error=error)
 
 
 def after_commit(attempt: LocalAttempt, report: Report, problem: str) -> Report:
     """Returns the report of an attempt whose checkpoint was committed at its exit, or (`problem`) was not."""
     if problem:
         # After the checkpoint exit code this stays a failure, or the same work would be done again for ever.
-        return replace(report, error=f"{report.error}; its checkpoint was not committed: {problem}".removeprefix("; "))
+        return without_commit(report, problem)
     if _was_told_to_end(attempt) or report.outcome == "succeeded":
         return report
     return replace(report, outcome="moved", error=f"exit code {report.exit_code}: it goes on from its checkpoint")

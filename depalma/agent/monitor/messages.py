@@ -57,7 +57,8 @@ class ProcessExit(NamedTuple):
     left_files: bool = False  #: its scratch directory went to `keep_scratch`
     in_submit_dir: bool = False
     left_running: tuple[str, ...] = ()  #: names of the processes that were killed because it had ended
-    was_still_saving: bool = False  #: one of these handles the last signal that it was sent
+    #: See `SaveWatch.deciding_exits`. A monitor of 0.4 says here only whether it has killed a process that was saving.
+    deciding_exits: tuple[tuple[str, int], ...] | bool = ()
 
 
 #: In place of a path: the terminal comes with the message, as the three standard streams.
@@ -68,5 +69,6 @@ EXEC_REFUSED, EXEC_TASK_ENDED = "visit_refused", "visit_task_over"
 STUCK = "stuck"
 #: It was killed, or not started, because its lease was over. That is no failure of the task.
 LEASE_OVER = "lease_over"
-#: In the report of a command with a checkpoint: see `was_still_saving`. agent/core turns it into words.
-STILL_SAVING = "still_saving"
+#: The target of the warning of a task with a checkpoint, as in `savers:USR1`. The signal goes where it would without a
+#: target, also under a monitor of 0.4, and the task lasts until those that handle the signal have ended.
+SAVERS = "savers"

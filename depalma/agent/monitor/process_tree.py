@@ -7,12 +7,14 @@ id until it is reaped; any other process is held by a pidfd while its parent is 
 from __future__ import annotations
 
 import contextlib
+import fcntl
 import os
 import resource
 import signal
+import struct
 import time
 import zlib
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Set
 from typing import NamedTuple
 
 from depalma.agent.monitor.namespaces import call
@@ -21,6 +23,8 @@ _PR_SET_CHILD_SUBREAPER = 36
 _PF_EXITING = 4
 _PIDFD_SEND_SIGNAL, _PIDFD_OPEN = 424, 434  # the same on all architectures
 _RLIMIT_LOCKS = 10
+#: From <linux/pidfd.h>. Of `struct pidfd_info`, only the mask of what is asked and told, and the wait status are used.
+_PIDFD_GET_INFO, _PIDFD_INFO_EXIT, _PIDFD_INFO = 0xC040FF0B, 8, struct.Struct("=Q52xi")
 #: Helpers that Python's process pools and PyTorch start, and the step daemon of a Slurm script.
 _END_WITH_THEIR_PARENT = (
     b".resource_tracker import",
@@ -54,6 +58,35 @@ def become_subreaper() -> None:
 def open_pidfd(pid: int) -> int:
     """Returns a descriptor of a process. Pythons for old C libraries, as conda's, lack the call. Errors: OSError."""
     return call("syscall", _PIDFD_OPEN, pid, 0, about="pidfd_open")
+
+
+def wait_status_of(pidfd: int) -> int | None:
+    """Returns how a process has ended, whoever has reaped it; None if it is not reaped, and before Linux 6.15."""
+    try:
+        told, status = _PIDFD_INFO.unpack(fcntl.ioctl(pidfd, _PIDFD_GET_INFO, _PIDFD_INFO.pack(_PIDFD_INFO_EXIT, 0)))
+    except OSError:
+        return None
+    return int(status) if told & _PIDFD_INFO_EXIT else None
+
+
+def ended_child(without: Set[int]) -> int | None:
+    """Returns a child of the calling process that waits to be reaped, other than these; None if there is none."""
+    only_look = os.WEXITED | os.WNOHANG | os.WNOWAIT
+    try:
+        found = os.waitid(os.P_ALL, 0, only_look)
+        if found is None or found.si_pid not in without:
+            return found.si_pid if found else None
+        # The kernel names the same child again and again, so each of the others has to be asked for.
+        others = (pid for pid in children(os.getpid()) if pid not in without)
+        return next((pid for pid in others if os.waitid(os.P_PID, pid, only_look)), None)
+    except ChildProcessError:
+        return None
+
+
+def handles(pid: int, number: int) -> bool:
+    """Returns whether a process has a handler for a signal."""
+    mask = read(f"/proc/{pid}/status").partition(b"\nSigCgt:")[2].partition(b"\n")[0]
+    return bool(int(mask or b"0", 16) >> (number - 1) & 1)
 
 
 def stat(pid: int) -> ProcessStat | None:

@@ -112,6 +112,9 @@ class Monitor:
         self.running: dict[int, int] = {}  #: slot → key of the command on it
         self.queues: dict[int, deque[SpawnRequest]] = {}  #: slot → commands that wait for it
         self._not_adopted: dict[tuple[int, int], int] = {}  #: wait status of children that no message has named yet
+        #: Main processes that have ended while others of their task use its grace time. As long as one is not reaped,
+        #: its task counts as running for leases and limits, and no stranger can get the number of its process group.
+        self._unreaped: set[int] = set()
         self._exits: list[tuple[Any, ...]] = []  #: of `ProcessExit`; to be told
         self._exits_since_s = 0.0
         self._tell_now = True  #: the agent waits for what there is to tell
@@ -185,7 +188,8 @@ class Monitor:
         """Returns how long the loop may sleep."""
         if self._exits:
             return COALESCE_S
-        if any(process.kill_at is not None or process.status is not None for process in self.by_key.values()):
+        is_ending = any(process.kill_at is not None or process.status is not None for process in self.by_key.values())
+        if is_ending or self._unreaped:
             return _KILL_AGAIN_S
         if any(process.limit_watch is not None for process in self.by_key.values()):
             return LOOK_S
@@ -206,6 +210,8 @@ class Monitor:
         for process in list(self.by_key.values()):
             if process.kill_at is not None and now >= process.kill_at:
                 process.signal(signal.SIGKILL)
+        if self._unreaped:
+            self.reap()
         for process in self.unkillable.look(self.by_key, now):
             self.by_pid.pop(process.pid, None)
             say(f"a task: {process.stuck}")
@@ -260,7 +266,7 @@ class Monitor:
             self.spawner.spawn(process, request, fd, self.deadlines.last_s)
         except SpawnError as error:
             process.cut_lifeline()
-            self._discard_group(process)
+            self._free_resources(process)
             self.output.finish(process.pipes + process.report_pipes)
             if process.relay is not None:
                 process.relay.cut_lifeline()
@@ -367,7 +373,7 @@ class Monitor:
         left = [process for process in task.exec_processes if process.key in self.by_key]
         for process in left:
             process.cause = process.cause or LimitExceeded(EXEC_TASK_ENDED, "")
-            process.end(0.0, polite=False)
+            process.kill()
         return bool(left)
 
     def _signal(self, key: int, number: int) -> None:
@@ -385,11 +391,15 @@ class Monitor:
         if process.slot == SANDBOX:
             process.cut_lifeline()
             process.kill_at = boottime() + SANDBOX_ENDS_S
+        elif grace_s > 0:
+            self._attribute_orphans()
+            task_signals.terminate(process, boottime() + grace_s)
         else:
-            process.end(boottime() + grace_s, polite=grace_s > 0)
+            process.kill()
 
     def _signal_task(self, key: int, name: str) -> None:
         if key in self.by_key and self.by_key[key].status is None:
+            self._attribute_orphans()
             task_signals.send(self.by_key[key], name)
 
     def _remark(self, key: int, line: str) -> None:
@@ -469,9 +479,14 @@ class Monitor:
         if self.by_key or self.unattributed:
             for process in self.by_key.values():
                 if process.exec_task is not None:
-                    process.end(0.0, polite=False)
-            sandboxes = [process.pid for process in self.by_key.values() if process.slot == SANDBOX]
-            process_tree.send_tree(os.getpid(), signal.SIGTERM, without=sandboxes)  # they get this message too
+                    process.kill()
+            commands = [process for process in self.by_key.values() if process.slot >= 0]
+            for command in commands:
+                self._kill(command.key, grace_s)
+            told = [pid for command in commands for pid in (command.pid, *command.orphans)]
+            # The monitors in sandboxes get this message too.
+            told += [process.pid for process in self.by_key.values() if process.slot == SANDBOX]
+            process_tree.send_tree(os.getpid(), signal.SIGTERM, without=told)
             process_tree.send_tree(os.getpid(), signal.SIGCONT)  # a stopped process cannot handle SIGTERM
             end = boottime() + grace_s
             while self.by_key and boottime() < min(end, self.due_s):
@@ -484,15 +499,13 @@ class Monitor:
     def reap(self) -> None:
         """Collects every process that has ended, and what each leaves behind."""
         ended = False
-        while True:
-            try:
-                found = os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
-            except ChildProcessError:
-                break
-            if found is None:
-                break
+        self._unreaped.clear()
+        while (pid := process_tree.ended_child(without=self._unreaped)) is not None:
             ended = True
-            self._reap_child(found.si_pid)
+            if pid in self.by_pid and self.by_pid[pid].is_in_grace(boottime()):
+                self._unreaped.add(pid)
+            else:
+                self._reap_child(pid)
         if ended:
             self.sweep()
 
@@ -505,6 +518,9 @@ class Monitor:
                 self._not_adopted[pid, now.start] = status
                 while len(self._not_adopted) > _REMEMBERED:
                     del self._not_adopted[next(iter(self._not_adopted))]
+            for task in self.by_key.values():
+                if task.save_watch is not None:
+                    task.save_watch.note_reaped(pid, status)
             self.unkillable.pids.discard(pid)
             self._forget_orphan(pid)
             return
@@ -529,14 +545,18 @@ class Monitor:
             self._attribute(pid)
         names = {process_tree.name(pid) for pid in command.orphans if process_tree.would_go_on(pid)}
         command.left_running = tuple(sorted(names))
-        command.was_still_saving = task_signals.may_be_saving(command)
+
+    def _attribute_orphans(self) -> set[int]:
+        """Finds the task of each process that has lost its parent. Returns all children of the monitor."""
+        children = self._children()
+        for pid in children - self.by_pid.keys() - self.unkillable.pids:
+            self._attribute(pid)
+        return children
 
     def sweep(self) -> None:
         """Finds orphans, kills those whose task has ended, and tells the end of tasks of which nothing is left."""
         own = os.getpid()
-        known = self._children()
-        for pid in known - self.by_pid.keys() - self.unkillable.pids:
-            self._attribute(pid)
+        known = self._attribute_orphans()
         # What was started inside a task comes before the task: it was started later.
         for process in [process for process in reversed(self.by_key.values()) if process.status is not None]:
             process.orphans &= known
@@ -600,16 +620,15 @@ class Monitor:
         lost_output = self._finish_output(process)
         # Both are called in any case: its inputs may be there although it did not start.
         problem, output_problem = process.start_failure(), self.slot_directories.finish(process)
-        self._discard_group(process)
         status = process.status or 0
+        deciding_exits = process.save_watch.deciding_exits(status) if process.save_watch is not None else ()
+        self._free_resources(process)
         code = STUCK if process.stuck and os.WIFSIGNALED(status) else ""
         cause = process.cause or lost_output or LimitExceeded(code, problem or output_problem)
         error = "; ".join(filter(None, (cause.words, process.stuck)))
         began, ended = process.started_at, process.ended_at
         traces = process.wrote, process.usage, process.left_files, process.in_submit_dir, process.left_running
-        self._tell_exit(
-            ProcessExit(process.key, status, began, ended, error, cause.code, *traces, process.was_still_saving)
-        )
+        self._tell_exit(ProcessExit(process.key, status, began, ended, error, cause.code, *traces, deciding_exits))
         if process.slot >= 0:
             self._start_next(process.slot)
         else:
@@ -626,7 +645,9 @@ class Monitor:
         why = os.strerror(errno) if errno > 0 else "the process that copied it was killed"
         return LimitExceeded("bad_outputs", f"its output could not be written: {why}")
 
-    def _discard_group(self, process: SpawnedProcess) -> None:
+    def _free_resources(self, process: SpawnedProcess) -> None:
+        if process.save_watch is not None:
+            process.save_watch.close()
         if process.leaf is not None:
             self.groups.discard(process.leaf)
         if process.limit_watch is not None:
@@ -678,10 +699,10 @@ class Monitor:
             if process.limit_watch is not None:
                 process.limit_watch.group.kill()
             if process.relay is not None:
-                process.relay.end(0.0, polite=False)
+                process.relay.kill()
         self.sweep()
         for process in processes:
-            process.end(0.0, polite=False)
+            process.kill()
 
     def kill_everything(self) -> None:
         """Kills every descendant and returns when none is left; what they wrote is kept."""
@@ -695,7 +716,7 @@ class Monitor:
             )
         self.groups.go_on()
         for process in self.by_key.values():
-            self._discard_group(process)
+            self._free_resources(process)
             process.start_failure()
             self.output.finish(process.pipes + process.report_pipes)
             if problem := self.slot_directories.finish(process):

@@ -35,6 +35,7 @@ from depalma.agent.monitor.mounts import MayHang
 from depalma.agent.monitor.output_pipes import OutputPipe
 from depalma.agent.monitor.process_tree import MARKER
 from depalma.agent.monitor.program_resolver import ProgramRequest, ProgramResolver
+from depalma.agent.monitor.save_watch import SaveWatch
 from depalma.agent.monitor.task_limits import LimitExceeded, LimitWatch, TaskLimits, shim, watched
 
 #: In place of a slot: the process is a fork server, neither a task nor a worker.
@@ -85,7 +86,6 @@ class SpawnedProcess:
         "keep_scratch",
         "key",
         "kill_at",
-        "last_signal",
         "leaf",
         "left_files",
         "left_running",
@@ -98,12 +98,12 @@ class SpawnedProcess:
         "pipes",
         "relay",
         "report_pipes",
+        "save_watch",
         "slot",
         "started_at",
         "status",
         "stuck",
         "usage",
-        "was_still_saving",
         "wrote",
     )  # fmt: skip
 
@@ -135,8 +135,7 @@ class SpawnedProcess:
         self.relay: SpawnedProcess | None = None  #: copies its output to files that may hang
         self.left_running: tuple[str, ...] = ()  #: see `ProcessExit`
         self.ended_alone = False  #: no other process of it was there when its main one ended
-        self.last_signal = 0  #: the last one that it was sent and could handle
-        self.was_still_saving = False  #: see `ProcessExit`
+        self.save_watch: SaveWatch | None = None  #: of a command that has been sent a signal
 
     def extend_lifeline(self, until_s: float) -> None:
         """Tells a sandbox until when it may live."""
@@ -194,33 +193,31 @@ class SpawnedProcess:
             self.limit_watch.group.kill()
             self.signal(signal.SIGKILL)
 
-    def end(self, kill_at: float, *, polite: bool) -> None:
-        """Asks it to end, also if it is stopped, and has it killed at `kill_at`; at once if that is not `polite`."""
-        self.kill_at = kill_at
-        if polite:
-            self.last_signal = signal.SIGTERM
-            self.signal(signal.SIGTERM)
-            self.signal(signal.SIGCONT)
-        else:
-            self.signal(signal.SIGKILL)
+    def kill(self) -> None:
+        """Kills all its processes at once; the monitor repeats that until none is left."""
+        self.kill_at = 0.0
+        self.signal(signal.SIGKILL)
+
+    def is_in_grace(self, now: float) -> bool:
+        """Returns whether a process that was warned or told to end still runs, and has time left."""
+        has_time = self.kill_at is None or now < self.kill_at
+        return has_time and self.save_watch is not None and self.save_watch.awaits_process()
 
     def signal(self, number: int) -> None:
-        """Signals the process group, and what belongs to it but has left that."""
-        own = os.getpid()
+        """Signals each of its processes once: the process group, and those that have left the group."""
+        others = [(pid, os.getpid()) for pid in self.orphans]
+        others += [below for pid in self.orphans for below in process_tree.descendants(pid)]
         if self.status is None:
-            below = list(process_tree.descendants(self.pid))
+            others += process_tree.descendants(self.pid)
             with contextlib.suppress(PermissionError):  # `sudo` has made it another user's
                 try:
                     os.killpg(self.pid, number)
                 except ProcessLookupError:  # it has just been forked, and has no group of its own yet
                     os.kill(self.pid, number)
-            for pid, parent in below:
-                now = process_tree.stat(pid)
-                if now is not None and now.pgrp != self.pid:
-                    process_tree.send(pid, parent, number)
-        for pid in list(self.orphans):
-            process_tree.send_tree(pid, number)
-            process_tree.send(pid, own, number)
+        for pid, parent in others:
+            now = process_tree.stat(pid)
+            if now is not None and (self.status is not None or now.pgrp != self.pid):
+                process_tree.send(pid, parent, number)
 
 
 class SlotDirectories:

@@ -123,9 +123,7 @@ def test_a_command_gets_its_time_to_save_although_its_limit_passed_without_an_ag
     new.one(new(ev.Tick(), after_s=0.5), ev.StopCommand)
 
 
-@pytest.mark.parametrize(("outcome", "code", "on_disk"), [("succeeded", 0, {LONG: "succeeded"}), ("failed", 85, {})])
-def test_a_certain_outcome_is_on_disk_during_the_last_commit(
-    rig_of: Any, outcome: str, code: int, on_disk: Any
-) -> None:
+@pytest.mark.parametrize(("outcome", "code"), [("succeeded", 0), ("failed", 85)])
+def test_no_outcome_is_on_disk_that_the_last_commit_may_change(rig_of: Any, outcome: str, code: int) -> None:
     rig = running(rig_of, command(checkpoint="state", checkpoint_exit_code=85))
-    assert rig.outcomes(rig.end(LONG, outcome=outcome, exit_code=code)) == on_disk
+    assert rig.outcomes(rig.end(LONG, outcome=outcome, exit_code=code)) == {}

@@ -1,0 +1,109 @@
+"""Follows the processes of a command from a signal to their ends. Standard library only.
+
+After a signal, the exit code of the main process does not say whether the command has saved. A script dies of SIGTERM
+while its program saves, and `python train.py | tee log` exits with 0 although the program has crashed.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+
+from depalma.agent.monitor import process_tree
+from depalma.agent.monitor.process_roles import Role, TaskProcess
+
+#: A shell exits with this plus the number of the signal that has interrupted it.
+_SHELL_SIGNAL_BASE = 128
+#: The monitor needs its descriptors for other tasks too.
+_MOST_PIDFDS = 32
+
+
+class SaveWatch:
+    """The processes that one command had at its warning and at its SIGTERM, or else at the last signal of its user."""
+
+    def __init__(self, main_pid: int) -> None:
+        self._main_pid = main_pid
+        self._processes: dict[int, TaskProcess] = {}
+        self._awaited: list[TaskProcess] = []
+        self._signals: set[int] = set()
+        self._pidfds: dict[int, int] = {}
+        self._reaped: dict[int, int] = {}  #: wait statuses of the main process, and of those that outlived their parent
+
+    def add(self, processes: list[TaskProcess], number: int, awaited: list[TaskProcess]) -> None:
+        """Notes the processes that live when a signal is sent. The command lasts until the `awaited` have ended."""
+        self._signals.add(number)
+        self._awaited += awaited
+        for process in processes:
+            self._processes[process.pid] = process
+            if process.role is Role.SAVER and process.pid not in self._pidfds and len(self._pidfds) < _MOST_PIDFDS:
+                with contextlib.suppress(OSError):
+                    self._pidfds[process.pid] = process_tree.open_pidfd(process.pid)
+
+    @property
+    def is_of_ending_command(self) -> bool:
+        """Whether a warning or SIGTERM has reached the command, and not only a signal of its user."""
+        return bool(self._awaited)
+
+    def awaits_process(self) -> bool:
+        """Returns whether a process still runs that has been given time to end."""
+        return any(process.is_alive() for process in self._awaited)
+
+    def note_reaped(self, pid: int, status: int) -> None:
+        """Takes the wait status of any child of the monitor."""
+        if pid in self._processes:
+            self._reaped.setdefault(pid, status)
+
+    def deciding_exits(self, main_status: int) -> tuple[tuple[str, int], ...]:
+        """Returns name and exit code of the processes that must have ended cleanly for the files to be complete.
+
+        A negative code is a signal. Nothing is returned if no process handled the signal. Call this after the end.
+        """
+        if not any(process.role is Role.SAVER for process in self._processes.values()):
+            return ()
+        self._reaped[self._main_pid] = main_status
+        innermost_first = reversed(self._processes.values())  # The failure of a program explains that of its script.
+        return tuple(dict.fromkeys((one.name, self._code(one)) for one in innermost_first if self._decides(one)))
+
+    def close(self) -> None:
+        """Gives the descriptors back."""
+        while self._pidfds:
+            os.close(self._pidfds.popitem()[1])
+
+    def _decides(self, process: TaskProcess) -> bool:
+        if process.role is Role.READER:
+            return self.is_of_ending_command  # Otherwise it has been given no time to finish.
+        if process.role is Role.LAUNCHER or self._is_answered_for(process):
+            return False
+        if process.role is Role.SCRIPT:
+            return not self._was_interrupted(process)
+        # A process that the signal has killed may be the one that wrote the files, and the saver a mere logger beside
+        # it. Only a command that exits with 0 all the same shows that the death was expected.
+        return process.role is Role.SAVER or self._reaped[self._main_pid] != 0
+
+    def _is_answered_for(self, process: TaskProcess) -> bool:
+        """Returns whether a process above has handled the signal, and so speaks for this one by its own exit code."""
+        is_ended_by_signal = process.role is not Role.SAVER or -self._code(process) in self._signals
+        for above in process.ancestors():
+            if above.role is Role.SAVER and (is_ended_by_signal or process.pid not in self._reaped):
+                return True
+            # A script does not speak for a saver that has failed, since `wait` and pipes drop exit codes.
+            has_run_trap = above.role is Role.SCRIPT and above.handles_signal and not self._was_interrupted(above)
+            if has_run_trap and is_ended_by_signal:
+                return True
+        return False
+
+    def _was_interrupted(self, shell: TaskProcess) -> bool:
+        code = self._code(shell)
+        return -code in self._signals or code - _SHELL_SIGNAL_BASE in self._signals
+
+    def _code(self, process: TaskProcess) -> int:
+        """Returns the exit code of a process or, if only its parent was told that, the exit code of its parent."""
+        if not process.is_alive():
+            for one in (process, *process.ancestors()):
+                status = self._reaped.get(one.pid)
+                if status is None and one.pid in self._pidfds:
+                    status = process_tree.wait_status_of(self._pidfds[one.pid])
+                if status is not None:
+                    return os.waitstatus_to_exitcode(status)
+        return -signal.SIGKILL  # It hangs in the kernel, or has hidden its origin and is about to be killed.
