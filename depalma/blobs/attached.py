@@ -1,14 +1,17 @@
-"""Which attachments (model/attachments.py) jobs still need: those of tasks that may run, now or after a retry."""
+"""Finds the attachments (model/attachments.py) that jobs still need, by what `Job.reruns` says.
+
+A task that may run in its job keeps its code and its data. One that can only be copied keeps its code, which is small
+and shared by many jobs: with their data too, a loop of calls on large arrays would fill the store for `history_days`.
+"""
 
 from __future__ import annotations
 
 import mmap
 import os
-import re
 from collections.abc import Callable, Iterator
 from itertools import chain
 from pathlib import Path
-from typing import IO
+from typing import IO, NamedTuple
 
 from depalma.model import JobSpec, Payload
 from depalma.model.attachments import Table, digests_in, table_of
@@ -16,40 +19,43 @@ from depalma.model.digests import is_chunked
 from depalma.state.cluster_state import ClusterState
 from depalma.state.jobs import Job
 from depalma.state.snapshot.new_cluster import blobs_of, blobs_of_job
-from depalma.state.task_states import CANCELLED, SUCCEEDED
-
-_MAY_RUN = re.compile(b"[^%c%c]" % (SUCCEEDED, CANCELLED))
-_NOT_SUCCEEDED = re.compile(b"[^%c]" % SUCCEEDED)
-_ANY = re.compile(b".", re.DOTALL)
+from depalma.state.task_states import SUCCEEDED
 
 
-def payloads_of_job(job: Job) -> Iterator[Payload]:
+class NeededPayload(NamedTuple):
+    """A function or packed arguments whose attachments must stay."""
+
+    payload: Payload
+    with_data: bool = True  #: if False, only the code must stay
+
+    def digests(self, table: Table) -> set[str]:
+        """Returns the attachments that must stay, given the table of the payload."""
+        return digests_in(table) if self.with_data else {digest for _, attached in table for digest in attached.code}
+
+
+def payloads_of_job(job: Job) -> Iterator[NeededPayload]:
     """Yields the function and the packed arguments whose attachments the job needs."""
-    may_run = _MAY_RUN
-    if not job.spec.durable:  # a result that is lost is computed again
-        may_run = _ANY
-    elif job.sources is not None:  # a retry of a source brings back the tasks that were cancelled because of it
-        may_run = _NOT_SUCCEEDED
-    if job.spec.kind != "function" or (job.is_final and (job.cancelled or not may_run.search(job.states))):
+    if job.spec.kind != "function" or not any(reruns := job.reruns()):
         return
     if job.spec.function_pickle is not None:
-        yield job.spec.function_pickle
+        yield NeededPayload(job.spec.function_pickle, with_data=reruns.in_this_job)
     for first, count, payload in job.chunks:
-        if job.spec.gang or may_run.search(job.states, first, first + count):  # a gang runs again as a whole
-            yield payload
+        reruns = job.reruns(range(first, first + count))
+        if any(reruns):
+            yield NeededPayload(payload, with_data=reruns.in_this_job)
 
 
-def payloads_of_spec(spec: JobSpec) -> list[Payload]:
-    """Returns the same of a job to come."""
+def payloads_of_spec(spec: JobSpec) -> list[NeededPayload]:
+    """Returns the function and the packed arguments of a job that does not exist yet."""
     payloads = (spec.function_pickle, spec.arguments) if spec.kind == "function" else ()
-    return [payload for payload in payloads if payload is not None]
+    return [NeededPayload(payload) for payload in payloads if payload is not None]
 
 
 def transient_results(job: Job) -> Iterator[str]:
     """Yields the digests of a job's results that stay on their hosts and may be lost; empty ones among them."""
     if job.spec.durable:
         return
-    for index, task_state in enumerate(bytes(job.states)):
+    for index, task_state in enumerate(bytes(job.states), job.first):
         outcome = job.outcome(index) if task_state == SUCCEEDED else None
         digest = outcome.result.digest if outcome is not None and outcome.result is not None else ""
         yield digest if is_chunked(digest) else ""
@@ -67,8 +73,9 @@ def attachments_of(state: ClusterState, table_of_blob: Callable[[str], Table]) -
     """Returns the digests of all attachments that the state needs."""
     found: set[str] = set()
     of_schedules = (payloads_of_spec(schedule.spec) for schedule in state.schedules.values())
-    for payload in chain(*of_schedules, *map(payloads_of_job, state.jobs.values())):
-        found |= digests_in(table_of_blob(payload.digest) if payload.digest else table_of(payload.inline))
+    for needed in chain(*of_schedules, *map(payloads_of_job, state.jobs.values())):
+        payload = needed.payload
+        found |= needed.digests(table_of_blob(payload.digest) if payload.digest else table_of(payload.inline))
     return found
 
 

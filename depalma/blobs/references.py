@@ -8,10 +8,8 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from itertools import chain, islice
 from typing import TYPE_CHECKING, Final
 
-from depalma.blobs.attached import payloads_of_job, payloads_of_spec, transient_results
+from depalma.blobs.attached import NeededPayload, payloads_of_job, payloads_of_spec, transient_results
 from depalma.blobs.errors import BadBlob, UnknownBlob
-from depalma.model import Payload
-from depalma.model.attachments import digests_in
 from depalma.state.cluster_state import ClusterState
 from depalma.state.jobs import Job
 from depalma.state.snapshot.new_cluster import blobs_of_code, blobs_of_job, blobs_of_spec
@@ -134,23 +132,28 @@ class ReferencedBlobs:
                 await asyncio.sleep(0)
 
     async def scan_all(self) -> set[str]:
-        """Returns all referenced blobs by scanning every job."""
+        """Returns all referenced blobs by scanning every job, as a second check before some are deleted.
+
+        It leaves out the code that only a copy would need, to find which it would read a file for each finished job.
+        """
         found = await self._outside_jobs()
         found |= await _collected(chain.from_iterable(map(blobs_of_job, list(self._state().jobs.values()))))
         for place, job in enumerate(list(self._state().jobs.values()), 1):
-            await self._add_attachments(payloads_of_job(job), found)
+            if job.reruns().in_this_job:
+                await self._add_attachments(payloads_of_job(job), found)
             if place % _AT_ONCE == 0:
                 await asyncio.sleep(0)
         return found
 
-    async def _add_attachments(self, payloads: Iterable[Payload], found: set[str]) -> set[str]:
+    async def _add_attachments(self, payloads: Iterable[NeededPayload], found: set[str]) -> set[str]:
         """Returns the payloads that are not here to be read; they are referenced themselves, and so will be fetched."""
         unread = set()
-        for place, payload in enumerate(payloads, 1):
+        for place, needed in enumerate(payloads, 1):
+            payload = needed.payload
             try:
                 if payload.digest and not self._blobs.has(payload.digest):
                     raise UnknownBlob(payload.digest)
-                found |= digests_in(await self._blobs.attachments(payload))
+                found |= needed.digests(await self._blobs.attachments(payload))
             except (UnknownBlob, BadBlob, OSError):
                 unread.add(payload.digest)
             if place % _AT_ONCE == 0:

@@ -11,7 +11,7 @@ from bisect import bisect_left, bisect_right, insort
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import groupby
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -80,6 +80,13 @@ class Suspension(Struct, frozen=True, gc=False, array_like=True):
     at: float
     by: str
     reason: str
+
+
+class Reruns(NamedTuple):
+    """The ways in which tasks may still run. `retry`, `submit --like` and the collection of blobs all go by this."""
+
+    in_this_job: bool  #: now, after a retry, or because a result that only its host had is lost
+    in_a_copy: bool  #: in a new job that `submit --like` makes
 
 
 class Job:
@@ -217,6 +224,17 @@ class Job:
     def finished_order(self) -> Completions:
         """Returns the task indices in order of completion; only ever appended to."""
         return self.done
+
+    def reruns(self, positions: range | None = None) -> Reruns:
+        """Returns how any of the tasks at these positions, or else of the whole job, may still run."""
+        spec = self.spec
+        in_a_copy = self.total == spec.count  # the specification lacks the tasks that were added later
+        if self.is_final and self.tally[SUCCEEDED] == self.total:
+            return Reruns(not spec.durable and not self.cancelled, in_a_copy)
+        # Even a task that has succeeded runs again with its gang, or when its result is lost.
+        if positions is None or self.request.gang or not spec.durable:
+            return Reruns(True, in_a_copy)
+        return Reruns(self.states.count(SUCCEEDED, positions.start, positions.stop) < len(positions), in_a_copy)
 
     def has(self, index: int) -> bool:
         """Returns whether there is a task of this index."""

@@ -21,6 +21,8 @@ from depalma.api.route import Mode, Permission, Route
 from depalma.api.routes.archived_jobs import ForgottenJob
 from depalma.api.routes.jobs import find_job, submit_spec, try_spec
 from depalma.api.schemas import JobCreated
+from depalma.blobs.attached import payloads_of_spec
+from depalma.blobs.errors import UnknownBlob
 from depalma.model import JobSpec, Payload
 from depalma.model.arrays import MAX_LISTED_INDICES, indices_of
 from depalma.model.job_changes import changed_spec
@@ -73,12 +75,26 @@ async def _wanted_spec(api: Api, request: web.Request) -> JobSpec:
         spec = replace(spec, arguments=await _chosen_arguments(api, job, spec, spec.arguments))
     if not api.caller.claims_names and "user" not in changes:
         spec = replace(spec, user=api.caller.name)
+    if not job.reruns().in_this_job:
+        await _require_data(api, job, spec)
     return spec
+
+
+async def _require_data(api: Api, job: Job, copy: JobSpec) -> None:
+    """Errors: Problem unknown_blob if the copy needs attachments that were deleted after the job had succeeded."""
+    blobs = api.services.blobs
+    try:
+        for needed in set(payloads_of_spec(copy)).intersection(payloads_of_spec(job.spec)):
+            for digest in needed.digests(await blobs.attachments(needed.payload)):
+                await blobs.ensure_majority(digest)
+    except UnknownBlob:
+        why = "the data that its calls were sent with was deleted after they had succeeded"
+        raise Problem("unknown_blob", f"job {job.id} cannot be copied: {why}; run its program again") from None
 
 
 def _copy_of(job: Job, changes: dict[str, Any]) -> JobSpec:
     """Returns the specification without what tied it to its moment: its start, its dependencies and its parent."""
-    if job.total != job.spec.count and "arguments" not in changes:
+    if not job.reruns().in_a_copy and "arguments" not in changes:
         raise Problem("bad_field", f"job {job.id} got its tasks after its submission, so it cannot be copied; retry it")
     if "inputs" in changes and "argv" not in changes and shown_argv(job.spec) != job.spec.argv:
         raise Problem("bad_field", f"the script of job {job.id} is among its inputs; to replace these, name it again")

@@ -106,7 +106,7 @@ def reopen_cancelled(state: ClusterState, job: Job, at: float) -> Steps[int]:
 
     Afterwards, have it watch its dependencies and settle it.
     """
-    if job.tally[SUCCEEDED] == job.total:
+    if not job.reruns().in_this_job:
         return 0
     _drop_start_deadlines(job)
     job.cancelled_by, job.first_bad, job.exit_code_seen = "", -1, 0

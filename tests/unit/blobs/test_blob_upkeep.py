@@ -12,6 +12,7 @@ import pytest
 
 from depalma import items
 from depalma.blobs import references, upkeep
+from depalma.blobs.attached import durable_blobs_of
 from depalma.blobs.service import BlobService, BlobStore
 from depalma.blobs.upkeep import BlobUpkeep
 from depalma.blobs.uploads import Sender
@@ -302,7 +303,38 @@ async def test_attachments_stay_as_long_as_a_task_may_need_them(keeping: Keeping
     keeping.do(c.FinishTasks("h1", "life", (Report(1, 0, 1, "succeeded"), Report(1, 1, 1, "failed")), 3.0))
     assert await kept() == [True, False, True, True]
     keeping.do(c.CancelJobs("", (1,), 4.0, "ann"))
+    assert await kept() == [True, False, True, True]
+    keeping.do(c.RetryJobs("", (1,), 5.0, "ann", cancelled=True))
+    keeping.do(c.AssignTasks(1, "h1", "life", ((1, 1, 2), (1, 2, 1)), 6.0, ""))
+    keeping.do(c.FinishTasks("h1", "life", (Report(1, 1, 2, "succeeded"), Report(1, 2, 1, "succeeded")), 7.0))
     assert await kept() == [False] * 4
+
+
+def succeed(keeping: Keeping, spec: JobSpec, result: Payload | None = None) -> None:
+    """Runs the first job of a cluster, which has one task."""
+    keeping.do(c.SubmitJob("", spec, 1.0))
+    keeping.do(c.AddHost("", "h1", (), {}, 0, 2, 0, 1.0))
+    keeping.do(c.HostUp("h1", "life", HostFacts(2, 2, 1 << 30, 0, "0.4.0", "3.11", ""), 1.0))
+    keeping.do(c.AssignTasks(1, "h1", "life", ((1, spec.first_index, 1),), 2.0, ""))
+    keeping.do(c.FinishTasks("h1", "life", (Report(1, spec.first_index, 1, "succeeded", result=result),), 3.0))
+
+
+async def test_a_job_that_can_only_be_copied_keeps_its_code_but_not_its_data(keeping: Keeping) -> None:
+    code, data = await keeping.put(b"code"), await keeping.put(b"data")
+    pickled = Payload(inline=header([Attached(code=(code,), data=(data,))]) + b"pickle")
+    succeed(keeping, JobSpec(kind="function", function_pickle=pickled))
+
+    await keeping.round()
+
+    assert await keeping.upkeep.referenced.scan() == {code}
+
+
+async def test_a_result_that_may_be_lost_is_not_durable_whatever_the_first_index_is(keeping: Keeping) -> None:
+    result = manifest_of(b"result").payload
+    succeed(keeping, JobSpec(kind="function", function="m:f", first_index=5, durable=False), result)
+
+    assert new_cluster.blobs_of(keeping.machine.state) == {result.digest}
+    assert durable_blobs_of(keeping.machine.state) == set()
 
 
 async def test_a_blob_outlasts_the_long_upload_of_another_one_of_its_job(keeping: Keeping, clock: Clock) -> None:
