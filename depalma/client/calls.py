@@ -16,8 +16,9 @@ from depalma.client import deadlocks
 from depalma.client.api_call import ApiCall
 from depalma.client.display import Rows, log_warnings
 from depalma.client.http.transport import BYTES, JSON, MSGPACK, Request, refusal, segment, with_query
+from depalma.client.login import login_name
 from depalma.client.sources import SentTogether, futures_in, source_groups
-from depalma.client.specs import PreparedJob, login_name
+from depalma.client.specs import PreparedJob
 from depalma.client.uploads import Confirmed, Uploaded, upload_attachments
 from depalma.errors import Rejected
 from depalma.model import FINAL_STATES, JobSpec, JobView, Payload, TaskView

@@ -9,7 +9,7 @@ from msgspec import Struct
 
 from depalma.client.api_call import ApiCall
 from depalma.client.calls import send
-from depalma.client.specs import login_name
+from depalma.client.login import login_name
 from depalma.model.views import ExecGranted
 
 

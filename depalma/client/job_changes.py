@@ -11,6 +11,7 @@ from depalma.client import calls, specs
 from depalma.client.api_call import ApiCall
 from depalma.client.display import log_warnings
 from depalma.client.http.transport import MSGPACK, Request
+from depalma.client.login import login_name
 from depalma.client.options import ChangeOptions
 from depalma.errors import Rejected
 from depalma.model import JobSpec
@@ -43,7 +44,7 @@ def for_old_masters(body: Mapping[str, Any], error: Rejected) -> dict[str, Any]:
 
 def change(action: str, jobs: list[int], options: Mapping[str, Any], **fields: Any) -> ApiCall[list[int]]:
     """Sets or retries jobs with `ChangeOptions` and further fields, and returns the jobs that have changed."""
-    given = {"jobs": jobs, "by": specs.login_name(), "changes": changes_of(options) or None, **fields}
+    given = {"jobs": jobs, "by": login_name(), "changes": changes_of(options) or None, **fields}
     body = {name: value for name, value in given.items() if value is not None}
     try:
         answer = yield from calls.send("POST", f"/v1/jobs/{action}", body)

@@ -8,7 +8,6 @@ import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
 from enum import Enum
-from functools import lru_cache
 from pathlib import Path
 from typing import IO, Any, TypeVar
 
@@ -18,6 +17,7 @@ from depalma.client import functions, setup_method
 from depalma.client.alternatives import alternatives_of
 from depalma.client.functions import Function
 from depalma.client.job_inputs import split_inputs
+from depalma.client.login import login_name
 from depalma.client.options import FunctionOptions as FunctionOptions
 from depalma.client.options import JobOptions as JobOptions
 from depalma.files import whole_files
@@ -224,19 +224,6 @@ def _path_text(name: str, given: Any) -> str:
         raise bad_option(name, given, "a text or a path")
     _sendable(name, text)
     return text
-
-
-@lru_cache(maxsize=1)
-def login_name() -> str:
-    """Returns the name of the user of this process, as the operating system knows it."""
-    try:
-        import pwd
-    except ImportError:  # Windows
-        return os.environ.get("USERNAME") or os.environ.get("USER", "")
-    try:
-        return pwd.getpwuid(os.getuid()).pw_name
-    except KeyError:  # a container without an entry for this user
-        return str(os.getuid())
 
 
 def packed_inputs(values: dict[str, Any]) -> IO[bytes] | None:

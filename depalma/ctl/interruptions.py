@@ -13,8 +13,8 @@ from types import FrameType
 import click
 
 from depalma.client.ctrl_c import plain_ctrl_c
+from depalma.client.login import login_name
 from depalma.ctl.session import CliSession
-from depalma.ctl.spec.job_options import login_name
 from depalma.ctl.waiting import wait_for
 from depalma.errors import DepalmaError, NoLeader
 

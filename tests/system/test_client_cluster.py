@@ -23,7 +23,7 @@ from depalma import (
     LocalCluster,
     Rejected,
 )
-from depalma.client.specs import login_name
+from depalma.client.login import login_name
 
 WaitUntil = Callable[..., Any]
 

@@ -15,9 +15,9 @@ import pytest
 import yaml
 from click.testing import CliRunner
 
+from depalma.client.login import login_name
 from depalma.ctl.main import cli
 from depalma.ctl.slurm import task_ids
-from depalma.ctl.spec.job_options import login_name
 from tests.system.calm import START_S, STEADY
 
 DOCS = Path(__file__).parents[2] / "docs"

@@ -8,8 +8,8 @@ from typing import NamedTuple
 from depalma.client import calls
 from depalma.client.api_call import ApiCall
 from depalma.client.exec import ask_tunnel
+from depalma.client.login import login_name
 from depalma.client.methods.users import UsersMethods
-from depalma.client.specs import login_name
 from depalma.errors import Rejected
 from depalma.model import FINAL_STATES, JobView, TaskView
 from depalma.model.nesting import JOB_USER

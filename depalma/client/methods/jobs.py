@@ -13,8 +13,8 @@ from depalma.client import calls, job_changes, specs
 from depalma.client.api_call import ApiCall, api_method
 from depalma.client.http.transport import MSGPACK, Request, segment
 from depalma.client.job_results import JobResults
+from depalma.client.login import login_name
 from depalma.client.options import ChangeOptions
-from depalma.client.specs import login_name
 from depalma.client.task_output import OutputFollower, Search, read_text
 from depalma.model import FINAL_STATES, JobView, ScheduleView, TaskView
 from depalma.model.progress import JobCurves, Sweep, TaskProgress

@@ -8,12 +8,12 @@ from typing import Any
 
 import click
 
+from depalma.client.login import login_name
 from depalma.ctl import ids
 from depalma.ctl.command import command
 from depalma.ctl.render.output import show_ids, show_value
 from depalma.ctl.render.text_format import listed
 from depalma.ctl.session import CliSession
-from depalma.ctl.spec.job_options import login_name
 
 #: Cancelling more jobs than this asks first, where somebody can answer.
 _MANY = 10

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from depalma.client.login import login_name
 from depalma.ctl import failures
 from depalma.ctl.command import PASS_THROUGH, SubGroup
 from depalma.ctl.commands.code_diff import code_diff
@@ -17,7 +18,6 @@ from depalma.ctl.option_values import DURATION, Whole
 from depalma.ctl.render.output import Column, show_rows, show_value
 from depalma.ctl.render.text_format import ago, listed, moment, size
 from depalma.ctl.session import CliSession
-from depalma.ctl.spec.job_options import login_name
 from depalma.files import whole_files
 
 if TYPE_CHECKING:

@@ -11,13 +11,14 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 import click
 
+from depalma.client.login import login_name
 from depalma.ctl.command import SubGroup
 from depalma.ctl.render.output import Column, show_rows, show_value
 from depalma.ctl.render.text_format import ago, clean
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.bash_functions import with_functions
 from depalma.ctl.spec.command_words import job_spec, read_command
-from depalma.ctl.spec.job_options import OPTION_GROUPS, login_name, spec_options
+from depalma.ctl.spec.job_options import OPTION_GROUPS, spec_options
 from depalma.ctl.spec.unknown_targets import warn_of_unknown_places
 from depalma.errors import DepalmaError
 

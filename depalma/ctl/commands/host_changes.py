@@ -7,6 +7,7 @@ from typing import Any
 
 import click
 
+from depalma.client.login import login_name
 from depalma.ctl import failures
 from depalma.ctl.commands.host_pause import owner_fields, pause, unpause
 from depalma.ctl.commands.hosts import Row, group, host
@@ -16,7 +17,6 @@ from depalma.ctl.option_values import DURATION, Whole, parse_counts
 from depalma.ctl.render.output import show_value
 from depalma.ctl.render.text_format import clean, count, listed
 from depalma.ctl.session import CliSession
-from depalma.ctl.spec.job_options import login_name
 
 __all__ = ["group", "host", "host_invite", "pause", "unpause"]
 

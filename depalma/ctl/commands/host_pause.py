@@ -10,13 +10,13 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from depalma.client.login import login_name
 from depalma.ctl import failures
 from depalma.ctl.commands.hosts import host
 from depalma.ctl.option_values import DURATION
 from depalma.ctl.render.output import show_rows
 from depalma.ctl.render.text_format import clean, moment
 from depalma.ctl.session import CliSession
-from depalma.ctl.spec.job_options import login_name
 from depalma.model.quantities import parse_duration
 
 if TYPE_CHECKING:

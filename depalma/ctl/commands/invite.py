@@ -6,12 +6,12 @@ import secrets
 
 import click
 
+from depalma.client.login import login_name
 from depalma.ctl.commands.hosts import host
 from depalma.ctl.option_values import DURATION
 from depalma.ctl.render.output import show_value
 from depalma.ctl.render.text_format import clean, moment
 from depalma.ctl.session import CliSession
-from depalma.ctl.spec.job_options import login_name
 from depalma.ctl.standard_streams import protect_stdout
 
 

@@ -7,13 +7,13 @@ from typing import Any
 
 import click
 
+from depalma.client.login import login_name
 from depalma.ctl import ids
 from depalma.ctl.command import command
 from depalma.ctl.option_values import DURATION, GPUS, SIZE, Number, Parsed, Whole, parse_counts
 from depalma.ctl.render.output import show_ids, show_value
 from depalma.ctl.render.text_format import clean, listed
 from depalma.ctl.session import CliSession
-from depalma.ctl.spec.job_options import login_name
 from depalma.ctl.time_options import MOMENT
 from depalma.errors import Rejected
 from depalma.model.quantities import parse_size_range

@@ -9,6 +9,7 @@ from typing import Any
 
 import click
 
+from depalma.client.login import login_name
 from depalma.ctl.command import command, refuse_other_options
 from depalma.ctl.commands import search
 from depalma.ctl.option_values import Parsed, Whole
@@ -121,8 +122,6 @@ def _filters(session: CliSession, given: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _own_name(session: CliSession) -> str:
-    from depalma.ctl.spec.job_options import login_name
-
     answer = session.ask("/v1/whoami", raw=True)  # 0.1 has no users
     return str(answer.json()["name"]) if answer.status == 200 and answer.json()["proven"] else login_name()
 

@@ -8,6 +8,7 @@ from typing import Any
 
 import click
 
+from depalma.client.login import login_name
 from depalma.ctl.command import command
 from depalma.ctl.failures import REFUSED, Failure
 from depalma.ctl.option_values import Whole
@@ -88,8 +89,6 @@ def search(
 
 def act_on_all(ctx: click.Context, action: str, filters: Mapping[str, Any], *, yes: bool) -> None:
     """Acts on all jobs of a search. Errors: click.UsageError, Failure if all of them belong to others."""
-    from depalma.ctl.spec.job_options import login_name
-
     session: CliSession = ctx.obj
     if ctx.get_parameter_source("limit") is click.core.ParameterSource.COMMANDLINE:
         raise click.UsageError("--do acts on all jobs that are found; leave out --limit")

@@ -10,6 +10,7 @@ from contextlib import suppress
 import click
 
 from depalma.client.ctrl_c import plain_ctrl_c
+from depalma.client.login import login_name
 from depalma.client.task_output import BOTH, AttemptOutput
 from depalma.ctl.command import command
 from depalma.ctl.commands.gpus import first_gpus
@@ -18,7 +19,6 @@ from depalma.ctl.render.output import Row, show_value
 from depalma.ctl.render.top_screen import Screen, TaskOutput, press, with_selection
 from depalma.ctl.render.top_view import FRAME_LINES, ClusterPicture, render
 from depalma.ctl.session import CliSession
-from depalma.ctl.spec.job_options import login_name
 from depalma.errors import DepalmaError, Rejected
 
 #: Three updates a second; a leader that does not answer within a second is not waited for.

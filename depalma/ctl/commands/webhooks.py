@@ -8,13 +8,13 @@ from typing import Any, TypeVar
 
 import click
 
+from depalma.client.login import login_name
 from depalma.ctl import failures
 from depalma.ctl.command import SubGroup
 from depalma.ctl.option_values import DURATION, Whole
 from depalma.ctl.render.output import Column, show_rows, show_value
 from depalma.ctl.render.text_format import ago, clean, count, listed, moment
 from depalma.ctl.session import CliSession
-from depalma.ctl.spec.job_options import login_name
 from depalma.ctl.standard_streams import protect_stdout
 from depalma.model.webhooks import DROPPED
 

@@ -14,13 +14,14 @@ from typing import Any
 import msgspec
 
 from depalma.client.http.transport import BYTES, MSGPACK, Request
+from depalma.client.login import login_name
 from depalma.ctl import ids
 from depalma.ctl.failures import Failure
 from depalma.ctl.map.halt import Halt
 from depalma.ctl.map.printer import Printer, Task
 from depalma.ctl.render.job_ending import FINAL, as_exit_code
 from depalma.ctl.session import CliSession
-from depalma.ctl.spec.job_options import login_name, payload_of
+from depalma.ctl.spec.job_options import payload_of
 from depalma.errors import Rejected
 from depalma.model.wire import RETRIED, FrameReader, ResultsRequest, TaskResult
 

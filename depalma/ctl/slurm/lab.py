@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from functools import cached_property
 from typing import Any
 
+from depalma.client.login import login_name
 from depalma.ctl.session import CliSession
 from depalma.ctl.slurm import notation
 from depalma.errors import Rejected
@@ -40,8 +41,6 @@ class Lab:
     @cached_property
     def user(self) -> str:
         """The name that the caller's jobs have."""
-        from depalma.ctl.spec.job_options import login_name
-
         try:
             return self.session.get("/v1/whoami")["name"] or login_name()
         except Rejected:  # as above

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import base64
-import getpass
 import os
 import posixpath
 from collections.abc import Callable, Sequence
@@ -13,6 +12,7 @@ import click
 
 from depalma.client import submit_directory
 from depalma.client.job_inputs import split_inputs
+from depalma.client.login import login_name
 from depalma.ctl.option_values import (
     ALL,
     DURATION,
@@ -471,11 +471,3 @@ def _file(name: str | None, cwd: str | None) -> str | None:
 def _absolute(path: str) -> str:
     """A path from `/` is the host's: Windows would put a drive before it."""
     return posixpath.normpath(path) if path.startswith("/") else os.path.abspath(path)
-
-
-def login_name() -> str:
-    """Returns the name of the user of this process, or its number where it has no name."""
-    try:
-        return getpass.getuser()
-    except (KeyError, OSError, ImportError):  # ImportError: Windows has no list of users to fall back on
-        return str(os.getuid()) if hasattr(os, "getuid") else "unknown"
