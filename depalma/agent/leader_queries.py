@@ -31,7 +31,7 @@ from depalma.model.protocol import (
     Output,
     Processes,
 )
-from depalma.model.working_directory import LEFT_BYTES, LEFT_INDEX
+from depalma.model.working_directory import ALL_REMOVED, LEFT_BYTES, LEFT_INDEX
 from depalma.shipping.installed_modules import installed_among
 
 _OUTPUT_BYTES = 1024 * 1024
@@ -174,7 +174,7 @@ def _read_left_files(ask: AskOutput, output: Path) -> Output:
         )
         return Output(ask.request, *piece, ended=True)
     except FileNotFoundError:
-        problem = "none are kept (any more): see output_keep_days and output_keep_bytes, and the room on its disk"
+        problem = f"{ALL_REMOVED}: see output_keep_days and output_keep_bytes, and the room on its disk"
     except (OSError, ValueError) as error:
         problem = f"they cannot be read: {getattr(error, 'strerror', error)}"
     return Output(ask.request, b"", 0, ended=True, error=problem)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator
 from contextlib import suppress
+from enum import StrEnum
 from pathlib import Path, PurePath
 from urllib.parse import unquote, unquote_to_bytes
 
@@ -14,7 +15,7 @@ from depalma.ctl.failures import Failure
 from depalma.ctl.render.text_format import clean
 from depalma.ctl.session import CliSession
 from depalma.files import links
-from depalma.model.working_directory import LeftoverFile
+from depalma.model.working_directory import ALL_REMOVED, UNNAMED_REMOVED, LeftoverFile
 
 
 def index_of(session: CliSession, task: str, attempt: int) -> list[LeftoverFile]:
@@ -23,6 +24,23 @@ def index_of(session: CliSession, task: str, attempt: int) -> list[LeftoverFile]
         return msgspec.json.decode(b"".join(_pieces(session, task, attempt, "index")), type=list[LeftoverFile])
     except msgspec.MsgspecError as error:
         raise Failure(f"the host of task {task} keeps no files: upgrade its agent", code="no_outputs") from error
+
+
+class Loss(StrEnum):
+    """What a host no longer has of the files of a task. The values end a sentence about these files."""
+
+    NONE = ""
+    UNNAMED = "; its host now has only those that --output names"
+    ALL = "; its host has removed them since"
+    UNKNOWN = "; its host cannot hand them out now"
+
+
+def loss_of(session: CliSession, task: str) -> Loss:
+    """Asks the host of a task's last attempt. The masters know only what was there when the task ended."""
+    answer = session.ask(f"/v1/tasks/{task}/left-files", raw=True)
+    if answer.status != 200:
+        return Loss.ALL if ALL_REMOVED.encode() in answer.body else Loss.UNKNOWN
+    return Loss.UNNAMED if UNNAMED_REMOVED.encode() in answer.body else Loss.NONE
 
 
 def fetch(session: CliSession, task: str, attempt: int, directory: Path) -> None:

@@ -44,3 +44,6 @@ class CheckpointView(Struct, frozen=True, kw_only=True):
     size_bytes: int
     digest: str  #: of its archive: GET /v1/blobs/DIGEST
     resumes_from: int  #: the version that the next attempt gets: the older one if attempts keep failing from this one
+    #: False if the task went on after this commit, and what it had in the end was not committed. None if that is not
+    #: known, for a version that was committed while a master was older than 0.5.
+    is_last_state: bool | None = None

@@ -55,6 +55,8 @@ class Capability:
     STREAMS = LEVEL_0_4  #: resumable streams into a task, for shells and ports
     TERMINALS = LEVEL_0_4
 
+    CHECKPOINT_ORIGINS = LEVEL_0_5  #: the state notes which attempt has left a version at its exit
+
 
 @lru_cache(maxsize=64)
 def level_of_release(version: str) -> int:

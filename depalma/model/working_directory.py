@@ -7,6 +7,10 @@ from msgspec import Struct
 #: Streams that a host has of an attempt besides its output: the list of its leftover files, and their bytes in that
 #: order.
 LEFT_INDEX, LEFT_BYTES = "left-index", "left-bytes"
+#: How a host begins its answer when it has removed all files of an attempt.
+ALL_REMOVED = "none are kept (any more)"
+#: The `problem` of the last entry in the list when it has removed all but the named outputs.
+UNNAMED_REMOVED = "the host has removed the files that --output does not name, to make room"
 #: How the `error` of a command begins that succeeded while processes of it still ran; their names follow.
 KILLED_AT_END = "processes that it left running were killed: "
 

@@ -13,13 +13,15 @@ FAILURES_PER_VERSION = 2
 
 
 class Version(Struct, frozen=True, array_like=True, gc=False):
-    """A checkpoint that counts."""
+    """A committed checkpoint from which an attempt can resume."""
 
     number: int
     digest: str
     size_bytes: int
     committed_at: float
     fence: int  #: of the attempt that made it
+    #: The number of the attempt that left it at its exit; 0 if a running attempt committed it; None if not known.
+    left_by: int | None = None
 
 
 class TaskCheckpoints(Struct, array_like=True, gc=False):
@@ -37,11 +39,11 @@ class TaskCheckpoints(Struct, array_like=True, gc=False):
         """The version with the highest number."""
         return max(filter(None, (self.current, self.other)), key=lambda version: version.number, default=None)
 
-    def add(self, checkpoint: Checkpoint, at: float) -> None:
+    def add(self, checkpoint: Checkpoint, at: float, left_by: int | None = None) -> None:
         """Makes a checkpoint the current version."""
         number = self.newest.number + 1 if self.newest else 1
         self.other = self.current
-        self.current = Version(number, checkpoint.digest, checkpoint.size_bytes, at, self.fence)
+        self.current = Version(number, checkpoint.digest, checkpoint.size_bytes, at, self.fence, left_by)
         self.failures = 0
 
     def note_failure(self, fence: int) -> None:
@@ -53,8 +55,11 @@ class TaskCheckpoints(Struct, array_like=True, gc=False):
             # The fault may lie in the program, so the suspected version is kept, and gets its turn again.
             self.current, self.other, self.failures = self.other, self.current, 0
 
-    def view(self) -> CheckpointView | None:
-        """Returns what users see; None before the first version."""
+    def view(self, last_attempt: int, *, has_committed_all: bool) -> CheckpointView | None:
+        """Returns what users see; None before the first version.
+
+        `has_committed_all`: the task has ended in a way that leaves no file uncommitted.
+        """
         newest = self.newest
         if newest is None or self.current is None:
             return None
@@ -64,6 +69,7 @@ class TaskCheckpoints(Struct, array_like=True, gc=False):
             size_bytes=newest.size_bytes,
             digest=newest.digest,
             resumes_from=self.current.number,
+            is_last_state=None if newest.left_by is None else has_committed_all or newest.left_by == last_attempt,
         )
 
 

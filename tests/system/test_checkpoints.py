@@ -1,6 +1,7 @@
 """Checkpoints, warnings and ranges of memory on a real cluster, whose hosts share no directory."""
 
 import os
+import shutil
 import signal
 import sys
 import time
@@ -10,6 +11,7 @@ import cloudpickle
 import pytest
 
 import depalma
+from depalma.agent.files import leftover_files
 from tests.system.calm import START_S, STEADY
 
 cloudpickle.register_pickle_by_value(sys.modules[__name__])
@@ -56,7 +58,7 @@ def test_a_failed_job_keeps_its_checkpoint_and_retry_goes_on_from_it(ctl, tmp_pa
     line = f"[ -f ckpt/a ] && [ ckpt/a -nt ckpt/b ] && exec cat ckpt/last; {saves}; depalmactl checkpoint; echo >ckpt/a"
     ctl("run", "--checkpoint", "./ckpt/", "--on-host", "h1", "--", "sh", "-c", f"{line}; exit 3", code=3)
     assert "version 1" in ctl("show", "last").stdout
-    ctl("result", "last", "--checkpoint", "--output", "got")
+    assert "is not the last state" in ctl("result", "last", "--checkpoint", "--output", "got").stderr
     assert (tmp_path / "got/last").read_text() == "two\n"
     ctl("retry", "last")
     ctl("wait", "last")
@@ -225,3 +227,60 @@ def test_an_exit_that_leaves_a_child_commits_only_if_that_cannot_be_saving(clien
     evict(job)
     assert job.logs() == found
     assert ("was killed before it had ended" in job.tasks()[0].attempts[0].reason) == (found == "old\n")
+
+
+@pytest.mark.parametrize(("code", "found"), [(0, "new\n"), (3, "old\n")])
+def test_behind_a_script_and_a_pipe_the_exit_of_the_program_decides(client, evict, code, found):
+    program = f"trap 'sleep 0.2; echo saving; echo new >ckpt/a; exit {code}' TERM{IDLE}"
+    job = shell(client, f'{SHOW_OR}echo old >ckpt/a; depalmactl checkpoint; sh -c "{program}" | tee log', grace_s=100)
+    evict(job)
+    assert job.logs() == found
+    assert ("exited with 3" in job.tasks()[0].attempts[0].reason) == bool(code)
+
+
+def test_a_script_resumes_after_its_time_limit_and_its_last_save_is_its_last_state(client, tmp_path):
+    program = f"trap 'sleep 0.2; echo x >>ckpt/a; exit 0' TERM{IDLE}"
+    job = shell(client, f'sh -c "{program}" | cat', timeout_s=2, grace_s=100, resume_on_timeout=1).wait(60)
+    assert (job.checkpoint(tmp_path / "got") / "a").read_text() == "x\nx\n"
+    assert (attempts(job), job.view().checkpoint.is_last_state) == (["timed_out"] * 2, True)
+
+
+def test_a_final_state_that_cannot_be_committed_fails_the_task(ctl, client, tmp_path):
+    line = "echo 1 >ckpt/a; depalmactl checkpoint; mv ckpt other; ln -s other ckpt; echo 9 | tee model >ckpt/a"
+    (task,) = shell(client, line, outputs=["model"], on_host="h1").wait(60).tasks()
+    assert (task.state, task.error_code, "'ckpt' cannot be opened" in task.error) == ("failed", "bad_outputs", True)
+    assert "version 1 is not the last state" in ctl("result", task.id, "--checkpoint", "--output", "old").stderr
+    ctl("result", task.id, "--output", "got")
+    assert [(tmp_path / name).read_text() for name in ("old/a", "got/model", "got/other/a")] == ["1\n", "9\n", "9\n"]
+
+
+def test_a_function_fails_too_if_its_final_state_cannot_be_committed(client):
+    job = client.map(os.system, ["mv ckpt other; ln -s other ckpt"], checkpoint="ckpt", on_host="h1")
+    with pytest.raises(depalma.DepalmaError, match="checkpoint was not committed"):
+        list(job.results())
+
+
+def test_only_the_files_that_the_host_still_has_are_offered(ctl, client, cluster, tmp_path):
+    line = "echo 1 >ckpt/a; depalmactl checkpoint; echo 2 >epoch2; ln -s epoch2 best; echo 3 >litter; exit 1"
+    job = shell(client, line, outputs=["best", "ckpt/a", "never-written"], on_host="h1").wait(60)
+    (directory,) = cluster.directory.rglob(f"output/{job.id}/0.1.files")
+    leftover_files.remove_unnamed(directory)
+    assert "only those that --output names" in ctl("show", f"{job.id}.0").stdout
+    ctl("result", str(job.id), "--output", "got")
+    assert sorted(os.listdir(tmp_path / "got")) == ["best", "ckpt", "epoch2"]
+    shutil.rmtree(directory)
+    for target in (str(job.id), f"{job.id}.0"):
+        shown = ctl("show", target).stdout
+        assert ("has removed them" in shown, "--output DIR" in shown) == (True, False)
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="other accounts may be forbidden to make namespaces")
+@pytest.mark.parametrize("kind", ["command", "function"])
+def test_in_a_sandbox_an_absolute_path_into_the_checkpoint_outlasts_a_move(cluster, value, evict, kind):
+    reads = "[ -f ckpt/path ] && exec cat $(cat ckpt/path) ckpt/link"
+    saves = "best=$DEPALMA_CHECKPOINT/best; echo good >$best; echo $best >ckpt/path; ln -s $best ckpt/link"
+    line = f"{reads}; {saves}; {Path(sys.executable).with_name('depalmactl')} checkpoint{IDLE}"
+    with cluster.client(token=value("user", "add", f"{kind}-user")["token"]) as own:
+        job = shell(own, line) if kind == "command" else own.map(os.system, [line], checkpoint="ckpt")
+        evict(job)
+        assert job.logs() == "good\ngood\n"

@@ -29,11 +29,11 @@ from depalma.model.protocol import CheckpointAnswer, CheckpointStored, FromAgent
 
 log = logging.getLogger(__name__)
 
-#: Between two tries to upload, and two questions to the leader.
+#: The pause before an upload, or a question to the leader, is repeated.
 _AGAIN_S = 1.0
 #: A commit fails after so many refused uploads while the cluster has a leader. An outage is waited out.
 _MOST_REFUSALS = 5
-#: Files have stopped changing after this part of the job's interval, within these bounds.
+#: Files count as complete once they have not changed for this part of the job's interval, within these bounds.
 _QUIET_PART, _LEAST_QUIET_S, _MOST_QUIET_S = 0.25, 0.05, 10.0
 _EMPTY = "the directory {!r} is empty; write to $DEPALMA_CHECKPOINT"
 
@@ -43,7 +43,7 @@ class _Commits:
 
     def __init__(self) -> None:
         self.one_at_a_time = asyncio.Lock()
-        self.was_warned = False  #: that its files are not kept
+        self.was_warned = False  #: the attempt has been told that only rank 0 commits
         self.is_timed = False  #: the loop for its job's interval runs
         self.answers: asyncio.Queue[CheckpointAnswer] = asyncio.Queue()
 
@@ -73,7 +73,8 @@ class Committer:
             if not attempt.keeps_checkpoints:
                 await self._warn_of_unkept_files(attempt)
                 return ""
-            # The task's own time, so that a repeat is recognised; but a wrong one must not make later commits look old.
+            # The state recognises a repeated request by the time at which the task first asked. A time in the future
+            # is not believed, since it would make all later commits look like repeats.
             await self._commit(attempt, self._live_directory(attempt), min(asked_ns, _now_ns()))
         except CheckpointFailed as error:
             return printable(str(error))
@@ -85,24 +86,30 @@ class Committer:
             attempt = self._attempt(ref)
             directory = CheckpointDirectory(str(self._staging.ended(ref)), attempt.job.spec.checkpoint)
             has_succeeded = self._core.uploading[ref].outcome == "succeeded"
-            if not has_succeeded or await self._has_news(ref, directory):
+            if not has_succeeded or await self._has_uncommitted_files(ref, directory):
                 await self._commit(attempt, directory, _now_ns(), at_exit=True)
         except CheckpointFailed as error:
             return printable(str(error))
         return ""
 
     async def _warn_of_unkept_files(self, attempt: LocalAttempt) -> None:
-        """It is no error, since in many programs all ranks save the same."""
-        if not self._of(attempt).was_warned and await self._has_news(attempt.ref, self._live_directory(attempt)):
+        """Tells a rank other than 0, once, that its files are not committed.
+
+        Its request does not fail, because many programs have every rank save the same state and ask for a commit.
+        """
+        if not self._of(attempt).was_warned and await self._has_uncommitted_files(
+            attempt.ref, self._live_directory(attempt)
+        ):
             self._of(attempt).was_warned = True
             self._tell_task(attempt, "only that of rank 0 is kept, and all ranks resume from it")
 
-    async def _has_news(self, ref: AttemptRef, directory: CheckpointDirectory) -> bool:
-        """Returns whether there are uncommitted files. A program that has finished may well have deleted all."""
+    async def _has_uncommitted_files(self, ref: AttemptRef, directory: CheckpointDirectory) -> bool:
+        """Returns whether there are uncommitted files. A finished program may have deleted its checkpoint."""
         try:
             files = await asyncio.to_thread(directory.listing)
-        except CheckpointFailed:
-            return False
+        except CheckpointFailed as error:
+            # A directory that cannot be read, or has become a link, may hold a newer state. The commit names the cause.
+            return not isinstance(error.__cause__, FileNotFoundError)
         return bool(files) and not self._staging.is_committed(ref, directory.name, files)
 
     def take_answer(self, answer: CheckpointAnswer) -> None:
@@ -146,10 +153,10 @@ class Committer:
     async def _commit_if_quiet(self, attempt: LocalAttempt, quiet_s: float) -> bool:
         """Watches the files for a moment, and commits them if they stay as they are. Returns whether it did."""
         directory, executor = self._live_directory(attempt), self._core.executors.by_id[attempt.executor]
-        began_s = executor.head_since_s  # it moves when the task is resumed
+        began_s = executor.head_since_s  # This changes if the task is suspended and resumed meanwhile.
         before = await asyncio.to_thread(directory.listing)
         await asyncio.sleep(quiet_s)
-        # A task that was stopped or told to end may stand between two files.
+        # A task that was stopped or told to end may be quiet although it has written only half of its files.
         was_disturbed = executor.suspended or executor.head_since_s != began_s or attempt.forced_outcome
         if was_disturbed or not self._runs(attempt):
             return False
@@ -193,7 +200,8 @@ class Committer:
             files = await asyncio.to_thread(directory.listing)
             if expected is not None and files != expected:
                 raise NotReady(f"{min(files ^ expected).name!r} does not stop changing")
-            all_commit = attempt.argument.gang and not attempt.job.spec.hosts  # though often one writes for all
+            # Every member of a gang has to commit, even if one of them writes the state of all.
+            all_commit = attempt.argument.gang and not attempt.job.spec.hosts
             if not files and not all_commit:
                 raise CheckpointFailed(_EMPTY.format(directory.name))
             try:
@@ -239,7 +247,7 @@ class Committer:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(_AGAIN_S):
                     answer = await answers.get()
-                    while answer.taken_ns != checkpoint.taken_ns:  # to a repeat of an earlier commit
+                    while answer.taken_ns != checkpoint.taken_ns:  # This is a late answer to an earlier commit.
                         answer = await answers.get()
                     return answer
 

@@ -2,7 +2,8 @@
 
 ```
 output/JOB/TASK.ATTEMPT.files/index     JSON: a `LeftoverFile` for each
-output/JOB/TASK.ATTEMPT.files/0, 1, …   the files, by their place in it
+output/JOB/TASK.ATTEMPT.files/0, 1, …   the files, by their place in the index
+output/JOB/TASK.ATTEMPT.files/named     how many of them, from the first on, the job has named as outputs
 ```
 
 Files are moved, not copied, and one by one: another task of the same user may still hold one of their directories open,
@@ -15,7 +16,7 @@ import contextlib
 import os
 import stat
 from bisect import bisect_right
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from functools import lru_cache
 from itertools import accumulate
 from pathlib import Path
@@ -24,17 +25,17 @@ from urllib.parse import quote
 
 import msgspec
 
-from depalma.agent.files.agent_directory import opened_directory, read_slice
+from depalma.agent.files.agent_directory import opened_directory, read_slice, remove_tree
 from depalma.agent.monitor import mounts
 from depalma.files import links
 from depalma.model import AttemptRef
-from depalma.model.working_directory import LEFT_INDEX, DirectoryReport, LeftoverFile
+from depalma.model.working_directory import LEFT_INDEX, UNNAMED_REMOVED, DirectoryReport, LeftoverFile
 
 ENDING = ".files"
 _OURS = (".depalma/exit", ".depalma/steps/")  #: the FIFO of ctl/interactive.py, and the state of srun
 _MOST_FILES = 100_000
 _DEPTH = 50
-_NAMED, _NAME_CHARACTERS = 5, 100
+_LISTED, _NAME_CHARACTERS = 5, 100
 
 
 class Entry(NamedTuple):
@@ -71,28 +72,87 @@ def directory_of(output: Path, ref: AttemptRef) -> Path:
     return output / f"{ref[0]}/{ref[1]}.{ref[2]}{ENDING}"
 
 
-def keep(scratch: str, target: Path, is_elsewhere: Callable[[Entry], bool], former_path: str = "") -> DirectoryReport:
-    """Moves the files of a scratch directory to `target`. Those that cannot be kept are counted and named all the
-    same. `former_path` is a regular expression for the path that the task knew the directory by."""
+def keep(
+    scratch: str,
+    target: Path,
+    is_elsewhere: Callable[[Entry], bool],
+    former_path: str = "",
+    named: Collection[str] = (),
+) -> DirectoryReport:
+    """Moves the files of a scratch directory to `target`. Files that cannot be moved are counted and listed too.
+
+    `former_path` is a regular expression for the path that the task knew the directory by. `named` are the files that
+    the job has named as its outputs.
+    """
     kept: list[LeftoverFile] = []
     names: list[str] = []
-    count = size_bytes = disk_bytes = 0
-    # it is no directory; or the disk is full, and who asks is told that they are gone
+    count = named_count = size_bytes = disk_bytes = 0
+    # The task may have replaced its directory by a file. If the disk is full, users are told that the files are gone.
     with contextlib.suppress(OSError):
-        for entry in entries(scratch, scratch, unlock=True):
+        for entry in _named_first(scratch, named):
             disk_bytes += entry.status.st_blocks * 512
             if entry.name.startswith(_OURS) or is_elsewhere(entry):
                 continue
             count, size_bytes = count + 1, size_bytes + entry.status.st_size
-            if count <= _NAMED:
+            if count <= _LISTED:
                 names.append(os.fsencode(entry.name).decode(errors="backslashreplace")[:_NAME_CHARACTERS])
-            if count <= _MOST_FILES:
+            named_count += entry.name in named
+            if count <= max(_MOST_FILES, named_count):
                 kept.append(_move(entry, target, len(kept), former_path))
-        if count > _MOST_FILES:
-            kept.append(LeftoverFile("*", problem=f"{count - _MOST_FILES} files beyond the first {_MOST_FILES}"))
+        if count > len(kept):
+            kept.append(LeftoverFile("*", problem=f"{count - len(kept)} files beyond the first {len(kept)}"))
+        if named_count:
+            (target / "named").write_text(str(named_count))
         if kept:
             (target / "index").write_bytes(msgspec.json.encode(kept))
     return DirectoryReport(False, disk_bytes, count, size_bytes, tuple(names))
+
+
+def _named_first(scratch: str, named: Collection[str]) -> Iterator[Entry]:
+    """In this order the other files can be removed later without shifting the bytes under a user who is reading."""
+    if named:
+        yield from (entry for entry in entries(scratch, scratch, unlock=True) if entry.name in named)
+    yield from (entry for entry in entries(scratch, scratch, unlock=True) if entry.name not in named)
+
+
+def unnamed_bytes(directory: Path) -> int:
+    """Returns the disk space that `remove_unnamed` would free."""
+    named_count = _named_count(directory)
+    if not named_count:
+        return disk_bytes_of(str(directory), str(directory))
+    try:
+        return sum(path.lstat().st_blocks * 512 for path in _files_from(directory, named_count))
+    except OSError:
+        return 0
+
+
+def remove_unnamed(directory: Path) -> None:
+    """Removes the files of an attempt that its job has not named as outputs."""
+    named_count = _named_count(directory)
+    if not named_count:
+        remove_tree(directory)
+        return
+    with contextlib.suppress(OSError, ValueError):  # Another thread has removed all, or the index is damaged.
+        before, unnamed = directory.stat(), _files_from(directory, named_count)
+        if not unnamed:
+            return
+        for path in unnamed:
+            path.unlink()
+        index = [*_index(directory)[:named_count], LeftoverFile("*", problem=UNNAMED_REMOVED)]
+        (directory / "index.part").write_bytes(msgspec.json.encode(index))
+        (directory / "index.part").rename(directory / "index")
+        os.utime(directory, ns=(before.st_atime_ns, before.st_mtime_ns))  # The age of the rest counts from this time.
+
+
+def _named_count(directory: Path) -> int:
+    try:
+        return int((directory / "named").read_text())
+    except (OSError, ValueError):
+        return 0
+
+
+def _files_from(directory: Path, first: int) -> list[Path]:
+    return [path for path in directory.iterdir() if path.name.isdecimal() and int(path.name) >= first]
 
 
 def _move(entry: Entry, target: Path, number: int, former_path: str) -> LeftoverFile:
@@ -137,11 +197,14 @@ def read(directory: Path, stream: str, offset: int, limit_bytes: int) -> tuple[b
 
 @lru_cache(maxsize=4)
 def _starts(directory: Path, _written_ns: int) -> list[int]:
+    return list(accumulate((file.size_bytes for file in _index(directory)), initial=0))
+
+
+def _index(directory: Path) -> list[LeftoverFile]:
     try:
-        files = msgspec.json.decode((directory / "index").read_bytes(), type=list[LeftoverFile])
+        return msgspec.json.decode((directory / "index").read_bytes(), type=list[LeftoverFile])
     except msgspec.MsgspecError as error:
         raise ValueError("their list is damaged") from error
-    return list(accumulate((file.size_bytes for file in files), initial=0))
 
 
 def disk_bytes_of(path: str, real_path: str) -> int:

@@ -30,7 +30,7 @@ log = logging.getLogger(__name__)
 
 _DAY_S = 86_400.0
 _SWEEP_S = 60.0
-#: The share of time that it may take at most.
+#: Sweeping takes at most this share of the time.
 _SWEEP_SHARE = 0.01
 #: A directory without output is removed when it has not changed for so long: a task may be about to write there.
 _IDLE_S = 3600.0
@@ -40,6 +40,8 @@ _AT_ONCE, _PAUSE_S = 200, 0.002
 _SPARE_BYTES = 1024**3
 #: Younger output stays even on a full disk: its end may be on its way to the masters, or somebody follows it.
 _FRESH_S = 60.0
+#: A task's files are offered to its user when it ends. For so long they stay whatever their size, if the disk has room.
+_OFFERED_S = 600.0
 #: Jobs that are remembered after their output was removed.
 _REMEMBERED = 10_000
 _gone = msgspec.json.Decoder(dict[int, str])
@@ -52,6 +54,15 @@ class _Directory(NamedTuple):
     until: float  #: when its newest file becomes too old
     path: Path
     size_bytes: int
+
+
+class _LeftFiles(NamedTuple):
+    """The files that one attempt has left."""
+
+    until: float  #: when they become too old
+    path: Path
+    unnamed_bytes: int  #: of those that the job has not named as outputs
+    is_fresh: bool
 
 
 class OutputRetention:
@@ -111,7 +122,7 @@ class OutputRetention:
         removed = 0
         directories: list[_Directory] = []
         gone: dict[int, str] = {}
-        left_directories: list[_Directory] = []
+        left_directories: list[_LeftFiles] = []
         for path in self._output.root.iterdir():
             if not path.name.isdigit():
                 continue
@@ -120,8 +131,9 @@ class OutputRetention:
             has_files = False
             for entry, status in _files(path):
                 if entry.endswith(leftover_files.ENDING):
-                    until = status.st_mtime + days * _DAY_S
-                    left_directories.append(_Directory(until, Path(entry), leftover_files.disk_bytes_of(entry, entry)))
+                    until, is_fresh = status.st_mtime + days * _DAY_S, status.st_mtime > now - _OFFERED_S
+                    unnamed_bytes = leftover_files.unnamed_bytes(Path(entry))
+                    left_directories.append(_LeftFiles(until, Path(entry), unnamed_bytes, is_fresh))
                     has_files = True
                 elif status.st_mtime < now - days * _DAY_S:
                     old.append(entry)
@@ -140,8 +152,7 @@ class OutputRetention:
         return removed
 
     def free_disk(self, is_short: Callable[[], bool]) -> None:
-        """Removes leftover files and then output, first what would go first anyway, while the disk `is_short`
-        (blocks)."""
+        """Removes leftover files and then output while the disk `is_short`, the soonest to expire first (blocks)."""
         found: list[tuple[bool, float, str, int]] = []
         for path in self._output.root.iterdir():
             keep_s = self._keeps(path)[0] * _DAY_S
@@ -149,27 +160,35 @@ class OutputRetention:
                 is_output = not entry.endswith(leftover_files.ENDING)
                 if not is_output or status.st_mtime < time.time() - _FRESH_S:
                     found.append((is_output, status.st_mtime + keep_s, entry, int(path.name)))
+        found.sort()
+        _remove_left_files([Path(entry) for is_output, _, entry, _ in found if not is_output], is_short)
         gone: dict[int, str] = {}
-        for is_output, _, entry, job in sorted(found):
-            if not is_short():
-                break
-            if is_output:
+        for is_output, _, entry, job in found:
+            if is_output and is_short():
                 _remove([entry])
                 gone[job] = "the disk of its host was nearly full"
-            else:
-                remove_tree(Path(entry))
         self._remember(gone)
 
-    def _thin_out(self, directories: list[_Directory], room_bytes: int, now: float) -> None:
-        """Removes leftover files that are too old or too many. They have the room that output leaves, and displace
-        none."""
-        disk = shutil.disk_usage(self._output.root)
-        lacking = min(_SPARE_BYTES, disk.total // 20) - disk.free
-        too_much = max(lacking, sum(directory.size_bytes for directory in directories) - room_bytes)
-        for directory in sorted(directories, key=lambda one: (one.size_bytes <= room_bytes, one.until)):
-            if directory.until < now or too_much > 0:
-                too_much -= directory.size_bytes
+    def _thin_out(self, directories: list[_LeftFiles], room_bytes: int, now: float) -> None:
+        """Removes leftover files that are too old, that exceed `room_bytes`, or for which the disk has no room.
+
+        Files that a job has named as outputs do not count towards `room_bytes`.
+        """
+        directories = sorted(directories, key=lambda one: (one.unnamed_bytes <= room_bytes, one.until))
+        # Fresh files that can never fit will go soon, and must not displace all others before that.
+        counted = [one for one in directories if not one.is_fresh or one.unnamed_bytes <= room_bytes]
+        too_much = sum(one.unnamed_bytes for one in counted if one.until >= now) - room_bytes
+        for directory in directories:
+            if directory.until < now:
                 remove_tree(directory.path)
+            elif too_much > 0 and not directory.is_fresh:
+                too_much -= directory.unnamed_bytes
+                leftover_files.remove_unnamed(directory.path)
+        _remove_left_files([directory.path for directory in directories], self._is_disk_nearly_full)
+
+    def _is_disk_nearly_full(self) -> bool:
+        disk = shutil.disk_usage(self._output.root)
+        return disk.free < min(_SPARE_BYTES, disk.total // 20)
 
     def _keeps(self, path: Path) -> tuple[float, str]:
         """Returns for how many days the output of a job is kept, and the reason that is given when it is removed."""
@@ -209,6 +228,15 @@ class OutputRetention:
         part = self._file.with_suffix(".part")
         part.write_bytes(msgspec.json.encode(known))
         part.rename(self._file)
+
+
+def _remove_left_files(directories: list[Path], is_short: Callable[[], bool]) -> None:
+    """Removes files while the disk `is_short`. Named outputs go only when no attempt has other files left."""
+    for remove in (leftover_files.remove_unnamed, remove_tree):
+        for directory in directories:
+            if not is_short():
+                return
+            remove(directory)
 
 
 def _files(directory: Path) -> Iterator[tuple[str, os.stat_result]]:

@@ -24,6 +24,7 @@ from msgspec.structs import replace
 from depalma.agent.checkpoints.directory import FileState
 from depalma.agent.files import leftover_files
 from depalma.agent.files.agent_directory import remove_tree
+from depalma.agent.monitor import scratch_links
 from depalma.archive import ArchiveError
 from depalma.files import merging, task_files
 from depalma.model import AttemptRef
@@ -58,9 +59,8 @@ class StagingDirectory:
         self._root = root / "staged"
         self._output = root / "output"
         #: A regular expression for where tasks have their scratch directories, in sandboxes and outside of them.
-        self._scratch = (
-            f"({re.escape(str(root))}|{re.escape(os.path.realpath(root))})(/[^/]+/[^/]+/work)?/scratch/[^/]+"
-        )
+        tops = "|".join(map(re.escape, (str(root), os.path.realpath(root), scratch_links.TOP)))
+        self._scratch = f"({tops})(/[^/]+/[^/]+/work)?/scratch/[^/]+"
         self._elsewhere: dict[AttemptRef, set[tuple[str, int, int]]] = {}  #: `_version` of its inputs and outputs
         self._committed: dict[AttemptRef, set[tuple[str, int, int]]] = {}  #: likewise, of its last checkpoint
         self._outputs: dict[AttemptRef, set[tuple[str, int, int]]] = {}  #: likewise, of outputs not yet stored
@@ -146,14 +146,22 @@ class StagingDirectory:
         """Notes that the cluster has that archive. Otherwise its files are kept here, as leftover files."""
         self._elsewhere.setdefault(ref, set()).update(self._outputs.pop(ref, ()))
 
-    def keep_rest(self, ref: AttemptRef, known: DirectoryReport) -> DirectoryReport:
-        """Keeps the files of an ended attempt that are neither outputs nor unchanged inputs."""
-        found = self._clear(ref)
+    def keep_rest(self, ref: AttemptRef, known: DirectoryReport, globs: tuple[str, ...] = ()) -> DirectoryReport:
+        """Keeps the files of an ended attempt that are neither stored nor inputs. `globs` name its outputs."""
+        found = self._clear(ref, self._named_files(ref, globs))
         return replace(found, in_submit_dir=known.in_submit_dir, disk_bytes=max(known.disk_bytes, found.disk_bytes))
 
-    def _clear(self, ref: AttemptRef) -> DirectoryReport:
+    def _named_files(self, ref: AttemptRef, globs: tuple[str, ...]) -> set[str]:
+        names: set[str] = set()
+        for glob in globs:
+            with contextlib.suppress(ArchiveError, OSError):  # A task that was cut short has not written them all.
+                names.update(name for name, _ in task_files.output_members(self.ended(ref), [glob], self._scratch))
+        return names
+
+    def _clear(self, ref: AttemptRef, named: set[str]) -> DirectoryReport:
         directory = self.ended(ref)
-        elsewhere = self._elsewhere.pop(ref, set()) | self._committed.pop(ref, set())
+        committed = {version for version in self._committed.pop(ref, ()) if version[0] not in named}
+        elsewhere = self._elsewhere.pop(ref, set()) | committed
         target = leftover_files.directory_of(self._output, ref)
         has_source = ref in self._with_source
         self._with_source.discard(ref)
@@ -162,7 +170,7 @@ class StagingDirectory:
             is_compiled_source = has_source and "__pycache__" in entry.name.split("/")
             return is_compiled_source or _version(entry.name, entry.status) in elsewhere
 
-        found = leftover_files.keep(str(directory), target, is_unwanted, self._scratch)
+        found = leftover_files.keep(str(directory), target, is_unwanted, self._scratch, named)
         self.kept_bytes += found.files_bytes
         _remove(directory)
         return found

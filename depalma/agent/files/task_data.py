@@ -86,10 +86,12 @@ class TaskData:
         outputs: Payload | None = None
         result: Payload | None = None
         try:
-            if action.outputs:
+            if action.outputs and not checkpoint_problem:  # That problem fails the attempt, so its files stay here.
                 outputs = await self._store_outputs(action)
             if action.digest:  # last, since a blob that no report names is not kept for long
                 result = await self._store_result(action)
+            if outputs is not None:
+                self._staging.note_outputs_stored(action.attempt)
         except ArchiveError as error:
             problem, code = f"the output files cannot be kept: {error}", "bad_outputs"
         except (BlobUnavailable, OSError) as error:
@@ -99,8 +101,9 @@ class TaskData:
                 self._result_file(action).unlink()
         tail = await self._tails.keep(action.attempt) if action.tail else None
         self._deliver(ev.FilesStored(action.attempt))
+        named = action.named_files if problem or outputs is None else ()
         directory = action.directory and await asyncio.to_thread(
-            self._staging.keep_rest, action.attempt, action.directory
+            self._staging.keep_rest, action.attempt, action.directory, named
         )
         self._deliver(
             ev.Uploaded(action.attempt, printable(problem), outputs, code, tail, directory, checkpoint_problem, result)
@@ -110,9 +113,7 @@ class TaskData:
         """Returns None if no file matches. Errors: ArchiveError, BlobUnavailable, OSError."""
         any_size = self._blobs.cluster_takes_chunks
         packed = await asyncio.to_thread(self._staging.pack_outputs, action.attempt, action.outputs, any_size=any_size)
-        outputs = await self._blobs.add(packed) if packed else None
-        self._staging.note_outputs_stored(action.attempt)
-        return outputs
+        return await self._blobs.add(packed) if packed else None
 
     def _result_file(self, action: ev.Upload) -> Path:
         return self._blobs.cache.directory.with_name("out") / action.digest

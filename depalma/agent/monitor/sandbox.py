@@ -19,7 +19,7 @@ from typing import NamedTuple
 if __name__ == "__main__":  # started isolated (-I -S): the package is found above this file
     sys.path.insert(0, os.path.abspath(f"{__file__}/../../../.."))
 
-from depalma.agent.monitor import landlock, lifeline, mounts, namespaces, process_tree, run_as
+from depalma.agent.monitor import landlock, lifeline, mounts, namespaces, process_tree, run_as, scratch_links
 from depalma.agent.monitor.cgroups import GROUPS
 from depalma.agent.monitor.namespaces import FRESH, HIDDEN, READ, SHARED
 
@@ -167,9 +167,15 @@ def _can_rename(path: str) -> bool:
     return _is_ours(directory) or os.access(directory, os.W_OK)
 
 
+def _has_scratch_links(method: str, view: dict[str, str]) -> bool:
+    return method == NAMESPACES and view.get(_MEMORY) == FRESH and scratch_links.TOP not in view
+
+
 def _confine(method: str, view: dict[str, str]) -> None:
     if method == NAMESPACES:
         namespaces.enter_view(view)
+        if _has_scratch_links(method, view):
+            os.makedirs(scratch_links.DIRECTORY)
     elif method == LANDLOCK:
         landlock.restrict(view)
     if os.getuid() == 0 and method != NONE:  # or each program would get the permission to take the mounts away
@@ -188,6 +194,8 @@ def _run(request: SandboxRequest) -> int:
         except FileNotFoundError:
             sys.exit("sudo is not installed")
     environment[GROUPS] = os.environ[GROUPS]
+    if _has_scratch_links(method, view):
+        environment[scratch_links.HAS_LINKS] = "1"
     if method == NAMESPACES:
         if len(environment["TMPDIR"]) > _LONGEST_TMPDIR and view.get(_MEMORY) == FRESH:
             environment["TMPDIR"] = _MEMORY

@@ -25,6 +25,7 @@ from depalma.agent.monitor import (
     output_order,
     output_pipes,
     process_tree,
+    scratch_links,
     submit_directory,
 )
 from depalma.agent.monitor.cgroups import GROUPS, ControlGroups, TaskGroup
@@ -356,6 +357,7 @@ class Spawner:
         opened: list[int] = []
         with told(), closed(opened):
             scratch = self.slots.scratch_of(slot, request.inputs) if slot >= 0 else ""
+            scratch_links.use_stable_checkpoint(environment, scratch, request.inputs)
             stdin = self._stdin(request.stdin, opened)
             streams = (stdin, *self._outputs(slot, *request.outputs), *((fd,) if fd >= 0 else ()))
             if request.report_file:

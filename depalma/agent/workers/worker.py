@@ -35,6 +35,7 @@ if "depalma" not in sys.modules:  # Started by file name.
     if package_root not in sys.path:
         sys.path.append(package_root)
 
+from depalma.agent.monitor import scratch_links
 from depalma.agent.workers import import_hook
 from depalma.agent.workers.baseline import Baseline
 from depalma.agent.workers.environment import Environment, add_python_path
@@ -46,7 +47,7 @@ from depalma.agent.workers.output_pipes import WorkerOutput, prepare_streams
 from depalma.agent.workers.project_copy import SOURCE_TREE, ProjectCopy
 from depalma.agent.workers.usage import UsageMeter
 from depalma.model.function_names import find
-from depalma.model.in_task import OUTPUT_NOT_WRITTEN
+from depalma.model.in_task import CHECKPOINT_VARIABLE, OUTPUT_NOT_WRITTEN
 from depalma.model.kept_state import KEEP_STATE
 from depalma.model.log_levels import LOG_LEVELS
 from depalma.shipping import (
@@ -351,6 +352,9 @@ class Worker:
         if variables != self._task_variables:
             environment.replace(self._task_variables, variables)
             self._task_variables = variables
+        if CHECKPOINT_VARIABLE in job.environment:
+            path = scratch_links.stable_path(job.environment[CHECKPOINT_VARIABLE], self.scratch, task.job, task.task)
+            environment.set(CHECKPOINT_VARIABLE.encode(), os.fsencode(path))
         directory = job.cwd or self.scratch
         if self._project is not None and not job.cwd:
             directory = self._project.start_in_scratch if task.inputs else self._project.start

@@ -10,7 +10,7 @@ from depalma.ctl import ids
 from depalma.ctl.command import command
 from depalma.ctl.failures import Failure
 from depalma.ctl.render.output import Column, Row, show_rows
-from depalma.ctl.render.text_format import ago, size
+from depalma.ctl.render.text_format import ago, clean, size
 from depalma.ctl.session import CliSession
 
 _COLUMNS = (
@@ -59,11 +59,19 @@ def fetch_checkpoints(session: CliSession, job: int, index: int | None, director
             session.run(fetch_archive(archive, target, False if session.quiet else None))
         except (ArchiveError, OSError) as error:
             raise Failure(f"{task['id']}: {error}", code="not_unpacked") from error
+        if newest.get("is_last_state") is False:
+            session.warn(clean(_not_last_text(task)))
         rows.append({"task": task["id"], "directory": str(target), **newest})
     if not rows:
         why = "it is in the archive only" if view.get("archived") else "none was committed, or it is not yours"
         raise Failure(f"job {job} has no checkpoint: {why}", code="no_checkpoint")
     show_rows(session, rows, _COLUMNS, key="task")
+
+
+def _not_last_text(task: Row) -> str:
+    why = task.get("error") or task.get("reason")
+    version, state = task["checkpoint"]["version"], f"{task['state']}: {why}" if why else task["state"]
+    return f"version {version} is not the last state of task {task['id']}, which went on after that commit ({state})"
 
 
 def checkpoint_text(view: Row) -> str | None:
@@ -72,6 +80,8 @@ def checkpoint_text(view: Row) -> str | None:
     if newest is None:
         return None
     text = f"version {newest['version']}, {size(newest['size_bytes'])}, committed {ago(newest['committed_at'])}"
+    if newest.get("is_last_state") is False and view.get("finished_at"):
+        text += ", before the end of the task"
     if newest["resumes_from"] != newest["version"]:
         text += f"; attempts kept failing from it, so version {newest['resumes_from']} is used"
     return text

@@ -299,7 +299,7 @@ def _show_task(session: CliSession, task: dict[str, Any]) -> None:
         ("Time", running_time(task)),
         *((title, text(task.get(name))) for title, name, text in _USED),
         ("Directory", task["folder"] or working_directories.SCRATCH if "folder" in task and _how(task) else None),
-        ("Leftover files", _left_files(task)),
+        ("Leftover files", working_directories.offer_of(session, task)),
     ]
     show_value(session, task, _filled(lines), key="id")
     if session.structured or session.output == "name":
@@ -322,13 +322,6 @@ def _outputs(task: Row) -> str | None:
     if not task.get("outputs"):
         return None
     return f"{size(task['outputs']['size_bytes'])} packed; get them with: depalmactl result {task['id']} --output DIR"
-
-
-def _left_files(task: Row) -> str | None:
-    if not task.get("left_files"):
-        return None
-    files = working_directories.files_text(task["left_files"])
-    return f"{files}; get them with: depalmactl result {task['id']} --all --output DIR"
 
 
 def _how(task: Row) -> str | None:

@@ -46,6 +46,34 @@ def files_text(left: Row) -> str:
     return f"{clean(listed(left['names']))}{f' and {more:,} more' if more else ''} ({size(left['size_bytes'])})"
 
 
+def offer_of(session: CliSession, task: Row) -> str | None:
+    """Returns the files that a task has left and, unless they are gone, how to get them; None if it has left none."""
+    if not task.get("left_files"):
+        return None
+    from depalma.ctl.leftover_files import Loss, loss_of
+
+    loss = loss_of(session, task["id"])
+    advice = "" if loss is Loss.ALL else f"; get them with: depalmactl result {task['id']} --all --output DIR"
+    return f"{files_text(task['left_files'])}{loss}{advice}"
+
+
+def _file_notes(session: CliSession, job: int, directories: Row) -> list[str]:
+    from depalma.ctl.leftover_files import Loss, loss_of
+
+    lines: list[str] = []
+    losses: set[Loss] = set()
+    for task, left in directories["first_tasks"].items():
+        loss = Loss.NONE if Loss.UNKNOWN in losses else loss_of(session, task)  # A silent host costs seconds each time.
+        losses.add(loss)
+        lines.append(f"task {task} left in its scratch directory: {files_text(left)}{loss}")
+    if more := directories["tasks_with_files"] - len(directories["first_tasks"]):
+        lines.append(f"{count(more, 'other task')} left files too")
+    if more or losses != {Loss.ALL}:
+        which = "these files" if losses == {Loss.NONE} else "any that remain"
+        lines.append(f"get {which} with: depalmactl result {job} --all --output DIR")
+    return lines
+
+
 def notes(session: CliSession, job: Row, directories: Row | None) -> list[str]:
     """Returns what a failed job lacked, where its tasks ran, and which files and processes they left behind."""
     if directories is None:
@@ -58,12 +86,8 @@ def notes(session: CliSession, job: Row, directories: Row | None) -> list[str]:
     is_scratch = hosts or not (directories["cwd"] or directories["submit_dir"])
     if is_scratch and failure and re.search(_MISSING_FILE, f"{failure.get('cause')}\n{failure.get('stderr')}"):
         lines.append(_NOT_IN_SNAPSHOT if _has_snapshot(session.get(f"/v1/jobs/{job['id']}")) else _NOT_IN_SCRATCH)
-    for task, left in directories["first_tasks"].items():
-        lines.append(f"task {task} left in its scratch directory: {files_text(left)}")
-    if more := directories["tasks_with_files"] - len(directories["first_tasks"]):
-        lines.append(f"{count(more, 'other task')} left files too")
     if directories["tasks_with_files"]:
-        lines.append(f"get these files with: depalmactl result {job['id']} --all --output DIR")
+        lines += _file_notes(session, job["id"], directories)
     killed = directories.get("first_killed", {})  # since 0.4
     for task, sentence in killed.items():
         lines.append(f"task {task}: {clean(sentence)}")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from depalma.model import Report
+from depalma.model.features import Capability
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import Applied, CommandRejected, CommitCheckpoint
 from depalma.state.handlers.validation import bad_digest, range_problem
@@ -41,7 +42,7 @@ def commit_checkpoint(state: ClusterState, command: CommitCheckpoint) -> Applied
     gang = [of_job.get(member) for member in _gang_of(job, index)]
     committed = [each for each in gang if each is not None and each.fence == command.fence and each.pending]
     if len(committed) == len(gang):
-        _make_version(committed, command.at)
+        _make_version(committed, command.at, number if state.feature_level >= Capability.CHECKPOINT_ORIGINS else None)
     state.changes.jobs.add(job_id)
     return Applied(None, state.version)
 
@@ -53,23 +54,26 @@ def is_live(state: ClusterState, command: CommitCheckpoint) -> bool:
     return attempt is not None and attempt.fence == command.fence
 
 
-def _make_version(gang: list[TaskCheckpoints], at: float) -> None:
-    """Pairs the n-th commit of each member, and what each left at its exit; never the one kind with the other."""
+def _make_version(gang: list[TaskCheckpoints], at: float, attempt: int | None) -> None:
+    """Makes a version of what all members left at their exits, or else of the oldest pending commit of each.
+
+    The two kinds are never mixed: a member that has exited is further on than one that committed while it ran.
+    """
     if all(member.pending[-1].at_exit for member in gang):
         for member in gang:
-            member.add(member.pending[-1], at)
+            member.add(member.pending[-1], at, left_by=attempt)
             member.pending.clear()
     elif not any(member.pending[0].at_exit for member in gang):
         for member in gang:
-            member.add(member.pending.pop(0), at)
+            member.add(member.pending.pop(0), at, left_by=None if attempt is None else 0)
 
 
 def note_failure(job: Job, index: int, attempt: Attempt, report: Report) -> None:
     """Counts a failed attempt against the version that it began with, for its whole gang."""
     if report.error_code not in ("", "bad_inputs"):
-        return  # a limit ended it, which says nothing about its checkpoint
+        return  # A limit has ended the attempt, which says nothing about its checkpoint.
     if job.gangs and job.gangs[gang_of(job, index)].ending:
-        return  # it only followed another member
+        return  # The failure of another member has ended this one, and was counted already.
     of_job = job.ensure_resumption().checkpoints
     for member in _gang_of(job, index):
         if member in of_job:

@@ -61,7 +61,7 @@ def job_view(state: ClusterState, job: Job) -> JobView:
         open=job.open,
         command=command_of(spec),
         submitted_by=job.submitted_by,
-        checkpoint=_checkpoint_view(job, job.first),
+        checkpoint=_checkpoint_view(state, job, job.first),
         never_starts=bool(never_warning(state, job)),
         progress=job_progress(state, job),
     )
@@ -114,16 +114,21 @@ def task_view(state: ClusterState, job: Job, index: int) -> TaskView:
     if (job.spec.memory_max_bytes or job.earlier_requests) and view.host:
         view = replace(view, alternative=0, memory_bytes=job.spec_of(view.alternative).memory_bytes)
     if job.resumption is not None:
-        view = replace(view, checkpoint=_checkpoint_view(job, index))
+        view = replace(view, checkpoint=_checkpoint_view(state, job, index))
     if job.spec.indices:
         view = replace(view, array_index=job.spec.indices[index])
     progress = task_progress(state, job, index)
     return view if progress is None else replace(view, progress=progress)
 
 
-def _checkpoint_view(job: Job, index: int) -> CheckpointView | None:
+def _checkpoint_view(state: ClusterState, job: Job, index: int) -> CheckpointView | None:
     kept = job.resumption.checkpoints.get(index) if job.resumption else None
-    return kept.view() if kept else None
+    if kept is None:
+        return None
+    task = _task_view(state, job, index)
+    # A task succeeds only once its final state is committed, unless it is the member of a gang without `hosts`.
+    has_committed_all = task.state == "succeeded" and (not job.spec.gang or job.spec.hosts > 0)
+    return kept.view(task.attempt, has_committed_all=has_committed_all)
 
 
 def _task_view(state: ClusterState, job: Job, index: int) -> TaskView:

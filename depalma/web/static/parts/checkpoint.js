@@ -4,9 +4,10 @@ import { size } from "../core/format.js";
 import { html } from "../core/html.js";
 import { elapsed } from "./job-columns.js";
 
-export function checkpointFact({ checkpoint }) {
+export function checkpointFact({ checkpoint, finished_at }) {
   if (!checkpoint) return null;
-  const { version, size_bytes, committed_at, resumes_from } = checkpoint;
+  const { version, size_bytes, committed_at, resumes_from, is_last_state } = checkpoint;
   const fallback = resumes_from !== version && `. Attempts kept failing from it, so version ${resumes_from} is used.`;
-  return html`Version ${version}, ${size(size_bytes)}, ${elapsed(committed_at, null)} old${fallback}`;
+  const early = is_last_state === false && Boolean(finished_at) && ", committed before the end of the task";
+  return html`Version ${version}, ${size(size_bytes)}, ${elapsed(committed_at, null)} old${early}${fallback}`;
 }

@@ -41,7 +41,10 @@ def test_the_oldest_and_the_oversized_make_way_and_output_stays(tmp_path: Path) 
         (tmp_path / "scratch/a").write_bytes(os.urandom(size))
         os.utime(tmp_path / "scratch/a", (0, 0))  # as `tar` leaves it: what counts is when the task ended
         leftover_files.keep(str(tmp_path / "scratch"), directories[number], lambda entry: False)
-    os.utime(directories[0], (0, directories[0].stat().st_mtime - 5))
+    OutputRetention(output, 1, 1_000_000, {}).sweep()
+    assert all(directory.exists() for directory in directories), "they have only just been offered to their user"
+    for directory, age_s in zip(directories, (3605, 3600, 3600), strict=True):
+        os.utime(directory, (0, directory.stat().st_mtime - age_s))
     output.final(1, 0, 1, "stdout").write_text("hello")
 
     OutputRetention(output, 1, 1_000_000, {}).sweep()
@@ -52,3 +55,31 @@ def test_the_oldest_and_the_oversized_make_way_and_output_stays(tmp_path: Path) 
     OutputRetention(output, 1, 1_000_000, {}).sweep()
     with pytest.raises(FileNotFoundError):
         leftover_files.read(directories[1], LEFT_BYTES, 0, 1)
+
+
+def leave(tmp_path: Path, task: int, names: tuple[str, ...]) -> Path:
+    """Returns the directory with the files of an attempt that ended an hour ago, whose job names `model`."""
+    directory = leftover_files.directory_of(tmp_path / "output", (1, task, 1))
+    (tmp_path / "scratch").mkdir(exist_ok=True)
+    for name in names:
+        (tmp_path / "scratch" / name).write_text(name * 1000)
+    leftover_files.keep(str(tmp_path / "scratch"), directory, lambda entry: False, named={"model"})
+    os.utime(directory, (0, directory.stat().st_mtime - 3600))
+    return directory
+
+
+def test_a_named_output_stays_whatever_its_size_until_it_is_too_old(tmp_path: Path) -> None:
+    output, directory = OutputFiles(tmp_path), leave(tmp_path, 0, ("litter", "model"))
+    OutputRetention(output, 1, 100, {}).sweep()
+    assert leftover_files.read(directory, LEFT_BYTES, 0, 99_999) == (b"model" * 1000, 5000)
+    OutputRetention(output, 0.01, 100, {}).sweep()
+    assert not directory.exists()
+
+
+def test_on_a_full_disk_named_outputs_go_after_all_other_files(tmp_path: Path) -> None:
+    retention = OutputRetention(OutputFiles(tmp_path), 1, 10**9, {})
+    older, newer = leave(tmp_path, 0, ("model",)), leave(tmp_path, 1, ("litter",))
+    retention.free_disk(newer.exists)
+    assert (older.exists(), newer.exists()) == (True, False)
+    retention.free_disk(older.exists)
+    assert not older.exists()

@@ -1,0 +1,39 @@
+"""Gives a checkpoint the same absolute path in every attempt of its task. Standard library only.
+
+Programs note such paths, for example that of their best model, but the real one has the agent's directory and the
+number of a slot in it. A sandbox made of namespaces has a /dev/shm of its own: the one place that has the same name on
+every host and that no other user can reach. There each task gets a link to its scratch directory. The links go with
+the sandbox, not with the task, since a kept worker may go on using the path that its first task has seen.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+
+TOP = "/dev/shm/depalma-tasks"
+DIRECTORY = f"{TOP}/scratch"
+#: This variable is set for all processes of a sandbox that has the directory.
+HAS_LINKS = "DEPALMA_SCRATCH_LINKS"
+_CHECKPOINT = b"DEPALMA_CHECKPOINT"
+
+
+def stable_path(path: str, scratch: str, job: int, task: int) -> str:
+    """Returns a path below a task's scratch directory by way of the task's link; as it is if there can be no link."""
+    if HAS_LINKS not in os.environ or not path.startswith(f"{scratch}/"):
+        return path
+    link = f"{DIRECTORY}/{job}_{task}"
+    try:
+        with contextlib.suppress(FileNotFoundError):
+            os.unlink(link)  # An earlier attempt may have run on another slot.
+        os.symlink(scratch, link)
+    except OSError:  # Another task of the user has emptied or filled /dev/shm.
+        return path
+    return link + path.removeprefix(scratch)
+
+
+def use_stable_checkpoint(environment: dict[bytes, bytes], scratch: str, inputs: str) -> None:
+    """Changes the path of the checkpoint in a command's environment. `inputs` is its `staged/JOB.TASK.ATTEMPT`."""
+    if HAS_LINKS in os.environ and inputs and _CHECKPOINT in environment:
+        job, task, _ = map(int, os.path.basename(inputs).split("."))
+        environment[_CHECKPOINT] = os.fsencode(stable_path(os.fsdecode(environment[_CHECKPOINT]), scratch, job, task))
