@@ -13,6 +13,7 @@ from aiohttp import web
 from msgspec.structs import replace
 
 from depalma.api.caller import Caller
+from depalma.api.connection import abort
 from depalma.api.problems import Problem, shown
 from depalma.api.route_permissions import Role
 from depalma.blobs.service import master_token
@@ -71,7 +72,7 @@ class Authentication:
         self._derive()
         for transport, shown_there in list(self._agents.items()):
             if not all(self._is_valid(host, token) for host, token in shown_there):
-                transport.abort()
+                abort(transport)
 
     def _is_valid(self, host: str, token: str) -> bool:
         return token in (self._common_token, self.token_of(host)) if token else not self._revocations.generation(host)
@@ -79,7 +80,7 @@ class Authentication:
     def disconnect_agents(self) -> None:
         """Ends the connections of all agents, which then connect again."""
         for transport in list(self._agents):
-            transport.abort()
+            abort(transport)
 
     def common_token(self) -> str:
         """Returns the present token of the agents that have none of their own."""

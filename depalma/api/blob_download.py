@@ -13,11 +13,11 @@ from typing import IO
 
 from aiohttp import web
 
-from depalma.api.bulk_bodies import write_body
 from depalma.api.caller import SERVED
 from depalma.api.connection import abort
 from depalma.api.context import Api
 from depalma.blobs.errors import BadBlob, UnknownBlob
+from depalma.blobs.pulling import Pieces
 from depalma.model.digests import is_chunked
 from depalma.model.manifests import BATCH_BYTES, Bytes
 
@@ -30,11 +30,11 @@ async def send_file(api: Api, digest: str, headers: Mapping[str, str]) -> web.St
     blobs = api.services.blobs
     if is_chunked(digest):
         manifest = await blobs.read_chunked(digest, methodcaller("manifest", digest))
-        return await _send(api, digest, headers, manifest.size_bytes, partial(blobs.stream, manifest))
+        return await _send(digest, headers, manifest.size_bytes, partial(blobs.stream, manifest))
     with (await blobs.fetch(digest)).open("rb", buffering=0) as file:
         status = os.fstat(file.fileno())
         headers = {"Last-Modified": formatdate(status.st_mtime, usegmt=True), **headers}
-        return await _send(api, digest, headers, status.st_size, partial(_range_of, file))
+        return await _send(digest, headers, status.st_size, partial(_range_of, file))
 
 
 async def _range_of(file: IO[bytes], begin: int, end: int) -> AsyncIterator[bytes]:
@@ -47,7 +47,7 @@ async def _range_of(file: IO[bytes], begin: int, end: int) -> AsyncIterator[byte
         yield data
 
 
-async def _send(api: Api, digest: str, headers: Mapping[str, str], size_bytes: int, read: _Range) -> web.StreamResponse:
+async def _send(digest: str, headers: Mapping[str, str], size_bytes: int, read: _Range) -> web.StreamResponse:
     request, etag = SERVED.get().request, f'"{digest}"'
     if any(known.value in (digest, "*") for known in request.if_none_match or ()):
         return web.Response(status=304, headers={"ETag": etag, **headers})
@@ -68,7 +68,7 @@ async def _send(api: Api, digest: str, headers: Mapping[str, str], size_bytes: i
         await response.prepare(request)
         if request.method != "HEAD":
             async for data in read(begin, end):
-                await write_body(api, request, response, data)
+                await Pieces(data).write(response)
     except (UnknownBlob, BadBlob, OSError):
         abort(request.transport)  # it is too late for an error response
     return response

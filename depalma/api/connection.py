@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import re
 import time
 from typing import Any
 
 from aiohttp import web
-
-from depalma.api.socket_transport import SocketTransport
 
 log = logging.getLogger(__name__)
 
@@ -77,7 +76,7 @@ class HttpServerConnections:
     def __init__(self, server: web.Server) -> None:
         self._server = server
 
-    def __call__(self) -> asyncio.Protocol:
+    def __call__(self) -> asyncio.BaseProtocol:
         made = self._server()
         # aiohttp's server has no hook for another class; both have the same members.
         made.__class__ = HttpServerConnection
@@ -91,15 +90,9 @@ class HttpServerConnections:
         return [each.transport for each in self._server.connections if each.transport is not None]
 
 
-def transport_of(request: web.Request) -> SocketTransport:
-    """Returns the connection of a request. Errors: ConnectionError if it has ended."""
-    if request.transport is None:
-        raise ConnectionResetError("the connection has ended")
-    assert isinstance(request.transport, SocketTransport)
-    return request.transport
-
-
 def abort(transport: asyncio.Transport | None) -> None:
     """Ends a connection at once, unless it has ended."""
     if transport is not None:
-        transport.abort()
+        # Python 3.11.2, which Debian 12 has, raises this for a TLS transport that was closed twice.
+        with contextlib.suppress(AttributeError):
+            transport.abort()

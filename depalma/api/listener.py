@@ -14,11 +14,9 @@ import socket
 import ssl
 import threading
 from collections.abc import Coroutine
-from functools import partial
 from typing import Any
 
-from depalma.api.connection import HttpServerConnections
-from depalma.api.socket_transport import READ_BYTES, SocketTransport, shut_down, when_ready
+from depalma.api.connection import HttpServerConnections, abort
 from depalma.consensus.addresses import own_addresses
 from depalma.errors import ConfigError
 from depalma.event_loop import sleep_aligned
@@ -172,10 +170,11 @@ class Listener:
     def disconnect_all(self, but: asyncio.Transport | None) -> None:
         """Ends the connections, also those whose handshake has begun with the old certificates."""
         for connection in self._shaking_hands:
-            shut_down(connection)
+            with contextlib.suppress(OSError):
+                connection.shutdown(socket.SHUT_RDWR)
         for transport in self._make.transports():
             if transport is not but:
-                transport.abort()
+                abort(transport)
 
     async def close(self) -> None:
         """Stops accepting connections; open ones belong to the HTTP server."""
@@ -227,29 +226,25 @@ class Listener:
         passed = False
         try:
             try:
-                peek = partial(connection.recv, HELLO_BYTES, socket.MSG_PEEK)
-                first = await when_ready(connection, peek, HANDSHAKE_S)
+                async with asyncio.timeout(HANDSHAKE_S):
+                    first = await _first_bytes(connection)
             except TimeoutError:
                 self._refuse("timeout", address, f"it sent nothing for {HANDSHAKE_S:g} s")
                 return
             if not first:
                 return  # closed without a byte, as health checks do
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            if self._keys is not None and first[0] == _HANDSHAKE_BYTE:
-                context = self._keys.context_for(first)
-                connection = context.wrap_socket(connection, server_side=True, do_handshake_on_connect=False)
-                self._shaking_hands.add(connection)
-                async with asyncio.timeout(HANDSHAKE_S):
-                    await when_ready(connection, connection.do_handshake)
-            elif not self._plain:
+            tls = self._keys is not None and first[0] == _HANDSHAKE_BYTE
+            if not (tls or self._plain):
                 self._refuse("plain_text", address, "it does not speak TLS")
                 await _answer_plain(connection)
                 return
-            self._hand_over(connection)
             passed = True
-        except TimeoutError:
+            self._shaking_hands.add(connection)
+            await self._hand_over(connection, self._keys.context_for(first) if tls and self._keys else None)
+        except ConnectionAbortedError:
             self._refuse("timeout", address, f"no handshake in {HANDSHAKE_S:g} s")
-        except (ConnectionError, ssl.SSLEOFError, ssl.SSLZeroReturnError) as error:
+        except ConnectionError as error:
             self._refuse("closed", address, str(error) or "it closed the connection")
         except ssl.SSLError as error:
             self._refuse(_reason(error), address, getattr(error, "verify_message", "") or error.reason or str(error))
@@ -258,14 +253,15 @@ class Listener:
         finally:
             self._shaking_hands.discard(connection)
             if not passed:
-                with contextlib.suppress(OSError):  # closing with unread bytes would discard TLS's alert
-                    socket.socket.recv(connection, READ_BYTES)
                 connection.close()
 
-    def _hand_over(self, connection: socket.socket) -> None:
-        transport = SocketTransport(connection, self._make)
-        wanted = connection.selected_alpn_protocol() if isinstance(connection, ssl.SSLSocket) else None
-        if self._keys is not None and wanted == cross_signing.ALPN:
+    async def _hand_over(self, connection: socket.socket, context: ssl.SSLContext | None) -> None:
+        limit_s = None if context is None else HANDSHAKE_S
+        transport, _ = await asyncio.get_running_loop().connect_accepted_socket(
+            self._make, connection, ssl=context, ssl_handshake_timeout=limit_s
+        )
+        tls = None if transport.is_closing() else transport.get_extra_info("ssl_object")
+        if self._keys is not None and tls is not None and tls.selected_alpn_protocol() == cross_signing.ALPN:
             transport.write(self._keys.ca_pem.encode())
             transport.close()
 
@@ -293,12 +289,32 @@ def _bind(family: int, kind: int, protocol: int, address: Any) -> socket.socket:
     return made
 
 
+async def _first_bytes(connection: socket.socket) -> bytes:
+    """Returns the first bytes without consuming them; empty if the other side closed the connection."""
+    loop = asyncio.get_running_loop()
+    while True:
+        try:
+            return connection.recv(HELLO_BYTES, socket.MSG_PEEK)
+        except (BlockingIOError, InterruptedError):
+            readable = loop.create_future()
+            loop.add_reader(connection, _set, readable)
+            try:
+                await readable
+            finally:
+                loop.remove_reader(connection)
+
+
+def _set(future: asyncio.Future[None]) -> None:
+    if not future.done():
+        future.set_result(None)
+
+
 async def _answer_plain(connection: socket.socket) -> None:
     """Answers plain HTTP with a problem that says to use https."""
     loop = asyncio.get_running_loop()
     try:
         async with asyncio.timeout(1.0):
-            await loop.sock_recv(connection, READ_BYTES)  # closing with unread bytes would discard the response
+            await loop.sock_recv(connection, 65_536)  # closing with unread bytes would discard the response
             await loop.sock_sendall(connection, _PLAIN % (len(_PROBLEM), _PROBLEM))
     except TimeoutError:
         return

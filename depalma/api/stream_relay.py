@@ -1,79 +1,72 @@
-"""Joins the WebSockets of a user and of an agent, on the bulk loop. Their messages are passed on unread."""
+"""Joins the WebSockets of a user and of an agent. Their messages are passed on unread."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import threading
-import time
 
 from aiohttp import WSMsgType, web
 
-from depalma.api.bulk_websockets import Upgrade, accepted, handed_over, upgraded
+from depalma.api.connection import abort
 from depalma.api.context import Api
 from depalma.model.stream_protocol import MAX_FRAME_BYTES
 
 #: Both ends send heartbeats, so a relay on which nothing moves for this long is dead.
 SILENT_S = 90.0
-#: A copy pauses for so many times the processor time that the main loop uses, but does not go below this speed.
-_PAUSE_FACTOR, _LEAST_BYTES_PER_S = 3, 25e6
-_SHORTEST_PAUSE_S = 0.002
-
-
-class _GivingWay:
-    """Slows a copy down while the main loop is busy, which has to win the interpreter's lock after each system call."""
-
-    def __init__(self, main_thread: int) -> None:
-        self._clock = time.pthread_getcpuclockid(main_thread)
-        self._used_s = time.clock_gettime(self._clock)
-        self._owed_s = 0.0
-
-    async def after(self, size_bytes: int) -> None:
-        before_s, self._used_s = self._used_s, time.clock_gettime(self._clock)
-        self._owed_s += min(_PAUSE_FACTOR * (self._used_s - before_s), size_bytes / _LEAST_BYTES_PER_S)
-        if self._owed_s >= _SHORTEST_PAUSE_S:
-            await asyncio.sleep(self._owed_s)
-            self._owed_s = 0.0
+#: Relaying and scheduling share one event loop. So for `_BUSY_S` after each change of the cluster's state, each
+#: direction of a stream is limited to this speed (docs/adr/0051).
+_BYTES_PER_S_IF_BUSY = 25e6
+_BUSY_S = 0.02
+#: The event loop cannot sleep for less, and a keystroke should not wait at all.
+_SHORTEST_PAUSE_S = 0.001
 
 
 async def splice(api: Api, user: web.Request, agent: web.Request) -> tuple[web.StreamResponse, web.StreamResponse]:
     """Upgrades both requests and relays until either side closes. Cancelling it breaks both connections.
 
-    A side is read only as fast as the other one takes its messages. Errors: Problem bad_field.
+    A side is read only as fast as the other one takes its messages.
     """
-    with contextlib.suppress(ConnectionError):
-        async with handed_over(user) as of_user, handed_over(agent) as of_agent:
-            await api.services.blobs.bulk.run(_relay(of_user, of_agent, threading.get_ident()))
-    return upgraded(), upgraded()
+    of_user, of_agent = (web.WebSocketResponse(max_msg_size=MAX_FRAME_BYTES + 1, compress=False) for _ in range(2))
+    try:
+        with contextlib.suppress(ConnectionError):
+            await of_user.prepare(user)
+            await of_agent.prepare(agent)
+            await _relay(api, of_user, of_agent)
+    finally:
+        abort(user.transport)
+        abort(agent.transport)
+    return of_user, of_agent
 
 
-async def _relay(of_user: Upgrade, of_agent: Upgrade, main_thread: int) -> None:
+async def _relay(api: Api, user: web.WebSocketResponse, agent: web.WebSocketResponse) -> None:
     clock = asyncio.get_running_loop().time
     moved_s = clock()
 
     async def pass_on(source: web.WebSocketResponse, target: web.WebSocketResponse) -> None:
         nonlocal moved_s
-        giving_way = _GivingWay(main_thread)
+        version, busy_until_s = api.state.version, 0.0
         with contextlib.suppress(ConnectionError):
             while (message := await source.receive()).type is WSMsgType.BINARY:
                 with contextlib.suppress(ConnectionError):  # the target's last messages still have to be passed on
                     await target.send_bytes(message.data)
                     moved_s = clock()
-                await giving_way.after(len(message.data))
+                if version != api.state.version:
+                    version, busy_until_s = api.state.version, clock() + _BUSY_S
+                pause_s = len(message.data) / _BYTES_PER_S_IF_BUSY if clock() < busy_until_s else 0.0
+                await asyncio.sleep(pause_s if pause_s >= _SHORTEST_PAUSE_S else 0)
 
-    async with accepted(of_user, MAX_FRAME_BYTES) as user, accepted(of_agent, MAX_FRAME_BYTES) as agent:
-        directions = [asyncio.create_task(pass_on(user, agent)), asyncio.create_task(pass_on(agent, user))]
-        try:
-            while not any(each.done() for each in directions):
-                left_s = moved_s + SILENT_S - clock()
-                if left_s <= 0:
-                    return
-                await asyncio.wait(directions, timeout=left_s, return_when=asyncio.FIRST_COMPLETED)
-        finally:
-            for each in directions:
-                each.cancel()
-            await asyncio.wait(directions)
-        # The answer to a close frame shows that all messages before it have arrived.
-        closing = asyncio.gather(user.close(), agent.close(), return_exceptions=True)
-        with contextlib.suppress(TimeoutError):
-            await asyncio.wait_for(closing, SILENT_S)
+    directions = [asyncio.create_task(pass_on(user, agent)), asyncio.create_task(pass_on(agent, user))]
+    try:
+        while not any(each.done() for each in directions):
+            left_s = moved_s + SILENT_S - clock()
+            if left_s <= 0:
+                return
+            await asyncio.wait(directions, timeout=left_s, return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        for each in directions:
+            each.cancel()
+        await asyncio.wait(directions)
+    # The answer to a close frame shows that all messages before it have arrived.
+    closing = asyncio.gather(user.close(), agent.close(), return_exceptions=True)
+    with contextlib.suppress(TimeoutError):
+        await asyncio.wait_for(closing, SILENT_S)

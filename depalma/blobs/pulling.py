@@ -62,6 +62,7 @@ class Pieces(aiohttp.Payload):
         """Sends all of it."""
         for begin in range(0, len(self._view), _WRITE_BYTES):
             await writer.write(self._view[begin : begin + _WRITE_BYTES])
+            await asyncio.sleep(0)  # A fast reader would otherwise have the event loop to itself for the whole body.
 
 
 class HttpBlobs:

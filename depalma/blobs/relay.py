@@ -7,17 +7,17 @@ from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, C
 
 from depalma.model.manifests import Bytes
 
-#: What a receiver may fall behind: the upload does not wait for it, so this much is in memory.
+#: How far a receiver may fall behind. The upload waits for no receiver, so this much can be in memory.
 BEHIND_BYTES = 32 * 1024 * 1024
 
 
 class Relay:
-    """One copy of a stream. `send` takes its chunks, on any event loop, and returns whether they are stored."""
+    """One copy of a stream. `send` takes its chunks and returns whether they are stored."""
 
     def __init__(self, send: Callable[[AsyncIterator[Bytes]], Awaitable[bool]]) -> None:
         self._queue: asyncio.Queue[Bytes | None] = asyncio.Queue()
         self._behind_bytes = 0
-        self._sending = asyncio.ensure_future(send(self._chunks(asyncio.get_running_loop())))
+        self._sending = asyncio.ensure_future(send(self._chunks()))
 
     def add(self, chunk: Bytes | None) -> None:
         """Takes the next chunk; None is the end. Gives up a receiver that is too far behind."""
@@ -32,21 +32,17 @@ class Relay:
         self._sending.cancel()
 
     async def arrived(self) -> bool:
-        """Returns whether the receiver has all of it."""
+        """Returns whether the receiver has stored the whole stream."""
         try:
             await asyncio.wait([self._sending])
         finally:
             self.cancel()
         return not self._sending.cancelled() and self._sending.result()
 
-    async def _chunks(self, loop: asyncio.AbstractEventLoop) -> AsyncIterator[Bytes]:
-        while (chunk := await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(self._next(), loop))) is not None:
+    async def _chunks(self) -> AsyncIterator[Bytes]:
+        while (chunk := await self._queue.get()) is not None:
+            self._behind_bytes -= len(chunk)
             yield chunk
-
-    async def _next(self) -> Bytes | None:
-        chunk = await self._queue.get()
-        self._behind_bytes -= len(chunk or b"")
-        return chunk
 
 
 async def relayed(stream: AsyncIterable[Bytes], relays: Collection[Relay]) -> AsyncIterator[Bytes]:

@@ -1,4 +1,4 @@
-"""Sends a batch of chunks as the response to a request, on a host."""
+"""Sends a batch of chunks as the response to a request."""
 
 from __future__ import annotations
 

@@ -24,14 +24,12 @@ import aiohttp
 import msgspec
 
 from depalma import items
-from depalma.blobs.bulk_client import BulkClient, MasterBlobs
-from depalma.blobs.bulk_loop import BulkLoop
 from depalma.blobs.chunked_files import budget_of
 from depalma.blobs.errors import BadBlob, NoMajority, NoRoom, UnknownBlob, Unreachable
 from depalma.blobs.host_copies import HostCopies
 from depalma.blobs.host_links import HostLinks
 from depalma.blobs.plain_names import PlainNames
-from depalma.blobs.pulling import Source, pull
+from depalma.blobs.pulling import HttpBlobs, Source, pull
 from depalma.blobs.readers import Readers
 from depalma.blobs.references import ReferencedBlobs
 from depalma.blobs.relay import Relay, relayed
@@ -103,7 +101,6 @@ class BlobService:
         self.readers = Readers(self)
         self.plain_names = PlainNames(self)
         self.uploads = Uploads(self)
-        self.bulk = BulkLoop()
         self.leads = False
         self.hosts = HostLinks(state, DataLocations())  #: only a leader has any
         self.copies = HostCopies(self.hosts, copies)
@@ -113,7 +110,6 @@ class BlobService:
         self._holders: OrderedDict[str, dict[str, float]] = OrderedDict()  #: digest → peer → when it had the blob
         self.set_peers(peers)
         self._headers = {"Authorization": f"Bearer {token}"}
-        self._bulk_client = BulkClient(self.bulk, self._headers)
         self._session: aiohttp.ClientSession | None = None
         self.used_s: dict[str, float] = {}  #: when a blob here was last stored, read or relied on
         self.held_until_s = 0.0  #: nothing is deleted before, as a backup is being made
@@ -203,8 +199,6 @@ class BlobService:
         self._mapped.clear()
         if self._session is not None:
             await self._session.close()
-        await self._bulk_client.close()
-        await self.bulk.close()
         self.store.close()
 
     # ------------------------------------------------------------ writing
@@ -289,7 +283,7 @@ class BlobService:
     async def _ask_to_fetch(self, peer: str, digest: str) -> bool:
         try:
             while peer in self._peers:
-                answer = await self._peer_blobs(peer).post(f"{digest}/fetch?source={self._master_id}")
+                answer = await self._peer_blobs(peer).request("POST", f"{digest}/fetch?source={self._master_id}")
                 if not msgspec.json.decode(answer, type=UploadState).pending:
                     self._full_peers.discard(peer)
                     self._note_holder(digest, peer)
@@ -409,16 +403,11 @@ class BlobService:
         if peer not in self._peers:
             return False
         url, headers, tls = self._url(peer, digest), {"Content-Length": str(size)}, verifying(self._trust)
-
-        async def put(http: aiohttp.ClientSession) -> bool:
-            async with http.put(url, data=chunks, headers=headers, ssl=tls, timeout=_TIMEOUT) as answer:
+        try:
+            async with self._http().put(url, data=chunks, headers=headers, ssl=tls) as answer:
                 if answer.status in (200, 201):
                     return True
                 log.warning("master %s refused blob %s: %s %s", peer, digest, answer.status, await _start_of(answer))
-                return False
-
-        try:
-            return await self._bulk_client.run(put)
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
             log.info("blob %s could not be copied to master %s: %s", digest, peer, error or type(error).__name__)
         return False
@@ -618,8 +607,8 @@ class BlobService:
             )
         return self._session
 
-    def _peer_blobs(self, peer: str) -> MasterBlobs:
-        return MasterBlobs(self._bulk_client, f"{self._peers[peer]}/internal/blobs", verifying(self._trust))
+    def _peer_blobs(self, peer: str) -> HttpBlobs:
+        return HttpBlobs(self._http(), f"{self._peers[peer]}/internal/blobs", verifying(self._trust))
 
     def _url(self, peer: str, digest: str) -> str:
         return f"{self._peers[peer]}/internal/blobs/{digest}"

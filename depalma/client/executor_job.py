@@ -174,7 +174,7 @@ class ExecutorJob:
             return False
         try:
             adding = calls.add_tasks(tasks.job, [call.data for call in batch], tasks.confirmed, together)
-            first = self._core.single_calls.add_tasks(adding)
+            first = self._core.run(adding)
         except Rejected as error:
             # The cluster closes a job that was idle for a day, as that of a notebook is. Who cancels one means it.
             if error.code == "unknown_job" or (error.code == "job_closed" and not self._was_cancelled(tasks.job)):

@@ -19,7 +19,6 @@ from depalma.client.http.connections import ConnectionPool
 from depalma.client.http.transport import FORGOTTEN
 from depalma.client.specs import PreparedJob
 from depalma.client.stream import ResultStream
-from depalma.client.submission_socket import SubmissionSocket
 from depalma.client.uploads import Confirmed
 from depalma.errors import Rejected
 from depalma.model import INLINE_LIMIT_BYTES
@@ -66,7 +65,6 @@ class SingleCalls:
     def __init__(self, connections: ConnectionPool, stream: ResultStream) -> None:
         self.pending = PendingFutures(connections.endpoints)
         self._connections = connections
-        self._socket = SubmissionSocket(connections)
         self._stream = stream
         self._streak = _Streak()
         self._confirmed_code = Confirmed()
@@ -90,7 +88,7 @@ class SingleCalls:
             has_data = any(isinstance(one, Packed) and one.blobs for one in prepared.pickles)
             submission = calls.submit(prepared, session, None if has_data else self._confirmed_code)
             try:
-                submitted = api_call.run(submission, self._socket.call)
+                submitted = api_call.run(submission, self._connections.call)
             except Exception:
                 self.end_burst()
                 raise
@@ -132,11 +130,6 @@ class SingleCalls:
             future._refusal = error
             future.fail(error)
         return error is None
-
-    def add_tasks(self, call: api_call.ApiCall[int]) -> int:
-        """Runs `calls.add_tasks`, after all single calls so far."""
-        self.flush()
-        return api_call.run(call, self._socket.call)
 
     def watch(self, future: LoneFuture, submitted: calls.Submitted, session: str) -> None:
         """Lets a future wait for its job."""

@@ -1,4 +1,4 @@
-"""Large blobs on a cluster with TLS: what they cost the leader's event loop, and when each master has them."""
+"""Large blobs on a cluster with TLS: the ways that they take, and when each master has them."""
 
 from __future__ import annotations
 
@@ -8,7 +8,6 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-import psutil
 import pytest
 
 from depalma import Client, LocalCluster
@@ -31,18 +30,9 @@ def cluster(start_cluster: Callable[..., LocalCluster], wait_until: WaitUntil) -
     assert made.stop() == []
 
 
-def cpu_s(process: psutil.Process) -> tuple[float, float]:
-    """Returns the processor time of the main thread, and that of all others."""
-    times = {thread.id: thread.user_time + thread.system_time for thread in process.threads()}
-    return times.pop(process.pid), sum(times.values())
-
-
-@pytest.mark.parametrize("kind", ["plain, as 0.3 sends it", "on masters", "relayed to a host"])
-def test_most_of_a_transfer_is_done_beside_the_leaders_loop(cluster: LocalCluster, client: Client, kind: str) -> None:
-    data = os.urandom(65 * MIB if kind == "relayed to a host" else 64 * MIB)
-    leader = psutil.Process({process.id: process.pid for process in cluster.processes}[cluster.leader()])
-    client.hosts()  # by which it learns who leads
-    before = cpu_s(leader)
+@pytest.mark.parametrize("kind", ["plain, as 0.3 sends it", "on masters", "on a host"])
+def test_a_large_blob_comes_back_whole(client: Client, kind: str) -> None:
+    data = os.urandom(65 * MIB if kind == "on a host" else 64 * MIB)
 
     if kind.startswith("plain"):
         payload = Payload(digest=hashlib.sha256(data).hexdigest(), size_bytes=len(data))
@@ -52,9 +42,7 @@ def test_most_of_a_transfer_is_done_beside_the_leaders_loop(cluster: LocalCluste
     received = client._run(blobs.download_whole(payload))
     at_once = client.request(Request("GET", f"/v1/blobs/{payload.digest}", wait_s=30))
 
-    main_s, others_s = (now - then for now, then in zip(cpu_s(leader), before, strict=True))
     assert (bytes(received) == data, at_once.body == data) == (True, True)
-    assert main_s < others_s
 
 
 def test_a_result_is_on_a_majority_whichever_follower_is_frozen_and_later_on_all(

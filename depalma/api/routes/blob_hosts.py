@@ -3,18 +3,19 @@
 from __future__ import annotations
 
 import contextlib
+from functools import partial
 
 import msgspec
 from aiohttp import WSMsgType, web
 
-from depalma.api.bulk_websockets import accepted, handed_over, upgraded
-from depalma.api.connection import transport_of
+from depalma.api.connection import abort
 from depalma.api.context import Api
 from depalma.api.problems import Problem, shown
 from depalma.api.request_parsing import BodyDecoder
 from depalma.api.route import Mode, Permission, Route
 from depalma.api.routes.blobs import ticket_for
 from depalma.api.routes.chunks import chunked_digest_in
+from depalma.api.routes.task_streams import require_upgrade
 from depalma.blobs.host_links import HostLink
 from depalma.model.blob_protocol import MAX_MESSAGE_BYTES, Call, Holdings, Reply, Sources, SourcesWanted
 from depalma.model.protocol import HOST_HEADER
@@ -43,27 +44,18 @@ async def connect(api: Api, request: web.Request) -> web.StreamResponse:
 
     if not counts():
         raise Problem("rejected", f"this agent of host {host.name} has to connect to /v1/agent first")
-    bulk, opened = api.services.blobs.bulk, contextlib.AsyncExitStack()
-    with contextlib.suppress(ConnectionError, msgspec.DecodeError, UnicodeDecodeError):
-        async with handed_over(request) as upgrade:
-            try:
-                websocket = await bulk.run(opened.enter_async_context(accepted(upgrade, MAX_MESSAGE_BYTES)))
-                link = HostLink(host.name, lambda call: bulk.run(_send(websocket, call)), transport_of(request).abort)
-                with contextlib.closing(link):
-                    while (message := await bulk.run(_receive(websocket))) is not None and counts():
-                        links.receive(link, message)
-            finally:
-                await bulk.run(opened.aclose())
-    return upgraded()
+    require_upgrade(request)
+    websocket = web.WebSocketResponse(max_msg_size=MAX_MESSAGE_BYTES + 1, compress=False)
+    await websocket.prepare(request)
+    link = HostLink(host.name, partial(_send, websocket), partial(abort, request.transport))
+    with contextlib.suppress(ConnectionError, msgspec.DecodeError, UnicodeDecodeError), contextlib.closing(link):
+        while (message := await websocket.receive()).type is WSMsgType.BINARY and counts():
+            links.receive(link, _from_agent.decode(message.data))
+    return websocket
 
 
 async def _send(websocket: web.WebSocketResponse, call: Call) -> None:
     await websocket.send_bytes(msgspec.msgpack.encode(call))
-
-
-async def _receive(websocket: web.WebSocketResponse) -> Holdings | Reply | None:
-    message = await websocket.receive()
-    return _from_agent.decode(message.data) if message.type is WSMsgType.BINARY else None
 
 
 async def sources(api: Api, request: web.Request) -> web.StreamResponse:

@@ -129,7 +129,7 @@ def _stored(api: Api, request: web.Request, digest: str, new: bool) -> web.Respo
 
 
 def _chunks(api: Api, request: web.Request) -> AsyncIterator[Bytes]:
-    return body_pieces(api, request, api.services.blobs.limit_bytes)
+    return body_pieces(request, api.services.blobs.limit_bytes)
 
 
 def _routes(path: str, public: bool) -> tuple[Route, ...]:

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 
 from aiohttp import web
 
-from depalma.api.bulk_bodies import respond_with, whole_body
+from depalma.api.bulk_bodies import whole_body
 from depalma.api.context import Api
 from depalma.api.problems import bad_field
 from depalma.api.request_parsing import BodyDecoder
@@ -18,6 +18,7 @@ from depalma.blobs.plain_names import PLAIN_NAME_PATH, PlainName
 from depalma.blobs.pulling import Source
 from depalma.blobs.readers import is_restricted
 from depalma.blobs.receipts import RECEIPTS_PATH, ReceiptRequest
+from depalma.blobs.sending import send_bytes
 from depalma.blobs.service import HELD_PATH
 from depalma.blobs.uploads import Sender
 from depalma.model.attachments import AttachmentsToSend
@@ -43,7 +44,7 @@ def chunked_digest_in(request: web.Request) -> str:
 async def put_manifest(api: Api, request: web.Request) -> web.StreamResponse:
     """Begins or resumes an upload, and says which chunks are missing."""
     digest, blobs = chunked_digest_in(request), api.services.blobs
-    manifest = await asyncio.to_thread(Manifest, bytes(await whole_body(api, request, MAX_MANIFEST_BYTES)), digest)
+    manifest = await asyncio.to_thread(Manifest, bytes(await whole_body(request, MAX_MANIFEST_BYTES)), digest)
     await api.features.require(Capability.CHUNKED_BLOBS)
     sender = Sender(_user(api), blobs.readers.readable(api.caller), request.headers.get(HOST_HEADER, ""))
     return await _polled(api, request, blobs.uploads.begin(manifest, sender, request.query.get("base", "")))
@@ -52,7 +53,7 @@ async def put_manifest(api: Api, request: web.Request) -> web.StreamResponse:
 async def put_chunks(api: Api, request: web.Request) -> web.StreamResponse:
     """Stores chunks of an upload."""
     digest, numbers = chunked_digest_in(request), parse_numbers(request.query.get("numbers", ""))
-    await api.services.blobs.uploads.write(digest, _user(api), numbers, await whole_body(api, request, BATCH_BYTES))
+    await api.services.blobs.uploads.write(digest, _user(api), numbers, await whole_body(request, BATCH_BYTES))
     return api.reply(request, Empty())
 
 
@@ -102,10 +103,10 @@ async def _send(
 ) -> web.StreamResponse:
     blobs = api.services.blobs
     if api.caller.role == "master":  # asks for this master's own copy, which may still be arriving
-        return await respond_with(api, request, await read(blobs.store.chunked))
+        return await send_bytes(request, await read(blobs.store.chunked))
 
     async def respond() -> web.StreamResponse:
-        return await respond_with(api, request, await blobs.read_chunked(digest, read))
+        return await send_bytes(request, await blobs.read_chunked(digest, read))
 
     return await if_permitted(api, request, digest, respond)
 

@@ -1,6 +1,6 @@
-"""/v1/submissions: a WebSocket that takes jobs and tasks one after the other, for less time each than a POST.
+"""/v1/submissions: the WebSocket over which clients of 0.3 and 0.4 submit jobs and tasks. Later clients use POST.
 
-It ends at whatever is no success, and says no more than that: the client asks again by HTTP, with the same key.
+The socket is closed at any refusal, without a reason. The client then asks again by HTTP, with the same key.
 """
 
 from __future__ import annotations

@@ -12,7 +12,7 @@ from io import BufferedReader
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
-from depalma.client.http import sockets, websocket
+from depalma.client.http import sockets
 from depalma.client.http.response import HttpResponse
 from depalma.client.http.transport import Endpoints, Exchange, Request, Response, SendTo, Wait
 from depalma.errors import ConfigError, DepalmaError, NoLeader
@@ -116,19 +116,6 @@ class HttpConnection:
         """Sends the request and returns the response, its body unread."""
         self.request(request.method, request.path, request.body, headers)
         return self.getresponse()
-
-    def upgrade(self, path: str, headers: dict[str, str], timeout_s: float) -> HttpResponse:
-        """Asks for a WebSocket. After a response of status 101 the connection is good for `ask` only."""
-        (self.sock or self.connect()).settimeout(timeout_s)
-        self.request("GET", path, headers=headers | websocket.upgrade_headers())
-        return self.getresponse()
-
-    def ask(self, message: bytes) -> bytes:
-        """Sends a message over the WebSocket and returns the next one that comes."""
-        assert self.sock is not None
-        assert self._reader is not None
-        websocket.send(self.sock, message)
-        return websocket.receive(self._reader)
 
     def close(self) -> None:
         """Closes the connection, if it is open."""
@@ -275,7 +262,7 @@ class ConnectionPool:
         return answer
 
     def take(self, url: str) -> HttpConnection | None:
-        """Returns an idle connection, if there is one: of a master, or of a WebSocket there."""
+        """Returns an idle connection to a base URL, if there is one."""
         with self._lock:
             if self._process != os.getpid():
                 self._idle.clear()

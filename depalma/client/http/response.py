@@ -36,7 +36,7 @@ class HttpResponse:
     def __init__(self, file: BufferedIOBase, method: str) -> None:
         self._file = file
         self.status = 100
-        while self.status < 200 and self.status != 101:
+        while self.status < 200:
             line = file.readline(MAX_LINE_BYTES)
             if not line:
                 raise ConnectionResetError("the connection was closed without a response")
@@ -48,7 +48,7 @@ class HttpResponse:
         self.will_close = "keep-alive" not in connection if is_old else "close" in connection
         self._more_chunks = self._in_chunk = False
         self._left: int | None = 0  #: bytes of the body or of the chunk; None: until the connection ends
-        if method == "HEAD" or self.status in (101, 204, 304):
+        if method == "HEAD" or self.status in (204, 304):
             return
         if self.headers.get("transfer-encoding", "").lower() == "chunked":
             self._more_chunks = True

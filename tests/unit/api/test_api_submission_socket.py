@@ -1,24 +1,18 @@
-"""The socket for submissions, with the real client at its other end: it does what a POST does, or leaves it to one."""
+"""The socket over which released clients submit: it does what a POST does, or closes and leaves the work to one."""
 
 from __future__ import annotations
 
-import asyncio
-import random
-from collections.abc import Iterator
+import contextlib
+import uuid
 from typing import TYPE_CHECKING, Any
 
 import aiohttp
 import msgspec
 import pytest
 
-from depalma.api.app import API
-from depalma.client import api_call, calls, specs
-from depalma.client.http.connections import ConnectionPool, HttpConnection
-from depalma.client.http.transport import Endpoints
-from depalma.client.submission_socket import SubmissionSocket
-from depalma.consensus import OutcomeUnknown
-from depalma.errors import Rejected
-from depalma.model.wire import Submission
+from depalma import items
+from depalma.model.credential_headers import LOGIN_HEADER
+from depalma.model.wire import Submission, SubmissionAnswer
 from tests.unit.api.test_api_users import Lab, lab  # noqa: F401
 
 if TYPE_CHECKING:
@@ -27,138 +21,58 @@ if TYPE_CHECKING:
 SPEC = msgspec.Raw(msgspec.msgpack.encode({"kind": "command", "argv": ["true"]}))
 
 
-class Submitter:
-    def __init__(self, bench: Bench, token: str) -> None:
-        self.bench = bench
-        self.pool = ConnectionPool(Endpoints([bench.url]), token, deadline_s=30)
-        self.socket = SubmissionSocket(self.pool)
-
-    async def run(self, call: Any) -> Any:
-        return await asyncio.to_thread(api_call.run, call, self.socket.call)
-
-    async def submit(self, *argv: str, **options: Any) -> int:
-        return (await self.run(calls.submit(specs.command_job(argv or ["true"], options=options)))).id
-
-    @property
-    def posts(self) -> int:
-        """How many jobs, users and the like were made by HTTP."""
-        return self.bench.app[API].requests.get(201, 0)
+def connect(bench: Bench, token: str = "u" * 40) -> Any:
+    headers = {"Authorization": f"Bearer {token}", LOGIN_HEADER: "somebody"}
+    return bench.http.ws_connect(f"{bench.url}/v1/submissions", headers=headers)
 
 
-@pytest.fixture
-def connect(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
-    """`await connect(token)`: a client that has submitted two jobs, and so has a socket."""
-    monkeypatch.setattr("depalma.client.submission_socket.CLOSELY_S", 600)
-    monkeypatch.setattr("depalma.client.submission_socket.ATTEMPT_S", 30)
-    made: list[Submitter] = []
-
-    async def connect(token: str = "u" * 40) -> Submitter:
-        made.append(client := Submitter(bench, token))
-        before = client.posts
-        await client.submit()
-        await client.submit()
-        assert client.posts == before + 1
-        return client
-
-    yield connect
-    for client in made:
-        client.pool.close()
+async def submit(socket: Any, job: int = 0, key: str = "", **options: Any) -> SubmissionAnswer | None:
+    """Submits a job, or adds two tasks to `job`. Returns None if the socket is closed instead."""
+    tasks = {"arguments": {"inline": items.pack([b"a", b"b"])}, "count": 2}
+    body = msgspec.msgpack.encode(tasks if job else {"kind": "command", "argv": ["true"], **options})
+    with contextlib.suppress(ConnectionError):
+        await socket.send_bytes(
+            msgspec.msgpack.encode(Submission(job, key or uuid.uuid4().hex, 0, "", msgspec.Raw(body)))
+        )
+    message = await socket.receive(30)
+    is_answered = message.type is aiohttp.WSMsgType.BINARY
+    return msgspec.msgpack.decode(message.data, type=SubmissionAnswer) if is_answered else None
 
 
-async def test_jobs_of_any_size_arrive_whole_and_only_large_ones_by_http(bench: Bench, connect: Any) -> None:
-    client, rng = await connect(), random.Random(1)
-    for size in (*range(40), *(rng.randrange(60_000) for _ in range(20)), 70_000):
-        word = rng.randbytes(size).hex()[:size]
-        job = await client.submit("echo", word, user="")
-        assert bench.master.state.jobs[job].spec.argv == ("echo", word)
-        assert client.pool.endpoints.seen == bench.master.state.version
-    assert client.posts == 2
+async def test_jobs_and_tasks_are_taken_until_one_is_refused(bench: Bench) -> None:
+    async with connect(bench) as socket:
+        assert await submit(socket, open=True) == SubmissionAnswer(1, 0, bench.master.state.version)
+        assert [(await submit(socket, job=1)).first for _ in range(2)] == [1, 3]
+        assert await submit(socket, retries=-5) is None
+    assert [job.total for job in bench.master.state.jobs.values()] == [5]
 
 
-async def test_tasks_are_added(bench: Bench, connect: Any) -> None:
-    client = await connect()
-    job = await client.submit("echo", open=True)
+async def test_a_post_with_the_same_key_finds_the_job(bench: Bench) -> None:
+    async with connect(bench) as socket:
+        await submit(socket, key="once")
 
-    assert [await client.run(calls.add_tasks(job, [b"a", b"b"])) for _ in range(2)] == [1, 3]
-    assert bench.master.state.jobs[job].total == 5
-    assert 200 not in bench.app[API].requests
-
-
-async def test_a_refusal_is_told_as_by_http_and_the_next_job_has_a_socket_again(bench: Bench, connect: Any) -> None:
-    client = await connect()
-    with pytest.raises(Rejected, match="retries: -5 given"):
-        await client.submit(retries=-5)
-    with pytest.raises(Rejected, match="job 1 is closed"):
-        await client.run(calls.add_tasks(1, [b"a"]))
-
-    assert (await client.submit(), client.posts) == (3, 1)
+    headers = {"Idempotency-Key": "once", "Depalma-Seen": "0"}
+    assert (await bench.post("/v1/jobs", {"kind": "command", "argv": ["true"]}, 201, headers=headers))["id"] == 1
+    assert list(bench.master.state.jobs) == [1]
 
 
-async def test_a_job_whose_answer_is_lost_is_made_once(bench: Bench, connect: Any) -> None:
-    client, execute = await connect(), bench.master.execute
-
-    async def without_an_answer(*arguments: Any) -> None:
-        bench.master.execute = execute
-        await execute(*arguments)
-        raise OutcomeUnknown("leadership was lost")
-
-    bench.master.execute = without_an_answer
-
-    assert (await client.submit(), client.posts) == (3, 2)
-    assert list(bench.master.state.jobs) == [1, 2, 3]
-
-
-async def test_a_socket_that_stays_silent_is_given_up(bench: Bench, connect: Any) -> None:
-    client, execute = await connect(), bench.master.execute
-    (socket,) = client.pool._idle[f"{bench.url}/v1/submissions"]
-    socket.sock.settimeout(0.01)
-    heard = asyncio.Event()
-
-    async def late(*arguments: Any) -> Any:
-        bench.master.execute = execute
-        await heard.wait()
-        return await execute(*arguments)
-
-    bench.master.execute = late
-    assert [await client.submit(), await client.submit()] == [3, 4]
-    heard.set()
-
-    assert client.posts == 3
-    assert await client.submit() == 5
-
-
-async def test_a_master_without_the_route_is_asked_for_it_once(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("depalma.client.submission_socket.CLOSELY_S", 600)
-    monkeypatch.setattr("depalma.client.submission_socket.SUBMISSIONS_PATH", "/v1/of-a-later-release")
-    client = Submitter(bench, "u" * 40)
-    try:
-        assert [await client.submit() for _ in range(4)] == [1, 2, 3, 4]
-    finally:
-        client.pool.close()
-    assert bench.app[API].requests == {201: 4, 404: 1}
-
-
-async def test_a_user_has_the_permissions_and_the_name_that_http_gives(lab: Lab, connect: Any) -> None:  # noqa: F811
-    bob, state = await connect(lab.tokens["bob"]), lab.bench.master.state
-    anns = await lab.submit("ann", open=True)
-    own = state.jobs[await bob.submit()]
-    assert (own.spec.user, own.submitted_by, state.audit[-1].person) == ("bob", "bob", "bob")
-
-    for refused in (bob.run(calls.add_tasks(anns.id, [b"x"])), bob.submit(user="ann"), bob.submit(priority=5)):
-        with pytest.raises(Rejected) as caught:
-            await refused
-        assert caught.value.code == "not_authorised"
-    assert (anns.total, max(state.jobs)) == (1, own.id)
+async def test_a_user_has_the_permissions_and_the_name_that_http_gives(lab: Lab) -> None:  # noqa: F811
+    state, anns = lab.bench.master.state, await lab.submit("ann", open=True)
+    for refused in ({"job": anns.id}, {"user": "ann"}, {"priority": 5}):
+        async with connect(lab.bench, lab.tokens["bob"]) as socket:
+            own = state.jobs[(await submit(socket)).id]
+            assert (own.spec.user, own.submitted_by, state.audit[-1].person) == ("bob", "bob", "bob")
+            assert await submit(socket, **refused) is None
+        assert (anns.total, max(state.jobs)) == (1, own.id)
 
 
 @pytest.mark.parametrize("end", ["DELETE /v1/users/bob/tokens", "PATCH /v1/users/bob"])
-async def test_an_open_socket_takes_nothing_after_the_end_of_its_token(lab: Lab, connect: Any, end: str) -> None:  # noqa: F811
-    bob = await connect(lab.tokens["bob"])
-    await lab("ada", end, {"role": "viewer"} if "PATCH" in end else None)
-    before = list(lab.bench.master.state.jobs)
+async def test_an_open_socket_takes_nothing_after_the_end_of_its_token(lab: Lab, end: str) -> None:  # noqa: F811
+    async with connect(lab.bench, lab.tokens["bob"]) as socket:
+        await lab("ada", end, {"role": "viewer"} if "PATCH" in end else None)
+        before = list(lab.bench.master.state.jobs)
 
-    with pytest.raises(Rejected):
-        await bob.submit()
+        assert await submit(socket) is None
     assert list(lab.bench.master.state.jobs) == before
 
 
@@ -192,22 +106,3 @@ async def test_the_master_closes_it(bench: Bench, monkeypatch: pytest.MonkeyPatc
         if why == "deposed":
             bench.master.stop_leading()
         assert (await socket.receive(30)).type is aiohttp.WSMsgType.CLOSE
-
-
-async def test_ctrl_c_leaves_no_answer_for_the_next_call(connect: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    client = await connect()
-
-    class Interrupt(BaseException):
-        pass
-
-    def interrupted(connection: HttpConnection, message: bytes) -> bytes:
-        ask(connection, message)
-        raise Interrupt
-
-    ask = HttpConnection.ask
-    with monkeypatch.context() as patch:
-        patch.setattr(HttpConnection, "ask", interrupted)
-        with pytest.raises(Interrupt):
-            await client.submit()
-
-    assert await client.submit() == 4

@@ -1,4 +1,4 @@
-"""Bulk bytes pass the API's port without its main loop, with and without TLS. The clients are threads."""
+"""Large bodies and relayed streams pass the API's port, with and without TLS. The clients are threads."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from depalma.api import bulk_bodies, stream_relay
 from depalma.api.connection import HttpServerConnections
 from depalma.api.listener import Listener, ServerKeys
 from depalma.api.problems import Problem
-from depalma.blobs.bulk_loop import BulkLoop
+from depalma.blobs.sending import send_bytes
 from depalma.client.http.connections import HttpConnection
 from depalma.client.http.transport import Request
 from depalma.security.certificates import CA_FILE, CertificateFiles
@@ -35,13 +35,13 @@ class Port:
     """A listener whose handlers echo a body, refuse one half way, and join two WebSockets."""
 
     def __init__(self, trust: Trust | None) -> None:
-        self.trust, self.url, self.bulk = trust, "", BulkLoop()
-        self._api = SimpleNamespace(services=SimpleNamespace(blobs=self))
+        self.trust, self.url = trust, ""
+        self.state = SimpleNamespace(version=0)
         self._waiting: asyncio.Queue[web.Request] = asyncio.Queue()
         self.relay = asyncio.create_task(self._splice())
 
     async def _splice(self) -> tuple[web.StreamResponse, web.StreamResponse]:
-        return await stream_relay.splice(self._api, await self._waiting.get(), await self._waiting.get())
+        return await stream_relay.splice(self, await self._waiting.get(), await self._waiting.get())
 
     async def handle(self, request: web.Request) -> web.StreamResponse:
         if request.path == "/relay":
@@ -49,13 +49,13 @@ class Port:
             await asyncio.wait([self.relay])
             return web.Response()
         if request.path == "/refuse":
-            await anext(bulk_bodies.body_pieces(self._api, request, len(DATA)))
+            await anext(bulk_bodies.body_pieces(request, len(DATA)))
             return web.Response(status=507)
         try:
-            body = await bulk_bodies.whole_body(self._api, request, len(DATA))
+            body = await bulk_bodies.whole_body(request, len(DATA))
         except Problem as problem:
             return problem.response("")
-        return await bulk_bodies.respond_with(self._api, request, body)
+        return await send_bytes(request, body)
 
     async def ask(self, talk: Callable[[HttpConnection], None]) -> None:
         with closing(HttpConnection.to(self.url, self.trust, timeout_s=30)) as connection:
@@ -86,13 +86,12 @@ async def port(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[
     port.relay.cancel()
     await wait_until(lambda: not server.connections, "the end of all connections")
     await listener.close()
-    await port.bulk.close()
 
 
 async def test_bodies_of_any_size_follow_each_other_on_one_connection(port: Port) -> None:
     def talk(connection: HttpConnection) -> None:
         pick = random.Random(2).randrange
-        for size_bytes in [len(DATA), 0, *(pick(4 * bulk_bodies.BULK_BYTES) for _ in range(30))]:
+        for size_bytes in [len(DATA), 0, *(pick(500_000) for _ in range(30))]:
             assert connection.exchange(Request("PUT", "/", DATA[:size_bytes]), {}).read() == DATA[:size_bytes]
 
     await port.ask(talk)
@@ -102,8 +101,7 @@ async def test_the_rest_of_a_refused_body_is_not_taken_for_a_request(port: Port)
     def talk(connection: HttpConnection) -> None:
         body = b"\n" * 4_400_000 + b"GET / HTTP/1.1\r\nHost: a\r\n\r\n"
         assert connection.exchange(Request("PUT", "/refuse", body), {}).status == 507
-        with pytest.raises(ConnectionError):
-            connection.getresponse()
+        assert connection.exchange(Request("PUT", "/", b"next"), {}).read() == b"next"
 
     await port.ask(talk)
 
@@ -118,7 +116,7 @@ async def test_a_body_that_stands_still_is_refused(port: Port, monkeypatch: pyte
     await port.ask(talk)
 
 
-async def test_a_relay_delivers_everything_and_costs_the_main_loop_nothing(port: Port) -> None:
+async def test_a_relay_delivers_everything(port: Port) -> None:
     async def send(socket: Socket) -> None:
         for _ in range(400):
             await socket.send_bytes(MESSAGE)
@@ -129,12 +127,21 @@ async def test_a_relay_delivers_everything_and_costs_the_main_loop_nothing(port:
         assert [message.data == MESSAGE async for message in other] == [True] * 400
         await sending
 
-    async def thread_time() -> float:
-        return time.thread_time()
-
-    before_s = time.thread_time()
     await port.join(talk)
-    assert time.thread_time() - before_s < await port.bulk.run(thread_time()) / 4
+
+
+async def test_a_relay_slows_down_while_the_state_changes(port: Port, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(stream_relay, "_BYTES_PER_S_IF_BUSY", len(MESSAGE) / 0.1)
+
+    async def talk(one: Socket, other: Socket) -> None:
+        began_s = time.monotonic()
+        for _ in range(5):
+            port.state.version += 1
+            await one.send_bytes(MESSAGE)
+            assert await other.receive_bytes() == MESSAGE
+        assert time.monotonic() - began_s >= 0.2
+
+    await port.join(talk)
 
 
 async def test_a_slow_reader_stops_the_writer_and_a_cancelled_relay_cuts_both(port: Port) -> None:
