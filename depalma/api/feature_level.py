@@ -19,6 +19,7 @@ from depalma.model import MasterAddress
 from depalma.model.features import CURRENT_LEVEL, LEVEL_0_1, Capability, level_of_release, release_of_level
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import RaiseFeatureLevel
+from depalma.state.handlers.host_lifecycle import awaits_first_agent
 
 log = logging.getLogger(__name__)
 
@@ -62,7 +63,9 @@ class FeatureGate:
             needed = f"this needs Depalma {release_of_level(level)} or newer on all masters"
             raise Problem("old_masters", f"{needed}; upgrade {', '.join(lacking)} first")
         if can_be_recorded and level > self._state.feature_level:
-            await self._services.execute(RaiseFeatureLevel(level, tuple(each.id for each in masters), time.time()))
+            hides_gpus = None if awaits_first_agent(self._state) else self._state.hides_gpus
+            asked = tuple(master.id for master in masters)
+            await self._services.execute(RaiseFeatureLevel(level, asked, time.time(), hides_gpus))
             log.info("all masters run %s or newer: the feature level is %d", release_of_level(level), level)
 
     async def allows(self, level: int) -> bool:
@@ -86,15 +89,18 @@ class FeatureGate:
     async def raise_when_possible(self) -> None:
         """Returns when the cluster has the level of this release; raises it if this master leads by then."""
         while self._state.feature_level < CURRENT_LEVEL:
-            if self._services.replica.is_leader and not self._upgrade_may_be_undone():
-                await self.allows(CURRENT_LEVEL)
+            if self._services.replica.is_leader:
+                # While older releases rule out the newest level, the cluster gets the highest one that they have.
+                for level in range(self._level_of_newest_agent(), Capability.RECORDED_LEVEL - 1, -1):
+                    if await self.allows(level):
+                        break
             await self._services.notifier.wait((LEADER,), _POLL_S)
 
-    def _upgrade_may_be_undone(self) -> bool:
+    def _level_of_newest_agent(self) -> int:
         # `cluster up` takes the masters back if the new release fails on the first agents. That is possible only at
         # the old level, so the level waits for one new agent, unless a request needs it.
-        levels = [host.feature_level for host in self._state.hosts.values() if host.facts is not None]
-        return bool(levels) and max(levels) < CURRENT_LEVEL
+        levels = (host.feature_level for host in self._state.hosts.values() if host.facts is not None)
+        return min(CURRENT_LEVEL, max(levels, default=CURRENT_LEVEL))
 
     async def _ask(self, master: MasterAddress) -> None:
         status = await self._ask_status(master, _ASK_AGAIN_S if master in self._silent else _ASK_FIRST_S)

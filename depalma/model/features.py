@@ -56,6 +56,8 @@ class Capability:
     TERMINALS = LEVEL_0_4
 
     CHECKPOINT_ORIGINS = LEVEL_0_5  #: the state notes which attempt has left a version at its exit
+    HASH_WITHOUT_WORDING = LEVEL_0_5  #: the state's hash covers the code of a refusal, but not its message
+    SETTLED_GPU_HIDING = LEVEL_0_5  #: all masters take the leader's default of `hide_gpus` when the level rises
 
 
 @lru_cache(maxsize=64)

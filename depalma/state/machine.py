@@ -14,10 +14,11 @@ from typing import Any, Final
 import msgspec
 
 from depalma.errors import DepalmaError
+from depalma.model.features import Capability
 from depalma.state import commands
 from depalma.state.audit import entry_of
 from depalma.state.cluster_state import Changes, ClusterState
-from depalma.state.commands import AnyCommand, Applied, Command, CommandRejected
+from depalma.state.commands import AnyCommand, Applied, AssignOutcome, Command, CommandRejected
 from depalma.state.commands.origin import Origin, split_origin
 from depalma.state.handlers import (
     assigning,
@@ -146,7 +147,8 @@ _HANDLERS: Final[dict[type[Command], _Handler]] = {
     commands.AssignNested: assigning.assign_nested,
 }
 _KINDS: Final = frozenset(kind.__struct_config__.tag for kind in _HANDLERS)
-#: What leaves hosts as they are for whoever asks which fit; one that goes with its last attempt is noted there.
+#: These frequent commands do not change which hosts fit a job, so the index of hosts is not updated after them.
+#: A host that is removed when its last attempt ends is taken out of the index by the code that removes it.
 _OF_TASKS: Final = frozenset(
     {
         commands.SubmitJob,
@@ -243,7 +245,8 @@ class ClusterStateMachine:
         outcome = work if isinstance(work, Outcome) else (yield from work)
         chain = hashlib.blake2b(self._chain, digest_size=16)
         chain.update(data)
-        chain.update(_encoder.encode(outcome))
+        covers_wording = self.state.feature_level < Capability.HASH_WITHOUT_WORDING
+        chain.update(_encoder.encode(outcome if covers_wording else _without_wording(outcome)))
         self._chain = chain.digest()
         return outcome
 
@@ -282,6 +285,15 @@ class ClusterStateMachine:
         changes = self.state.changes
         self.state.changes = Changes(set(), set())
         return changes
+
+
+def _without_wording(outcome: Outcome) -> object:
+    """Returns what replicas must agree on. A release may improve the sentences of refusals without a new level."""
+    if isinstance(outcome, CommandRejected):
+        return outcome.code
+    if isinstance(outcome.value, AssignOutcome):
+        return outcome.value.accepted, outcome.value.fence
+    return outcome
 
 
 def _malformed(data: bytes, index: int) -> CommandRejected:

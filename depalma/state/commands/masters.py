@@ -24,3 +24,4 @@ class RaiseFeatureLevel(Command, frozen=True, tag="cluster.raise_level"):
     level: int
     masters: tuple[str, ...]
     at: float
+    hides_gpus: bool | None = None  #: the leader's value, which all masters take; None while no agent has decided it

@@ -75,6 +75,11 @@ def labels_problem(labels: dict[str, str]) -> CommandRejected | None:
     return None
 
 
+def awaits_first_agent(state: ClusterState) -> bool:
+    """Returns whether the cluster is new: no host has had an agent, and no task was ever assigned."""
+    return not state.term and all(host.facts is None for host in state.hosts.values())
+
+
 def host_up(state: ClusterState, command: HostUp) -> Steps[Applied | CommandRejected]:
     """Takes an agent process as the host's; what an earlier one had is lost. Answers Applied(attempts lost)."""
     host = state.hosts.get(command.host)
@@ -99,8 +104,9 @@ def host_up(state: ClusterState, command: HostUp) -> Steps[Applied | CommandReje
             attempt.incarnation = command.incarnation
     if host.state != "up":
         host.set_state("up", "", command.at)
-    is_first_agent = not state.term and all(each.facts is None for each in state.hosts.values())
-    if is_first_agent and command.facts.feature_level >= Capability.GPU_CARDS:
+    if awaits_first_agent(state) and command.facts.feature_level >= Capability.GPU_CARDS:
+        # Release 0.4 did this at any feature level, and its logs must replay as they were applied. A master that was
+        # older at the time lacks the value, so RaiseFeatureLevel later gives all masters that of the leader.
         state.hides_gpus = True
     host.facts = command.facts
     if not command.facts.finds_cards:

@@ -7,6 +7,7 @@ The log entry that carries the command decides which masters make a majority, fr
 from __future__ import annotations
 
 from depalma.model import MasterAddress
+from depalma.model.features import Capability
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import Applied, ChangeMasters, CommandRejected, RaiseFeatureLevel
 from depalma.state.event_log import Detail
@@ -36,6 +37,8 @@ def raise_feature_level(state: ClusterState, command: RaiseFeatureLevel) -> Appl
     if command.level > state.feature_level:
         state.feature_level = command.level
         state.changes.feature_level = True
+        if command.level >= Capability.SETTLED_GPU_HIDING and command.hides_gpus is not None:
+            state.hides_gpus = command.hides_gpus
     return Applied(state.feature_level, state.version)
 
 

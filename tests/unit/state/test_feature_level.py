@@ -11,9 +11,12 @@ from depalma.model.features import (
     LEVEL_0_1,
     LEVEL_0_2,
     LEVEL_0_4,
+    LEVEL_0_5,
     level_of_release,
 )
 from depalma.state import commands as c
+from depalma.state.handlers import host_lifecycle
+from depalma.state.machine import ClusterStateMachine
 from depalma.state.queue.eligibility import misfit
 
 KINDS_OF_0_1 = """
@@ -62,6 +65,36 @@ def test_the_level_never_falls_and_outlives_a_snapshot(bench):
     bench.ok(c.RaiseFeatureLevel(LEVEL_0_2, (), bench.tick()))
     bench.machine.restore(list(bench.machine.snapshot()))
     assert bench.state.feature_level == LEVEL_0_4
+
+
+@pytest.mark.parametrize("of_the_leader", [False, True])
+def test_masters_that_differ_on_hiding_gpus_agree_from_level_5_on(bench, of_the_leader):
+    bench.host("h1")
+    bench.twin.state.hides_gpus = False  # as in the snapshot of a master that ran 0.3 when the first agent came
+    bench.ok(c.RaiseFeatureLevel(LEVEL_0_4, (), bench.tick(), of_the_leader))
+    assert (bench.state.hides_gpus, bench.twin.state.hides_gpus) == (True, False), "0.4 does not know the field"
+    bench.ok(c.RaiseFeatureLevel(LEVEL_0_5, (), bench.tick(), of_the_leader))
+    assert bench.state.hides_gpus == bench.twin.state.hides_gpus == of_the_leader
+
+
+def test_a_first_agent_that_comes_while_the_level_rises_still_hides_gpus(bench):
+    bench.host("h1")
+    bench.ok(c.RaiseFeatureLevel(LEVEL_0_5, (), bench.tick(), None))
+    assert bench.state.hides_gpus
+
+
+@pytest.mark.parametrize(
+    ("level", "code", "is_same"),
+    [(LEVEL_0_4, "unknown_host", False), (LEVEL_0_5, "unknown_host", True), (LEVEL_0_5, "other_code", False)],
+)
+def test_from_level_5_on_a_refusal_can_be_reworded(bench, monkeypatch, level, code, is_same):
+    bench.ok(c.RaiseFeatureLevel(level, (), bench.tick()))
+    bench.refused(c.HostUp("nobody", "life", facts("0.5.0"), bench.tick()))
+    monkeypatch.setattr(host_lifecycle, "unknown_host", lambda _: c.CommandRejected(code, "better words"))
+    later_release = ClusterStateMachine()
+    for index, command in enumerate(bench.log, 1):
+        later_release.apply(command, index)
+    assert (later_release.state_hash == bench.machine.state_hash) == is_same
 
 
 def test_a_task_with_a_new_option_is_not_given_to_an_old_agent(bench):
