@@ -277,7 +277,7 @@ class Agent:
         self._leader_queries = LeaderQueries(self._host.name, runner, self._link, core, self._meter, session.send)
         self._exec_sessions = ExecSessions(runner, self._link, core, session.send_bulk)
         self._streams = Streams(core, self._exec_sessions, self._http, self._trust, self._spawn)
-        self._idle_tasks = IdleTasks(core, runner, self._progress, self._meter, self._exec_sessions, self.deliver)
+        self._idle_tasks = IdleTasks(core, self._progress, self._meter, self.deliver)
         self._task_access = TaskAccessServer(runner, core, self._finder.ordered, self._trust)
         self._committer = Committer(core, runner, self._staging, self._blobs, session.send)
         self._rendezvous = Rendezvous(core, lambda: (self._host.host, session.address), session.send, self.deliver)
@@ -521,6 +521,7 @@ class Agent:
             ev.Launch: lambda a: self._runner.launch(a.executor, a.slot, self._output_retention.noted(a.attempts)),
             ev.StopCommand: lambda a: self._runner.stop_command(a.attempt, a.grace_s),
             ev.Signal: lambda a: self._runner.tell_monitor("signal_task", a.attempt, a.name),
+            ev.PrintWarning: self._print_warning,
             ev.LetSave: lambda a: self._runner.tell_monitor("let_save", a.attempt, None),
             ev.StartWorker: lambda a: self._runner.start_worker(
                 a.worker, a.key, self._code_reconciler.sync.directory.digest(a.key.code_index), a.limits
@@ -548,6 +549,11 @@ class Agent:
             ev.KillAll: self._cut_off,
             ev.Leave: self._leave,
         }
+
+    def _print_warning(self, action: ev.PrintWarning) -> None:
+        log.warning("task %d.%d.%d: %s", *action.attempt, action.text)
+        self._runner.print_warning(action.attempt, action.text)
+        self._exec_sessions.show_on_terminals(action.attempt, f"[depalma: {action.text}]")
 
     def _keep_reports(self, action: ev.KeepReports) -> None:
         self._journal.keep(action.reports)

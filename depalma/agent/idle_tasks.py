@@ -6,19 +6,14 @@ Output does not count as use: a clock in a forgotten terminal would hold a GPU f
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import os
 from collections.abc import Callable
 from dataclasses import dataclass
 
 from depalma.agent.core import events as ev
 from depalma.agent.core.agent_core import AgentCore
-from depalma.agent.exec_sessions import ExecSessions
-from depalma.agent.files.agent_directory import UNTRUSTED
 from depalma.agent.host.load_meter import LoadMeter
 from depalma.agent.pace import until_wakeup_s
 from depalma.agent.progress.tracker import ProgressTracker
-from depalma.agent.runner import Runner
 from depalma.model import AttemptRef
 from depalma.monitor import boottime
 
@@ -26,6 +21,7 @@ from depalma.monitor import boottime
 _BUSY_CPUS, _BUSY_GPU_PERCENT = 0.05, 5.0
 #: The warning comes so long before the end, but not in the first half of the limit.
 _WARNING_S = 600.0
+_TOPIC = "idle"
 
 
 @dataclass(slots=True)
@@ -40,17 +36,13 @@ class IdleTasks:
     def __init__(
         self,
         core: AgentCore,
-        runner: Runner,
         progress: ProgressTracker,
         meter: LoadMeter,
-        exec_sessions: ExecSessions,
         deliver: Callable[[ev.AnyEvent], None],
     ) -> None:
         self._core = core
-        self._runner = runner
         self._progress = progress
         self._meter = meter
-        self._exec_sessions = exec_sessions
         self._deliver = deliver
         self._idle: dict[AttemptRef, _Idleness] = {}
 
@@ -66,6 +58,8 @@ class IdleTasks:
             self._idle = {each.ref: before.get(each.ref) or _Idleness(now) for each in idle}
             for attempt in limited:
                 attempt.was_used = False
+                if attempt.ref not in self._idle and not attempt.is_being_ended:
+                    self._deliver(ev.WarnUser(attempt.ref, _TOPIC, ""))
             for attempt in idle:
                 self._warn_or_end(attempt, self._idle[attempt.ref], now)
 
@@ -82,20 +76,10 @@ class IdleTasks:
         lead_s = min(_WARNING_S, limit_s / 2)
         if idleness.ends_s is None and now - idleness.since_s >= limit_s - lead_s:
             idleness.ends_s = now + lead_s
-            job, task, _ = attempt.ref
-            self._warn(attempt.ref, f"[depalma: task {job}.{task} is idle, and ends in {_spoken(lead_s)} unless used]")
+            text = f"this task is idle, and ends in {_spoken(lead_s)} unless it is used (--idle)"
+            self._deliver(ev.WarnUser(attempt.ref, _TOPIC, text))
         elif idleness.ends_s is not None and now >= idleness.ends_s:
             self._deliver(ev.IdleTooLong(attempt.ref, f"it was idle for {_spoken(limit_s)}"))
-
-    def _warn(self, ref: AttemptRef, line: str) -> None:
-        """Shows a line on the terminals in a task, and adds it to its standard error."""
-        self._exec_sessions.show_on_terminals(ref, line)
-        place = self._runner.worker_of(ref) or self._runner.command_slot(ref)
-        if place is not None:
-            with contextlib.suppress(OSError):  # the task may have put anything there
-                fd = os.open(f"{self._runner.spool_of(place)}.err", os.O_WRONLY | os.O_APPEND | UNTRUSTED)
-                with open(fd, "wb") as file:
-                    file.write(f"{line}\n".encode())
 
 
 def _has_limit(attempt: ev.LocalAttempt) -> bool:

@@ -682,6 +682,15 @@ class Runner:
         if process is not None:
             self.link.send((name, process.key, value))
 
+    def print_warning(self, ref: AttemptRef, text: str) -> None:
+        """Adds a line to the standard error of a running attempt, wherever that goes."""
+        if ref in self.commands:
+            self.link.send(("remark", self.commands[ref].key, text))
+        elif (worker := self.worker_of(ref)) is not None:
+            self.read_answers(worker)  # The worker may have gone on to another task.
+            if self.worker_of(ref) is worker:
+                worker.add_to_stderr(f"depalma: {text}\n".encode())
+
     def tasks_of(self, trees: list[tuple[int, list[int]]]) -> list[tuple[str, list[int]]]:
         """Returns the process ids by task, from the monitor's answer."""
         found = []

@@ -83,7 +83,7 @@ class Redaction:
         if view.asked is not None:
             asked = replace(view.asked, checkpoint="", cwd="", inputs=(), outputs=(), data=(), project=None)
             view = replace(view, asked=asked, command_line=HIDDEN, verdict=_without_quotes(view.verdict))
-        view = replace(view, progress=view.progress and replace(view.progress, values={}))
+        view = replace(view, progress=view.progress and replace(view.progress, values={}), warnings=())
         return replace(view, command=HIDDEN, reason=_without_quotes(view.reason), failure=None, checkpoint=None)
 
     def _task(self, view: TaskView) -> TaskView:
@@ -91,7 +91,7 @@ class Redaction:
             return view
         attempts = tuple(replace(each, reason=_hidden(each.reason)) for each in view.attempts)
         reason = _without_quotes(view.reason)
-        view = replace(view, progress=view.progress and replace(view.progress, values={}))
+        view = replace(view, progress=view.progress and replace(view.progress, values={}), warnings=())
         view = replace(view, folder=_hidden(view.folder), left_files=None, checkpoint=None)
         return replace(view, error=_hidden(view.error), reason=reason, attempts=attempts, outputs=None, failure=None)
 

@@ -58,6 +58,8 @@ class Capability:
     CHECKPOINT_ORIGINS = LEVEL_0_5  #: the state notes which attempt has left a version at its exit
     HASH_WITHOUT_WORDING = LEVEL_0_5  #: the state's hash covers the code of a refusal, but not its message
     SETTLED_GPU_HIDING = LEVEL_0_5  #: all masters take the leader's default of `hide_gpus` when the level rises
+    IDLE_GANGS = LEVEL_0_5  #: the leader tells each member of a gang for how long all members have been idle
+    TASK_WARNINGS = LEVEL_0_5  #: the record of a task has its warnings
 
 
 @lru_cache(maxsize=64)

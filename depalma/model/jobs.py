@@ -313,6 +313,7 @@ class Report(Struct, frozen=True, array_like=True, gc=False):
     directory: DirectoryReport | None = None
     values: LastValues = ()  #: what it has reported last; since 0.4
     gpu: GpuUse | None = None  #: since 0.4
+    warnings: tuple[str, ...] = ()  #: for its user; since 0.5
 
 
 #: `error_code` of a task: which of its limits ended it, or what of its files or peers could not be had.

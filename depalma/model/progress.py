@@ -32,6 +32,7 @@ class TaskSample(Struct, frozen=True, array_like=True, gc=False):
     memory_bytes: int | None = None
     cards: tuple[CardUse, ...] = ()  #: in the order of its GPUs
     gpu_idle_s: float = 0.0
+    warnings: tuple[str, ...] = ()
 
 
 class AttemptCurves(Struct, array_like=True, gc=False):

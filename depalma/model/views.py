@@ -112,6 +112,7 @@ class JobView(Struct, frozen=True, kw_only=True):
     after: tuple[Dependency, ...] = ()
     dependents: tuple[int, ...] = ()  #: the first jobs that name it in their `after`
     kept_on_hosts: tuple[HostedBlob, ...] = ()  #: its data that is too much for the masters; the first 100 blobs
+    warnings: tuple[str, ...] = ()  #: of up to five tasks; in a job of several, each begins with `task 42.7: `
 
 
 class AttemptView(Struct, frozen=True, kw_only=True):
@@ -169,6 +170,7 @@ class TaskView(Struct, frozen=True, kw_only=True):
     gpu_use: CurrentGpuUse | None = None  #: while it runs
     gpu_busy_s: float | None = None  #: time × utilization of the GPUs of its final attempt; None = not measured
     peak_gpu_memory_bytes: int | None = None  #: on one GPU
+    warnings: tuple[str, ...] = ()  #: of its running or final attempt, such as that it is about to be ended as idle
 
 
 class HostView(Struct, frozen=True, kw_only=True):

@@ -42,12 +42,13 @@ class SharedOutcome(Struct, frozen=True, array_like=True, gc=False):
     directory: DirectoryReport | None = None
     values: LastValues = ()
     gpu: GpuUse | None = None
+    warnings: tuple[str, ...] = ()
 
 
 #: The fields of a SharedOutcome, in order.
 OutcomeKey = tuple[
     int, str, int | None, int | None, str, int, str, str, str, Payload | None, int, DirectoryReport | None, LastValues,
-    GpuUse | None,
+    GpuUse | None, tuple[str, ...],
 ]  # fmt: skip
 
 
@@ -73,6 +74,7 @@ class FinishedTask(Struct, frozen=True, gc=False):
     directory: DirectoryReport | None = None
     values: LastValues = ()
     gpu: GpuUse | None = None
+    warnings: tuple[str, ...] = ()
 
 
 class CompletionsRecord(Struct, frozen=True, array_like=True, gc=False):
@@ -106,6 +108,8 @@ class Columns(Struct, frozen=True, gc=False):
 WAITED_FOR_TASK = "waited for task "
 #: Stands for the index in such a reason, so that many tasks can share it.
 OWN_INDEX = "{index}"
+#: The view of a job has the warnings of so many tasks.
+WARNED_TASKS = 5
 #: Most tasks that are sorted in one step.
 _MOST_SORTED = 20_000
 
@@ -122,7 +126,7 @@ class Completions(Sequence[int]):
     __slots__ = (
         "_finished", "_first", "_last_result", "_ordinals", "_outcome_ids", "_outcomes", "_results", "_started",
         "_table", "_tails", "_tasks", "_usage", "_withdrawn", "bulk_at", "bulk_count", "bulk_first", "bulk_time",
-        "has_directories", "has_gpu_use", "has_values",
+        "has_directories", "has_gpu_use", "has_values", "has_warnings", "last_warned",
     )  # fmt: skip
 
     def __init__(self, first_index: int) -> None:
@@ -146,6 +150,8 @@ class Completions(Sequence[int]):
         self.has_directories = False  #: some outcome says something about its directory
         self.has_gpu_use = False
         self.has_values = False  #: some task has reported
+        self.has_warnings = False
+        self.last_warned: tuple[int, ...] = ()  #: the last tasks that ended with a warning, so that no view searches
 
     def __len__(self) -> int:
         return len(self._tasks) + self.bulk_count
@@ -202,6 +208,8 @@ class Completions(Sequence[int]):
         number = self._outcome_ids.get(outcome)
         if number is None:
             number = self._add_outcome(SharedOutcome(*outcome), outcome)
+        if self.has_warnings:
+            self._note_if_warned(index, number)
         if result is not None:
             # Tasks of a job often give the same small value (None): one object then.
             if result == self._last_result:
@@ -220,7 +228,7 @@ class Completions(Sequence[int]):
 
     def add_cancelled(self, indices: Sequence[int], last_attempt: int, reason: str, at: float) -> None:
         """Appends the records of one or more tasks that were cancelled while they waited; they share one outcome."""
-        outcome = last_attempt, "", None, None, reason, 0, "", "", "", None, 0, None, (), None
+        outcome = last_attempt, "", None, None, reason, 0, "", "", "", None, 0, None, (), None, ()
         self.add(indices[0], outcome, None, at, None)
         others = indices[1:]
         if not others:
@@ -286,6 +294,7 @@ class Completions(Sequence[int]):
             outcome.directory,
             outcome.values,
             outcome.gpu,
+            outcome.warnings,
         )
 
     def withdraw(self, index: int) -> None:
@@ -472,8 +481,16 @@ class Completions(Sequence[int]):
             self._add_outcome(outcome, astuple(outcome))
         for ordinal, index in enumerate(self._tasks[place:], place + 1):
             self._set_ordinal(index - self._first, ordinal)
+        if self.has_warnings:
+            for index, number in zip(self._tasks[place:], self._outcomes[place:], strict=True):
+                if number < len(self._table):  # The outcome of a withdrawn row may be in a later record.
+                    self._note_if_warned(index, number)
         self.bulk_at, self.bulk_first = record.bulk_at, record.bulk_first
         self.bulk_count, self.bulk_time = record.bulk_count, record.bulk_time
+
+    def _note_if_warned(self, index: int, outcome_number: int) -> None:
+        if self._table[outcome_number].warnings:
+            self.last_warned = (*self.last_warned, index)[-WARNED_TASKS:]
 
     def _add_outcome(self, outcome: SharedOutcome, key: OutcomeKey) -> int:
         if _is_of_many(outcome):
@@ -481,6 +498,7 @@ class Completions(Sequence[int]):
         self._table.append(outcome)
         self.has_gpu_use |= outcome.gpu is not None
         self.has_values |= bool(outcome.values)
+        self.has_warnings |= bool(outcome.warnings)
         self.has_directories |= outcome.directory is not None
         return len(self._table) - 1
 

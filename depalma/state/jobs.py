@@ -619,6 +619,7 @@ class Job:
             report.directory,
             report.values,
             recorded_use(report.gpu, attempt.gpu_parts) if attempt.gpus else None,
+            report.warnings,
         )
         finished = at if report.finished_at is None else report.finished_at
         done.add(index, outcome, started, finished, report.result, report.tail)

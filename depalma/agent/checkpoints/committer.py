@@ -9,18 +9,16 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import os
 import time
 from collections.abc import Callable, Coroutine
 from typing import Any
 
 from depalma.agent.checkpoints.directory import CheckpointDirectory, Listing, NotReady
 from depalma.agent.core.agent_core import AgentCore
-from depalma.agent.core.events import LocalAttempt
+from depalma.agent.core.events import LocalAttempt, WarnUser
 from depalma.agent.files.blob_transfer import BlobTransfer, BlobUnavailable
 from depalma.agent.files.staging import StagingDirectory, name_of
 from depalma.agent.host.host_facts import printable
-from depalma.agent.monitor import output_order
 from depalma.agent.runner import Runner
 from depalma.errors import CheckpointFailed
 from depalma.model import AttemptRef
@@ -101,7 +99,7 @@ class Committer:
             attempt.ref, self._live_directory(attempt)
         ):
             self._of(attempt).was_warned = True
-            self._tell_task(attempt, "only that of rank 0 is kept, and all ranks resume from it")
+            self._warn(attempt, "only that of rank 0 is kept, and all ranks resume from it")
 
     async def _has_uncommitted_files(self, ref: AttemptRef, directory: CheckpointDirectory) -> bool:
         """Returns whether there are uncommitted files. A finished program may have deleted its checkpoint."""
@@ -132,7 +130,7 @@ class Committer:
     async def _at_intervals(self, attempt: LocalAttempt) -> None:
         every_s = attempt.job.spec.checkpoint_every_s
         quiet_s = min(max(every_s * _QUIET_PART, _LEAST_QUIET_S), _MOST_QUIET_S)
-        due_s, told = time.monotonic() + every_s, ""
+        due_s = time.monotonic() + every_s
         while self._runs(attempt):
             if time.monotonic() < due_s - quiet_s:
                 await asyncio.sleep(quiet_s)
@@ -140,15 +138,14 @@ class Committer:
             problem = ""
             try:
                 if await self._commit_if_quiet(attempt, quiet_s):
-                    due_s, told = time.monotonic() + every_s, ""
+                    due_s = time.monotonic() + every_s
             except NotReady as error:
                 if time.monotonic() > due_s + every_s:  # a whole interval late, so the user should know
                     due_s, problem = time.monotonic(), str(error)
             except CheckpointFailed as error:
                 due_s, problem = time.monotonic() + every_s + quiet_s, str(error)
-            if problem and problem != told and self._runs(attempt):
-                told = problem
-                self._tell_task(attempt, problem)
+            if problem and self._runs(attempt):
+                self._warn(attempt, problem)
 
     async def _commit_if_quiet(self, attempt: LocalAttempt, quiet_s: float) -> bool:
         """Watches the files for a moment, and commits them if they stay as they are. Returns whether it did."""
@@ -168,19 +165,10 @@ class Committer:
         await self._commit(attempt, directory, _now_ns(), expected=before)
         return True
 
-    def _tell_task(self, attempt: LocalAttempt, problem: str) -> None:
-        """Adds a line to the task's standard error, since no process of it waits for the answer."""
-        line = printable(f"the checkpoint was not committed: {problem}")
-        log.warning("task %s: %s", name_of(attempt.ref), line)
-        running = self._runner.worker_of(attempt.ref) or self._runner.command_slot(attempt.ref)
-        if running is not None:
-            flags = os.O_WRONLY | os.O_APPEND | os.O_NOFOLLOW | os.O_NONBLOCK
-            with (
-                contextlib.suppress(OSError),
-                open(os.open(f"{self._runner.spool_of(running)}.err", flags), "ab") as file,
-            ):
-                output_order.before_stderr(str(self._runner.spool_of(running)))
-                file.write(f"depalma: {line}\n".encode())
+    def _warn(self, attempt: LocalAttempt, problem: str) -> None:
+        """Tells the user of a problem for which no process waits. An empty problem withdraws the warning."""
+        text = problem and f"the checkpoint was not committed: {problem}"
+        self._runner.emit(WarnUser(attempt.ref, "checkpoint", text))
 
     # ------------------------------------------------------------ one commit
 
@@ -219,6 +207,7 @@ class Committer:
                 with contextlib.suppress(OSError):
                     archive.unlink()
             self._staging.note_committed(attempt.ref, directory.name, files)
+            self._warn(attempt, "")
 
     async def _store(self, attempt: LocalAttempt, checkpoint: Checkpoint) -> None:
         refusals = 0

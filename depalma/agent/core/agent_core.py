@@ -25,6 +25,7 @@ from depalma.agent.monitor.messages import LEASE_OVER
 from depalma.model import AttemptRef, HostFacts, Payload, Report
 from depalma.model.digests import is_chunked, is_digest
 from depalma.model.environments import ENVIRONMENT_NEED, environment_key
+from depalma.model.features import LEVEL_0_1, Capability
 from depalma.model.jobs import has_staged_files
 from depalma.model.output_tail import not_kept
 from depalma.model.protocol import (
@@ -69,6 +70,8 @@ OWNER, JOB = "owner", "job"
 JOB_SUSPENDED = "its job is suspended"
 #: Why an attempt went back that had waited for too long.
 NO_SLOT = "no slot became free"
+#: A warning becomes part of the replicated state, and has to fit into one write to a pipe.
+_WARNING_CHARACTERS = 1000
 _OUTPUT_LOST = not_kept("its agent ended before it had handed it over")
 
 
@@ -88,6 +91,7 @@ class AgentCore:
         self.ready_reports: list[Report] = []  #: collected until the end of the event
         self.pending: dict[AttemptRef, Report] = {}  #: reported, and not known to be committed
         self.term = 0  #: the newest one seen
+        self.feature_level = LEVEL_0_1  #: of the cluster, as the last welcome gave it
         self.connected = False  #: a leader has accepted this agent
         self.leases = AgentLeases()
         self._hands_over = False
@@ -133,6 +137,7 @@ class AgentCore:
             LeasesGranted: self._on_leases_granted,
             ev.Ending: self._on_ending,
             ev.IdleTooLong: self._on_idle_too_long,
+            ev.WarnUser: self._on_warn_user,
             ev.Tick: self._on_tick,
             Welcome: self._on_welcome,
             Refused: self._on_refused,
@@ -236,7 +241,7 @@ class AgentCore:
         if frame.term < self.term:
             self._actions.append(ev.Reconnect(f"{frame.leader} leads term {frame.term}, but term {self.term} was seen"))
             return
-        self.term = frame.term
+        self.term, self.feature_level = frame.term, frame.feature_level
         self.connected = True
         self.leases.host_s = frame.lease_s
         self.leases.rule = frame.survival
@@ -670,6 +675,16 @@ class AgentCore:
         if attempt is not None and self.is_running(attempt) and not attempt.is_being_ended:
             self._evict(attempt, "failed", event.reason, warnings.lead_time_s(attempt) if event.warn else 0.0, now)
 
+    def _on_warn_user(self, event: ev.WarnUser, now: float) -> None:
+        attempt, text = self.attempts.get(event.attempt), _as_warning(event.text)
+        if attempt is None or attempt.warnings.get(event.topic, "") == text:
+            return
+        attempt.warnings[event.topic] = text
+        if not text:
+            del attempt.warnings[event.topic]
+        elif self.is_running(attempt):
+            self._actions.append(ev.PrintWarning(attempt.ref, text))
+
     def _on_send_signal(self, frame: SendSignal, now: float) -> None:
         self._actions += [ev.Signal(ref, frame.signal) for ref in frame.tasks]
 
@@ -781,7 +796,7 @@ class AgentCore:
             self._actions.append(ev.Release(attempt.ref))
 
     def _on_took_over(self, event: ev.TookOver, now: float) -> None:
-        self.term = event.welcome.term
+        self.term, self.feature_level = event.welcome.term, event.welcome.feature_level
         self.leases.host_s, self.leases.rule = event.welcome.lease_s, event.welcome.survival
         self.leases.due_s = self.leases.until_s = event.lease_until_s
         for command, until_s in event.commands:
@@ -822,7 +837,7 @@ class AgentCore:
         directory = report.directory if report.directory is not None and report.directory.is_due else None
         if not (result.digest or outputs or due or directory or attempt.commits_at_exit):
             self._drop(attempt)
-            self.ready_reports.append(report)
+            self.ready_reports.append(self._with_warnings(attempt, report))
             return
         attempt.state = "uploading"
         self.uploading[attempt.ref] = report
@@ -837,15 +852,21 @@ class AgentCore:
         if not (result.digest or outputs or commit_decides):
             # Its outcome is certain: if this agent dies now, its monitor reports it, and only the output is lost.
             tail = _OUTPUT_LOST if due else report.tail
-            provisional = self.provisional[attempt.ref] = msgspec.structs.replace(report, tail=tail)
+            provisional = msgspec.structs.replace(self._with_warnings(attempt, report), tail=tail)
+            self.provisional[attempt.ref] = provisional
             self._actions.append(ev.KeepReports((provisional,), send=False))
+
+    def _with_warnings(self, attempt: LocalAttempt, report: Report) -> Report:
+        if attempt.warnings and self.feature_level >= Capability.TASK_WARNINGS:
+            return msgspec.structs.replace(report, warnings=tuple(attempt.warnings.values()))
+        return report
 
     def _on_uploaded(self, event: ev.Uploaded, now: float) -> None:
         attempt = self.attempts.get(event.attempt)
         if attempt is not None and attempt.state == "uploading":
             report = self.uploading.pop(event.attempt)
             self.provisional.pop(event.attempt, None)
-            self.ready_reports.append(outcomes.after_upload(attempt, report, event))
+            self.ready_reports.append(self._with_warnings(attempt, outcomes.after_upload(attempt, report, event)))
             self._drop(attempt)
             self._finish_event(now)
 
@@ -991,3 +1012,9 @@ class AgentCore:
                 executors[number].resume(JOB, now)
                 self._actions.append(ev.Resume(number, JOB))
                 self._keep(executors[number])
+
+
+def _as_warning(text: str) -> str:
+    """Returns one short line that is safe on a terminal. The text may quote file names, which can be any bytes."""
+    line = "".join(each if each.isprintable() else ascii(each)[1:-1] for each in text[: _WARNING_CHARACTERS + 1])
+    return line if len(line) <= _WARNING_CHARACTERS else f"{line[: _WARNING_CHARACTERS - 1]}…"

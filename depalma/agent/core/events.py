@@ -208,6 +208,7 @@ class KeptCommand(Struct, frozen=True):
     polls: bool = False
     notice: Notice | None = None
     ports: dict[str, int] = {}
+    warnings: dict[str, str] = {}
 
     @property
     def ref(self) -> AttemptRef:
@@ -255,6 +256,18 @@ class IdleTooLong(Event, frozen=True):
     reason: str
 
 
+class WarnUser(Event, frozen=True):
+    """The user of an attempt should know something that does not fail the attempt.
+
+    Views show the text until another of the same topic replaces it; an empty text withdraws the warning. This works
+    from the assignment until `Uploaded`. While the attempt runs, a new text also goes to its stderr and its terminals.
+    """
+
+    attempt: AttemptRef
+    topic: str
+    text: str
+
+
 class Tick(Event, frozen=True):
     """Some time has passed (about 0.1 s)."""
 
@@ -265,6 +278,7 @@ AnyEvent = (
     | HeartbeatSent
     | AttemptsEnded
     | IdleTooLong
+    | WarnUser
     | Uploaded
     | FilesStored
     | Recalled
@@ -373,6 +387,7 @@ class LocalAttempt:
         "reason",
         "ref",
         "state",
+        "warnings",
         "was_used",
         "worker_key",
     )  # fmt: skip
@@ -400,6 +415,7 @@ class LocalAttempt:
         self.ports: dict[str, int] = {}  #: by name, once the runner has chosen them
         self.polls = False  #: it has asked `should_stop()`
         self.notice: Notice | None = None
+        self.warnings: dict[str, str] = {}  #: for its user, by topic
         self.deciding_exits: tuple[tuple[str, int], ...] | bool = ()  #: see `ProcessExit`; the runner sets them
         self.commits_at_exit = False  #: it has exited, and left a checkpoint
 
@@ -453,6 +469,13 @@ class Signal(Action, frozen=True):
 
     attempt: AttemptRef
     name: str
+
+
+class PrintWarning(Action, frozen=True):
+    """Add a line to the standard error of a running attempt, and show it on the terminals in the attempt."""
+
+    attempt: AttemptRef
+    text: str
 
 
 class LetSave(Action, frozen=True):
@@ -615,6 +638,7 @@ AnyAction = (
     Launch
     | StopCommand
     | Signal
+    | PrintWarning
     | LetSave
     | StartWorker
     | SendTasks

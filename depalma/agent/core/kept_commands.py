@@ -33,6 +33,7 @@ def describe(executor: SlotExecutor, template: JobTemplate) -> KeptCommand:
         polls=attempt.polls,
         notice=attempt.notice,
         ports=attempt.ports,
+        warnings=dict(attempt.warnings),
     )
 
 
@@ -43,7 +44,7 @@ def restore(command: KeptCommand, job: LocalJob, executors: SlotExecutors, now: 
     attempt.kept, attempt.grace_s = command, command.grace_s
     attempt.forced_outcome, attempt.reason = command.forced_outcome, command.reason
     attempt.polls, attempt.notice = command.polls, command.notice
-    attempt.ports = command.ports
+    attempt.ports, attempt.warnings = command.ports, dict(command.warnings)
     executor = executors.adopt(attempt, command.slot)
     executor.head_since_s = command.since_s
     for reason in command.suspended:

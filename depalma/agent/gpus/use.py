@@ -11,7 +11,7 @@ from depalma.model.cards import IDLE, OVER_ITS_PART, Card, CardUse, GpuUse
 from depalma.model.gpu_fractions import WHOLE
 
 #: After this share of its `--idle-gpu`, a task's user is told.
-_REMARK_SHARE = 0.75
+_WARNING_SHARE = 0.75
 
 
 class GpuRecord(Struct):
@@ -43,11 +43,12 @@ class GpuRecord(Struct):
             return ""
         return f"{OVER_ITS_PART}: it used {size_text(used_bytes)}, and its part of the card is {size_text(limit_bytes)}"
 
-    def remark(self, idle_before_s: float, limit_s: float) -> str:
-        """Returns a line for its user if the last reading has brought it near its limit of idleness."""
-        if not idle_before_s < _REMARK_SHARE * limit_s <= self.idle_s:
+    def warning(self, limit_s: float) -> str:
+        """Returns a line for the user while the attempt is near its limit of idleness; empty otherwise."""
+        warned_s = _WARNING_SHARE * limit_s
+        if not 0 < warned_s <= self.idle_s:
             return ""
-        return f"this task has not used its GPU for {self.idle_s:.0f} s, and is ended after {limit_s:g} s (--idle-gpu)"
+        return f"this task has not used its GPU for {warned_s:.0f} s, and is ended after {limit_s:g} s (--idle-gpu)"
 
     def idleness(self, limit_s: float) -> str:
         """Returns in words that it has been idle for too long; empty if it has not."""

@@ -93,7 +93,7 @@ class GpuWatch:
         now = boottime()
         # Time in which the driver was silent, or the machine asleep, was not seen to be idle.
         span_s, self._attributed_s = min(now - self._attributed_s, PERIOD_S), now
-        events = []
+        events: list[ev.AnyEvent] = []
         for executor in self._holders():
             attempt, running_s = executor.queue[0], now - executor.head_since_s
             spec, cards = attempt.job.spec, attempt.argument.cards
@@ -102,10 +102,9 @@ class GpuWatch:
             uses = [self._use(card, own, of_tasks, shares=parts < WHOLE) for card in cards]
             # Of a worker's short calls, the one that is seen stands for all since the last reading.
             own_span_s = span_s if executor.is_worker else min(span_s, running_s)
-            idle_before_s = record.idle_s
             record.take(uses, 0.0 if executor.suspended else own_span_s)
-            if remark := record.remark(idle_before_s, spec.idle_gpu_s):
-                self._runner.tell_monitor("remark", attempt.ref, remark)
+            if spec.idle_gpu_s and not attempt.should_stop:
+                events.append(ev.WarnUser(attempt.ref, "idle GPU", record.warning(spec.idle_gpu_s)))
             if reason := record.excess(cards[0], parts):
                 events.append(ev.GpuLimitReached(attempt.ref, reason))
             elif reason := record.idleness(spec.idle_gpu_s):

@@ -24,6 +24,8 @@ _PIPE_BYTES = 1024 * 1024
 #: Pipes that stayed empty are kept for the next commands: new ones would cost a short command a tenth more.
 _MOST_SPARE = 6
 _PR_SET_NAME = 15
+#: What a relay is told with the descriptors of a pipe. A message without descriptors is a line for standard error.
+_STDOUT, _STDERR = b"1", b"2"
 _REPORT_FLAGS = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK
 _buffer = memoryview(bytearray(_PIPE_BYTES))
 
@@ -31,13 +33,14 @@ _buffer = memoryview(bytearray(_PIPE_BYTES))
 class OutputPipe:
     """A pipe, and the file that it is copied to. With the writing end kept open, its end wakes nobody."""
 
-    __slots__ = ("errno", "file", "reader", "report_file", "stderr_of", "was_used", "writer")
+    __slots__ = ("errno", "file", "is_stderr", "reader", "report_file", "stderr_of", "was_used", "writer")
 
-    def __init__(self, reader: int, writer: int, file: int = -1) -> None:
+    def __init__(self, reader: int, writer: int, file: int = -1, *, is_stderr: bool = False) -> None:
         self.reader = reader
         self.writer = writer
         self.file = file
-        self.stderr_of = ""  #: for stderr, the path of both spool files without their ending
+        self.is_stderr = is_stderr
+        self.stderr_of = ""  #: for stderr if both streams are spooled: the path of the files without their ending
         self.report_file = ""  #: for reported lines: opened when the first one comes, since few commands have any
         self.was_used = False
         self.errno = 0  #: why some output could not be written
@@ -112,6 +115,7 @@ class OutputCopier:
                 output.file = os.dup(streams[number])
                 pipes.append(output)
             streams[number] = by_file[file_id].writer
+            by_file[file_id].is_stderr = number == 2
 
     def report_pipe(self, path: str) -> OutputPipe:
         """Returns a pipe for the lines that a command reports. Errors: OSError."""
@@ -156,13 +160,29 @@ class OutputCopier:
         return errno
 
 
+def add_to_stderr(line: bytes, pipes: list[OutputPipe], relay_socket: int = -1) -> None:
+    """Adds a line to the file of a command's standard error. One of its `pipes` has that file, or else its relay."""
+    stderr = next((output for output in pipes if output.is_stderr), None)
+    if stderr is not None:
+        stderr.copy()
+        errno = stderr.errno
+        stderr.write(line)
+        stderr.errno = errno  # A command fails only for the loss of its own output.
+    elif relay_socket >= 0:
+        # The relay may hang on its file, or be dead.
+        with contextlib.suppress(OSError), socket.socket(fileno=os.dup(relay_socket)) as sock:
+            sock.send(line, socket.MSG_DONTWAIT)
+
+
 def hand_to_relay(streams: list[int], relay_socket: int) -> None:
     """Inserts pipes for the files that a forked command has opened itself, and sends both to its relay."""
     pipes: list[OutputPipe] = []
     OutputCopier().insert_pipes(streams, pipes)
     with socket.socket(fileno=relay_socket) as sock:
         for output in pipes:
-            socket.send_fds(sock, [b"+"], [output.reader, output.writer, output.file])
+            socket.send_fds(
+                sock, [_STDERR if output.is_stderr else _STDOUT], [output.reader, output.writer, output.file]
+            )
 
 
 def relay(_: ChildMessages, descriptors: list[int]) -> NoReturn:
@@ -181,7 +201,10 @@ def relay(_: ChildMessages, descriptors: list[int]) -> NoReturn:
         poller.poll()
         copier.copy()
         with contextlib.suppress(BlockingIOError):
-            fds = socket.recv_fds(sock, 1, 3)[1]
-            if not fds:
+            message, fds, _, _ = socket.recv_fds(sock, select.PIPE_BUF, 3)
+            if fds:
+                pipes.append(copier.add(OutputPipe(*fds, is_stderr=message == _STDERR)))
+            elif message:
+                add_to_stderr(message, pipes)
+            else:
                 os._exit(copier.finish(pipes))
-            pipes.append(copier.add(OutputPipe(*fds)))

@@ -16,7 +16,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from depalma.agent.monitor import process_tree, sandbox, task_signals
+from depalma.agent.monitor import output_pipes, process_tree, sandbox, task_signals
 from depalma.agent.monitor.cgroups import ControlGroups, TaskGroup
 from depalma.agent.monitor.channel import MonitorChannel
 from depalma.agent.monitor.deadlines import Confirmation, Deadlines
@@ -403,8 +403,9 @@ class Monitor:
             task_signals.send(self.by_key[key], name)
 
     def _remark(self, key: int, line: str) -> None:
-        if key in self.by_key and self.by_key[key].pipes and self.by_key[key].pipes[-1].stderr_of:
-            self.by_key[key].pipes[-1].write(f"depalma: {line}\n".encode())
+        if (command := self.by_key.get(key)) is not None:
+            relay_socket = command.relay.lifeline if command.relay is not None else -1
+            output_pipes.add_to_stderr(f"depalma: {line}\n".encode(), command.pipes, relay_socket)
 
     def _let_save(self, key: int, _: None) -> None:
         if key in self.by_key:

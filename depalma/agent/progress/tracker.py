@@ -181,7 +181,8 @@ class ProgressTracker:
             record, since = self._followed[ref].record, now - running_s
             total_s = record.total_s()
             ends_at = None if total_s is None else round(since + max(total_s, running_s))
-            sample = TaskSample(*ref, since, record.last_values, ends_at)
+            warnings = tuple(self._core.attempts[ref].warnings.values())
+            sample = TaskSample(*ref, since, record.last_values, ends_at, warnings=warnings)
             if record.series.cpus:
                 sample = replace(
                     sample, cpus=record.series.cpus[-1][1], memory_bytes=int(record.series.memory_bytes[-1][1])

@@ -7,6 +7,7 @@ import fcntl
 import os
 import resource
 import stat
+from contextlib import suppress
 
 from depalma.agent.workers.output_pipes import copy_to_spool, reopen
 
@@ -37,6 +38,12 @@ class OutputReader:
         """Copies what has come during a pause, so that later output of the other stream is not saved before it."""
         if self._pause is not None:
             self._copy_unless_locked()
+
+    def insert(self, line: bytes) -> None:
+        """Writes a line into the pipe, so that it is saved like the worker's own output."""
+        self._copy_unless_locked()
+        with suppress(BlockingIOError):  # The task has filled the pipe again, and the agent must not wait.
+            os.write(self._pipe, line)
 
     def _readable(self) -> None:
         if self.other is not None:

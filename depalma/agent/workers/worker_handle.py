@@ -201,6 +201,11 @@ class WorkerHandle:
             directory=DirectoryReport(is_due=True) if left_files else None,
         )
 
+    def add_to_stderr(self, line: bytes) -> None:
+        """Adds a line to the standard error of a worker that is ready."""
+        _, stderr = self._output_readers
+        stderr.insert(line)
+
     def close(self) -> None:
         """Saves the last output of the worker, and closes both ends of its socket."""
         while self._output_readers:

@@ -22,7 +22,7 @@ from depalma.model.jobs import shown_argv
 from depalma.model.views import Asked
 from depalma.scheduler import foreign_load
 from depalma.state.jobs import Job
-from depalma.state.queries.progress import current_use, time_left_s
+from depalma.state.queries.progress import current_use, job_warnings, time_left_s
 from depalma.state.queries.verdict import Verdict, is_fetching_data, verdict_of
 
 #: The names of inputs are only in their archive. A view reads no more of it than this.
@@ -37,6 +37,7 @@ async def with_details(api: Api, request: web.Request, job: Job, view: JobView) 
         asked=_asked(spec, await _input_names(api, spec.inputs)),
         command_line=shlex.join(shown_argv(spec)) or view.command,
         uses=current_use(state, job),
+        warnings=job_warnings(state, job),
         time_left_s=time_left_s(state, job, now()),
         verdict=(await find_verdict(api, job)).line if job.queued or is_fetching_data(job) else "",
         after=dependencies_of(spec),

@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from depalma.model.progress import PROGRESS, CurrentGpuUse, CurrentUse, LastValues, Progress, TaskSample
 from depalma.state.cluster_state import ClusterState
+from depalma.state.completions import WARNED_TASKS
 from depalma.state.jobs import Job
 from depalma.state.steps import BATCH, Steps, batches
 
@@ -94,6 +95,24 @@ def _gpu_use(samples: list[TaskSample]) -> CurrentGpuUse | None:
         return None
     idle_s = max(sample.gpu_idle_s for sample in samples)
     return CurrentGpuUse(round(sum(busy) / len(busy), 1) if busy else None, sum(memory) if memory else None, idle_s)
+
+
+def task_warnings(state: ClusterState, job: Job, index: int) -> tuple[str, ...]:
+    """Returns the warnings of the running or final attempt of a task."""
+    sample = state.samples.get(job.id, {}).get(index)
+    if sample is not None and _is_live(job, sample):
+        return sample.warnings
+    record = job.outcome(index) if job.done.has_warnings else None
+    return record.warnings if record is not None else ()
+
+
+def job_warnings(state: ClusterState, job: Job) -> tuple[str, ...]:
+    """Returns the warnings of a few tasks. Running tasks come first, because their user can still act."""
+    if job.total == 1:
+        return task_warnings(state, job, job.first)
+    running = sorted(sample.task for sample in live_samples(state, job) if sample.warnings)
+    indices = list(dict.fromkeys([*running, *job.done.last_warned]))[:WARNED_TASKS]
+    return tuple(f"task {job.id}.{index}: {text}" for index in indices for text in task_warnings(state, job, index))
 
 
 def time_left_s(state: ClusterState, job: Job, now: float) -> float | None:

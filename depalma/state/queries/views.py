@@ -30,7 +30,7 @@ from depalma.state.hosts import Host
 from depalma.state.jobs import Attempt, Job
 from depalma.state.queries.never_starts import never_warning
 from depalma.state.queries.placement_reasons import suspended_reason, telling_task, waiting_reason
-from depalma.state.queries.progress import job_progress, task_gpu_use, task_progress
+from depalma.state.queries.progress import job_progress, task_gpu_use, task_progress, task_warnings
 from depalma.state.queue.resource_requests import gpu_share, shown
 from depalma.state.task_states import QUEUED, UNBLOCKED, UNENDED, WAITING_WORDS, WORDS
 
@@ -117,6 +117,8 @@ def task_view(state: ClusterState, job: Job, index: int) -> TaskView:
         view = replace(view, checkpoint=_checkpoint_view(state, job, index))
     if job.spec.indices:
         view = replace(view, array_index=job.spec.indices[index])
+    if warnings := task_warnings(state, job, index):
+        view = replace(view, warnings=warnings)
     progress = task_progress(state, job, index)
     return view if progress is None else replace(view, progress=progress)
 

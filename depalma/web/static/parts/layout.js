@@ -88,6 +88,9 @@ export const Notice = ({ tone = "warn", icon = "alert", role, children }) => htm
 
 export const Problem = ({ error }) => error && html`<${Notice} tone="bad" role="alert">${capital(error.message)}<//>`;
 
+/** The warnings of a job or a task. */
+export const Warnings = ({ warnings = [] }) => warnings.map((text) => html`<${Notice}>${capital(text)}<//>`);
+
 /** What the masters say is missing from an answer. */
 export const Notes = ({ notes = [] }) => notes.map((note) => html`<p class="note">${capital(note)}</p>`);
 

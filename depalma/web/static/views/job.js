@@ -14,7 +14,7 @@ import { Asked, Details, Vitals } from "../parts/job-facts.js";
 import { JobGraph } from "../parts/job-graph.js";
 import { Ports } from "../parts/job-ports.js";
 import { FEW_TASKS, TaskList, TaskMap, TaskRows } from "../parts/job-tasks.js";
-import { Card, hostLink, loaded, Notice, Page, taskLink } from "../parts/layout.js";
+import { Card, hostLink, loaded, Notice, Page, taskLink, Warnings } from "../parts/layout.js";
 import { outageNotice } from "../parts/outage.js";
 import { Output } from "../parts/output.js";
 import { JobFiles, TaskFiles } from "../parts/result-files.js";
@@ -199,6 +199,7 @@ function Body({ job, query, me }) {
   return html`
     <${Verdict} job=${job} me=${me} />
     ${outages.slice(0, 3).map(outageNotice)}
+    <${Warnings} warnings=${job.warnings} />
     ${job.archived &&
     html`
       <${Notice} tone="idle" icon="record">

@@ -10,7 +10,7 @@ import { checkpointFact } from "../parts/checkpoint.js";
 import { TaskCurves } from "../parts/curves.js";
 import { gpuUseText } from "../parts/gpu-use.js";
 import { elapsed } from "../parts/job-columns.js";
-import { Card, Facts, hostLink, loaded, momentLink, Notice, Page, when } from "../parts/layout.js";
+import { Card, Facts, hostLink, loaded, momentLink, Notice, Page, Warnings, when } from "../parts/layout.js";
 import { outageNotice } from "../parts/outage.js";
 import { Output } from "../parts/output.js";
 import { TaskFiles } from "../parts/result-files.js";
@@ -67,6 +67,7 @@ export default function Task({ id, query, me }) {
   const show = (task) => html`
     ${task.error && html`<${Notice} tone=${task.state === "succeeded" ? "idle" : "bad"}><pre>${task.error}</pre><//>`}
     ${task.outage && outageNotice(task.outage)}
+    <${Warnings} warnings=${task.warnings} />
     ${WAITING.includes(task.state) &&
     html`
       <${Notice} tone="idle" icon="clock">

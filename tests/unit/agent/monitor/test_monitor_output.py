@@ -38,6 +38,21 @@ def test_a_file_of_the_user_gets_both_streams_whole_and_in_order(monitor: Any, p
 
 
 @HERE_AND_AFAR
+@pytest.mark.parametrize(("out", "err"), [("", ""), ("log", ""), ("", "log"), ("log", "log"), ("other", "log")])
+def test_a_warning_goes_where_standard_error_goes(monitor: Any, prefix: str, out: str, err: str) -> None:
+    files = [monitor.root / (out or "spool/0.out"), monitor.root / (err or "spool/0.err")]
+    targets = [f">{prefix}{monitor.root}/{name}" if name else f"{monitor.root}/saved" for name in (out, err)]
+    monitor.lease()
+    monitor.say(("spawn", *SpawnRequest(1, [b"sh", b"-c", b"echo a >&2; sleep 100"], 1, {}, "", tuple(targets), 0)))
+    monitor.listen(lambda: files[1].exists() and files[1].read_text(), "first line")
+
+    monitor.say(("remark", 1, "take care"))
+
+    monitor.listen(lambda: files[1].read_text() == "a\ndepalma: take care\n", "warning")
+    assert files[0] == files[1] or not files[0].read_text()
+
+
+@HERE_AND_AFAR
 def test_output_that_cannot_be_written_fails_the_command(monitor: Any, prefix: str) -> None:
     psutil.Process(monitor.process.pid).rlimit(psutil.RLIMIT_FSIZE, (100, 100))
     assert run_into_file(monitor, prefix, "seq 100000") == (0, f"{OUTPUT_NOT_WRITTEN}: File too large")
