@@ -14,10 +14,12 @@ masters: # 1, 3 or 5; three survive the loss of any one
   # user@name, or an alias of your ~/.ssh/config.
   - {id: m3, host: 10.0.0.3, port: 7070, raft_port: 7071, dir: ~/.local/state/depalma/m3, ssh: ops@10.0.0.3}
 
-hosts: # a workstation may also run a master: one ssh connection serves both
-  - {name: ada, host: 10.0.0.1, groups: [office], priority: 10}
+hosts:
+  # Beside a master, the agent needs an account of its own, so that tasks cannot reach the master's keys.
+  - {name: ada, host: 10.0.0.1, ssh: agent@10.0.0.1, groups: [office], priority: 10}
   - name: bob # works at it: tasks run at night, and make way whenever bob comes back
     host: 10.0.0.2
+    ssh: agent@10.0.0.2
     groups: [office]
     owner: {idle_s: 900, hours: "mon-fri 18:00-08:00, sat-sun"}
   - {name: cleo, host: 10.0.0.11, slots: 8, groups: [render], labels: {os: debian}, priority: 20, gpus: 1}

@@ -26,6 +26,7 @@ from depalma.deploy.upgrade import ReleaseFailed, Upgrade, await_agents, handing
 from depalma.errors import DepalmaError, Rejected
 from depalma.files import whole_files
 from depalma.model import saved_text
+from depalma.model.health import AGENT_WAITS
 from depalma.security.certificates import CA_FILE
 
 __all__ = ["Deployment", "MachineOutcome", "Options"]
@@ -90,6 +91,11 @@ class Deployment:
                 outcome.problem = "nothing is installed"
             elif not (fleet.report(*placed).running or fleet.problem(*placed)):
                 fleet.amend(*placed, problem="not running")
+        hosts = self._unlisted.hosts or ()
+        advice = {host.name: each.text for host in hosts for each in host.problems if each.check == AGENT_WAITS}
+        for placed in fleet.placed("agent"):
+            if placed.daemon.id in advice:
+                fleet.amend(*placed, note=advice[placed.daemon.id])
         return self._unlisted.outcomes("")
 
     def plan(self) -> list[MachineOutcome]:

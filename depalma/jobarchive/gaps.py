@@ -14,6 +14,7 @@ from depalma.jobarchive.peers import RANGES_AT_ONCE, Peers, records_of
 from depalma.jobarchive.ranges import Range, count, shown, without
 from depalma.jobarchive.record import Record
 from depalma.state.cluster_state import ClusterState
+from depalma.state.snapshot.new_cluster import were_skipped
 
 log = logging.getLogger(__name__)
 
@@ -67,7 +68,9 @@ class Gaps:
             log.info("%d finished jobs were fetched from the archives of other masters", before - count(missing))
         if not missing:
             self._checked = state
-        elif missing != self.missing and not silent:
+        # Peers are asked for the ids that a restore has skipped too, since real jobs may lie just before these.
+        missing = [gap for gap in missing if not were_skipped(*gap)]
+        if missing and missing != self.missing and not silent:
             log.warning("%d finished jobs are in no archive: ids %s", count(missing), shown(missing))
         self.missing = missing
         self._not_before_s = time.monotonic() + (_ASK_AGAIN_S if silent else _LOOK_AGAIN_S)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping
+from typing import NamedTuple
 
 import msgspec
 from aiohttp import WSMsgType, web
@@ -19,10 +20,18 @@ from depalma.model import HostFacts, protocol
 from depalma.model.protocol import Hello, Refused
 from depalma.state.commands import HostRecovered, HostUp
 from depalma.state.hosts import Host
+from depalma.state.printable_text import moment
 
 HELLO_TIMEOUT_S = 5.0
-#: A clone that has not asked for so long is gone.
+#: A refused agent that has not asked again for so long is gone.
 CLONE_S = 30.0
+
+
+class _Refusals(NamedTuple):
+    """The refusals of an agent whose predecessor may still run tasks."""
+
+    first_at: float  #: by the wall clock
+    last_s: float  #: by the leader's own clock
 
 
 def stranger(host: str) -> Refused:
@@ -59,11 +68,27 @@ class Admission:
         self._by_host = by_host
         self._recording: dict[str, str] = {}  #: host → the incarnation that is being recorded for it
         self._clones: dict[str, tuple[str, float]] = {}  #: host → address of a second agent, and when it last asked
+        self._refusals: dict[str, _Refusals] = {}  #: by host
 
     def clones(self) -> dict[str, str]:
         """Returns the hosts whose name a second agent asks for while the first is connected, with its address."""
         since = self._context.clock() - CLONE_S
-        return {host: address for host, (address, at) in self._clones.items() if at > since}
+        # The connection of a machine that has lost its power stays open, so its next agent looks like a clone at first.
+        return {host: address for host, (address, at) in self._clones.items() if at > since and not self.waiting(host)}
+
+    def waiting(self, name: str) -> str:
+        """Returns advice if a new agent is being refused for a host whose known agent is silent; else nothing."""
+        host, since = self._context.state.hosts.get(name), self._refused_since(name)
+        if since is None or host is None or not host.is_silent:
+            return ""
+        return (
+            f"a new agent of {name} has been waiting since {moment(since)}; "
+            f"if the machine has rebooted, run `depalmactl host lost {name}`"
+        )
+
+    def _refused_since(self, name: str) -> float | None:
+        refusals = self._refusals.get(name)
+        return refusals.first_at if refusals and refusals.last_s > self._context.clock() - CLONE_S else None
 
     async def admit(self, hello: Hello) -> None:
         """Records the incarnation in the state. Errors: NotAdmitted."""
@@ -85,6 +110,7 @@ class Admission:
         self._leases.heard(name, self._context.clock())
         self._recording[name] = hello.incarnation
         self._clones.pop(name, None)
+        self._refusals.pop(name, None)
         try:
             await self._replace_former_names(hello, host)
             await self._record(hello, host)
@@ -113,6 +139,7 @@ class Admission:
         # The other agent may run its tasks until its lease ends, by its own clock.
         left_s = self._leases.left_s(host.name, host.facts, now, host.longest_lease_s)
         if may_run and left_s >= 0:
+            self._refusals[host.name] = _Refusals(self._refused_since(host.name) or self._context.wall(), now)
             if connected:
                 self._clones[host.name] = hello.facts.address, now
             if hello.unreported:

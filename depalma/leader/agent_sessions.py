@@ -141,6 +141,10 @@ class AgentSessions:
         """Returns the hosts whose name a second agent asks for, with its address."""
         return self._admission.clones()
 
+    def waiting_agent(self, host: str) -> str:
+        """Returns advice if a new agent waits until the silent one of its host is given up; else nothing."""
+        return self._admission.waiting(host)
+
     def last_seen_s(self, host: str) -> float | None:
         """Returns the time since the host's last heartbeat; None if this leader has had none."""
         return self._leases.last_seen_s(host, self._context.clock())
@@ -158,7 +162,7 @@ class AgentSessions:
         left_s = self._leases.left_s(host.name, host.facts, now, attempt.lease_s)
         silent_since, moves_at = round(context.wall() - silent_s), round(context.wall() + left_s)
         runs_again = job.spec.restartable and not job.is_cancelled(index)
-        return Outage(f"{job.id}.{index}", host.name, silent_since, moves_at, runs_again)
+        return Outage(f"{job.id}.{index}", host.name, silent_since, moves_at, runs_again, self.waiting_agent(host.name))
 
     def give_up(self, host: str, incarnation: str) -> bool:
         """Refuses further leases to an agent that is said to be off. Returns False instead if it is still heard."""

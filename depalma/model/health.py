@@ -13,12 +13,15 @@ from msgspec import Meta, Struct
 
 _REASON = re.compile(r"unhealthy \((\w+)\): ")
 _MAX_TEXT = 300
+#: The check of a silent host whose new agent is not admitted yet.
+AGENT_WAITS = "agent"
 
 
 class HostProblem(Struct, frozen=True, gc=False):
     """One thing that is wrong with a host. Everybody may read it, so it quotes nothing of a task."""
 
-    check: Annotated[str, Meta(pattern="^[a-z]{1,20}$")]  #: disk, python, mount, gpu, clock, script, tasks or job
+    #: disk, python, mount, gpu, clock, script, tasks, job or agent
+    check: Annotated[str, Meta(pattern="^[a-z]{1,20}$")]
     text: str
 
     @property

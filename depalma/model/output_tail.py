@@ -48,6 +48,14 @@ class AttemptTail(Struct, frozen=True, array_like=True, gc=False):
         data, size_bytes = (self.stderr, self.stderr_bytes) if stream == "stderr" else (self.stdout, self.stdout_bytes)
         return data, size_bytes - len(data)
 
+    def shows_damage(self, stream: str, piece: bytes, offset: int, size_bytes: int) -> bool:
+        """Returns whether another copy of a stream, which has this size and this piece, is short or was zeroed."""
+        data, begin = self.of(stream)
+        if size_bytes != begin + len(data):
+            return size_bytes < begin + len(data)
+        # The order of both streams is not known here, but their last TAIL_BYTES all occur in the two tails.
+        return b"\0" in piece[max(0, size_bytes - TAIL_BYTES - offset) :] and b"\0" not in data
+
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(AttemptTail).decode

@@ -132,6 +132,7 @@ class Outage(Struct, frozen=True):
     silent_since: float  #: a new leader counts from its election
     moves_at: float  #: unless the host is heard before
     runs_again: bool = True  #: False: it ends then, because it was cancelled or is not restartable
+    advice: str = ""  #: what to do, if a new agent of that host is waiting to be admitted
 
 
 class TaskView(Struct, frozen=True, kw_only=True):

@@ -15,6 +15,8 @@ from depalma.agent.files.agent_directory import move, opened_directory, read_sli
 from depalma.agent.monitor.spool_labels import LABEL_BYTES, LABEL_ENDING
 
 _FILE = re.compile(r"[0-9]+\.[0-9]+\.(out|err|order)")
+#: A task can make a file of any length that has only zeros, so no more than this is searched for their beginning.
+_MOST_ZEROS = 4 * 1024 * 1024
 
 
 def keep_left_output(own: Path, output: Path) -> None:
@@ -28,7 +30,7 @@ def keep_left_output(own: Path, output: Path) -> None:
         for label in Path(spool).glob(f"*{LABEL_ENDING}"):
             job, _, attempt = _text_of(label).partition("/")
             for ending in (".out", ".err", ".order") if job in jobs else ():
-                _keep(label.with_suffix(ending), own / "taken", output / job, attempt + ending)
+                _keep(label.with_suffix(ending), own / "taken", output / job, attempt + ending, was_running=True)
     with contextlib.suppress(OSError), opened_directory(f"{own}/work/output") as ended:
         for job in jobs:
             with contextlib.suppress(OSError), opened_directory(f"{ended}/{job}") as directory:
@@ -43,7 +45,7 @@ def _text_of(label: Path) -> str:
         return ""
 
 
-def _keep(source: Path, between: Path, directory: Path, name: str) -> None:
+def _keep(source: Path, between: Path, directory: Path, name: str, *, was_running: bool = False) -> None:
     """The file is looked at half way, where no task can exchange it for a link any more."""
     with contextlib.suppress(OSError):
         move(str(source), str(between))
@@ -53,5 +55,15 @@ def _keep(source: Path, between: Path, directory: Path, name: str) -> None:
         elif stat.S_ISREG(found.st_mode) and found.st_size and _FILE.fullmatch(name):
             directory.mkdir(mode=0o700, parents=True, exist_ok=True)
             between.rename(directory / name)
+            if was_running and not name.endswith(".order"):
+                _trim_zeros(directory / name)
     with contextlib.suppress(OSError):
         between.unlink()
+
+
+def _trim_zeros(path: Path) -> None:
+    """Removes the zeros that stand for bytes which had not reached the disk when the power failed. Errors: OSError."""
+    end, size_bytes = read_slice(path, -_MOST_ZEROS, _MOST_ZEROS)
+    zeros = len(end) - len(end.rstrip(b"\0"))
+    if zeros:
+        os.truncate(path, size_bytes - zeros)

@@ -31,6 +31,7 @@ from depalma.api.schemas import (
 from depalma.leader.change_notifier import HOSTS
 from depalma.model import HostView, LoadHistory
 from depalma.model.features import Capability
+from depalma.model.health import AGENT_WAITS, HostProblem
 from depalma.model.lease import outlives_agent
 from depalma.model.views import GroupView, HostLoad, HostRemoval, Processes
 from depalma.state.commands import (
@@ -74,7 +75,10 @@ def view_of(api: Api, host: Host) -> HostView:
     obstacle = _copies_obstacle(api, host)
     if obstacle:
         view = replace(view, state="draining", reason=f"{view.reason}; {obstacle}")
-    return replace(view, problems=sessions.health.problems_of(host.name), outliving=_outliving(api, host))
+    problems = sessions.health.problems_of(host.name)
+    if advice := sessions.waiting_agent(host.name):
+        problems = (HostProblem(AGENT_WAITS, advice), *problems)
+    return replace(view, problems=problems, outliving=_outliving(api, host))
 
 
 def _copies_obstacle(api: Api, host: Host) -> str:

@@ -35,7 +35,7 @@ class OutputPiece(NamedTuple):
     data: bytes
     ended: bool  #: nothing follows
     offset: int  #: of the first byte; beyond the requested one if earlier output is not kept
-    kept: bool = False  #: it comes from the masters, as the host cannot be reached
+    kept: bool = False  #: it comes from the masters, because the host cannot be reached or has lost it
     note: str = ""  #: what is missing, and why
     size_bytes: int = 0  #: of the whole output so far
     complete: bool = False  #: the attempt writes no more
@@ -93,7 +93,9 @@ class OutputReader:
                     return OutputPiece(b"", True, offset, complete=True)  # it never ran and never will
             else:
                 piece = await self._piece(host, offset, limit, search)
-                if piece.data or piece.ended or not wait_s:
+                if not wait_s:  # A client that follows the output tells of a lost attempt by itself.
+                    return self._with_note_of_loss(piece, host)
+                if piece.data or piece.ended:
                     return piece
             left_s = deadline - loop.time()
             if left_s <= 0:
@@ -104,6 +106,17 @@ class OutputReader:
                 partial(self._has_changed, before), (("job", self._job),), min(left_s, pause_s) if host else left_s
             )
             pause_s = min(2 * pause_s, _POLL_S[1])
+
+    def _with_note_of_loss(self, piece: OutputPiece, host: str) -> OutputPiece:
+        """Warns at the end of an attempt that was never reported, since nobody knows how much it had written."""
+        is_last_piece = piece.ended or not piece.data
+        if piece.kept or not is_last_piece or self._ending() != ("lost", None):
+            return piece
+        return piece._replace(note=f"{self._where}: the end may be missing, because the attempt was lost with {host}")
+
+    def _ending(self) -> tuple[str, OutputTail | None]:
+        job, index = find_task(self._api, f"{self._job}.{self._index}")
+        return job.end_of(index, self.attempt)
 
     def _progress(self) -> tuple[str, int] | None:
         job = self._api.state.jobs.get(self._job)
@@ -131,7 +144,8 @@ class OutputReader:
         known = self._api.state.hosts.get(host)
         here = known is not None and known.state not in ("lost", "down")
         is_silent = known is not None and known.is_silent  # that may last for hours, so nobody waits for its answer
-        patient = here and self._is_over()  # the host has all of the output, and may just be reconnecting
+        was_over = self._is_over()
+        patient = here and was_over  # the host has all of the output, and may just be reconnecting
         ask = self._api.services.sessions.queries.output
         output = None
         if not is_silent:
@@ -151,7 +165,7 @@ class OutputReader:
                 raise bad_field("stream", "both", f"stdout or stderr, because the agent of {host} is older than 0.4")
             ended = output.ended and offset + len(output.data) >= output.size_bytes
             found = None if output.hits is None else (list(output.hits), output.searched_to)
-            return OutputPiece(
+            piece = OutputPiece(
                 output.data,
                 ended,
                 offset,
@@ -161,6 +175,7 @@ class OutputReader:
                 runs=output.runs or (),
                 lines_before=output.lines_before,
             )
+            return await self._checked(piece, host, limit) if was_over else piece
         if output is not None:
             problem, there = f"host {host} says: {output.error}", f"host {host} says: {output.error}"
         else:
@@ -175,6 +190,26 @@ class OutputReader:
             raise Problem("log_unavailable", f"{self._where} {there}")
         return await self._kept(problem, offset, limit)
 
+    async def _checked(self, piece: OutputPiece, host: str, limit: int) -> OutputPiece:
+        """Returns a host's piece of an ended attempt, or the masters' copy if that shows the host's to be damaged.
+
+        Hosts do not sync output, so after a power cut its file may be gone, short, or end in zeros.
+        """
+        _, found = self._ending()
+        if found is None or found.lost:
+            return piece
+        try:
+            tail = await self._tail(found)
+        except Problem:  # The host's copy is all that is left.
+            return piece
+        if not tail.shows_damage(self._stream, piece.data, piece.offset, piece.size_bytes):
+            return piece
+        data, begin = tail.of(self._stream)
+        before_tail = piece.data[: max(0, begin - piece.offset)].rstrip(b"\0")
+        if before_tail and not self._count_lines:  # The views of lines need output without a gap.
+            return OutputPiece(before_tail, False, piece.offset, size_bytes=begin + len(data), complete=True)
+        return self._piece_of_tail(tail, f"host {host} has lost output, as happens in a power cut", piece.offset, limit)
+
     def _is_over(self) -> bool:
         job = self._api.state.jobs.get(self._job)
         live = job.running.get(self._index) if job is not None else None
@@ -182,8 +217,7 @@ class OutputReader:
 
     async def _kept(self, problem: str, offset: int, limit: int) -> OutputPiece:
         """Returns what the masters keep. Errors: Problem log_unavailable."""
-        job, index = find_task(self._api, f"{self._job}.{self._index}")
-        state, found = job.end_of(index, self.attempt)
+        state, found = self._ending()
         if found is None and state == "lost":
             text = "and the attempt was lost before its output was saved; it can be read if the host comes back"
             raise Problem("log_unavailable", f"{self._where}: {problem}, {text}")
@@ -204,6 +238,8 @@ class OutputReader:
         note = ""
         if start > offset:
             note = f"{self._where}: only the last {len(data)} of {size_bytes} bytes are kept: {problem}"
+            if offset:
+                note += f"; {start - offset} bytes are missing after the first {offset}"
         elif self._stream == "both" and tail.stdout and tail.stderr:
             note = f"{self._where}: stderr is shown after stdout, because {problem}"
         stdout_bytes = 0 if self._stream == "stderr" else len(tail.stdout[skipped : skipped + limit])

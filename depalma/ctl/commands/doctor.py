@@ -37,6 +37,10 @@ _PROBE_S = 2.0
 #: Dates in answers have a resolution of one second.
 _SKEW_S = 3.0
 _LOOPBACK = ("127.0.0.1", "localhost", "::1")
+_OWN_ACCOUNT = (
+    "move them or, beside a master, give the agent another account by `ssh: ACCOUNT@MACHINE` in its entry of the "
+    "cluster file"
+)
 
 
 @command("doctor", examples=("depalmactl doctor", "depalmactl doctor -o json", "depalmactl --context lab doctor"))
@@ -151,15 +155,18 @@ def _hosts(session: CliSession) -> Iterator[Finding]:
     from depalma.model.health import failed_check
 
     hosts: list[dict[str, Any]] = session.get("/v1/hosts")["hosts"]
-    up = [host for host in hosts if host["state"] == "up"]
+    # After a restart of all masters, the state calls hosts up that no leader has heard since.
+    unheard = [host["name"] for host in hosts if host["state"] == "up" and host.get("last_seen_s") is None]
+    up = [host for host in hosts if host["state"] == "up" and host.get("last_seen_s") is not None]
     if not hosts:
         yield Finding("warn", "hosts", "none has joined yet: jobs wait until one does")
         return
     other = [f"{host['name']} ({host['state']})" for host in hosts if host["state"] != "up"]
+    other += [f"{name} (not heard by this leader yet)" for name in unheard]
     slots = sum(host["slots"] for host in up)
     if not other:
         status = "ok"
-    elif up:
+    elif up or unheard:
         status = "warn"
     else:
         status = "fail"
@@ -193,7 +200,7 @@ def isolation_findings(hosts: list[dict[str, Any]], *, has_people: bool, is_loca
     grave = "fail" if has_people else "warn"
     checks: list[tuple[Callable[[Isolation], object], str, str]] = [
         (lambda one: one.is_root, grave, "the agent runs as root; start it under an account of its own"),
-        (lambda one: one.keys, grave, f"the agent's account holds keys ({keys}); move them, or use another account"),
+        (lambda one: one.keys, grave, f"the agent's account holds keys ({keys}); {_OWN_ACCOUNT}"),
     ]
     if has_people:
         checks += [

@@ -82,7 +82,13 @@ def host() -> None:
 @click.pass_obj
 def host_ls(session: CliSession) -> None:
     """List the hosts with their state and load."""
-    show_rows(session, session.get("/v1/hosts")["hosts"], _HOST_COLUMNS, key="name")
+    from depalma.model.health import AGENT_WAITS
+
+    hosts = session.get("/v1/hosts")["hosts"]
+    show_rows(session, hosts, _HOST_COLUMNS, key="name")
+    for problem in (each for host in hosts for each in host.get("problems", ())):
+        if problem["check"] == AGENT_WAITS:  # The column of reasons would cut off the advice.
+            session.warn(clean(problem["text"]))
 
 
 host.add_command(host_gpus)

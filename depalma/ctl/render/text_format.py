@@ -55,7 +55,8 @@ def outage_text(outage: Mapping[str, Any], task: str) -> str:
     now = time.time()
     moves = moment(outage["moves_at"]).removeprefix(time.strftime("%Y-%m-%d ", time.localtime(now)))
     verb = "moves" if outage["runs_again"] else "ends"
-    return f"{outage['host']} silent for {duration(now - outage['silent_since'])}; {task} {verb} at {moves}"
+    text = f"{outage['host']} silent for {duration(now - outage['silent_since'])}; {task} {verb} at {moves}"
+    return f"{text}; {outage['advice']}" if outage.get("advice") else text
 
 
 def size(size_bytes: float | None) -> str:

@@ -53,6 +53,11 @@ def begin_anew(state: ClusterState, reason: str) -> int:
     return lost
 
 
+def were_skipped(first_job: int, last_job: int) -> bool:
+    """Returns whether a range of ids, of which no job is known, is the jump that `begin_anew` makes."""
+    return last_job % JOBS_ROUND == 0 and last_job - first_job >= JOBS_LOST_AT_MOST
+
+
 def blobs_of(state: ClusterState) -> set[str]:
     """Returns the digests of all blobs that the state names."""
     found = blobs_of_code(state)

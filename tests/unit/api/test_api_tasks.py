@@ -115,6 +115,39 @@ async def test_ended_is_said_only_with_the_last_bytes(bench: Bench, agent: Agent
     assert (data, headers["Depalma-Ended"]) == (b"", "true")
 
 
+@pytest.mark.parametrize("on_host", [b"", b"answer", b"answer\0\0\0\0"])
+async def test_a_damaged_file_on_the_host_does_not_hide_the_masters_copy(
+    bench: Bench, agent: Agent, on_host: bytes
+) -> None:
+    job = bench.submit()
+    bench.assign(job, 0)
+    bench.finish(job, 0, tail=OutputTail(pack(AttemptTail(b"answer 42\n", 10, b"", 0))))
+    agent.output, agent.ended = on_host, True
+    data, headers = await read(bench, f"{job}.0/logs")
+    assert (data, headers["Depalma-Ended"], "Depalma-Note" in headers) == (b"answer 42\n", "true", False)
+    assert (await bench.get(f"/v1/tasks/{job}.0/output"))["lines"] == [[0, "answer 42"]]
+
+
+async def test_output_that_neither_the_host_nor_the_masters_have_is_named(bench: Bench, agent: Agent) -> None:
+    job = bench.submit()
+    bench.assign(job, 0)
+    bench.finish(job, 0, tail=OutputTail(pack(AttemptTail(b"end", 100, b"", 0))))
+    agent.output, agent.ended = b"start\0\0", True
+    data, headers = await read(bench, f"{job}.0/logs")
+    assert (data, headers["Depalma-Ended"]) == (b"start", "false")
+    data, headers = await read(bench, f"{job}.0/logs?offset=5")
+    assert (data, headers["Depalma-Ended"]) == (b"end", "true")
+    assert "power cut; 92 bytes are missing after the first 5" in headers["Depalma-Note"]
+
+
+async def test_zeros_that_the_task_has_written_are_no_damage(bench: Bench, agent: Agent) -> None:
+    job = bench.submit()
+    bench.assign(job, 0)
+    bench.finish(job, 0, tail=OutputTail(pack(AttemptTail(b"\0\0", 7, b"", 0))))
+    agent.output, agent.ended = b"tar\0\0\0\0", True
+    assert (await read(bench, f"{job}.0/logs"))[0] == agent.output
+
+
 async def test_reading_blocks_until_there_is_output(bench: Bench, agent: Agent, wait_until: Any) -> None:
     job = bench.submit()
     reading = asyncio.create_task(read(bench, f"{job}.0/logs?wait=20s"))

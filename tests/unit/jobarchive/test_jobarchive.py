@@ -23,6 +23,7 @@ from depalma.model import JobSpec
 from depalma.state import commands as c
 from depalma.state.jobs import Job
 from depalma.state.machine import ClusterStateMachine
+from depalma.state.snapshot.new_cluster import begin_anew
 
 LIMITS = ArchiveLimits(days=365.0, size_bytes=2**30)
 
@@ -200,6 +201,20 @@ async def test_what_no_master_has_is_said(tmp_path: Path) -> None:
         await until(lambda: archive.status().missing)
         assert archive.lacks() == ["3 finished jobs are not in the archive of m1 (ids 3-5)"]
         assert archive.why_not(4) == "it finished, and the archive of m1 does not have it"
+
+
+async def test_the_ids_that_a_restore_skips_are_not_missed(tmp_path: Path) -> None:
+    async with running(tmp_path) as masters:
+        jobs = masters.ended(5)
+        for name, machine in masters.machines.items():
+            await masters.stop(name)
+            begin_anew(machine.state, "restored")
+        masters.apply(c.ForgetJobs(tuple(jobs[1:3]), time.time()))
+        for name in masters.machines:
+            masters.start(name)
+        masters.run("m1")
+        await until(lambda: masters.archives["m1"].status().missing)
+        assert masters.archives["m1"].lacks() == ["2 finished jobs are not in the archive of m1 (ids 2-3)"]
 
 
 async def test_a_damaged_file_is_set_aside_and_filled_again(tmp_path: Path) -> None:
