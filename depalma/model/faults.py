@@ -1,0 +1,31 @@
+"""What has stopped an attempt that was not the doing of its program, in a form by which masters can decide. [pure]"""
+
+from __future__ import annotations
+
+from msgspec import Struct
+
+#: No master and no connected host has a blob that the task needs.
+MISSING_BLOB = "missing_blob"
+#: The host's disk has no room for the task's data.
+NO_ROOM = "no_room"
+#: The task's data or code could not be fetched or unpacked, for any other reason.
+UNPREPARED = "unprepared"
+#: Something that the leader arranges was not ready: the task's environment, its arguments, its code or its gang.
+NOT_READY = "not_ready"
+#: The agent is too old to read the task's data.
+OLD_AGENT = "old_agent"
+#: The process could not be started, so nothing of the user's has run.
+NOT_STARTED = "not_started"
+#: The process hung in the kernel, as it does on a dead mount.
+HANGING = "hanging"
+#: The host could not write the task's output.
+LOST_OUTPUT = "lost_output"
+
+
+class Fault(Struct, frozen=True, array_like=True, gc=False):
+    """The agent says what has happened, and the leader adds its judgement before the report goes into the log."""
+
+    kind: str = ""  #: one of the names above; empty if only the leader has something to say
+    blob: str = ""  #: the digest of the data that the host was getting
+    blames_host: bool = False  #: the attempt uses no retry, and the task is to be tried elsewhere
+    is_final: bool = False  #: no retry can help, so the task fails now
