@@ -60,6 +60,8 @@ class Capability:
     SETTLED_GPU_HIDING = LEVEL_0_5  #: all masters take the leader's default of `hide_gpus` when the level rises
     IDLE_GANGS = LEVEL_0_5  #: the leader tells each member of a gang for how long all members have been idle
     TASK_WARNINGS = LEVEL_0_5  #: the record of a task has its warnings
+    FAULTS = LEVEL_0_5  #: reports name their cause in a field, and a task that keeps coming back ends
+    FRESH_ENVIRONMENTS = LEVEL_0_5  #: a new agent has no environments until it has listed them
 
 
 @lru_cache(maxsize=64)
