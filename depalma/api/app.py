@@ -16,7 +16,7 @@ from functools import partial
 from aiohttp import web
 from aiohttp.typedefs import Handler, Middleware
 
-from depalma.api.caller import SERVED
+from depalma.api.caller import CALLER, SERVED
 from depalma.api.context import Api, now
 from depalma.api.feature_level import FeatureGate
 from depalma.api.forwarding import FORWARDED, Forwarder
@@ -73,6 +73,7 @@ from depalma.api.routes import (
 from depalma.api.routes.result_streams import CompletionStreams
 from depalma.api.services import Services
 from depalma.api.views import gpus, progress
+from depalma.blobs.errors import StoreFull
 from depalma.blobs.service import BadBlob, NoMajority, UnknownBlob
 from depalma.consensus import (
     CommandTooLarge,
@@ -282,6 +283,8 @@ def _problem(error: Exception, request: web.Request, route: Route | None) -> Pro
             return error
         case Rejected():
             return Problem(error.code, str(error))
+        case StoreFull() if CALLER.get().role == "agent":
+            return Problem(StoreFull.CODE_FOR_AGENTS, str(error))
         case BadBlob():
             return Problem(error.code, str(error))
         case UnknownBlob():

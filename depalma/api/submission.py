@@ -109,6 +109,7 @@ async def require_blob(digest: str, size_bytes: int, field: str, blobs: BlobServ
         size = await blobs.ensure_majority(digest)
     except UnknownBlob as error:
         raise Problem("unknown_blob", f"{field}: {error}") from None
+    blobs.admission.forget_upload(digest)
     if size_bytes not in (0, size):
         raise bad_field(f"{field}.size_bytes", size_bytes, f"the blob's size ({size}), or leave it out")
     return size

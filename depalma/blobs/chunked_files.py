@@ -98,6 +98,8 @@ class ChunkedFiles:
         self._tasks = SharedTasks()
         self._read_manifest = lru_cache(maxsize=8)(read_manifest)
         self._load()
+        #: What blobs leave free on the disk, for the tasks of a host or the log of a master.
+        self.reserve_bytes = min(shutil.disk_usage(directory).total // 50, _RESERVE_BYTES)
 
     def _load(self) -> None:
         self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -169,7 +171,7 @@ class ChunkedFiles:
         digest, size_bytes = manifest.digest, manifest.size_bytes
         if self._freeing:
             await asyncio.wait(self._freeing)
-        if digest not in self.part_sizes and size_bytes > self.spare_bytes():
+        if digest not in self.part_sizes and size_bytes > self.spare_bytes() - self._promised_bytes():
             raise NoRoom(f"the disk of {self._directory} has no room for {size_bytes:,} bytes")
         newest_first = reversed(self.sizes) if len(manifest) > 1 else ()
         others = (other for other in newest_first if reusable is None or other in reusable)
@@ -182,6 +184,16 @@ class ChunkedFiles:
         if digest in self.sizes:  # a task here has made the same bytes meanwhile
             self._discard_part(digest)
         self._wake_readers()
+
+    def _promised_bytes(self) -> int:
+        """Returns the space for blobs that have just been begun, as far as their files do not take it yet."""
+        promised_bytes = 0
+        for digest, size_bytes in self.part_sizes.items():
+            if ("begin", digest) in self._tasks:
+                promised_bytes += size_bytes
+                with contextlib.suppress(OSError):
+                    promised_bytes -= min(size_bytes, self._part(digest).stat().st_blocks * 512)
+        return promised_bytes
 
     async def write(self, digest: str, numbers: list[int], data: Bytes) -> None:
         """Verifies and stores chunks of a blob that was begun. Errors: BadBlob, NoRoom."""
@@ -400,8 +412,7 @@ class ChunkedFiles:
 
     def spare_bytes(self) -> int:
         """Returns the free space beyond what a master's log, or a host's tasks, need. It may be negative."""
-        disk = shutil.disk_usage(self._directory)
-        return disk.free + sum(self._freeing.values()) - min(disk.total // 50, _RESERVE_BYTES)
+        return shutil.disk_usage(self._directory).free + sum(self._freeing.values()) - self.reserve_bytes
 
 
 def _interrupted(digest: str) -> BadBlob:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from depalma.model.digests import BadBlob
 
-__all__ = ["BadBlob", "NoMajority", "NoRoom", "UnknownBlob", "Unreachable", "error_of"]
+__all__ = ["BadBlob", "NoMajority", "NoRoom", "OverQuota", "StoreFull", "UnknownBlob", "Unreachable", "error_of"]
 
 
 class UnknownBlob(Exception):
@@ -18,7 +18,7 @@ class UnknownBlob(Exception):
 
 
 class NoMajority(Exception):
-    """Too few masters could store the blob; those that did keep it, so trying again is cheap."""
+    """Too few masters could store the blob; trying again is cheap, because those that could still have it."""
 
 
 class NoRoom(BadBlob):
@@ -26,6 +26,22 @@ class NoRoom(BadBlob):
 
     def __init__(self, message: str) -> None:
         super().__init__(message, code="too_large")
+
+
+class StoreFull(NoRoom):
+    """The blob would fit into the cluster if other data were removed.
+
+    Users get the code of `NoRoom`. Agents get another one, on which those of every release try again.
+    """
+
+    CODE_FOR_AGENTS = "no_room"
+
+
+class OverQuota(BadBlob):
+    """A user, a tag or a group may not store more."""
+
+    def __init__(self, message: str) -> None:
+        super().__init__(message, code="over_quota")
 
 
 class Unreachable(BadBlob):
@@ -39,6 +55,8 @@ def error_of(code: str, message: str) -> UnknownBlob | BadBlob:
     """Returns the exception for an error that another machine has reported."""
     if code == UnknownBlob.code:
         return UnknownBlob("", message)
+    if code == StoreFull.CODE_FOR_AGENTS:
+        return StoreFull(message)
     if code in ("too_large", "disk_full"):
         return NoRoom(message)
     return BadBlob(message, code=code)

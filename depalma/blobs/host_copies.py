@@ -1,4 +1,4 @@
-"""Keeps blobs that are beyond the masters' budget on `copies` hosts, and deletes blobs on hosts. Run by the leader."""
+"""Makes blobs that the masters cannot take durable on `copies` hosts, and deletes blobs on hosts. Run by the leader."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ import logging
 from collections.abc import Awaitable, Callable, Collection
 from functools import partial
 
-from depalma.blobs.errors import BadBlob, NoRoom, UnknownBlob
+from depalma.blobs.errors import BadBlob, NoRoom, StoreFull, UnknownBlob
 from depalma.blobs.host_links import HostLink, HostLinks
 from depalma.blobs.shared_tasks import SharedTasks
-from depalma.model.blob_protocol import Drop, Keep, Release
+from depalma.model.blob_protocol import Drop, Keep, Release, RemoveLeftFiles
 from depalma.model.features import Capability
 from depalma.state.hosts import Host
 
@@ -22,34 +22,39 @@ _DROP_S = 5.0
 
 
 def _is_on_loopback(host: Host) -> bool:
-    """An agent that has not connected yet is taken to be like the others."""
+    """Returns whether an agent connects over loopback. One that has never connected is assumed to."""
     return host.facts is None or host.facts.address.startswith("127.") or host.facts.address in ("::1", "localhost")
 
 
 class HostCopies:
-    """Makes, repairs and deletes copies during one term of leadership."""
+    """Makes, repairs and deletes copies during one term of leadership.
 
-    def __init__(self, links: HostLinks, wanted: int) -> None:
+    `master_limit_bytes` is the size of the largest blob that the masters would take if they were empty.
+    """
+
+    def __init__(self, links: HostLinks, wanted: int, master_limit_bytes: int = 0) -> None:
+        self._master_limit_bytes = master_limit_bytes
+        self._budgets: dict[str, int] = {}  #: by host, also of those that have disconnected since
         self._links = links
         self.wanted = wanted
         self.required: Collection[str] = ()  #: the referenced blobs whose durability rests on hosts
         self.problems: dict[str, str] = {}  #: by digest, why the last repair failed
-        self._keeping = SharedTasks()
+        self._ensuring = SharedTasks()
         self._repairs = SharedTasks()
         self._repair_turn = asyncio.Semaphore(_REPAIRS_AT_ONCE)
         self._unreferenced_since: dict[str, float] = {}
 
-    def keepers(self, digest: str) -> list[HostLink]:
+    def durable_holders(self, digest: str) -> list[HostLink]:
         """Returns the connected hosts that have a durable copy."""
-        return [link for link in self._links.holders(digest) if link.keeps(digest)]
+        return [link for link in self._links.holders(digest) if link.is_durable(digest)]
 
     def count(self, digest: str, without: str = "") -> int:
         """Returns how many machines have a durable copy, without one host and those that are being drained."""
-        hosts = (link.host for link in self.keepers(digest) if link.host != without)
+        hosts = (link.host for link in self.durable_holders(digest) if link.host != without)
         return len({self._machine(host) for host in hosts if self._stays(host)})
 
     def _machine(self, name: str) -> str:
-        """Returns what is equal for agents that would be lost together."""
+        """Returns a name for the machine of a host. Copies on one machine would be lost together."""
         hosts = self._links.state().hosts
         if name not in hosts or all(map(_is_on_loopback, hosts.values())):
             return name  # in a local cluster each agent plays a machine
@@ -60,8 +65,8 @@ class HostCopies:
         link = self._links.of(host)
         if link is None:
             return []
-        kept = (digest for digest in link.blobs if link.keeps(digest) and digest not in self._unreferenced_since)
-        return [digest for digest in kept if self.count(digest, without=host) < self.wanted]
+        durable = (digest for digest in filter(link.is_durable, link.blobs) if digest not in self._unreferenced_since)
+        return [digest for digest in durable if self.count(digest, without=host) < self.wanted]
 
     def drain_obstacle(self, host: str) -> str:
         """Returns why a host cannot be switched off yet; empty if no blob depends on it."""
@@ -80,26 +85,53 @@ class HostCopies:
         return host is not None and host.drain is None and not host.removing
 
     def candidates(self, digest: str, size_bytes: int, failed: Collection[str] = ()) -> list[HostLink]:
-        """Returns the hosts that could keep a blob, one for each machine, the best first."""
+        """Returns the hosts that could hold a durable copy, one for each machine, the best first."""
         hosts = self._links.state().hosts
 
         def rank(link: HostLink) -> tuple[bool, bool, bool, int]:
             is_owner_there = hosts[link.host].presence is not None
-            return not link.keeps(digest), digest not in link.blobs, is_owner_there, -link.room_bytes
+            return not link.is_durable(digest), digest not in link.blobs, is_owner_there, -link.room_bytes
 
         staying = (link for link in self._links.connected() if self._stays(link.host) and link.host not in failed)
         by_machine: dict[str, HostLink] = {}
         for link in sorted(staying, key=rank):
-            if link.keeps(digest) or link.room_bytes >= size_bytes:
+            if link.is_durable(digest) or link.room_bytes >= size_bytes:
                 by_machine.setdefault(self._machine(link.host), link)
         return list(by_machine.values())
 
+    def _machine_budgets(self) -> list[int] | None:
+        """Returns the budget of each machine, the largest first; None while no host has reported one.
+
+        A host that has not reported its budget is assumed to have the average one.
+        """
+        hosts = self._links.state().hosts
+        self._budgets.update((link.host, link.budget_bytes) for link in self._links.connected() if link.budget_bytes)
+        if not self._budgets:
+            return None
+        average_bytes = sum(self._budgets.values()) // len(self._budgets)
+        by_machine = {self._machine(name): self._budgets.get(name, average_bytes) for name in hosts}
+        return sorted(by_machine.values(), reverse=True)
+
+    def capacity_bytes(self) -> int | None:
+        """Returns how much data all hosts together can hold with `wanted` copies each; None if that is not known."""
+        budgets = self._machine_budgets()
+        if budgets is None:
+            return None if len(self._links.state().hosts) >= self.wanted else 0
+        # However large the largest machines are, each holds only one copy, and the other copies must fit on the rest.
+        return min(sum(budgets[largest:]) // (self.wanted - largest) for largest in range(self.wanted))
+
+    def _fits_if_empty(self, size_bytes: int) -> bool:
+        large_enough = [budget_bytes for budget_bytes in self._machine_budgets() or () if budget_bytes >= size_bytes]
+        return size_bytes <= self._master_limit_bytes or len(large_enough) >= self.wanted
+
     def shortage(self, size_bytes: int, found: int, errors: Collection[Exception] = ()) -> BadBlob:
-        """Returns the error for a blob that only `found` hosts can keep: NoRoom, unless waiting may help."""
-        message = (
-            f"{size_bytes:,} bytes are too much for the masters (max_blob_bytes, master_data_bytes), and only {found} "
-            f"of the {self.wanted} hosts that must keep them instead (copies, host_data_bytes) can"
-        )
+        """Returns the error for a blob that only `found` hosts can hold: NoRoom, unless absent hosts may help."""
+        if size_bytes <= self._master_limit_bytes:
+            message = f"the masters have no room for {size_bytes:,} bytes (master_data_bytes, or their disks)"
+        else:
+            message = f"{size_bytes:,} bytes are too much for the masters (max_blob_bytes, master_data_bytes)"
+        message += f", and only {found} of the {self.wanted} hosts that must hold them instead"
+        message += " (copies, host_data_bytes) can"
         message += "".join(f"; {error}" for error in list(errors)[:3])
         hosts = self._links.state().hosts
         absent = [name for name in hosts if not (self._links.of(name) and self._stays(name))]
@@ -108,6 +140,8 @@ class HostCopies:
             message += "; hosts on one machine count as one"
         failed_for_now = [error for error in errors if not isinstance(error, NoRoom)]
         if min(len(machines), found + len(absent) + len(failed_for_now)) < self.wanted:
+            if self._fits_if_empty(size_bytes):
+                return StoreFull(f"the store is full: {message}; to see what fills it: depalmactl usage --users")
             return NoRoom(message)
         if absent:
             message += f"; not connected or drained: {', '.join(absent[:5])}"
@@ -117,13 +151,13 @@ class HostCopies:
 
     async def ensure(self, digest: str, size_bytes: int) -> None:
         """Returns when enough hosts have confirmed a durable copy, and renews its grace period. Errors: BadBlob."""
-        await self._keeping.run(digest, lambda: self._ensure(digest, size_bytes))
+        await self._ensuring.run(digest, lambda: self._ensure(digest, size_bytes))
 
     async def _ensure(self, digest: str, size_bytes: int) -> None:
         confirmed: list[HostLink] = []
         errors: dict[str, Exception] = {}
 
-        async def keep_on(link: HostLink) -> None:
+        async def copy_to(link: HostLink) -> None:
             try:
                 self._links.locations.allow(link.host, digest)
                 await link.call(Keep(digest, size_bytes))
@@ -133,18 +167,18 @@ class HostCopies:
 
         if len(self.candidates(digest, size_bytes)) < self.wanted:
             await self._links.wait_for_hosts()
-        # Hosts that are known to keep it are asked too: an order to drop it may be on its way to them.
+        # Hosts that are known to be holders are asked too: an order to drop the blob may be on its way to them.
         while len(confirmed) < self.wanted:
             covered = {self._machine(link.host) for link in confirmed}
             candidates = self.candidates(digest, size_bytes, failed=errors)
             untried = [link for link in candidates if self._machine(link.host) not in covered]
             if not untried:
                 raise self.shortage(size_bytes, len(confirmed), errors.values())
-            await asyncio.gather(*map(keep_on, untried[: self.wanted - len(confirmed)]))
+            await asyncio.gather(*map(copy_to, untried[: self.wanted - len(confirmed)]))
             # One of them may have died while another was still copying.
             confirmed[:] = [link for link in confirmed if link.is_open]
         self._unreferenced_since.pop(digest, None)
-        for link in self.keepers(digest):
+        for link in self.durable_holders(digest):
             if link not in confirmed:
                 with contextlib.suppress(BadBlob):
                     await link.call(Release(digest), _DROP_S)
@@ -152,7 +186,9 @@ class HostCopies:
     def repair(self, digests: Collection[str]) -> None:
         """Starts to bring these blobs to the wanted number of copies."""
         self.required = digests
-        uneven = [digest for digest in digests if not self.count(digest) == len(self.keepers(digest)) == self.wanted]
+        uneven = [
+            digest for digest in digests if not self.count(digest) == len(self.durable_holders(digest)) == self.wanted
+        ]
         self.problems = {digest: self.problems[digest] for digest in uneven if digest in self.problems}
         for digest in sorted(uneven, key=lambda digest: (self.count(digest), digest)):
             self._repairs.start(digest, partial(self._repair, digest))
@@ -184,16 +220,31 @@ class HostCopies:
         if not expired:
             return
         expired.difference_update(await scan_all())  # deleting does not rely on the incremental scan alone
+        await self.drop(expired, since.__contains__)
+
+    async def drop(self, unreferenced: set[str], is_still_unused: Callable[[str], bool]) -> None:
+        """Deletes blobs from all connected hosts."""
 
         async def drop_from(link: HostLink) -> None:
-            # Decided in the same step in which the order is sent, so that it cannot pass a later `Keep`.
-            unused = [digest for digest in expired & link.blobs.keys() if digest in since]
-            digests = sorted(digest for digest in unused if digest not in self._keeping)
+            # This is decided in the same step in which the order is sent, so the order cannot pass a later `Keep`.
+            unused = filter(is_still_unused, unreferenced & link.blobs.keys())
+            digests = sorted(digest for digest in unused if digest not in self._ensuring)
             if digests:
                 with contextlib.suppress(BadBlob):
                     await link.call(Drop(digests), _DROP_S)
 
         await asyncio.gather(*map(drop_from, self._links.connected()))
+
+    async def remove_left_files(self, jobs: set[int]) -> None:
+        """Has each connected host delete the files that these jobs have left, unless it has done so already."""
+
+        async def remove_from(link: HostLink) -> None:
+            if (new := jobs - link.cleaned_jobs) and self._links.understands(link, Capability.JOB_REMOVAL):
+                with contextlib.suppress(BadBlob):
+                    await link.call(RemoveLeftFiles(sorted(new)), _DROP_S)
+                    link.cleaned_jobs = jobs
+
+        await asyncio.gather(*map(remove_from, self._links.connected()))
 
     def restart_grace_periods(self) -> None:
         """Forgets since when blobs have been unreferenced."""

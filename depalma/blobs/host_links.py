@@ -29,7 +29,8 @@ class HostLink:
     def __init__(self, host: str, send: Callable[[Call], Awaitable[None]], disconnect: Callable[[], None]) -> None:
         self.host = host
         self.blobs: dict[str, Holding] = {}
-        self.room_bytes = 0
+        self.room_bytes = self.budget_bytes = 0
+        self.cleaned_jobs: set[int] = set()  #: the removed jobs whose left files the host has deleted
         self.is_open = True
         self.last_served = 0  #: grows with each fetch that it is named for, so that hosts take turns
         self._send = send
@@ -70,7 +71,7 @@ class HostLink:
         for number in self._waiting:
             self.answer(number, None)
 
-    def keeps(self, digest: str) -> bool:
+    def is_durable(self, digest: str) -> bool:
         """Returns whether the host has a durable copy of a blob."""
         return digest in self.blobs and self.blobs[digest].is_kept
 
@@ -114,7 +115,7 @@ class HostLinks:
             self._remove(link.host)
             self._links[link.host] = link
             self._connected.set()
-        link.room_bytes = message.room_bytes
+        link.room_bytes, link.budget_bytes = message.room_bytes, message.budget_bytes
         for digest, holding in message.blobs.items():
             self._note(link, digest, holding)
 
@@ -165,6 +166,11 @@ class HostLinks:
         link = self._links.get(host)
         return link if link is not None and link.is_open and host in self.state().hosts else None
 
+    def understands(self, link: HostLink, capability: int) -> bool:
+        """Returns whether the agent behind a link is new enough for an order."""
+        host = self.state().hosts.get(link.host)
+        return host is not None and host.feature_level >= capability
+
     def connected(self) -> list[HostLink]:
         """Returns the links of all connected hosts."""
         return list(filter(None, map(self.of, self._links)))
@@ -191,6 +197,12 @@ class HostLinks:
                 if link is None or not digest or digest in link.blobs:
                     found.append(name)
         return found
+
+    def absent(self, digest: str) -> list[str]:
+        """Returns the hosts that are not connected and may have a blob, including those that are lost or down."""
+        gone = (host for host in self.state().hosts.values() if host.state in ("lost", "down") and host.facts)
+        names = [host.name for host in gone if host.feature_level >= Capability.COPIES_ON_HOSTS]
+        return sorted(names + self.awaited(digest))
 
     async def wait_for_hosts(self, digest: str = "") -> None:
         """Gives the `awaited` hosts a moment to connect, as they do after an election."""

@@ -10,6 +10,8 @@ from typing import TYPE_CHECKING, Final
 
 from depalma.blobs.attached import NeededPayload, payloads_of_job, payloads_of_spec, transient_results
 from depalma.blobs.errors import BadBlob, UnknownBlob
+from depalma.model import JobSpec
+from depalma.model.digests import is_chunked
 from depalma.state.cluster_state import ClusterState
 from depalma.state.jobs import Job
 from depalma.state.snapshot.new_cluster import blobs_of_code, blobs_of_job, blobs_of_spec
@@ -19,7 +21,7 @@ if TYPE_CHECKING:
 
 #: Tasks that are scanned before other work of the event loop gets a turn.
 _AT_ONCE = 1_000
-#: Forgotten jobs that wait for a scan. A follower that is behind makes none.
+#: At most so many forgotten jobs wait for the next scan, which a follower that is behind does not make.
 _MOST_FORGOTTEN = 5_000
 #: The user and the submitter of something that refers to a blob.
 Owner = tuple[str, str] | None
@@ -38,11 +40,14 @@ class ReferencedBlobs:
         self._blobs = blobs
         self._state = state
         self._changed: set[int] = set()
-        self._by_job: dict[int, set[str]] = {}  #: only jobs that reference any
-        self._transient: dict[int, set[str]] = {}  #: those of them that may be lost
+        self._by_job: dict[int, set[str]] = {}  #: only jobs that reference a blob are in here
+        self._transient: dict[int, set[str]] = {}  #: by job, the results that only their hosts have
+        self._printed: dict[int, set[str]] = {}  #: by job, the ends of what its tasks have printed
+        #: Blobs that get no grace period once nothing refers to them: checkpoints, data sets, those of removed jobs.
+        self.short_lived: set[str] = set()
         self._scanning = asyncio.Lock()
         self._unread: dict[int, set[str]] = {}  #: by job, blobs that may name attachments and are not here yet
-        #: since the last scan, which may not have seen their results
+        #: The jobs that the state has dropped since the last scan, which may not have seen their results.
         self._forgotten: deque[Job] = deque(maxlen=_MOST_FORGOTTEN)
         self._owners: dict[str, tuple[Owner, ...]] = {}
 
@@ -54,13 +59,13 @@ class ReferencedBlobs:
     def owners(self, digest: str) -> tuple[Owner, ...]:
         """Returns those whose jobs, schedules or data sets have been seen to refer to a blob.
 
-        They stay as long as the blob, so that a download outlives its job, checkpoint or version of a data set.
+        They are remembered as long as the blob exists, so that a download may go on after its reference is gone.
         """
         return self._owners.get(digest, ())
 
     def note_owner(self, digests: Iterable[str], owner: Owner) -> None:
-        """Adds to `owners`."""
-        alone = (owner,)  # shared, as a job may have a million results
+        """Records that something of this owner refers to the blobs."""
+        alone = (owner,)  # All blobs share this tuple, as a job may have a million results.
         for digest in digests:
             known = self._owners.setdefault(digest, alone)
             if owner not in known:
@@ -72,18 +77,36 @@ class ReferencedBlobs:
         await self._outside_jobs()
 
     def forget_owners(self, existing: set[str]) -> None:
-        """Forgets the owners of all other blobs. `existing` must include what `scan` has just returned."""
+        """Forgets the blobs that are gone. `existing` must include what `scan` has just returned."""
         for digest in self._owners.keys() - existing:
             del self._owners[digest]
+        self.short_lived &= existing
 
     async def scan(self) -> set[str]:
         """Returns all referenced blobs. References added during the scan may be missing: those blobs were just used."""
         await self.refresh()
         jobs = self._state().jobs
         for gone in [job for job in self._by_job if job not in jobs]:
-            del self._by_job[gone]
-            self._transient.pop(gone, None)
+            self._forget_job(gone)
         return (await self._outside_jobs()).union(*self._by_job.values())
+
+    def _forget_job(self, job: int) -> None:
+        for by_job in (self._by_job, self._transient, self._printed):
+            by_job.pop(job, None)
+
+    async def released(self) -> set[str]:
+        """Returns the short-lived blobs that nothing refers to."""
+        await self.refresh_owners()
+        if not self.short_lived:
+            return set()
+        candidates = set(self.short_lived)
+        return candidates - await self.scan()
+
+    def charged_by_job(self) -> Iterator[tuple[Job, set[str]]]:
+        """Yields each job with those of its blobs that count towards quotas. The state may change between two jobs."""
+        for number, digests in list(self._by_job.items()):
+            if job := self._state().jobs.get(number):
+                yield job, digests.difference(self._transient.get(number, ()), self._printed.get(number, ()))
 
     def durable(self, referenced: set[str]) -> set[str]:
         """Returns the result of `scan` without the blobs that only jobs with `durable=False` have made."""
@@ -109,7 +132,7 @@ class ReferencedBlobs:
             changed, self._changed = self._changed, set()
             try:
                 await self._scan_jobs(changed)
-            except asyncio.CancelledError:  # with the request that has asked for it
+            except asyncio.CancelledError:  # The request that wanted this scan has ended.
                 self._changed |= changed
                 raise
             while self._forgotten:
@@ -146,7 +169,7 @@ class ReferencedBlobs:
         return found
 
     async def _add_attachments(self, payloads: Iterable[NeededPayload], found: set[str]) -> set[str]:
-        """Returns the payloads that are not here to be read; they are referenced themselves, and so will be fetched."""
+        """Adds the attachments of payloads to `found`. Returns the payloads that this master has yet to fetch."""
         unread = set()
         for place, needed in enumerate(payloads, 1):
             payload = needed.payload
@@ -169,9 +192,16 @@ class ReferencedBlobs:
         if found:
             self.note_owner(found.difference(self.of_job(job.id)), owner_of(job))
             self._by_job[job.id] = found
+            if job.resumption is not None:
+                self.short_lived.update(filter(is_chunked, job.resumption.blobs()))
         else:
-            self._by_job.pop(job.id, None)
-            self._transient.pop(job.id, None)
+            self._forget_job(job.id)
+
+    async def of_spec(self, spec: JobSpec) -> set[str]:
+        """Returns the blobs that a job with this specification would need."""
+        digests = set(filter(None, blobs_of_spec(spec)))
+        await self._add_attachments(payloads_of_spec(spec), digests)
+        return digests
 
     async def _outside_jobs(self) -> set[str]:
         state = self._state()
@@ -180,16 +210,16 @@ class ReferencedBlobs:
         for data_set in state.data_sets.values():
             self.note_owner([data_set.tree.digest], (data_set.user, "") if data_set.user else EVERYBODY)
             found.add(data_set.tree.digest)
+            self.short_lived.add(data_set.tree.digest)
         for schedule in list(state.schedules.values()):
-            digests = set(filter(None, blobs_of_spec(schedule.spec)))
-            await self._add_attachments(payloads_of_spec(schedule.spec), digests)
+            digests = await self.of_spec(schedule.spec)
             self.note_owner(digests, (schedule.spec.user, schedule.submitted_by))
             found |= digests
         return found
 
 
 def owner_of(job: Job) -> Owner:
-    """Returns whose a job is."""
+    """Returns the user and the submitter of a job."""
     return job.spec.user, job.submitted_by
 
 

@@ -24,10 +24,13 @@ import aiohttp
 import msgspec
 
 from depalma import items
+from depalma.blobs.admission import Admission
 from depalma.blobs.chunked_files import budget_of
 from depalma.blobs.errors import BadBlob, NoMajority, NoRoom, UnknownBlob, Unreachable
+from depalma.blobs.freeing import Freeing
 from depalma.blobs.host_copies import HostCopies
 from depalma.blobs.host_links import HostLinks
+from depalma.blobs.ledger import Ledger
 from depalma.blobs.plain_names import PlainNames
 from depalma.blobs.pulling import HttpBlobs, Source, pull
 from depalma.blobs.readers import Readers
@@ -101,6 +104,9 @@ class BlobService:
         self.readers = Readers(self)
         self.plain_names = PlainNames(self)
         self.uploads = Uploads(self)
+        self.freeing = Freeing(self)
+        self.ledger = Ledger(self)
+        self.admission = Admission(self)
         self.leads = False
         self.hosts = HostLinks(state, DataLocations())  #: only a leader has any
         self.copies = HostCopies(self.hosts, copies)
@@ -149,7 +155,8 @@ class BlobService:
         self.leads = leads
         self.hosts.close()
         self.hosts = HostLinks(self.state, locations)
-        self.copies = HostCopies(self.hosts, self.copies.wanted)
+        self.copies = HostCopies(self.hosts, self.copies.wanted, min(self.limit_bytes, self.budget_bytes))
+        self._holders.clear()  # The former leader may have had them delete a blob before the end of its grace period.
 
     def set_token(self, token: str) -> None:
         """Uses another `master_token` from now on."""
@@ -259,7 +266,8 @@ class BlobService:
         return self.store.size(digest) or 0
 
     async def _ensure_chunked(self, digest: str) -> int:
-        if not self.copies.keepers(digest):
+        self.freeing.note_reliance(digest)
+        if not self.copies.durable_holders(digest):
             try:
                 await self._ensure(digest, ask_first=True)
                 return self.store.size(digest) or 0
@@ -432,7 +440,7 @@ class BlobService:
         sources = {source: self._peer_blobs(source)} if source in self._peers else await self.sources(digest)
 
         async def begin(manifest: Manifest) -> list[int]:
-            if manifest.size_bytes > self.limit_bytes and self.copies.keepers(digest):
+            if manifest.size_bytes > self.limit_bytes and self.copies.durable_holders(digest):
                 raise NoRoom(f"its {manifest.size_bytes:,} bytes are too much for a master to open (max_blob_bytes)")
             return await self.store.chunked.begin(manifest)
 
@@ -468,6 +476,7 @@ class BlobService:
     async def stream(self, manifest: Manifest, begin: int, end: int) -> AsyncIterator[Bytes]:
         """Yields a range of a chunked blob from wherever it is, verified. Errors: UnknownBlob, BadBlob."""
         for numbers in manifest.batches(manifest.covering(begin, end)):
+            self.freeing.note_read(manifest.digest)
             data = await self.read_chunked(manifest.digest, methodcaller("read", manifest.digest, numbers))
             await asyncio.to_thread(manifest.verified, numbers, data)
             offset = manifest[numbers[0]].offset

@@ -7,8 +7,10 @@ power failure is complete. Disk access and hashing run on a small pool of thread
 from __future__ import annotations
 
 import asyncio
+import errno
 import hashlib
 import os
+import shutil
 import threading
 from collections.abc import AsyncIterable, AsyncIterator, Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -23,7 +25,10 @@ from depalma.model.manifests import Bytes
 __all__ = ["BadBlob", "BlobStore", "blob_path", "is_digest"]
 
 CHUNK_BYTES = 1024 * 1024
-#: The disk is seldom further behind than this.
+#: Chunked blobs leave a twentieth of the disk free, but at most this much. Plain blobs may use half of that, so small
+#: jobs go on when large data has filled the disk. The other half is for the log and its snapshots alone.
+_RESERVE_BYTES, _RESERVE_PART = 4 * 1024**3, 20
+#: Pages that were written this far before the end of a file have usually reached the disk, and can leave the cache.
 _UNWRITTEN_BYTES = 16 * CHUNK_BYTES
 _CHUNKED = "chunked"
 _P = ParamSpec("_P")
@@ -44,9 +49,10 @@ class BlobStore:
         self.directory = directory
         self._temporary = directory / "tmp"
         self._finishing: set[str] = set()  #: digests whose file is being renamed, and may not be durable yet
-        self._directories: set[Path] = set()  #: those that durably exist
+        self._directories: set[Path] = set()  #: the subdirectories whose names are synced to disk
         self._number = 0
         self.chunked = ChunkedFiles(directory / _CHUNKED, synced=True)
+        self.chunked.reserve_bytes = min(shutil.disk_usage(directory).total // _RESERVE_PART, _RESERVE_BYTES)
         self._prepare()
         self._executor = ThreadPoolExecutor(4, thread_name_prefix="blobs")
 
@@ -110,8 +116,10 @@ class BlobStore:
                 chunks.append(chunk)
                 waiting += len(chunk)
                 if waiting >= CHUNK_BYTES:
+                    self._check_reserve(waiting)
                     await self._run(writer.write, chunks)
                     chunks, waiting = [], 0
+            self._check_reserve(waiting)
             self._finishing.add(digest)
             await self._run(self._finish, writer, chunks, digest, target)
         except BaseException:
@@ -119,6 +127,10 @@ class BlobStore:
             raise
         finally:
             self._finishing.discard(digest)
+
+    def _check_reserve(self, size_bytes: int) -> None:
+        if size_bytes > self.chunked.spare_bytes() + self.chunked.reserve_bytes // 2:
+            raise OSError(errno.ENOSPC, "the rest of the disk is reserved for the log", str(self.directory))
 
     def _finish(self, writer: _Writer, chunks: list[Bytes], digest: str, target: Path) -> None:
         if target.parent not in self._directories:
@@ -171,7 +183,7 @@ class BlobStore:
 
 
 class _Writer:
-    """A file that is being written, on the pool's threads. The lock: `abort` may be called during a write."""
+    """A file that the pool's threads write. It has a lock because `abort` may be called during a write."""
 
     def __init__(self, path: Path, spare: bool) -> None:
         self._path = path

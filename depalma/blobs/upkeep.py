@@ -1,9 +1,11 @@
 """Garbage collection of blobs, and fetching those that are missing: a background task of every master.
 
-Blobs are deleted only here, and only if for a whole grace period this master has seen no reference to them and nobody
-has used them (`BlobService.used_s`), and if its state is as new as the leader's. That is safe because a new reference
-first renews the grace period of every copy that it relies on, and then takes only a small part of it. The grace period
+A blob is deleted here only if, for a whole grace period, this master has seen no reference to it and nobody has used it
+(`BlobService.used_s`), and if this master's state is as new as the leader's. That is safe because a new reference first
+renews the grace period of every copy that it relies on, and is then committed in a small part of that time. The period
 is measured on this process's monotonic clock, so neither a restart nor a wrong clock shortens it.
+
+blobs/freeing.py deletes superseded checkpoints and removed data sooner.
 """
 
 from __future__ import annotations
@@ -49,7 +51,7 @@ class BlobUpkeep:
         self._outage_s = 0.0
         self._scan_s = 0.0
         self._unreferenced: dict[str, float] = {}  #: digest → since when nothing has referenced it
-        self._known_missing: set[str] = set()  #: referenced, and no peer has them; logged once
+        self._known_missing: set[str] = set()  #: referenced blobs that no peer has, so that each is logged once
 
     async def run(self) -> None:
         """Repeats rounds until cancelled."""
@@ -75,7 +77,10 @@ class BlobUpkeep:
         here = set(await self._blobs.store.digests())
         referenced = await self.referenced.scan()
         self.referenced.forget_owners(referenced.union(here, self._blobs.hosts.digests()))
+        if self._blobs.leads:
+            await self._blobs.ledger.refresh_if_cheap()
         self._scan_s = time.monotonic() - scan_begin_s
+        self._blobs.freeing.free_soon()  # A reader that was in the way may have finished.
         grace_s = self._grace_s + self._longest_outage_s() + self._blobs.uploads.longest_s()
         deleted = await self._collect(here - referenced, begin_s, grace_s)
         self._blobs.uploads.expire()
@@ -98,9 +103,9 @@ class BlobUpkeep:
 
     async def _tend_hosts(self, referenced: set[str], on_no_master: set[str], grace_s: float) -> None:
         copies = self._blobs.copies
-        # A blob that a minority of masters has is kept on hosts too if the disks of the others were full.
-        kept = {digest for digest in referenced.intersection(self._blobs.hosts.digests()) if copies.keepers(digest)}
-        copies.repair(on_no_master | kept)
+        # A blob that a minority of masters has is durable on hosts if the disks of the other masters were full.
+        on_hosts = filter(copies.durable_holders, referenced.intersection(self._blobs.hosts.digests()))
+        copies.repair(on_no_master.union(on_hosts))
         await copies.collect(referenced, grace_s, self.referenced.scan_all)
 
     async def _fetch(self, missing: set[str]) -> int:

@@ -29,6 +29,7 @@ class Sender(NamedTuple):
     user: str  #: empty for all who may read every blob
     readable: frozenset[str] | None  #: the blobs that this user may read; None = all
     host: str  #: of an agent
+    may_use_masters: bool = True  #: False if the user has had their share of the masters' budget
 
 
 @dataclass
@@ -64,7 +65,7 @@ class Uploads:
         try:
             host, resumed = None, self._files.has_any_of(digest)
             if not resumed:
-                self._check_budget(manifest)
+                self._check_budget(manifest, sender)
             missing = await self._files.begin(manifest, reusable)
             if missing:
                 copying = {peer: self._blobs.start_copy(digest, peer) for peer in self._first_peers(sender)}
@@ -94,13 +95,15 @@ class Uploads:
         peers = sorted(self._blobs.peers(), key=lambda peer: self._late_s.get(peer, 0.0))
         return peers[: (len(peers) + 1) // 2] if sender.host else peers
 
-    def _check_budget(self, manifest: Manifest) -> None:
+    def _check_budget(self, manifest: Manifest, sender: Sender) -> None:
         def fits() -> bool:
             used_bytes = sum(self._files.sizes.values()) + sum(self._files.part_sizes.values())
             return used_bytes + manifest.size_bytes <= self._blobs.budget_bytes
 
-        if manifest.size_bytes > self._blobs.limit_bytes or self._blobs.copies.keepers(manifest.digest):
+        if manifest.size_bytes > self._blobs.limit_bytes or self._blobs.copies.durable_holders(manifest.digest):
             raise NoRoom("it belongs on hosts")
+        if not sender.may_use_masters:
+            raise NoRoom("the user's share of the masters is used up")
         if not fits():
             self._files.remove_parts(RESUMABLE_IF_FULL_S)
         if not fits():

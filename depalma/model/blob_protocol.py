@@ -107,7 +107,23 @@ class Drop(_Message, frozen=True):
     digests: list[str]
 
 
-Order = Ping | Listen | Allow | Read | Begin | Write | Keep | Release | Drop
+class AskUse(_Message, frozen=True):
+    """The reply has, as `in_use`, those of these blobs that the host transfers, needs, or has yet to report."""
+
+    digests: list[str]
+
+
+class MeasureFiles(_Message, frozen=True):
+    """The reply has `files`."""
+
+
+class RemoveLeftFiles(_Message, frozen=True):
+    """Delete the files that the tasks of these jobs have left in their scratch directories."""
+
+    jobs: list[int]
+
+
+Order = Ping | Listen | Allow | Read | Begin | Write | Keep | Release | Drop | AskUse | MeasureFiles | RemoveLeftFiles
 
 
 class Call(_Message, frozen=True):
@@ -120,6 +136,13 @@ class Call(_Message, frozen=True):
 # ---------------------------------------------------------------- agent → leader
 
 
+class FileSizes(Struct, frozen=True):
+    """The disk space that users take on a host apart from blobs."""
+
+    left_bytes: dict[int, int] = {}  #: by job, the files that its tasks have left
+    home_bytes: dict[str, int] = {}  #: by user
+
+
 class Reply(_Message, frozen=True):
     """The outcome of an order."""
 
@@ -130,6 +153,8 @@ class Reply(_Message, frozen=True):
     missing: list[int] = []
     resumed: bool = False  #: the host had the blob, or a part of it, before
     peer: Peer | None = None
+    in_use: list[str] = []
+    files: FileSizes | None = None
 
 
 class Holding(Struct, frozen=True, array_like=True, gc=False):
@@ -144,4 +169,5 @@ class Holdings(_Message, frozen=True):
     """What has changed on the host; the first message of a connection names all blobs. None = it is gone."""
 
     blobs: dict[str, Holding | None]
-    room_bytes: int  #: how much more it could keep
+    room_bytes: int  #: for more durable copies
+    budget_bytes: int = 0  #: for all its blobs; 0 from agents before 0.5

@@ -55,6 +55,9 @@ class Capability:
     STREAMS = LEVEL_0_4  #: resumable streams into a task, for shells and ports
     TERMINALS = LEVEL_0_4
 
+    FREEING = LEVEL_0_5  #: masters and hosts say which blobs are in use, so that the others can be deleted at once
+    JOB_REMOVAL = LEVEL_0_5  #: `rm` frees the files, results and checkpoints of a job
+    STORAGE_QUOTAS = LEVEL_0_5  #: quotas limit stored bytes, and hosts report their budgets and the files of users
     CHECKPOINT_ORIGINS = LEVEL_0_5  #: the state notes which attempt has left a version at its exit
     HASH_WITHOUT_WORDING = LEVEL_0_5  #: the state's hash covers the code of a refusal, but not its message
     SETTLED_GPU_HIDING = LEVEL_0_5  #: all masters take the leader's default of `hide_gpus` when the level rises

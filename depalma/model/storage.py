@@ -2,15 +2,22 @@
 
 from __future__ import annotations
 
+from typing import Literal
+
 from msgspec import Struct
+
+from depalma.model.amounts import size_text
+
+#: The name of stored bytes in a quota.
+STORAGE = "storage_bytes"
 
 
 class HostedBlob(Struct, frozen=True, kw_only=True):
-    """Data that is too much for the masters, and is kept on hosts instead."""
+    """Data for which the masters have no room, and which is durable on hosts instead."""
 
     id: str  #: the beginning of its digest
     size_bytes: int | None  #: None while no connected host has it
-    hosts: tuple[str, ...]  #: the connected hosts that keep it
+    hosts: tuple[str, ...]  #: the connected hosts that have a durable copy
     missing_copies: int  #: copies on hosts that are being drained do not count
     jobs: tuple[int, ...] = ()  #: the first jobs that it belongs to
     data_sets: tuple[str, ...] = ()
@@ -21,9 +28,37 @@ class HostStorage(Struct, frozen=True, kw_only=True):
     """The blobs on a connected host."""
 
     name: str
-    kept_bytes: int  #: copies that the cluster relies on
+    kept_bytes: int  #: the durable copies, which the cluster relies on
     cached_bytes: int  #: what may be evicted
-    room_bytes: int  #: how much more it could keep
+    room_bytes: int  #: for more durable copies
+    budget_bytes: int = 0  #: 0 for an agent before 0.5
+
+
+class StoredItem(Struct, frozen=True, kw_only=True):
+    """Something that takes room in the store."""
+
+    kind: Literal["job", "data set", "schedule"]
+    id: str  #: the number of a job, or a name
+    size_bytes: int  #: includes what it shares with others
+    command: str  #: frees it
+    is_active: bool = False  #: a job that has to end before it can be removed
+
+    def described(self) -> str:
+        """Returns a line for a list."""
+        when = "once it has ended, " if self.is_active else ""
+        return f"{self.kind} {self.id} takes {size_text(self.size_bytes)}; {when}free it with: {self.command}"
+
+
+class UserStorage(Struct, frozen=True, kw_only=True):
+    """What a user stores."""
+
+    user: str  #: empty for the data sets that were added with the shared token
+    stored_bytes: int  #: counts towards the quota; each blob once, however many copies it has
+    on_hosts_bytes: int  #: the part of that which only hosts have, and so no automatic backup
+    quota_bytes: int | None  #: None = no limit at present
+    left_bytes: int  #: the files that the user's tasks have left on the connected hosts
+    home_bytes: int  #: the user's home directories on the connected hosts
+    largest: tuple[StoredItem, ...]
 
 
 class StorageView(Struct, frozen=True, kw_only=True):
@@ -35,3 +70,6 @@ class StorageView(Struct, frozen=True, kw_only=True):
     blobs_on_hosts: int
     too_few_copies: tuple[HostedBlob, ...]  #: at most 100, the worst first
     hosts: tuple[HostStorage, ...]
+    master_room_bytes: int | None = None  #: left in the budget and on the leader's disk; None from masters before 0.5
+    only_on_hosts: tuple[HostedBlob, ...] = ()  #: the largest of the `blobs_on_hosts`
+    users: tuple[UserStorage, ...] = ()  #: who takes the most comes first

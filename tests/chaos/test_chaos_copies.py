@@ -87,7 +87,7 @@ async def test_a_host_gives_its_cache_up_when_the_owner_fills_the_disk(unseen: N
         mounts.tmpfs(tmp_path / "disk", MIB)
         cache = BlobCache(tmp_path / "disk", budget_bytes=2**40)
         kept, cached = [await store(cache.chunked, os.urandom(1000)) for _ in range(2)]
-        await cache.keep(kept)
+        await cache.make_durable(kept)
         cache.evict()
         assert cache.chunked.sizes.keys() == {kept, cached}
 

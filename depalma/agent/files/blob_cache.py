@@ -1,7 +1,7 @@
 """The blobs on this host, in `blobs/cache`, and the disk budget that they share with what is made from them.
 
-Most are a cache. Those with a file `DIGEST.kept` are among the `copies` that the cluster relies on, and are never
-evicted.
+Most are a cache. Those with a file `DIGEST.kept` are durable: they are among the `copies` that the cluster relies on,
+and are never evicted.
 """
 
 from __future__ import annotations
@@ -22,12 +22,13 @@ from typing import NamedTuple
 from depalma.agent.host.incarnations import boot_id
 from depalma.blobs.chunked_files import RESUMABLE_IF_FULL_S, ChunkedFiles, Reuse, budget_of, manifest_path
 from depalma.blobs.errors import NoRoom, UnknownBlob
+from depalma.blobs.read_leases import ReadLeases
 from depalma.files.durable import sync_to_disk
 from depalma.model.blob_protocol import Holding
 from depalma.model.digests import is_chunked, is_digest
 from depalma.model.manifests import Manifest
 
-#: Of plain blobs, which are so small that they would never reach the budget.
+#: Plain blobs are limited by their number, because they are too small to ever reach the budget.
 MOST_CACHED = 1_000
 #: The only copy of a result may exceed the budget for this long, or it would be gone before anybody could fetch it.
 _FRESH_S = 60.0
@@ -36,9 +37,9 @@ _OWNERS_BYTES = 5 * 1024**3
 
 
 class Derived(NamedTuple):
-    """A directory that was made from a blob, such as an unpacked data set."""
+    """A directory that shares the budget and can be made again, such as an unpacked data set."""
 
-    digest: str
+    digest: str  #: of the blob that it was made from, if there is one
     size_bytes: int
     used_at: float  #: seconds since the epoch
     remove: Callable[[], bool]  #: must be quick; returns False if the directory is in use
@@ -61,7 +62,7 @@ class _Entry:
 
 
 class BlobCache:
-    """Knows what is here, and evicts. `in_use` tells whether an attempt may still read a blob."""
+    """Knows which blobs are here, and evicts. `in_use` tells whether an attempt or its report still needs a blob."""
 
     def __init__(
         self,
@@ -74,8 +75,10 @@ class BlobCache:
         self.chunked = ChunkedFiles(self.directory, synced=False, on_change=self.note_file)
         self.derived: list[Callable[[], Iterable[Derived]]] = []
         self.has_news = asyncio.Event()  #: set when `changes` has something that other hosts may wait for
-        self.kept = {path.stem for path in self.directory.glob("*.kept")} & self.chunked.sizes.keys()
-        self._budget_bytes = budget_of(self.directory, budget_bytes)
+        self.durable = {path.stem for path in self.directory.glob("*.kept")} & self.chunked.sizes.keys()
+        self.budget_bytes = min(budget_of(self.directory, budget_bytes), shutil.disk_usage(self.directory).total)
+        self.home_bytes = 0  #: the files in users' homes that are no caches, and so cannot be evicted
+        self._reads = ReadLeases()
         self._owners_bytes = min(shutil.disk_usage(self.directory).total // 20, _OWNERS_BYTES)
         self._in_use = in_use
         self._on_evicted = on_evicted
@@ -115,6 +118,14 @@ class BlobCache:
             if cost is not None:
                 entry.cost = cost
 
+    def note_read(self, digest: str) -> None:
+        """Records that a client is reading a blob from this host."""
+        self._reads.renew(digest)
+
+    def is_in_use(self, digest: str) -> bool:
+        """Returns whether a transfer, a client, an attempt or a report needs a blob, which need not be here yet."""
+        return digest in self._pinned or digest in self._reads or self._in_use(digest)
+
     @contextlib.contextmanager
     def pinned(self, digest: str) -> Iterator[None]:
         """Protects a blob from being removed."""
@@ -135,7 +146,7 @@ class BlobCache:
 
         def holding(digest: str) -> Holding | None:
             if digest in self._entries:
-                return Holding(self._entries[digest].size_bytes, is_kept=digest in self.kept)
+                return Holding(self._entries[digest].size_bytes, is_kept=digest in self.durable)
             return Holding(derived[digest], is_readable=False) if digest in derived else None
 
         return {digest: holding(digest) for digest in digests}
@@ -143,7 +154,7 @@ class BlobCache:
     def _derived(self) -> list[Derived]:
         return [each for entries in self.derived for each in entries()]
 
-    # ------------------------------------------------------------ receiving and keeping
+    # ------------------------------------------------------------ receiving, and durable copies
 
     async def begin(
         self, manifest: Manifest, reusable: Collection[str] | None = None, reuse: Reuse | None = None
@@ -160,25 +171,27 @@ class BlobCache:
         return await self.chunked.begin(manifest, reusable, reuse)
 
     def room_bytes(self) -> int:
-        """Returns how much more this host could keep, if it evicted everything else."""
+        """Returns the room for more durable copies that this host would have if it evicted everything else."""
         on_disk_bytes = self.chunked.spare_bytes() - self._owners_bytes + self._evictable_bytes()
-        return min(self._budget_bytes - self._kept_bytes(), on_disk_bytes)
+        return min(self.budget_bytes - self._durable_bytes() - self.home_bytes, on_disk_bytes)
 
-    def _kept_bytes(self) -> int:
-        return sum(self._entries[digest].size_bytes for digest in self.kept)
+    def _durable_bytes(self) -> int:
+        return sum(self._entries[digest].size_bytes for digest in self.durable)
 
     def _evictable_bytes(self) -> int:
         parts_bytes = sum(self.chunked.part_sizes.values())
-        return self._total_bytes - self._kept_bytes() + parts_bytes + sum(each.size_bytes for each in self._derived())
+        return (
+            self._total_bytes - self._durable_bytes() + parts_bytes + sum(each.size_bytes for each in self._derived())
+        )
 
-    def check_room_to_keep(self, digest: str, size_bytes: int) -> None:
-        """Errors: NoRoom if keeping a blob would exceed the budget."""
-        if digest not in self.kept and self._kept_bytes() + size_bytes > self._budget_bytes:
-            raise NoRoom(f"{size_bytes:,} bytes do not fit into its budget of {self._budget_bytes:,} (host_data_bytes)")
+    def check_budget(self, digest: str, size_bytes: int) -> None:
+        """Errors: NoRoom if a durable copy of a blob would exceed the budget."""
+        if digest not in self.durable and self._durable_bytes() + self.home_bytes + size_bytes > self.budget_bytes:
+            raise NoRoom(f"{size_bytes:,} bytes do not fit into its budget of {self.budget_bytes:,} (host_data_bytes)")
 
-    async def keep(self, digest: str) -> None:
+    async def make_durable(self, digest: str) -> None:
         """Syncs a chunked blob to disk, and exempts it from eviction. Errors: NoRoom, UnknownBlob, OSError."""
-        if digest in self.kept:
+        if digest in self.durable:
             return
         path = self.chunked.path(digest)
 
@@ -193,17 +206,17 @@ class BlobCache:
         try:
             if digest not in self._entries:
                 raise UnknownBlob(digest, f"blob {digest} has turned out to be damaged")
-            self.check_room_to_keep(digest, self._entries[digest].size_bytes)  # others may have come meanwhile
+            self.check_budget(digest, self._entries[digest].size_bytes)  # Other copies may have come meanwhile.
         except (UnknownBlob, NoRoom):
             path.with_suffix(".kept").unlink(missing_ok=True)
             raise
-        self.kept.add(digest)
+        self.durable.add(digest)
         self._changed.add(digest)
 
     def release(self, digest: str) -> None:
-        """Makes a kept blob an ordinary part of the cache."""
-        if digest in self.kept:
-            self.kept.remove(digest)
+        """Makes a durable copy an ordinary part of the cache."""
+        if digest in self.durable:
+            self.durable.remove(digest)
             self._changed.add(digest)
             with contextlib.suppress(OSError):
                 self.chunked.path(digest).with_suffix(".kept").unlink()
@@ -211,7 +224,7 @@ class BlobCache:
     # ------------------------------------------------------------ removing
 
     def drop(self, digests: Iterable[str]) -> None:
-        """Removes blobs, also kept ones, and what was made from them, unless they are in use."""
+        """Removes blobs, also durable ones, and what was made from them, unless they are in use."""
         unwanted = set(digests)
         for digest in unwanted & self._entries.keys():
             self._remove(digest)
@@ -225,8 +238,11 @@ class BlobCache:
             with contextlib.suppress(OSError):
                 self._note_unknown_files()
         self._limit_plain_blobs()
+        self._reads.forget_expired()
         derived = self._derived()
-        excess_bytes = self._total_bytes + sum(each.size_bytes for each in derived) - self._budget_bytes
+        excess_bytes = (
+            self._total_bytes + self.home_bytes + sum(each.size_bytes for each in derived) - self.budget_bytes
+        )
         with contextlib.suppress(OSError):
             excess_bytes = max(excess_bytes, room_bytes + self._owners_bytes - self.chunked.spare_bytes())
         if excess_bytes <= 0 and not is_short():
@@ -234,7 +250,7 @@ class BlobCache:
         candidates = [(Cost.FETCH_AND_UNPACK, each) for each in derived]
         for digest, entry in self._entries.items():
             is_fresh_result = entry.cost is Cost.COMPUTE and time.time() - entry.used_at < _FRESH_S
-            if digest not in self.kept and not is_fresh_result:
+            if digest not in self.durable and not is_fresh_result:
                 remove = partial(self._remove, digest)
                 candidates.append((entry.cost, Derived(digest, entry.size_bytes, entry.used_at, remove)))
         for _, candidate in sorted(candidates, key=lambda pair: (pair[0], pair[1].used_at)):

@@ -12,6 +12,7 @@ import aiohttp
 import msgspec
 
 from depalma.agent.files.blob_transfer import BlobTransfer, BlobUnavailable
+from depalma.agent.files.user_files import UserFiles
 from depalma.blobs.chunked_files import RESUMABLE_S
 from depalma.blobs.errors import BadBlob, UnknownBlob, Unreachable
 from depalma.blobs.shared_tasks import SharedTasks
@@ -27,7 +28,7 @@ log = logging.getLogger(__name__)
 _REPORT_S = 10.0
 _FIRST_PAUSE_S, _LONGEST_PAUSE_S = 0.25, 4.0
 _FETCH_FOR_S = 10.0
-#: Kept blobs are read this often, so that damage is found while another copy is still sound.
+#: Durable copies are read this often, so that damage is found while another copy is still sound.
 _SCRUB_S = 7 * 86_400.0
 _decoder = msgspec.msgpack.Decoder(protocol.Call)
 
@@ -35,7 +36,15 @@ _decoder = msgspec.msgpack.Decoder(protocol.Call)
 class BlobLink:
     """Follows the agent's main connection from leader to leader."""
 
-    def __init__(self, host: str, blobs: BlobTransfer, http: aiohttp.ClientSession, trust: Trust | None) -> None:
+    def __init__(
+        self,
+        host: str,
+        blobs: BlobTransfer,
+        http: aiohttp.ClientSession,
+        trust: Trust | None,
+        user_files: UserFiles | None = None,
+    ) -> None:
+        self._user_files = user_files
         self._host = host
         self._blobs = blobs
         self._cache = blobs.cache
@@ -75,7 +84,7 @@ class BlobLink:
             is_due = time.monotonic() >= scrub_at
             if is_due:
                 scrub_at += _SCRUB_S
-            for digest in list(self._cache.kept):
+            for digest in list(self._cache.durable):
                 with contextlib.suppress(Unreachable):
                     await self._cache.chunked.is_sound(digest, read_again=is_due)
 
@@ -118,7 +127,9 @@ class BlobLink:
             await self._report(socket)
 
     async def _report(self, socket: aiohttp.ClientWebSocketResponse, *, everything: bool = False) -> None:
-        holdings = protocol.Holdings(self._cache.changes(everything=everything), self._cache.room_bytes())
+        holdings = protocol.Holdings(
+            self._cache.changes(everything=everything), self._cache.room_bytes(), self._cache.budget_bytes
+        )
         await socket.send_bytes(msgspec.msgpack.encode(holdings))
 
     async def _answer(self, socket: aiohttp.ClientWebSocketResponse, call: protocol.Call) -> None:
@@ -158,13 +169,19 @@ class BlobLink:
                 self._cache.release(order.digest)
             case protocol.Drop():
                 self._cache.drop(order.digests)
+            case protocol.AskUse():
+                return Reply(in_use=list(filter(self._cache.is_in_use, order.digests)))
+            case protocol.MeasureFiles() if self._user_files:
+                return Reply(files=await self._user_files.sizes())
+            case protocol.RemoveLeftFiles() if self._user_files:
+                await self._user_files.remove_left_files(order.jobs)
         return Reply()
 
     async def _keep(self, digest: str, size_bytes: int) -> None:
-        self._cache.check_room_to_keep(digest, size_bytes)
+        self._cache.check_budget(digest, size_bytes)
         with self._cache.pinned(digest):
             if self._cache.chunked.has_all_chunks(digest):
                 await self._cache.chunked.finish(digest)
             await self._blobs.have(digest, _FETCH_FOR_S)
-            await self._cache.keep(digest)
+            await self._cache.make_durable(digest)
         self._cache.evict()

@@ -21,7 +21,7 @@ from depalma.agent.files.blob_cache import BlobCache, Cost, Derived
 from depalma.agent.files.peers import Peers
 from depalma.agent.files.plain_blobs import BlobUnavailable, PlainBlobs
 from depalma.blobs.chunked_files import Reuse, read_manifest
-from depalma.blobs.errors import BadBlob, NoRoom, UnknownBlob, Unreachable
+from depalma.blobs.errors import BadBlob, NoRoom, StoreFull, UnknownBlob, Unreachable
 from depalma.blobs.pulling import REQUESTS_AT_ONCE, HttpBlobs, pull
 from depalma.blobs.shared_tasks import SharedTasks
 from depalma.files.chunking import manifest_of
@@ -31,7 +31,7 @@ from depalma.model.digests import is_chunked, is_digest
 from depalma.model.manifests import CHUNKED_FROM_BYTES, Manifest, chunk_hash
 from depalma.security.trust import Trust, verifying
 
-__all__ = ["BlobLost", "BlobTransfer", "BlobUnavailable"]
+__all__ = ["BlobLost", "BlobTransfer", "BlobUnavailable", "NoRoomYet"]
 
 log = logging.getLogger(__name__)
 
@@ -44,6 +44,10 @@ _UPLOADS_AT_ONCE, _FETCHES_AT_ONCE = 4, 8
 
 class BlobLost(BlobUnavailable):
     """No master and no live host has the blob."""
+
+
+class NoRoomYet(BlobUnavailable):
+    """The store is full, and will take the blob once other data has been removed."""
 
 
 class BlobTransfer:
@@ -140,7 +144,7 @@ class BlobTransfer:
             except UnknownBlob as error:
                 raise BlobLost(str(error)) from None
             except NoRoom as error:
-                raise BlobUnavailable(f"blob {digest[:12]} cannot be stored: {error}") from None
+                raise BlobUnavailable(f"blob {digest[:12]} cannot be stored: {error}") from error
             except (BadBlob, OSError) as error:
                 problem = str(error)
             if digest in self._files.sizes:
@@ -213,7 +217,7 @@ class BlobTransfer:
     async def upload(self, digest: str) -> None:
         """Makes a cached blob durable, however long that takes.
 
-        Errors: BlobUnavailable if it is gone or damaged, or if the cluster has no room for it.
+        Errors: BlobUnavailable if it is gone or damaged, or can never fit into the store; NoRoomYet.
         """
         pause_s = _FIRST_PAUSE_S
         with self.cache.pinned(digest):
@@ -243,6 +247,8 @@ class BlobTransfer:
                 missing = await _until_done(leader, "PUT", f"{digest}/manifest", manifest.encoded)
                 await self._send_chunks(leader, manifest, missing)
             await _until_done(leader, "POST", f"{digest}/commit", b"")
+        except StoreFull as error:
+            raise NoRoomYet(str(error)) from None
         except (NoRoom, UnknownBlob) as error:
             raise BlobUnavailable(str(error)) from None
         except BadBlob as error:

@@ -38,12 +38,15 @@ async def missing(api: Api, request: web.Request) -> web.StreamResponse:
 async def _is_held(api: Api, digest: str) -> bool:
     blobs = api.services.blobs
     # Others are not asked for what is not here: it is mostly new, and a frozen one would hold up every new blob.
-    if not (blobs.has(digest) or blobs.copies.keepers(digest)) or not await blobs.readers.may_read(api.caller, digest):
+    if not (blobs.has(digest) or blobs.copies.durable_holders(digest)) or not await blobs.readers.may_read(
+        api.caller, digest
+    ):
         return False
     try:
         await blobs.ensure_majority(digest)
     except UnknownBlob:
         return False
+    blobs.freeing.note_read(digest)
     await blobs.readers.note_spared_upload(api.caller, digest)
     return True
 

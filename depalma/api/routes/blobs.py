@@ -22,7 +22,7 @@ from depalma.blobs.errors import BadBlob
 from depalma.blobs.readers import is_restricted, not_readable
 from depalma.blobs.service import TAKES_ATTACHMENTS
 from depalma.model.digests import is_chunked
-from depalma.model.manifests import Bytes
+from depalma.model.manifests import CHUNKED_FROM_BYTES, Bytes
 from depalma.model.protocol import HOST_HEADER
 from depalma.security.tokens import proof
 
@@ -33,7 +33,10 @@ async def put(api: Api, request: web.Request) -> web.StreamResponse:
     blobs, body = api.services.blobs, _chunks(api, request)
     if is_restricted(api.caller):
         body = _verified(body, digest)
-    new = await blobs.put(body, digest, request.content_length or 0)
+    size_bytes = request.content_length or 0
+    if size_bytes >= CHUNKED_FROM_BYTES:  # For a small blob it is enough that its submission is checked.
+        await blobs.admission.admit_upload(api.caller, digest, size_bytes)
+    new = await blobs.put(body, digest, size_bytes)
     await blobs.readers.note_upload(api.caller, digest)
     return _stored(api, request, digest, new)
 

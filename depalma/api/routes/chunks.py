@@ -14,6 +14,8 @@ from depalma.api.request_parsing import BodyDecoder
 from depalma.api.route import Mode, Permission, Route
 from depalma.api.routes.blobs import digest_in, if_permitted
 from depalma.api.schemas import Empty
+from depalma.blobs.errors import BadBlob
+from depalma.blobs.freeing import FREEING_PATH, FreeingRequest
 from depalma.blobs.plain_names import PLAIN_NAME_PATH, PlainName
 from depalma.blobs.pulling import Source
 from depalma.blobs.readers import is_restricted
@@ -29,6 +31,7 @@ from depalma.model.manifests import BATCH_BYTES, MAX_MANIFEST_BYTES, Bytes, Mani
 from depalma.model.protocol import HOST_HEADER
 
 _DIGESTS = BodyDecoder(AttachmentsToSend)
+_FREEING = BodyDecoder(FreeingRequest)
 _PLAIN_NAME = BodyDecoder(PlainName)
 _RECEIPTS = BodyDecoder(ReceiptRequest)
 
@@ -46,8 +49,13 @@ async def put_manifest(api: Api, request: web.Request) -> web.StreamResponse:
     digest, blobs = chunked_digest_in(request), api.services.blobs
     manifest = await asyncio.to_thread(Manifest, bytes(await whole_body(request, MAX_MANIFEST_BYTES)), digest)
     await api.features.require(Capability.CHUNKED_BLOBS)
-    sender = Sender(_user(api), blobs.readers.readable(api.caller), request.headers.get(HOST_HEADER, ""))
-    return await _polled(api, request, blobs.uploads.begin(manifest, sender, request.query.get("base", "")))
+    on_masters = await blobs.admission.admit_upload(api.caller, digest, manifest.size_bytes)
+    sender = Sender(_user(api), blobs.readers.readable(api.caller), request.headers.get(HOST_HEADER, ""), on_masters)
+    try:
+        return await _polled(api, request, blobs.uploads.begin(manifest, sender, request.query.get("base", "")))
+    except BadBlob:
+        blobs.admission.forget_upload(digest)
+        raise
 
 
 async def put_chunks(api: Api, request: web.Request) -> web.StreamResponse:
@@ -106,6 +114,8 @@ async def _send(
         return await send_bytes(request, await read(blobs.store.chunked))
 
     async def respond() -> web.StreamResponse:
+        if api.caller.role != "agent":  # Hosts are asked what they are fetching.
+            blobs.freeing.note_read(digest)
         return await send_bytes(request, await blobs.read_chunked(digest, read))
 
     return await if_permitted(api, request, digest, respond)
@@ -126,6 +136,11 @@ async def held(api: Api, request: web.Request) -> web.StreamResponse:
     """Says which of some blobs this master has, and keeps them for another grace period."""
     asked: AttachmentsToSend = await api.parsed(request, _DIGESTS)
     return api.reply(request, list(filter(api.services.blobs.use, asked.digests)))
+
+
+async def free(api: Api, request: web.Request) -> web.StreamResponse:
+    """Tells the leader which of some blobs are in use here, or deletes the others."""
+    return api.reply(request, api.services.blobs.freeing.answer(await api.parsed(request, _FREEING)))
 
 
 async def receipts(api: Api, request: web.Request) -> web.StreamResponse:
@@ -158,6 +173,8 @@ ROUTES = (
           query=frozenset({"source"}), returns=UploadState),
     Route("POST", HELD_PATH, Permission.MASTER, held, Mode.LOCAL, "Ask which blobs this master has",
           body=_DIGESTS, returns=list[str]),
+    Route("POST", FREEING_PATH, Permission.MASTER, free, Mode.LOCAL, "Delete blobs that are not in use",
+          body=_FREEING, returns=list[str]),
     Route("POST", RECEIPTS_PATH, Permission.MASTER, receipts, Mode.LOCAL, "Note or ask who has uploaded a blob",
           body=_RECEIPTS, returns=bool),
     Route("POST", PLAIN_NAME_PATH, Permission.MASTER, plain_name, Mode.LOCAL, "Note the SHA-256 of a chunked blob",

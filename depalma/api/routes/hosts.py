@@ -229,7 +229,7 @@ async def remove(api: Api, request: web.Request) -> web.StreamResponse:
     """Removes a host."""
     name, by = request.match_info["host"], request.query.get("by", "")
     copies = api.services.blobs.copies
-    has_last_copy = any(len(copies.keepers(digest)) == 1 for digest in copies.needed_from(name))
+    has_last_copy = any(len(copies.durable_holders(digest)) == 1 for digest in copies.needed_from(name))
     if has_last_copy and not query_flag(request, "force"):
         advice = f"let other hosts copy it (depalmactl host drain {name} --wait), or lose it with --force"
         raise Problem("wrong_state", f"host {name} has the last copy of some data; {advice}")

@@ -48,13 +48,15 @@ async def hosted_blobs_of(api: Api, job: int) -> tuple[HostedBlob, ...]:
     if not (copies.required or blobs.hosts.digests()):
         return ()
     await blobs.referenced.refresh()
-    digests = (digest for digest in blobs.referenced.of_job(job) if digest in copies.required or copies.keepers(digest))
+    digests = (
+        digest for digest in blobs.referenced.of_job(job) if digest in copies.required or copies.durable_holders(digest)
+    )
     return tuple(_hosted(api, digest) for digest in sorted(digests, key=copies.count)[:_MOST_LISTED])
 
 
 def _hosted(api: Api, digest: str) -> HostedBlob:
     blobs = api.services.blobs
-    keepers = blobs.copies.keepers(digest)
+    keepers = blobs.copies.durable_holders(digest)
     return HostedBlob(
         id=digest[:12],
         size_bytes=keepers[0].blobs[digest].size_bytes if keepers else None,

@@ -164,7 +164,7 @@ async def test_the_cheapest_is_evicted_first_and_a_kept_copy_never(tmp_path: Pat
     evicted: list[str] = []
     cache = BlobCache(tmp_path, 150, on_evicted=evicted.append)
     kept, result, fetched, unpacked = [await store(cache.chunked, bytes([number]) * 100) for number in range(4)]
-    await cache.keep(kept)
+    await cache.make_durable(kept)
     cache.note_use(result, Cost.COMPUTE)
     cache.note_use(unpacked, Cost.NOTHING)
     cache.derived.append(lambda: [Derived("tree", 100, 0.0, lambda: not evicted.append("tree"))])
@@ -173,8 +173,8 @@ async def test_the_cheapest_is_evicted_first_and_a_kept_copy_never(tmp_path: Pat
 
     assert evicted == [unpacked, fetched, "tree"]
     with pytest.raises(NoRoom, match="host_data_bytes"):
-        await cache.keep(result)
-    assert BlobCache(tmp_path, 150).kept == {kept}
+        await cache.make_durable(result)
+    assert BlobCache(tmp_path, 150).durable == {kept}
     cache.drop([kept, result])
     assert os.listdir(cache.directory) == []
 

@@ -22,7 +22,7 @@ async def test_the_weekly_check_finds_silent_damage_and_tells_the_leader(
         blobs = BlobTransfer(tmp_path, http, list, 2**30)
         cache = blobs.cache
         damaged, sound = await store(cache.chunked), await store(cache.chunked, b"sound")
-        await asyncio.gather(cache.keep(damaged), cache.keep(sound))
+        await asyncio.gather(cache.make_durable(damaged), cache.make_durable(sound))
         damage(cache.directory / damaged, 25)
         assert await cache.chunked.is_sound(damaged)  # nothing but reading it shows the damage
         cache.changes()
@@ -30,6 +30,6 @@ async def test_the_weekly_check_finds_silent_damage_and_tells_the_leader(
         running = group.create_task(blob_link.BlobLink("h1", blobs, http, None).run())
         await asyncio.wait_for(cache.has_news.wait(), 60)
 
-        assert (cache.changes(), cache.kept) == ({damaged: None}, {sound})
+        assert (cache.changes(), cache.durable) == ({damaged: None}, {sound})
         assert await cache.begin(MANIFEST) == [2]  # the only chunk to fetch again
         running.cancel()

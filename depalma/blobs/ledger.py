@@ -1,0 +1,132 @@
+"""Adds up whose the stored bytes are. The sums are derived from the state and the files, and are not replicated."""
+
+from __future__ import annotations
+
+import heapq
+import time
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Literal
+
+from depalma.event_loop import Slices
+from depalma.model.storage import StoredItem
+from depalma.state.jobs import Job
+from depalma.state.queue.quotas import Holder, holders_of
+from depalma.state.snapshot.new_cluster import blobs_of_data_sets
+
+if TYPE_CHECKING:
+    from depalma.blobs.service import BlobService
+
+MOST_LISTED = 5
+#: Sums that may be a little old are made anew in at most this share of the time.
+_SHARE = 0.05
+
+
+@dataclass
+class Account:
+    """What a user, a tag or a group has stored. A blob counts once, however many copies and jobs it has."""
+
+    digests: set[str] = field(default_factory=set)
+    master_bytes: int = 0
+    host_bytes: int = 0
+    jobs: dict[int, int] = field(default_factory=dict)  #: bytes by job, as the next two are by name
+    data_sets: dict[str, int] = field(default_factory=dict)
+    schedules: dict[str, int] = field(default_factory=dict)
+
+    @property
+    def stored_bytes(self) -> int:
+        """The bytes that count towards a quota."""
+        return self.master_bytes + self.host_bytes
+
+
+class Ledger:
+    """The accounts as one master sees them. Only the leader knows the sizes of blobs on hosts."""
+
+    def __init__(self, blobs: BlobService) -> None:
+        self._blobs = blobs
+        self.accounts: dict[Holder, Account] = {}
+        self._sizes: dict[str, int] = {}  #: spares a system call for each blob, and outlasts the hosts that are down
+        self._good_until_s = 0.0
+
+    def of(self, holder: Holder) -> Account:
+        """Returns an account as of the last refresh."""
+        return self.accounts.get(holder) or Account()
+
+    def size(self, digest: str) -> int:
+        """Returns the size of a blob; 0 if this master has never seen it."""
+        known = self._sizes.get(digest) or self._blobs.store.size(digest)
+        return known or next((link.blobs[digest].size_bytes for link in self._blobs.hosts.holders(digest)), 0)
+
+    async def refresh_if_cheap(self) -> None:
+        """Refreshes the accounts, unless that has taken too much of the time lately."""
+        if time.monotonic() >= self._good_until_s:
+            await self.refresh()
+
+    async def refresh(self) -> None:
+        """Brings the accounts up to date with all that has happened before the call."""
+        if "ledger" in self._blobs.tasks:  # The count that is under way may have missed the latest change.
+            await self._blobs.tasks.run("ledger", self._count)
+        await self._blobs.tasks.run("ledger", self._count)
+
+    async def _count(self) -> None:
+        began_s, referenced, slices = time.thread_time(), self._blobs.referenced, Slices()
+        await referenced.refresh_owners()
+        state = self._blobs.state()
+        accounts: defaultdict[Holder, Account] = defaultdict(Account)
+        sizes: dict[str, int] = {}
+
+        async def charge(account: Account, digests: Collection[str]) -> int:
+            total_bytes = 0
+            for digest in digests:
+                size_bytes = sizes[digest] = self.size(digest)
+                total_bytes += size_bytes
+                if digest not in account.digests:
+                    account.digests.add(digest)
+                    if self._is_on_hosts(digest):
+                        account.host_bytes += size_bytes
+                    else:
+                        account.master_bytes += size_bytes
+                await slices.pause_if_due()
+            return total_bytes
+
+        # A listed data set counts only for the user who has added it, and not for the jobs that read it.
+        listed = set(blobs_of_data_sets(state))
+        for data_set in list(state.data_sets.values()):
+            account = accounts["user", data_set.user]
+            account.data_sets[data_set.name] = await charge(account, [data_set.tree.digest])
+        for schedule in list(state.schedules.values()):
+            account = accounts["user", schedule.spec.user]
+            account.schedules[schedule.name] = await charge(account, await referenced.of_spec(schedule.spec) - listed)
+        for job, digests in referenced.charged_by_job():
+            for holder in holders_of(job):
+                if holder[0] == "user" or holder in state.quotas.most:
+                    accounts[holder].jobs[job.id] = await charge(accounts[holder], digests - listed)
+        self.accounts, self._sizes = dict(accounts), sizes
+        self._good_until_s = time.monotonic() + (time.thread_time() - began_s) / _SHARE
+
+    def _is_on_hosts(self, digest: str) -> bool:
+        return digest in self._blobs.copies.required or bool(self._blobs.copies.durable_holders(digest))
+
+    def largest(self, account: Account, left_bytes: Mapping[int, int]) -> tuple[StoredItem, ...]:
+        """Returns the largest things in an account. `left_bytes` adds, by job, the files that were left on hosts."""
+        jobs = self._blobs.state().jobs
+        of_jobs = account.jobs | {job: account.jobs.get(job, 0) + size for job, size in left_bytes.items()}
+        largest_jobs = heapq.nlargest(MOST_LISTED, filter(jobs.__contains__, of_jobs), key=of_jobs.__getitem__)
+        items = [
+            *(_job_item(jobs[job], of_jobs[job]) for job in largest_jobs),
+            *_named_items("data set", "data rm", account.data_sets),
+            *_named_items("schedule", "cron rm", account.schedules),
+        ]
+        largest = heapq.nlargest(MOST_LISTED, items, key=lambda item: item.size_bytes)
+        return tuple(item for item in largest if item.size_bytes)
+
+
+def _job_item(job: Job, size_bytes: int) -> StoredItem:
+    command = f"depalmactl rm {job.id}"
+    return StoredItem(kind="job", id=str(job.id), size_bytes=size_bytes, command=command, is_active=not job.is_final)
+
+
+def _named_items(kind: Literal["data set", "schedule"], verb: str, sizes: Mapping[str, int]) -> Iterable[StoredItem]:
+    for name, size_bytes in sizes.items():
+        yield StoredItem(kind=kind, id=name, size_bytes=size_bytes, command=f"depalmactl {verb} {name}")
