@@ -26,5 +26,6 @@ def with_gpus_hidden(spec: JobSpec, host: Host) -> JobSpec:
         return spec
     hidden = {"CUDA_VISIBLE_DEVICES": ""}
     if host.cards and host.cards[0].vendor == "amd":
-        hidden["ROCR_VISIBLE_DEVICES"] = ""
+        # Ray refuses to be imported where only the first of these is set.
+        hidden["ROCR_VISIBLE_DEVICES"] = hidden["HIP_VISIBLE_DEVICES"] = ""
     return replace(spec, env=spec.env | hidden)

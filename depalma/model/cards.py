@@ -15,6 +15,7 @@ MAX_CARDS = 256
 #: Longest UUID or model.
 MAX_NAME = 200
 _MOST = 1e18
+_MIG_PROFILE = re.compile("mig|[0-9]g(?!b)", re.IGNORECASE)
 #: How the reasons begin for which an agent ends a task, and their error codes.
 OVER_ITS_PART, IDLE = "GPU memory limit exceeded", "its GPU was idle"
 ERROR_CODES = {OVER_ITS_PART: "gpu_memory_limit", IDLE: "gpu_idle"}
@@ -28,6 +29,13 @@ class Card(Struct, frozen=True, array_like=True, gc=False):
     memory_bytes: int  #: 0 = not known
     vendor: Literal["nvidia", "amd"] = "nvidia"
     is_missing: bool = False  #: its agent no longer finds it; it is listed so that the others keep their numbers
+    cuda_index: int | None = None  #: None if CUDA may count the cards of its host in another way than the agent does
+    is_instance: bool = False  #: of MIG; CUDA lets a process use only one of these
+    is_exclusive: bool = False  #: its compute mode allows only one process
+
+    def without_traits(self) -> Card:
+        """Returns the card as masters before `Capability.CARD_TRAITS` would read it."""
+        return Card(self.uuid, self.model, self.memory_bytes, self.vendor, self.is_missing)
 
 
 class CardFilter(NamedTuple):
@@ -41,7 +49,9 @@ class CardFilter(NamedTuple):
         """Returns whether the card would do if it were free."""
         if card.memory_bytes < self.memory_bytes:
             return False
-        return not self.model or is_model(f"{card.vendor} {card.model}", self.model)
+        # Whoever asks for an `a100` does not mean a seventh of one.
+        models = [each for each in self.model.split(",") if not card.is_instance or _MIG_PROFILE.search(each)]
+        return not self.model or any(is_model(f"{card.vendor} {card.model}", each) for each in models)
 
     def described(self, gpus: str) -> str:
         """Returns a request in words. `gpus` is its number in words, such as `2 GPUs`."""

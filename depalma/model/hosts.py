@@ -51,6 +51,7 @@ class GpuLoad(Struct, frozen=True, gc=False):
     memory_used_bytes: int = 0
     memory_total_bytes: int = 0
     uuid: str = ""  #: since 0.4
+    reading_s: float = 0.0  #: how long the driver took to answer for all cards of the host
 
 
 class Load(Struct, frozen=True, gc=False):

@@ -15,7 +15,6 @@ from itertools import islice
 from msgspec import Struct
 
 from depalma.model import AttemptRef, Load
-from depalma.model.cards import ANY_CARD
 from depalma.model.gpu_fractions import WHOLE
 from depalma.scheduler.backfill import Reservation, Wait, wait_of
 from depalma.scheduler.foreign_load import allowed, least
@@ -95,7 +94,7 @@ class HostCandidate:
         gpus = self.host.choose_gpus(request, self.taken)
         if gpus:
             self.gpus[ref] = gpus
-            self.names_gpus |= request.cards != ANY_CARD or dict(request.needs)[GPUS] < WHOLE
+            self.names_gpus |= self.host.cards_differ_for(request) or dict(request.needs)[GPUS] < WHOLE
         taken = dict(self.taken)
         for name, number in self.host.held_with(request, gpus or ()):
             taken[name] = taken.get(name, 0) + number

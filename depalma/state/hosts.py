@@ -270,9 +270,13 @@ class Host:
             return self.gpu_count * WHOLE
         return self.resources.get(name, 0)
 
+    def cards_differ_for(self, request: ResourceRequest) -> bool:
+        """Returns whether it may matter to a request which of this host's cards it gets."""
+        return request.cards != ANY_CARD or any(card.is_instance or card.is_exclusive for card in self.cards)
+
     def has_in_words(self, request: ResourceRequest, name: str) -> str:
         """Returns what it has of something that a request needs."""
-        if name == GPUS and request.cards != ANY_CARD:
+        if name == GPUS and self.cards_differ_for(request):
             return inventory(self.cards, self.offered_gpus)
         return described(name, self.capacity(name))
 
@@ -280,7 +284,7 @@ class Host:
         """Returns in words what there is too little of even when nothing runs; empty when there is enough."""
         for name, number in request.needs:
             if self.free(request, name, {}) < number:
-                is_choosy = name == GPUS and request.cards != ANY_CARD
+                is_choosy = name == GPUS and self.cards_differ_for(request)
                 needed = request.need_in_words(name) if is_choosy else figure_of(name, number)
                 return f"has {self.has_in_words(request, name)}, a task needs {needed}"
         return ""

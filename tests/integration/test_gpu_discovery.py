@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 
+import psutil
 import pytest
 
 from depalma.agent.gpus import nvidia
@@ -15,7 +16,7 @@ from depalma.agent.gpus.variables import CUDA, HIP, ROCR, gpu_variables
 from depalma.model import JobSpec
 from depalma.model.cards import Card
 from depalma.model.protocol import Assignment
-from tests.support.gpus import GPU_IS_LOST, VERSION_MISMATCH, Device, Nvml
+from tests.support.gpus import EXCLUSIVE_PROCESS, GPU_IS_LOST, NO_PERMISSION, VERSION_MISMATCH, Device, Nvml
 
 GIB = 1 << 30
 DEVICES = (
@@ -54,7 +55,7 @@ def found(meter: GpuMeter) -> list[str]:
 def test_cards_and_mig_instances_are_found_as_far_as_the_agent_sees_them(meter, nvml, monkeypatch):
     nvml.use(os.getpid(), "MIG-1", 3, 50)
     assert found(meter) == ["GPU-aa11", "MIG-1", "MIG-2"]
-    assert meter.cards[1] == Card("MIG-1", DEVICES[2].name, 20 * GIB)
+    assert meter.cards[1] == Card("MIG-1", DEVICES[2].name, 20 * GIB, is_instance=True)
     own = {os.getpid()}
     assert meter.readings["MIG-1"].memory_of(own) == 3 * GIB
     assert [meter.readings[uuid].busy_percent_of(own, own, shares=False) for uuid in ("MIG-1", "MIG-2")] == [None, 0]
@@ -126,3 +127,51 @@ def test_a_sleeping_amd_gpu_is_idle_and_not_lost(tmp_path):
     assert (found(meter), meter.latest[0].busy_percent, meter.problem()) == (["0"], 0, "")
     put(device / "power", runtime_status="error")
     assert (found(meter), meter.problem()) == (["0"], "AMD's GPU 0 does not answer")
+
+
+def test_cards_are_numbers_only_where_cuda_counts_as_the_agent_does(meter, nvml):
+    def visible(*before):
+        nvml.plug(*before, Device("GPU-last", "NVIDIA L4", 22))
+        meter.measure()
+        given = Assignment(1, 0, 1, 1, gpus=(0,), cards=meter.cards[-1:])
+        variables = gpu_variables(given, JobSpec(kind="command"), {})
+        assert variables["DEPALMA_GPU_UUIDS"] == "GPU-last"
+        return variables[CUDA]
+
+    assert visible(DEVICES[0]._replace(error=GPU_IS_LOST)) == "GPU-last"
+    assert visible(DEVICES[0]) == "1"
+    assert visible(DEVICES[0]._replace(error=NO_PERMISSION)) == "GPU-last"
+    assert visible(*DEVICES[:3]) == "GPU-last"
+
+
+def test_memory_is_what_programs_can_have(meter, nvml):
+    nvml.plug(Device("GPU-1", "L4", 24, reserved_mib=1024, compute_mode=EXCLUSIVE_PROCESS), Device("GPU-2", "GB10", 0))
+    meter.measure()
+    unified = psutil.virtual_memory().total
+    assert [(card.memory_bytes, card.is_exclusive) for card in meter.cards] == [(23 * GIB, True), (unified, False)]
+
+
+def test_a_strix_halo_offers_the_memory_that_it_maps(tmp_path):
+    put(amd_card(tmp_path, 1, 0, GIB // 2), mem_info_gtt_total=96 * GIB)
+    meter, properties = GpuMeter(tmp_path), tmp_path / "sys/class/kfd/kfd/topology/nodes/1/properties"
+    assert found(meter) == []
+    properties.write_text(properties.read_text().replace("90010", "110501"))
+    assert (found(meter), meter.cards[0].memory_bytes) == (["0"], 96 * GIB)
+
+
+def test_the_module_that_a_sandbox_cannot_load_is_loaded_or_named(meter, tmp_path, monkeypatch):
+    put(tmp_path / "dev", nvidiactl="")
+    monkeypatch.setenv("PATH", str(tmp_path))
+    assert found(meter)
+    assert "nvidia-modprobe -u -c=0" in meter.problem()
+    put(tmp_path, **{"nvidia-modprobe": f"#!/bin/sh\n: > {tmp_path}/dev/nvidia-uvm"})
+    (tmp_path / "nvidia-modprobe").chmod(0o755)
+    meter.measure()
+    assert meter.problem() == ""
+
+
+def test_a_slow_driver_is_asked_less_often(meter, nvml):
+    nvml.fail("slow")
+    meter.measure()
+    assert meter.idle_period_s >= 20
+    assert meter.latest[0].reading_s >= 1

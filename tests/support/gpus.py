@@ -6,7 +6,8 @@ import subprocess
 from pathlib import Path
 from typing import NamedTuple
 
-GPU_IS_LOST, VERSION_MISMATCH = 15, 18
+NO_PERMISSION, GPU_IS_LOST, VERSION_MISMATCH = 4, 15, 18
+EXCLUSIVE_PROCESS = 3
 
 
 class Device(NamedTuple):
@@ -17,6 +18,8 @@ class Device(NamedTuple):
     gib: int
     parent: int = -1
     error: int = 0
+    reserved_mib: int = 0
+    compute_mode: int = 0
 
 
 class Nvml:
@@ -25,19 +28,30 @@ class Nvml:
     def __init__(self, directory: Path, *devices: Device) -> None:
         self.directory = directory
         directory.mkdir(exist_ok=True)
-        source, library = Path(__file__).with_name("nvml_stand_in.c"), directory / "libnvidia-ml.so.1"
-        subprocess.run(["gcc", "-shared", "-fPIC", f'-DHOME_DIR="{directory}"', "-o", library, source], check=True)
+        self._compile("nvml_stand_in.c", "libnvidia-ml.so.1")
         self.plug(*devices)
+
+    def add_compute_libraries(self) -> None:
+        """Adds stand-ins for CUDA and HIP."""
+        for library in ("libcuda.so.1", "libamdhip64.so"):
+            self._compile("compute_stand_in.c", library)
+
+    def _compile(self, source: str, library: str) -> None:
+        options = ["-shared", "-fPIC", f'-DHOME_DIR="{self.directory}"']
+        subprocess.run(["gcc", *options, "-o", self.directory / library, Path(__file__).with_name(source)], check=True)
 
     def plug(self, *devices: Device) -> None:
         """Makes these the devices of a working driver, with nothing on them."""
-        lines = (f"{one.parent} {one.gib << 10} {one.error} {one.uuid} {one.name}\n" for one in devices)
+        lines = (
+            f"{one.parent} {one.gib << 10} {one.error} {one.reserved_mib} {one.compute_mode} {one.uuid} {one.name}\n"
+            for one in devices
+        )
         self._write("cards", "".join(lines))
         self._write("use", "")
         self.fail("")
 
     def fail(self, how: str | int) -> None:
-        """Makes the driver `hang`, `crash`, or return an error code."""
+        """Makes the driver `hang`, be `slow`, `crash`, or return an error code."""
         self._write("fault", str(how))
 
     def use(self, pid: int, uuid: str, gib: int, percent: int, kind: str = "C") -> None:
@@ -47,7 +61,7 @@ class Nvml:
 
     def shell_use(self, gib: int, percent: int) -> str:
         """Returns a command by which a shell does that with the device that it was given."""
-        return f'echo "$$ $CUDA_VISIBLE_DEVICES {gib << 10} {percent} C" >> {self.directory}/use'
+        return f'echo "$$ $DEPALMA_GPU_UUIDS {gib << 10} {percent} C" >> {self.directory}/use'
 
     def _write(self, name: str, text: str) -> None:
         (self.directory / "new").write_text(text)

@@ -1,9 +1,10 @@
 /* Stands in for libnvidia-ml.so.1, with the functions and return codes of NVML's API reference.
  *
  * nvmlInit reads files of the directory HOME_DIR, which is given to the compiler:
- *   cards   a line for each device: PARENT MIB ERROR UUID NAME. PARENT is the line of a MIG instance's card, or -1.
+ *   cards   a line for each device: PARENT MIB ERROR RESERVED_MIB COMPUTE_MODE UUID NAME. 0 MiB is unified memory.
+ *           PARENT is the line of a MIG instance's card, or -1.
  *   use     lines of PID UUID MIB PERCENT KIND (C or G). The last one of a living process on a device counts.
- *   fault   `hang`, `crash`, or the code that nvmlInit returns.
+ *   fault   `hang`, `slow`, `crash`, or the code that nvmlInit returns.
  */
 #include <signal.h>
 #include <stdio.h>
@@ -15,8 +16,9 @@ enum { SUCCESS, UNINITIALIZED, INVALID_ARGUMENT, NOT_SUPPORTED, NOT_FOUND = 6, I
 enum { MOST = 64, MIG_PLACES = 7 };
 typedef unsigned long long u64;
 typedef struct { unsigned pid, percent; u64 bytes; char kind; } Use;
-typedef struct { int parent, error; u64 mib; char uuid[96], name[96]; Use uses[MOST]; unsigned use_count; } Device;
+typedef struct { int parent, error, mode; u64 mib, reserved; char uuid[96], name[96]; Use uses[MOST]; unsigned use_count; } Device;
 typedef struct { u64 total, free, used; } Memory;
+typedef struct { unsigned version; u64 total, reserved, free, used; } Memory2;
 typedef struct { unsigned gpu, memory; } Utilization;
 typedef struct { unsigned pid; u64 bytes; unsigned gpu_instance, compute_instance; } ProcessInfo;
 typedef struct { unsigned pid; u64 time; unsigned sm, memory, encoder, decoder; } ProcessSample;
@@ -41,12 +43,14 @@ int nvmlInitWithFlags(unsigned flags) {
     fclose(file);
     while (!strcmp(word, "hang")) pause();
     if (!strcmp(word, "crash")) _exit(139);
+    if (!strcmp(word, "slow")) sleep(1);
     if (atoi(word)) return atoi(word);
 
     Device one = {0};
     file = fopen(HOME_DIR "/cards", "r");
     device_count = 0;
-    while (fscanf(file, "%d %llu %d %95s %95[^\n]", &one.parent, &one.mib, &one.error, one.uuid, one.name) == 5)
+    while (fscanf(file, "%d %llu %d %llu %d %95s %95[^\n]",
+                  &one.parent, &one.mib, &one.error, &one.reserved, &one.mode, one.uuid, one.name) == 7)
         devices[device_count++] = one;
     fclose(file);
 
@@ -95,8 +99,18 @@ int nvmlDeviceGetMemoryInfo(Device *device, Memory *memory) {
     *memory = (Memory){device->mib << 20};
     for (unsigned i = 0; i < device->use_count; i++) memory->used += device->uses[i].bytes;
     memory->free = memory->total - memory->used;
-    return SUCCESS;
+    return device->mib ? SUCCESS : NOT_SUPPORTED;
 }
+
+int nvmlDeviceGetMemoryInfo_v2(Device *device, Memory2 *memory) {
+    Memory plain;
+    int code = nvmlDeviceGetMemoryInfo(device, &plain);
+    u64 reserved = device->reserved << 20;
+    *memory = (Memory2){memory->version, plain.total, reserved, plain.free - reserved, plain.used};
+    return code;
+}
+
+int nvmlDeviceGetComputeMode(Device *device, int *mode) { *mode = device->mode; return SUCCESS; }
 
 int nvmlDeviceGetUtilizationRates(Device *device, Utilization *rates) {
     *rates = (Utilization){0};

@@ -55,13 +55,13 @@ def test_tasks_see_only_the_cards_that_they_asked_for(client, ctl):
 
     assert seen() == ""
     assert seen(env={"CUDA_VISIBLE_DEVICES": "7"}) == "7"
-    assert seen(gpus=2, gpu_memory="20G") == "GPU-small,GPU-large"
-    assert seen(gpu_model="h100", alternatives=[{"gpu_memory": "30G"}]) == "GPU-large"
+    assert seen(gpus=2, gpu_memory="20G") == "1,2"
+    assert seen(gpu_model="h100", alternatives=[{"gpu_memory": "30G"}]) == "2"
 
-    assert ctl("srun", "--gres=gpu:a100:1", "printenv", "CUDA_VISIBLE_DEVICES").stdout == "GPU-large\n"
+    assert ctl("srun", "--gres=gpu:a100:1", "printenv", "CUDA_VISIBLE_DEVICES").stdout == "2\n"
 
     ctl("host", "set", "h1", "--owner", "keep_gpus=0")
-    assert seen(gpus=1) == "GPU-large"
+    assert seen(gpus=1) == "2"
     job = ctl("submit", "--gpu-model", "rtx4090", "--", "true").stdout.strip()
     assert "it needs 1 GPU of model rtx4090, but the nearest host, h1, has 1 × NVIDIA A100" in ctl("why", job).stdout
     ctl("set", job, "--gpu-model", "a100")
@@ -85,7 +85,7 @@ def test_use_is_attributed_across_restarts_and_only_the_greedy_task_is_ended(clu
 
     def greedy(use_file):
         with open(use_file, "a") as file:
-            print(os.getpid(), os.environ["CUDA_VISIBLE_DEVICES"], 45 << 10, 50, "C", file=file)
+            print(os.getpid(), os.environ["DEPALMA_GPU_UUIDS"], 45 << 10, 50, "C", file=file)
         time.sleep(600)
 
     with pytest.raises(DepalmaError, match=r"it used 45.* GiB, and its part of the card is 40.* GiB") as failure:

@@ -13,6 +13,8 @@ from depalma.model.cards import Card
 _KFD = "sys/class/kfd/kfd"
 #: The graphics inside a desktop processor have at most this much memory. Nobody who asks for a GPU means them.
 _INTEGRATED_BYTES = 2 * 1024**3
+#: gfx1150 and gfx1151 (Strix Point and Strix Halo) compute in the system's memory, which the driver maps as GTT.
+_UNIFIED_VERSIONS = (110_500, 110_501)
 
 
 def is_installed(root: Path) -> bool:
@@ -40,14 +42,15 @@ def read_driver(root: Path) -> DriverReading:
 
 def _read_card(root: Path, node: Path, properties: Counter[str], names: tuple[str, str]) -> CardReading:
     device = root / f"sys/class/drm/renderD{properties['drm_render_minor']}/device"
-    memory_bytes = _number(device / "mem_info_vram_total") or 0
+    version = properties["gfx_target_version"]
+    pools = ("vram", "gtt") if version in _UNIFIED_VERSIONS else ("vram",)
+    memory_bytes, pool = max((_number(device / f"mem_info_{each}_total") or 0, each) for each in pools)
     if 0 < memory_bytes <= _INTEGRATED_BYTES:
         return CardReading(names=names)
     # The driver refuses to tell the load of a card that sleeps to save power. It may fall asleep between two reads.
     busy = 0 if _is_asleep(device) else _number(device / "gpu_busy_percent")
     if busy is None and (device / "gpu_busy_percent").exists() and not _is_asleep(device):
         return CardReading(names=names, problem=f"AMD's GPU {names[0]} does not answer")
-    version = properties["gfx_target_version"]
     architecture = f"gfx{version // 10_000}{version // 100 % 100:x}{version % 100:x}" if version else ""
     model = f"{_text(device / 'product_name') or 'AMD'} {architecture}".strip()
     files = (root / _KFD).glob(f"proc/[0-9]*/vram_{_text(node / 'gpu_id')}")
@@ -55,7 +58,7 @@ def _read_card(root: Path, node: Path, properties: Counter[str], names: tuple[st
         names=names,
         card=Card(names[1], model, memory_bytes, "amd"),
         busy_percent=busy,
-        memory_used_bytes=_number(device / "mem_info_vram_used") or 0,
+        memory_used_bytes=_number(device / f"mem_info_{pool}_used") or 0,
         memory_by_pid={int(file.parent.name): size for file in files if (size := _number(file))},
     )
 

@@ -22,6 +22,8 @@ log = logging.getLogger(__name__)
 
 #: Between two readings: while no task has a GPU, and while one has.
 PERIOD_S, IN_USE_PERIOD_S = 10.0, 2.0
+#: After a slow reading, the pause is so many times as long: without persistence mode, each reading starts idle cards.
+_REST, _IN_USE_REST = 20, 2
 
 
 class GpuMeter:
@@ -29,13 +31,14 @@ class GpuMeter:
 
     def __init__(self, root: Path = Path("/")) -> None:
         self._root = root
-        self._nvidia = nvidia.NvidiaDriver() if nvidia.is_installed() else None
+        self._nvidia = nvidia.NvidiaDriver(root) if nvidia.is_installed() else None
         self.has_driver = self._nvidia is not None or amd.is_installed(root)
         self.cards: tuple[Card, ...] | None = None  #: None = not known yet
         self.is_in_use = False
         self.has_read = threading.Event()
         self._readings: dict[str, CardReading] = {}
         self._read_s = -inf
+        self._took_s = 0.0  #: by the last reading, if that succeeded
         self._asked_s = inf  #: since when a question is open
         self._problem = ""
         self._stop = threading.Event()
@@ -43,20 +46,33 @@ class GpuMeter:
     @property
     def readings(self) -> dict[str, CardReading]:
         """Returns the newest readings by UUID, a new object after each; nothing once they are old."""
-        return self._readings if time.monotonic() - self._read_s < 3 * PERIOD_S else {}
+        return self._readings if time.monotonic() - self._read_s < 3 * self.idle_period_s else {}
+
+    @property
+    def idle_period_s(self) -> float:
+        """Returns the time between two readings while no task has a GPU."""
+        return max(PERIOD_S, _REST * self._took_s)
 
     @property
     def latest(self) -> tuple[GpuLoad, ...]:
         """Returns the load of each card."""
         return tuple(
-            GpuLoad(each.card.model, each.busy_percent or 0.0, each.memory_used_bytes, each.card.memory_bytes, uuid)
+            GpuLoad(
+                each.card.model,
+                each.busy_percent or 0.0,
+                each.memory_used_bytes,
+                each.card.memory_bytes,
+                uuid,
+                self._took_s,
+            )
             for uuid, each in self.readings.items()
             if each.card is not None
         )
 
     def problem(self) -> str:
         """Returns what is wrong with the GPUs or their driver; empty if nothing is known."""
-        return nvidia.NO_ANSWER if time.monotonic() > self._asked_s + 2 * nvidia.ANSWER_S else self._problem
+        limit_s = 2 * nvidia.ANSWER_S + (self._nvidia.start_s if self._nvidia is not None else 0.0)
+        return nvidia.NO_ANSWER if time.monotonic() > self._asked_s + limit_s else self._problem
 
     def start(self) -> None:
         """Begins to measure, if there is a driver."""
@@ -71,9 +87,9 @@ class GpuMeter:
 
     def _run(self) -> None:
         while not self._stop.is_set():
-            if self.is_in_use or time.monotonic() >= self._read_s + PERIOD_S:
+            if self.is_in_use or time.monotonic() >= self._read_s + self.idle_period_s:
                 self.measure()
-            self._stop.wait(IN_USE_PERIOD_S)
+            self._stop.wait(max(IN_USE_PERIOD_S, _IN_USE_REST * self._took_s))
         self.close()
 
     def close(self) -> None:
@@ -100,6 +116,7 @@ class GpuMeter:
             self.cards = found
         self._readings = {each.card.uuid: each for each in reading.cards if each.card is not None}
         self._problem, self._read_s = problem, time.monotonic()
+        self._took_s = 0.0 if problem else round(reading.took_s, 1)
         self.has_read.set()
 
     def _read_visible(self) -> DriverReading:
@@ -112,7 +129,7 @@ class GpuMeter:
                 for index, each in enumerate(of_runtime):  # HIP counts what the runtime has let through
                     each.names = (str(index), *(name for name in each.names if not name.isdecimal()))
                 return DriverReading(_visible(of_runtime, os.environ.get(HIP, os.environ.get(CUDA))))
-        return DriverReading(_visible(of_nvidia.cards, os.environ.get(CUDA)), of_nvidia.problem)
+        return DriverReading(_visible(of_nvidia.cards, os.environ.get(CUDA)), of_nvidia.problem, of_nvidia.took_s)
 
 
 def _visible(cards: list[CardReading], listed: str | None) -> list[CardReading]:

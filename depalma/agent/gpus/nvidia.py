@@ -7,13 +7,16 @@ import signal
 import subprocess
 import sys
 from contextlib import suppress
+from pathlib import Path
 
 import msgspec
 
 from depalma.agent.gpus.readings import DriverReading
 
-#: Without persistence mode the driver first starts each GPU.
 ANSWER_S = 20.0
+#: Without persistence mode the driver first starts each card, which may take so long.
+_CARD_START_S = 3.0
+_LOAD_UVM = ("nvidia-modprobe", "-u", "-c=0")
 NO_ANSWER = "the driver of the GPUs does not answer"
 
 
@@ -29,8 +32,11 @@ def is_installed() -> bool:
 class NvidiaDriver:
     """There is one probe at a time: while one hangs in the kernel, `read` blocks and starts no other."""
 
-    def __init__(self) -> None:
+    def __init__(self, root: Path) -> None:
+        self._devices = root / "dev"
         self._probe: subprocess.Popen[bytes] | None = None
+        #: What a reading may take besides ANSWER_S.
+        self.start_s = _CARD_START_S * len(list(self._devices.glob("nvidia[0-9]*")))
 
     def read(self) -> DriverReading:
         """Returns what the driver says now."""
@@ -44,7 +50,18 @@ class NvidiaDriver:
             return DriverReading(problem=NO_ANSWER if code == -signal.SIGALRM else f"NVML cannot be asked: {cause}")
         if reading.problem:
             self.close()  # after an update of the driver, only a new process gets the new library
+        elif self._lacks_uvm(reading):
+            # The first CUDA program would load the module by this set-uid program, which a sandbox does not allow.
+            with suppress(OSError, subprocess.TimeoutExpired):
+                subprocess.run(_LOAD_UVM, capture_output=True, timeout=ANSWER_S, check=False)
+            if self._lacks_uvm(reading):
+                reading.problem = f"CUDA needs /dev/nvidia-uvm, which is missing; run as root: {' '.join(_LOAD_UVM)}"
         return reading
+
+    def _lacks_uvm(self, reading: DriverReading) -> bool:
+        """Neither WSL, which has no `nvidiactl`, nor a Jetson, whose UUID has no prefix, needs that module."""
+        needs_it = any(each.names[-1].startswith(("GPU-", "MIG-")) for each in reading.cards)
+        return needs_it and (self._devices / "nvidiactl").exists() and not (self._devices / "nvidia-uvm").exists()
 
     def _ask(self) -> DriverReading:
         if self._probe is None:
@@ -52,7 +69,7 @@ class NvidiaDriver:
             self._probe = subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True)
         assert self._probe.stdin is not None
         assert self._probe.stdout is not None
-        self._probe.stdin.write(b"%f\n" % ANSWER_S)
+        self._probe.stdin.write(b"%f\n" % (ANSWER_S + self.start_s))
         self._probe.stdin.flush()
         return msgspec.json.decode(self._probe.stdout.readline(), type=DriverReading)
 

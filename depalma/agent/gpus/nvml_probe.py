@@ -5,6 +5,7 @@ It is a process of its own because a call may crash, or hang so that its process
 
 from __future__ import annotations
 
+import os
 import signal
 import sys
 import time
@@ -14,6 +15,7 @@ from typing import Any
 
 import msgspec
 import pynvml
+from msgspec.structs import replace
 
 from depalma.agent.gpus.readings import CardReading, DriverReading
 from depalma.model.cards import Card
@@ -27,12 +29,22 @@ def read_driver(since_us: int) -> DriverReading:
     try:
         pynvml.nvmlInit()
         try:
-            indices = range(pynvml.nvmlDeviceGetCount())
-            return DriverReading([card for index in indices for card in _read_device(index, since_us)])
+            devices = [_read_device(index, since_us) for index in range(pynvml.nvmlDeviceGetCount())]
+            return DriverReading(_numbered(devices))
         finally:
             pynvml.nvmlShutdown()  # while it is open, nobody can reset a card or unload the driver
     except pynvml.NVMLError as error:
         return DriverReading(problem=f"NVIDIA's driver says: {error}")
+
+
+def _numbered(devices: list[list[CardReading]]) -> list[CardReading]:
+    """Returns all cards, with their indices unless CUDA counts otherwise, as with MIG or a card that it cannot open."""
+    readings = [reading for device in devices for reading in device]
+    cards = [each.card for each in readings if each.card is not None and not each.card.is_instance]
+    if len(cards) == len(devices):
+        for index, card in enumerate(cards):
+            readings[index].card = replace(card, cuda_index=index)
+    return readings
 
 
 def _read_device(index: int, since_us: int) -> list[CardReading]:
@@ -53,7 +65,9 @@ def _read_device(index: int, since_us: int) -> list[CardReading]:
 
 
 def _read_card(device: Any, names: tuple[str, ...], since_us: int) -> CardReading:
-    memory = _optional(pynvml.nvmlDeviceGetMemoryInfo, device)
+    is_instance = names[-1].startswith("MIG-")
+    is_exclusive = _optional(pynvml.nvmlDeviceGetComputeMode, device) == pynvml.NVML_COMPUTEMODE_EXCLUSIVE_PROCESS
+    total_bytes, used_bytes = _memory(device, is_instance=is_instance)
     rates = _optional(pynvml.nvmlDeviceGetUtilizationRates, device)
     computing = _optional(pynvml.nvmlDeviceGetComputeRunningProcesses, device)
     drawing = _optional(pynvml.nvmlDeviceGetGraphicsRunningProcesses, device) or []
@@ -62,13 +76,29 @@ def _read_card(device: Any, names: tuple[str, ...], since_us: int) -> CardReadin
         samples[sample.pid].append(max(sample.smUtil, sample.encUtil, sample.decUtil))
     return CardReading(
         names=names,
-        card=Card(names[-1], pynvml.nvmlDeviceGetName(device), memory.total if memory else 0),
+        card=Card(
+            names[-1], pynvml.nvmlDeviceGetName(device), total_bytes, is_instance=is_instance, is_exclusive=is_exclusive
+        ),
         busy_percent=rates.gpu if rates else None,
-        memory_used_bytes=memory.used if memory else 0,
+        memory_used_bytes=used_bytes,
         memory_by_pid=None if computing is None else {each.pid: each.usedGpuMemory for each in (*drawing, *computing)},
         busy_by_pid={pid: sum(percents) / len(percents) for pid, percents in samples.items() if any(percents)},
         drawing_pids=frozenset(each.pid for each in drawing) - {each.pid for each in computing or ()},
     )
+
+
+def _memory(device: Any, *, is_instance: bool) -> tuple[int, int]:
+    """Returns the bytes that programs can have of a card, and those that they use."""
+    if memory := _optional(pynvml.nvmlDeviceGetMemoryInfo, device, pynvml.nvmlMemory_v2):
+        return memory.total - memory.reserved, memory.used
+    try:
+        memory = pynvml.nvmlDeviceGetMemoryInfo(device)  # an older driver counts its reserve as used
+    except pynvml.NVMLError as error:
+        if error.value in _BROKEN:
+            raise
+        is_unified = error.value == pynvml.NVML_ERROR_NOT_SUPPORTED and not is_instance  # a DGX Spark or a Jetson
+        return (os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") if is_unified else 0), 0
+    return memory.total, memory.used
 
 
 def _optional(ask: Callable[..., Any], *arguments: object) -> Any:
@@ -90,7 +120,9 @@ def main() -> None:
     for line in sys.stdin:
         signal.setitimer(signal.ITIMER_REAL, float(line))
         now_us = time.time_ns() // 1000
+        began_s = time.monotonic()
         reading, since_us = read_driver(since_us), now_us
+        reading.took_s = time.monotonic() - began_s
         signal.setitimer(signal.ITIMER_REAL, 0)
         sys.stdout.buffer.write(msgspec.json.encode(reading) + b"\n")
         sys.stdout.flush()

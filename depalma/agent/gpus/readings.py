@@ -53,3 +53,4 @@ class DriverReading(Struct):
 
     cards: list[CardReading] = []
     problem: str = ""
+    took_s: float = 0.0

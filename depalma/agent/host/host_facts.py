@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import platform
 import time
 from collections.abc import Iterable
@@ -10,6 +9,7 @@ from collections.abc import Iterable
 import psutil
 
 import depalma
+from depalma.agent.host import allotment
 from depalma.model import HostFacts, ProcessView
 
 #: What can be limited, in the order in which it is shown, and how that is done without control groups.
@@ -33,8 +33,8 @@ def facts(slots: int, gpus: int, address: str) -> HostFacts:
     """Returns what does not change while the agent runs. If `address` is empty, each connection tells its own."""
     return HostFacts(
         slots=slots,
-        cpus=os.cpu_count() or 1,
-        memory_bytes=psutil.virtual_memory().total,
+        cpus=allotment.cpus(),
+        memory_bytes=allotment.memory_bytes(),
         gpus=gpus,
         version=depalma.__version__,
         python=python_version(),

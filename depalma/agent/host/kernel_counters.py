@@ -11,9 +11,13 @@ _SECTOR_BYTES = 512  # of /proc/diskstats, whatever the disk's own are
 
 
 def cpu_ticks() -> tuple[int, int]:
-    """Returns ticks of all CPUs together: busy ones, and all."""
-    line = read("/proc/stat").split(b"\n", 1)[0].split()
-    ticks = [int(word) for word in line[1:9]]  # guests count as user time already
+    """Returns the ticks of the CPUs on which this process may run: busy ones, and all."""
+    lines = [line.split() for line in read("/proc/stat").splitlines() if line.startswith(b"cpu")]
+    names = {b"cpu%d" % number for number in os.sched_getaffinity(0)}
+    # The first line is the sum. It also serves in a container that lists only its own CPUs, under other numbers.
+    own = [line for line in lines if line[0] in names] if len(names) < len(lines) - 1 else lines[:1]
+    columns = zip(*(line[1:9] for line in own), strict=True)  # guests count as user time already
+    ticks = [sum(map(int, column)) for column in columns]
     if len(ticks) < 5:
         return 0, 0
     total = sum(ticks)

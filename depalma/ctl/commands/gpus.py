@@ -15,6 +15,7 @@ from depalma.ctl.render.text_format import size
 from depalma.ctl.session import CliSession
 from depalma.errors import Rejected
 
+_SLOW_READING_S = 1.0
 _COLUMNS = (
     Column("HOST", lambda gpu: gpu["host"]),
     Column("GPU", lambda gpu: gpu["number"], right=True),
@@ -68,3 +69,11 @@ def gpu_findings(session: CliSession) -> Iterator[Finding]:
     else:
         advice = "to hide them, put `hide_gpus: true` under `settings` and run: depalmactl cluster up"
         yield Finding("warn", "gpus", f"tasks that ask for no GPU can use those of other tasks; {advice}")
+    hosts = session.get("/v1/hosts")["hosts"]
+    if slow := [host["name"] for host in hosts if _answers_slowly(host)]:
+        advice = "enable the service nvidia-persistenced there, which keeps idle cards started"
+        yield Finding("warn", "gpus", f"the driver answers slowly on {', '.join(slow)}; {advice}")
+
+
+def _answers_slowly(host: Row) -> bool:
+    return any(gpu.get("reading_s", 0) >= _SLOW_READING_S for gpu in (host["load"] or {}).get("gpus", ()))

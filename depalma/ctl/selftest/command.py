@@ -102,14 +102,15 @@ def _connect_by(session: CliSession, file: Path) -> ClusterConfig:
 
 
 def _run(session: CliSession, test: Selftest, daemons: Daemons | None, leader: bool, agent: str | None) -> list[Row]:
-    from depalma.ctl.selftest import checks, faults
+    from depalma.ctl.selftest import checks, faults, gpus
     from depalma.ctl.selftest.context import Result
 
-    steps: dict[str, Callable[[], Result]] = {
+    steps: dict[str, Callable[[], Result | dict[str, Result]]] = {
         "masters": lambda: checks.masters(test),
         "hosts": lambda: checks.hosts(test),
         "requests": lambda: checks.repeated_request(test, session),
         "tasks": lambda: checks.tasks(test),
+        "gpus": lambda: dict(gpus.each_card(test)),
         "leader": lambda: Result("skip", "only with --end-leader"),
         "agent": lambda: Result("skip", "only with --end-agent HOST"),
     }
@@ -126,8 +127,9 @@ def _run(session: CliSession, test: Selftest, daemons: Daemons | None, leader: b
             result = Result("fail", str(error))
         finally:
             _clear(session, test)
-        measured = {key: round(value, 4) for key, value in (result.measured or {}).items()}
-        rows.append({"status": result.status, "check": name, "detail": result.detail, "measured": measured})
+        for check, each in (result if isinstance(result, dict) else {name: result}).items():
+            measured = {key: round(value, 4) for key, value in (each.measured or {}).items()}
+            rows.append({"status": each.status, "check": check, "detail": each.detail, "measured": measured})
     return rows
 
 

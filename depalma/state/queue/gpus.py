@@ -54,14 +54,23 @@ class GpuFit(NamedTuple):
 def fit_of(cards: Sequence[Card], offered: Sequence[int], parts: int, wanted: CardFilter = ANY_CARD) -> GpuFit:
     """Returns how a request for so many hundredths fits. Without `cards`, the host's GPUs are only a number."""
     each, needed = min(parts, WHOLE), max(1, parts // WHOLE)
+    if cards and needed > 1:
+        offered = [gpu for gpu in offered if not cards[gpu].is_instance]
+    if cards and each < WHOLE and not wanted.shares:
+        offered = [gpu for gpu in offered if not cards[gpu].is_exclusive]
     if wanted == ANY_CARD:
         return GpuFit(dict.fromkeys(offered, each), needed)
     accepted = [gpu for gpu in offered if wanted.accepts(cards[gpu])] if cards else []
     if wanted.memory_bytes:
         accepted.sort(key=lambda gpu: cards[gpu].memory_bytes)  # large cards stay free for tasks that need them
     if wanted.shares:
-        return GpuFit({gpu: -(-wanted.memory_bytes * WHOLE // cards[gpu].memory_bytes) for gpu in accepted}, 1)
+        return GpuFit({gpu: _parts_with(wanted.memory_bytes, cards[gpu]) for gpu in accepted}, 1)
     return GpuFit(dict.fromkeys(accepted, each), needed)
+
+
+def _parts_with(memory_bytes: int, card: Card) -> int:
+    """Returns the hundredths of a card that a task takes to have this much memory, rounded up."""
+    return WHOLE if card.is_exclusive else -(-memory_bytes * WHOLE // card.memory_bytes)
 
 
 def without(taken: Taken, gpus: Iterable[int]) -> Taken:
@@ -93,5 +102,14 @@ def inventory(cards: Sequence[Card], offered: Sequence[int]) -> str:
     """Returns in words which GPUs a host offers."""
     if not cards or not offered:
         return counted(len(offered), "GPU") + (" of unknown model and memory" if offered else "")
-    kinds = Counter(f"{cards[gpu].model} ({size_text(cards[gpu].memory_bytes)})" for gpu in offered)
+    kinds = Counter(_in_words(cards[gpu]) for gpu in offered)
     return " and ".join(f"{count} × {kind}" for kind, count in kinds.most_common(_NAMED))
+
+
+def _in_words(card: Card) -> str:
+    facts = [size_text(card.memory_bytes)]
+    if card.is_instance:
+        facts.append("at most one for a task")
+    if card.is_exclusive:
+        facts.append("only whole, in exclusive mode")
+    return f"{card.model} ({', '.join(facts)})"

@@ -1,0 +1,127 @@
+"""Computes on each GPU that this process sees, and prints what happened as JSON. Standard library only.
+
+`selftest` sends the text of this file as a task. It needs the vendor's library, but no toolkit and no compiler.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import glob
+import json
+import os
+import platform
+import sys
+import uuid
+from ctypes import byref, c_int, c_size_t, c_uint32, c_void_p
+from typing import Any
+
+_NUMBERS = 256
+_PATTERN = 0x0DE9A13A
+_VARIABLES = ("CUDA_VISIBLE_DEVICES", "ROCR_VISIBLE_DEVICES", "HIP_VISIBLE_DEVICES", "CUDA_DEVICE_ORDER")
+#: Each thread writes the square of its number. The driver compiles this for whatever card it has.
+_SQUARES_PTX = b"""
+.version 6.0
+.target sm_50
+.address_size 64
+.visible .entry squares(.param .u64 output) {
+    .reg .b32 %number, %square;
+    .reg .b64 %place;
+    ld.param.u64 %place, [output];
+    cvta.to.global.u64 %place, %place;
+    mov.u32 %number, %tid.x;
+    mul.lo.u32 %square, %number, %number;
+    mad.wide.u32 %place, %number, 4, %place;
+    st.global.u32 [%place], %square;
+    ret;
+}
+"""
+
+
+class _Driver:
+    """What the interfaces of CUDA and HIP have in common: the same functions behind another prefix."""
+
+    def __init__(self, library: str, prefix: str) -> None:
+        self._library = ctypes.CDLL(library)
+        self._prefix = prefix
+
+    def call(self, name: str, *arguments: object) -> None:
+        if code := self._library[self._prefix + name](*arguments):
+            raise RuntimeError(f"{self._prefix}{name} returned the error {code}")
+
+    def number(self, name: str, *arguments: object) -> int:
+        result = c_int()
+        self.call(name, byref(result), *arguments)
+        return result.value
+
+    def pointer(self, name: str, *arguments: object) -> c_void_p:
+        result = c_void_p()
+        self.call(name, byref(result), *arguments)
+        return result
+
+
+def _try_nvidia(driver: _Driver, device: int) -> dict[str, Any]:
+    identity, numbers = ctypes.create_string_buffer(16), (c_uint32 * _NUMBERS)()
+    size = c_size_t(ctypes.sizeof(numbers))
+    driver.call("DeviceGetUuid_v2", identity, device)  # unlike the first version, this tells MIG instances apart
+    driver.call("CtxSetCurrent", driver.pointer("DevicePrimaryCtxRetain", device))
+    kernel = driver.pointer("ModuleGetFunction", driver.pointer("ModuleLoadData", _SQUARES_PTX), b"squares")
+    memory = driver.pointer("MemAlloc_v2", size)
+    grid, block, parameters = (1, 1, 1), (_NUMBERS, 1, 1), (c_void_p * 1)(ctypes.addressof(memory))
+    driver.call("LaunchKernel", kernel, *grid, *block, 0, None, parameters, None)
+    driver.call("MemcpyDtoH_v2", numbers, memory, size)  # waits for the kernel
+    is_right = list(numbers) == [number**2 for number in range(_NUMBERS)]
+    return {"uuid": str(uuid.UUID(bytes=identity.raw)), "is_right": is_right}
+
+
+def _try_amd(driver: _Driver, device: int) -> dict[str, Any]:
+    """AMD has no portable code like PTX, so this runs the kernel with which the runtime itself fills memory."""
+    identity, numbers = ctypes.create_string_buffer(16), (c_uint32 * _NUMBERS)()
+    size = c_size_t(ctypes.sizeof(numbers))
+    driver.call("DeviceGetUuid", identity, device)  # 16 hexadecimal digits, as text
+    driver.call("SetDevice", device)
+    memory = driver.pointer("Malloc", size)
+    driver.call("MemsetD32", memory, _PATTERN, c_size_t(_NUMBERS))
+    driver.call("MemcpyDtoH", numbers, memory, size)
+    return {"uuid": identity.value.decode(errors="replace"), "is_right": set(numbers) == {_PATTERN}}
+
+
+def _hip() -> _Driver | None:
+    """Returns None without a ROCm of the system. That is no fault, since the wheels of PyTorch bring their own."""
+    places = (*glob.glob("/opt/rocm/lib/libamdhip64.so.?"), *glob.glob("/usr/lib/*/libamdhip64.so.?"))
+    for library in ("libamdhip64.so", *places):
+        try:
+            return _Driver(library, "hip")
+        except OSError:
+            continue
+    return None
+
+
+def _try_cards(report: dict[str, Any]) -> None:
+    is_amd = bool(os.environ.get("ROCR_VISIBLE_DEVICES"))
+    driver = _hip() if is_amd else _Driver("libcuda.so.1", "cu")
+    if driver is None:
+        report["untested"] = "its host has no libamdhip64"
+        return
+    report["driver"] = f"{'HIP' if is_amd else 'CUDA'} {driver.number('DriverGetVersion')}"
+    driver.call("Init", 0)
+    for index in range(driver.number("GetDeviceCount" if is_amd else "DeviceGetCount")):
+        report["seen"].append((_try_amd if is_amd else _try_nvidia)(driver, driver.number("DeviceGet", index)))
+
+
+def main() -> None:
+    """Prints the report, also if the driver fails."""
+    report = {
+        "number": int(os.environ["DEPALMA_GPUS"]),
+        "variables": " ".join(f"{name}={os.environ[name]}" for name in _VARIABLES if name in os.environ),
+        "system": platform.platform(),
+        "seen": [],
+    }
+    try:
+        _try_cards(report)
+    except (OSError, AttributeError, RuntimeError) as error:  # no library, no such function, or an error code
+        report["error"] = str(error)
+    sys.stdout.write(json.dumps(report) + "\n")
+
+
+if __name__ == "__main__":
+    main()
