@@ -442,8 +442,11 @@ class AgentSessions:
 
     async def _note_cards(self, session: AgentSession, frame: protocol.CardList) -> None:
         host = self._context.state.hosts.get(session.host)
-        if host is not None and host.cards != frame.cards:
-            await self._propose(session, NoteCards(host.name, session.incarnation, frame.cards, self._context.wall()))
+        cards = frame.cards
+        if self._context.state.feature_level < Capability.CARD_TRAITS:  # agents tell them again when the level rises
+            cards = tuple(card.without_traits() for card in cards)
+        if host is not None and host.cards != cards:
+            await self._propose(session, NoteCards(host.name, session.incarnation, cards, self._context.wall()))
         session.awaits_cards = False
         self.capacity_version += 1
         self.on_capacity()

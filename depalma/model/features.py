@@ -55,6 +55,7 @@ class Capability:
     STREAMS = LEVEL_0_4  #: resumable streams into a task, for shells and ports
     TERMINALS = LEVEL_0_4
 
+    CARD_TRAITS = LEVEL_0_5  #: a card has its index for CUDA, and may be a MIG instance or in exclusive mode
     FREEING = LEVEL_0_5  #: masters and hosts say which blobs are in use, so that the others can be deleted at once
     JOB_REMOVAL = LEVEL_0_5  #: `rm` frees the files, results and checkpoints of a job
     STORAGE_QUOTAS = LEVEL_0_5  #: quotas limit stored bytes, and hosts report their budgets and the files of users

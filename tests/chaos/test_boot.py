@@ -79,6 +79,8 @@ def test_a_power_cut_of_the_whole_lab_while_1000_tasks_run(needs: Callable[..., 
                 for h, n in (("ha", 334), ("hb", 333), ("hc", 333))
             ]
             soon("1,000 tasks run", lambda: sum(len(array.tasks("running")) for array in arrays) == 1000)
+            locks = "systemd-inhibit --list --no-legend"
+            soon("a is kept awake", lambda: {"Depalma", "idle", "block"} <= set(a.as_root(locks).split()))
             large = client.map(bytes, [2_000_000]).wait(240)
             use_the_hosts_copies()
             held = [client.command(["true"], hold=True).id for _ in range(20)]
@@ -103,6 +105,7 @@ def test_a_power_cut_of_the_whole_lab_while_1000_tasks_run(needs: Callable[..., 
             assert [client.job(job).state for job in held] == ["held"] * 20
             assert list(client.job(large.id).results(120)) == [bytes(2_000_000)]
             use_the_hosts_copies()
+        soon("a may sleep again", lambda: "Depalma" not in a.as_root(locks))
         assert "depalma-lab-master-ma.service" in daemons(a)["ma"]
 
         faults = ("--end-leader", "--end-agent", "ha", "-f", str(lab.file), "-F", str(lab.ssh_config))

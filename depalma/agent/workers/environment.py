@@ -17,9 +17,10 @@ PER_TASK_VARIABLES = frozenset({
     "DEPALMA_JOB_USER", "DEPALMA_AGENT_SOCKET", "DEPALMA_CHECKPOINT",
 })  # fmt: skip
 #: These differ only between tasks with GPUs, each of which has a process of its own.
-GPU_VARIABLES = frozenset(
-    {"DEPALMA_GPUS", "DEPALMA_GPU_SHARE", "CUDA_VISIBLE_DEVICES", "ROCR_VISIBLE_DEVICES", "HIP_VISIBLE_DEVICES"}
-)
+GPU_VARIABLES = frozenset({
+    "DEPALMA_GPUS", "DEPALMA_GPU_UUIDS", "DEPALMA_GPU_SHARE",
+    "CUDA_VISIBLE_DEVICES", "ROCR_VISIBLE_DEVICES", "HIP_VISIBLE_DEVICES",
+})  # fmt: skip
 #: These differ only between the tasks of jobs over several hosts, each of which has a process of its own.
 RANK_VARIABLES = frozenset({
     "RANK", "NODE_RANK", "LOCAL_RANK", "WORLD_SIZE", "LOCAL_WORLD_SIZE", "MASTER_ADDR", "MASTER_PORT",
