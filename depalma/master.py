@@ -28,7 +28,6 @@ from aiohttp import web
 
 from depalma import config as config_module
 from depalma.api.app import API, make_app
-from depalma.api.connection import HttpServerConnections
 from depalma.api.event_loop_lag import EventLoopLag
 from depalma.api.listener import Listener, ServerKeys
 from depalma.audit.log import AuditArchive
@@ -48,6 +47,7 @@ from depalma.consensus import (
 from depalma.errors import ConfigError, DepalmaError, Rejected
 from depalma.event_loop import in_slices
 from depalma.history.cluster_history import ClusterHistory
+from depalma.http_server import HttpServerConnections
 from depalma.jobarchive.archive import ArchiveLimits, JobArchive
 from depalma.leader.agent_sessions import AgentSessions
 from depalma.leader.change_notifier import AT_REST, CODE, HOSTS, LEADER, ChangeNotifier, Key, state_at_rest

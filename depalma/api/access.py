@@ -10,10 +10,10 @@ from msgspec import Struct
 
 from depalma.api.auth import UnknownToken, bearer_token
 from depalma.api.caller import CALLER, SERVED, Caller, ServedRequest
-from depalma.api.connection import abort
 from depalma.api.permissions import check_host, check_job, check_role
 from depalma.api.problems import Problem
 from depalma.api.route_permissions import Permission
+from depalma.http_server import abort
 from depalma.leader.change_notifier import ANY
 from depalma.security.tokens import BROWSER, PERSONAL, TASK
 from depalma.state.jobs import Job

@@ -13,10 +13,10 @@ from aiohttp import web
 from msgspec.structs import replace
 
 from depalma.api.caller import Caller
-from depalma.api.connection import abort
 from depalma.api.problems import Problem, shown
 from depalma.api.route_permissions import Role
 from depalma.blobs.service import master_token
+from depalma.http_server import abort
 from depalma.model.protocol import HOST_HEADER
 from depalma.model.users import SHARED
 from depalma.security.certificate_names import host_in

@@ -14,10 +14,10 @@ from typing import IO
 from aiohttp import web
 
 from depalma.api.caller import SERVED
-from depalma.api.connection import abort
 from depalma.api.context import Api
 from depalma.blobs.errors import BadBlob, UnknownBlob
 from depalma.blobs.pulling import Pieces
+from depalma.http_server import abort
 from depalma.model.digests import is_chunked
 from depalma.model.manifests import BATCH_BYTES, Bytes
 

@@ -16,10 +16,10 @@ import threading
 from collections.abc import Coroutine
 from typing import Any
 
-from depalma.api.connection import HttpServerConnections, abort
 from depalma.consensus.addresses import own_addresses
 from depalma.errors import ConfigError
 from depalma.event_loop import sleep_aligned
+from depalma.http_server import HttpServerConnections, abort
 from depalma.security import cross_signing
 from depalma.security.certificates import CertificateFiles
 from depalma.security.trust import BadCA, Trust, context_of, fingerprint

@@ -7,8 +7,8 @@ import contextlib
 
 from aiohttp import WSMsgType, web
 
-from depalma.api.connection import abort
 from depalma.api.context import Api
+from depalma.http_server import abort
 from depalma.model.stream_protocol import MAX_FRAME_BYTES
 
 #: Both ends send heartbeats, so a relay on which nothing moves for this long is dead.

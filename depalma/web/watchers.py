@@ -11,12 +11,12 @@ from aiohttp import WSCloseCode, WSMsgType, web
 from msgspec import Struct
 
 from depalma.api.caller import Caller
-from depalma.api.connection import abort
 from depalma.api.context import Api
 from depalma.api.forwarding import FORWARDED
 from depalma.api.problems import Problem
 from depalma.api.route import Mode, Permission, Route
 from depalma.consensus import ConsensusError
+from depalma.http_server import abort
 from depalma.web.feeds import Feeds, Watch, problem_message, watch_of
 from depalma.web.pacing import BEAT_S, TICK_S
 from depalma.web.relay import PATH, Relay

@@ -22,12 +22,12 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from depalma.agent.host.joining import JoinFailed, join
 from depalma.api import listener as port
-from depalma.api.connection import HttpServerConnections
 from depalma.api.listener import Listener, ServerKeys
 from depalma.client.client import Client
 from depalma.client.http.connections import HttpConnection
 from depalma.client.http.transport import Request
 from depalma.errors import ConfigError, NoLeader, Rejected
+from depalma.http_server import HttpServerConnections
 from depalma.security import secret_files
 from depalma.security.certificate_names import role_of
 from depalma.security.certificates import (

@@ -15,12 +15,12 @@ import pytest
 from aiohttp import web
 
 from depalma.api import bulk_bodies, stream_relay
-from depalma.api.connection import HttpServerConnections
 from depalma.api.listener import Listener, ServerKeys
 from depalma.api.problems import Problem
 from depalma.blobs.sending import send_bytes
 from depalma.client.http.connections import HttpConnection
 from depalma.client.http.transport import Request
+from depalma.http_server import HttpServerConnections
 from depalma.security.certificates import CA_FILE, CertificateFiles
 from depalma.security.trust import Trust, verifying
 from tests.support.certificates import CLUSTER, throwaway_secrets

@@ -8,7 +8,6 @@ from functools import partial
 import msgspec
 from aiohttp import WSMsgType, web
 
-from depalma.api.connection import abort
 from depalma.api.context import Api
 from depalma.api.problems import Problem, shown
 from depalma.api.request_parsing import BodyDecoder
@@ -17,6 +16,7 @@ from depalma.api.routes.blobs import ticket_for
 from depalma.api.routes.chunks import chunked_digest_in
 from depalma.api.routes.task_streams import require_upgrade
 from depalma.blobs.host_links import HostLink
+from depalma.http_server import abort
 from depalma.model.blob_protocol import MAX_MESSAGE_BYTES, Call, Holdings, Reply, Sources, SourcesWanted
 from depalma.model.protocol import HOST_HEADER
 from depalma.state.hosts import Host

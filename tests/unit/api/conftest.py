@@ -21,7 +21,6 @@ import pytest
 from aiohttp import web
 
 from depalma.api.app import make_app
-from depalma.api.connection import HttpServerConnections
 from depalma.api.event_loop_lag import EventLoopLag
 from depalma.api.listener import Listener
 from depalma.audit.log import AuditArchive
@@ -31,6 +30,7 @@ from depalma.consensus import Member, NotLeader, recovery
 from depalma.consensus.snapshot_format import Header
 from depalma.errors import Rejected
 from depalma.history.cluster_history import ClusterHistory
+from depalma.http_server import HttpServerConnections
 from depalma.jobarchive.archive import ArchiveLimits, JobArchive
 from depalma.leader.agent_sessions import AgentSessions
 from depalma.leader.change_notifier import CODE, HOSTS, LEADER, ChangeNotifier, Key

@@ -248,7 +248,7 @@ async def test_refusals_and_logs_quote_no_secret(lab: Lab, caplog: pytest.LogCap
         assert SECRET not in str(await lab("ann", "POST /v1/jobs", JOB | {"env": env}, 400))
     for path, body in (("jobs", [JOB]), ("graphs", {"jobs": JOB}), ("schedules", {"job": [JOB]})):
         assert SECRET not in str(await lab("ann", f"POST /v1/{path}", body, 400))
-    monkeypatch.setattr("depalma.api.connection._log_unreadable._next_s", float("-inf"))
+    monkeypatch.setattr("depalma.http_server._log_unreadable._next_s", float("-inf"))
     reader, writer = await asyncio.open_connection("127.0.0.1", int(lab.bench.url.rpartition(":")[2]))
     writer.write(f"GET /v1/jobs HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {SECRET}\r\r\n\r\n".encode())
     await reader.read()

@@ -1,4 +1,4 @@
-"""Connections of the HTTP server: an error in aiohttp's parser closes the connection and does not stop the master."""
+"""Connections of the HTTP servers of masters and agents. An error in aiohttp's parser ends only its connection."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ class HttpServerConnection(web.RequestHandler):
     """aiohttp's connection, closed on any exception of its parser.
 
     Some request lines make the parser raise an IndexError or a UnicodeError. Uncaught, it would reach the exception
-    handler of the event loop, which stops the master: anybody could do that.
+    handler of the event loop, which stops the daemon: anybody could do that.
     """
 
     __slots__ = ()
@@ -66,7 +66,7 @@ class HttpServerConnection(web.RequestHandler):
         self.force_close()
 
     def log_exception(self, *args: Any, **kw: Any) -> None:
-        """Logs requests that could not be read; errors of handlers are logged by the middleware (app.py)."""
+        """Logs requests that could not be read; handlers deal with their own errors."""
         _log_unreadable(kw.get("exc_info"))
 
 
