@@ -8,33 +8,32 @@ from __future__ import annotations
 
 from typing import Any
 
-from msgspec import Struct
+from msgspec import defstruct
 from msgspec.structs import asdict, replace
 
-from depalma.model.jobs import Alternative, JobSpec, first_request, further_requests, spec_as, wants_gpus
+from depalma.model.features import Capability
+from depalma.model.jobs import OPTIONS, Alternative, JobSpec, first_request, further_requests, spec_as, wants_gpus
 
 #: Most requests that a job remembers. Agents count on numbers below 1,000.
 MAX_EARLIER_REQUESTS = 900
+#: What 0.4 could change. The events in the replicated state list changes in this order, so the order has to stay.
+_FIELDS_OF_0_4 = (
+    "cpus", "memory_bytes", "memory_max_bytes", "gpus", "resources", "timeout_s", "group", "on_host", "labels",
+    "max_running", "retries", "priority", "start_at", "gpu_memory_bytes", "gpu_model",
+)  # fmt: skip
+_FIELDS = dict.fromkeys([*_FIELDS_OF_0_4, *(option.field for option in OPTIONS.values() if option.changeable)])
+_ChangeableFields: Any = defstruct(
+    "ChangeableFields", [(field, JobSpec.__annotations__[field] | None, None) for field in _FIELDS], kw_only=True
+)
 
 
-class JobChanges(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True, kw_only=True):
-    """New values for fields of a job's specification. What is not given stays as it is."""
+class JobChanges(_ChangeableFields, frozen=True, omit_defaults=True, forbid_unknown_fields=True):  # type: ignore[misc]
+    """New values for the changeable fields of a job's specification. What is not given stays as it is."""
 
-    cpus: float | None = None
-    memory_bytes: int | None = None
-    memory_max_bytes: int | None = None
-    gpus: int | float | None = None
-    resources: dict[str, int] | None = None
-    timeout_s: float | None = None
-    group: str | None = None
-    on_host: str | None = None
-    labels: tuple[str, ...] | None = None
-    max_running: int | None = None
-    retries: int | None = None
-    priority: int | None = None
-    start_at: float | None = None
-    gpu_memory_bytes: int | None = None
-    gpu_model: str | None = None
+    def needed_level(self) -> int:
+        """Returns the feature level that masters need to read these changes."""
+        given = self.given()
+        return max([Capability.JOB_CHANGES, *(option.since for option in OPTIONS.values() if option.field in given)])
 
     def given(self) -> dict[str, Any]:
         """Returns the fields that are to change."""

@@ -3,21 +3,18 @@
 User input is decoded with `forbid_unknown_fields`, so that a misspelt field is refused by name.
 """
 
-from __future__ import annotations
-
+# Annotations are not postponed here: as texts, the options would have to be compiled at each start of a program.
 from math import ceil
 from operator import attrgetter
-from typing import Literal
+from typing import Annotated, Literal, get_type_hints
 
 from msgspec import Struct
 from msgspec.structs import asdict, force_setattr, replace
 
 from depalma.model.cards import GpuUse
-from depalma.model.features import (
-    LEVEL_0_1,
-    LEVEL_0_4,
-)
+from depalma.model.features import LEVEL_0_1, LEVEL_0_4
 from depalma.model.gpu_fractions import normal
+from depalma.model.options import Option, options_of
 from depalma.model.output_tail import OutputTail
 from depalma.model.progress import LastValues
 from depalma.model.sources import SourceGroup
@@ -29,6 +26,16 @@ INLINE_LIMIT_BYTES = 4096
 MAX_TASKS = 10_000_000
 #: Most alternatives of a job, besides its first request.
 MAX_ALTERNATIVES = 8
+MAX_PRIORITY = 1_000_000
+MAX_MEMORY_BYTES = 1 << 50
+#: The year 9999, as far as dates go.
+LATEST_AT = 253_370_764_800.0
+_DAY_S = 86_400
+MAX_SURVIVE_S = 30 * _DAY_S
+#: Ranges that several options have.
+EXIT_CODES, _ANY_SIZE, _ANY_TIME, _ATTEMPTS = (1, 255), (0, MAX_MEMORY_BYTES), (0, 1e9), (0, 1000)
+#: The commands whose user waits at the terminal for a single task.
+_ATTENDED = ("run", "notebook")
 #: The variable that numbers the tasks of a job which run on a host at once; for commands that name it.
 JOB_SLOT = "DEPALMA_JOB_SLOT"
 #: How the `argv` of a script begins (ctl/spec/script_job.py); its name and its arguments follow.
@@ -111,88 +118,188 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     each task's argument carries its own. Arguments of functions are pickles that only a worker opens.
     """
 
+    # Each `Option` is a row of the table of options (ADR 0054). Add fields only at the end, and with `since`.
+    # fmt: off
     kind: Literal["command", "function"]
-    name: str = ""
-    user: str = ""
-    priority: int = 0
-    tags: tuple[str, ...] = ()
-    group: str = ""  #: only hosts of this group; empty = any
-    on_host: str = ""  #: only this host; empty = any
+    name: Annotated[str, Option("--name NAME", "text", "common", label="Name", form="",
+        help="A name for the job.", unset="the name of the program")] = ""
+    user: Annotated[str, Option("--user USER", "text", label="User", form="",
+        help="The user that the job belongs to.", unset="your login name")] = ""
+    priority: Annotated[int, Option("--priority N", "whole", "when", range=(-MAX_PRIORITY, MAX_PRIORITY),
+        label="Priority", form="0", changeable=True, help="Jobs with a higher number start first.", unset="0")] = 0
+    tags: Annotated[tuple[str, ...], Option("--tag TAG", "texts", label="Tags", form="",
+        help="A tag to find the job by.")] = ()
+    group: Annotated[str, Option("--group GROUP", "text", "where", label="Group", form="Any", changeable=True,
+        help="Run only on hosts of this group.")] = ""
+    on_host: Annotated[str, Option("--on-host HOST", "text", "where", changeable=True,
+        help="Run only on this host.")] = ""
     argv: tuple[str, ...] = ()
-    cwd: str = ""
-    env: dict[str, str] = {}
+    cwd: Annotated[str,
+        Option("--cwd DIR", "text", "files", label="Directory", form="A new one",
+            help="Run in this directory of the host. By default, a script or ./program runs in the current directory "
+            "if the host shares it, and all else in a scratch directory."),
+        Option("--in-scratch", "switch", "files", keyword="in_scratch",
+            help="Run a script in a scratch directory, even if the host shares yours.")] = ""
+    env: Annotated[dict[str, str],
+        Option("--env K=V", "texts", "packages", help="Set an environment variable. Without =V, it gets your value."),
+        Option("--mail-type WHEN[,…]", "text", keyword="mail_type",
+            help="Send mail at these events, as in Slurm: begin, end, fail, requeue, time_limit or all."),
+        Option("--mail-user ADDRESS[,…]", "text", keyword="mail_user",
+            help="Who gets the mail.", unset="the job's user")] = {}
     function: str = ""
     function_pickle: Payload | None = None
-    count: int = 1  #: number of tasks; for an open job, those known at submission
-    first_index: int = 0  #: index of the first task (arrays may start anywhere)
+    #: the number of tasks; for an open job, those known at submission
+    count: Annotated[int, Option("--array INDICES", "text", "common", keyword="array", range=(0, MAX_TASKS),
+        not_in=(*_ATTENDED, "map"), help="Run a task for each index, such as 0-99 or 1,3,7-9. "
+        "It is in $DEPALMA_TASK_INDEX. With 0-99%10, ten run at once.")] = 1
+    first_index: Annotated[int, Option(range=(0, 1 << 40))] = 0  #: index of the first task (arrays may start anywhere)
     arguments: Payload | None = None  #: packed (see items.py), one an index; None = tasks without argument
-    open: bool = False  #: tasks may be added until the job is closed
-    cpus: float = 1.0
-    memory_bytes: int = 0  #: what a task needs, and may use: beyond it it is ended; 0 = no limit
-    max_running: int = 0  #: at most this many tasks at once; 0 = no limit
-    retries: int = 0  #: further attempts after a task failed or timed out (lost hosts do not count)
-    timeout_s: float = 0.0  #: an attempt that runs longer is killed; 0 = no limit
-    grace_s: float = 5.0  #: between SIGTERM and SIGKILL
-    restartable: bool = True  #: False: a task whose host was lost ends as `lost`
-    hold: bool = False
-    code_index: int = -1  #: the code index to run with; -1 = the newest at submission
+    #: tasks may be added until the job is closed
+    open: Annotated[bool, Option(kind="switch", copied=False, scheduled=False)] = False
+    cpus: Annotated[float, Option("--cpus N", "number", "common", label="CPUs", form="1", changeable=True,
+        help="CPUs for each task.", unset="1")] = 1.0
+    memory_bytes: Annotated[int, Option("--memory SIZE[..MAX]", "size", "common", range=_ANY_SIZE, label="Memory",
+        form="No limit", changeable=True, nested=False, help="Memory for each task, such as 500M or 2G. A task that "
+        "uses more is killed. With 4G..32G it then runs again with twice as much, up to 32G.")] = 0
+    max_running: Annotated[int, Option("-j --max-running --jobs N", "whole", "common", range=(0, MAX_TASKS),
+        not_in=(*_ATTENDED, "submit", "cron"), changeable=True,
+        help="Run at most N tasks at once.", unset="no limit")] = 0
+    retries: Annotated[int, Option("--retries N", "whole", "retries", range=_ATTEMPTS, label="Retries", form="0",
+        changeable=True, help="Run a failed task again up to N times.", unset="0")] = 0
+    timeout_s: Annotated[float, Option("--timeout TIME", "duration", "common", range=_ANY_TIME, label="Time limit",
+        form="No limit", changeable=True,
+        help="The time limit of each task, such as 90s, 15m or 2d.", unset="none")] = 0.0
+    grace_s: Annotated[float, Option("--grace TIME", "duration", "long", range=(0, _DAY_S), label="Grace time",
+        help="Time between SIGTERM and SIGKILL when a task is stopped.", unset="5s")] = 5.0
+    restartable: Annotated[bool, Option("--not-restartable", "switch", "retries", label="Restartable",
+        help="Do not run a task again if its host is lost.")] = True
+    hold: Annotated[bool, Option("--hold", "switch", "when", not_in=(*_ATTENDED, "cron"), copied=False, nested=False,
+        help="Do not start the job until you `release` it.")] = False
+    code_index: Annotated[int, Option("--code-index N", "whole", "packages",
+        help="Use this version of the code log.", unset="the newest")] = -1
     python: str = ""  #: `3.11` of the submitter for function jobs with pickles; empty = any
-    stdout: str = ""  #: a file on the host instead of the agent's own capture
-    stderr: str = ""
-    cpu_time_s: float = 0.0  #: of all processes of a task together; 0 = no limit
-    max_processes: int = 0  #: of a task at once; 0 = no limit
-    max_files: int = 0  #: open at once in each process; 0 = the host's own limit
-    max_output_bytes: int = 0  #: of stdout and stderr together; 0 = no limit (what is captured has the host's)
-    scratch_bytes: int = 0  #: in its scratch directory; 0 = no limit
-    isolate: bool = False  #: each task of a function job in a process of its own
-    inputs: Payload | None = None  #: an archive (task_files.py), unpacked into the scratch directory before the start
-    outputs: tuple[str, ...] = ()  #: globs below the scratch directory: what matches is kept as the task's outputs
-    labels: tuple[str, ...] = ()  #: rules for the labels of its host, all of them: `disk=ssd`, `ram_gb>64`, …
-    prefer: tuple[str, ...] = ()  #: preferred labels: hosts that match most of them come first
-    gpus: int | float = 0  #: GPUs of each task alone; below 1: a fraction of one that it shares
-    resources: dict[str, int] | None = None  #: countable resources of its host, such as licences
-    pack: bool = False  #: fill one host after the other, instead of spreading tasks
-    limits: dict[str, int] | None = None  #: tag → most tasks with it at once in the cluster; the job has the tag
-    preempt: bool = False  #: preempts restartable tasks of lower priority
-    #: before a task is tried again after a failure: this long, twice as long after the next one, an hour at most
-    backoff_s: float = 0.0
-    retry_exit_codes: tuple[int, ...] = ()  #: only a command that ended with one of these is tried again; empty = any
-    timeout_retries: int = -1  #: further attempts after a task timed out; -1 = they count among `retries`
-    lost_retries: int = -1  #: further attempts after its host was lost; -1 = no limit
-    #: a job none of whose tasks has started so long after its submission is cancelled; 0 = it waits
-    start_within_s: float = 0.0
-    start_at: float = 0.0  #: no task of it starts before this time (seconds since the epoch); 0 = at once
-    after: tuple[Dependency, ...] = ()  #: what its tasks wait for; they are cancelled when it can no longer happen
-    #: the tasks start in groups of so many: all of a group at once, or none; -1 = all of the job in one, 0 = each alone
-    gang: int = 0
-    #: a task that no host was given so long after it was submitted, or added, is cancelled; 0 = it waits
-    task_start_within_s: float = 0.0
-    stdin: Payload | None = None  #: of each task of a command job; None = nothing (/dev/null)
-    alternatives: tuple[Alternative, ...] = ()  #: other resource requests with which a task may run, the best first
-    # Since 0.4; see `spec_level`.
-    #: how long an attempt may go on without a leader; -1 = in proportion to the time that it has run
-    survive_s: float = -1.0
-    checkpoint: str = ""  #: a directory below the scratch directory, whose committed versions follow the task
-    checkpoint_exit_code: int = 0  #: a command that exits with it has its checkpoint committed and runs again; 0 = none
-    checkpoint_every_s: float = 0.0  #: the agent commits so often, when the files have stopped changing; 0 = never
-    warn_signal: str = ""  #: sent before an eviction or the time limit, such as `USR1`; empty = none
-    warn_before_s: float = 0.0  #: so long before; 0 = a minute
-    resume_on_timeout: int = 0  #: so many time limits only queue the task again, and cost no retry
-    memory_max_bytes: int = 0  #: a task that is killed for memory runs again with twice as much, up to this
-    sources: tuple[SourceGroup, ...] = ()  #: the tasks whose results its tasks get as arguments
-    durable: bool = True  #: False: large results stay on their hosts, and are computed again if they are lost
+    stdout: Annotated[str, Option("--stdout FILE", "text", "files", label="Stdout file", not_in=_ATTENDED,
+        help="Write stdout to this file on the host. %j is the job, %t the task, %a the attempt.")] = ""
+    stderr: Annotated[str, Option("--stderr FILE", "text", "files", label="Stderr file", not_in=_ATTENDED,
+        help="Write stderr to this file on the host.")] = ""
+    cpu_time_s: Annotated[float, Option("--cpu-time TIME", "duration", "limits", range=_ANY_TIME, label="CPU limit",
+        help="The CPU time that a task may use, such as 15m.")] = 0.0
+    max_processes: Annotated[int, Option("--max-processes N", "whole", "limits", range=(1, 4_000_000),
+        label="Process limit", help="How many processes a task may have at once.")] = 0
+    max_files: Annotated[int, Option("--max-files N", "whole", "limits", range=(16, 1 << 20), label="File limit",
+        help="How many files each process may have open.")] = 0
+    max_output_bytes: Annotated[int, Option("--max-output SIZE", "size", "limits", range=_ANY_SIZE,
+        label="Output limit", help="How much a task may write to stdout and stderr.")] = 0
+    scratch_bytes: Annotated[int, Option("--scratch SIZE", "size", "limits", range=_ANY_SIZE, label="Disk limit",
+        help="Disk space that a task's scratch directory may use.")] = 0
+    isolate: Annotated[bool, Option(kind="switch", label="Isolated")] = False  #: each call has a process of its own
+    #: an archive (task_files.py), unpacked into the scratch directory before the start
+    inputs: Annotated[Payload | None, Option("--input PATH[=NAME]", "texts", "files", nested=False,
+        help="A file or directory to put into the scratch directory first. job:42 waits for that job, and brings its "
+        "output files.")] = None
+    outputs: Annotated[tuple[str, ...], Option("--output GLOB", "texts", "files", label="Result files",
+        form="Such as *.png", nested=False,
+        help="Keep these files when a task ends. Get them with `result --output`.")] = ()
+    labels: Annotated[tuple[str, ...], Option("--label RULE", "texts", "where", label="Host labels", form="Any",
+        changeable=True, help="Run only on hosts whose labels match: K=V, K!=V, 'K in A,B', K, 'K>N', 'K<N'.")] = ()
+    prefer: Annotated[tuple[str, ...], Option("--prefer RULE", "texts", "where", label="Prefers",
+        help="Prefer hosts whose labels match.")] = ()
+    gpus: Annotated[int | float, Option("--gpus N", "number", "common", label="GPUs", form="0", changeable=True,
+        nested=False, help="GPUs for each task. With 0.5, two tasks share one GPU.")] = 0
+    resources: Annotated[dict[str, int] | None, Option("--resource NAME=N", "counts", "where", changeable=True,
+        nested=False, help="Countable resources that a task needs, such as licences.")] = None
+    pack: Annotated[bool, Option("--pack", "switch", "where", label="Packs hosts",
+        help="Fill one host after the other, instead of spreading tasks.")] = False
+    limits: Annotated[dict[str, int] | None, Option("--limit TAG=N", "counts", "when", label="Tag limits", nested=False,
+        help="Give the job this tag, and run at most N tasks with it at once in the cluster.")] = None
+    preempt: Annotated[bool, Option("--preempt", "switch", "when", label="Preempts",
+        help="Stop tasks of lower priority to make room. They run again later.")] = False
+    backoff_s: Annotated[float, Option("--backoff TIME", "duration", "retries", range=(0, _DAY_S), label="Backoff",
+        help="Wait this long before a retry. The wait doubles each time, up to an hour.", unset="0")] = 0.0
+    retry_exit_codes: Annotated[tuple[int, ...], Option("--retry-exit-code CODE", "wholes", "retries",
+        label="Retried codes", help="Retry only after this exit code. Signal n counts as 128+n.")] = ()
+    timeout_retries: Annotated[int, Option("--timeout-retries N", "whole", "retries", range=_ATTEMPTS,
+        label="Timeout retries", help="Retry up to N times after a timeout.", unset="it counts among --retries")] = -1
+    lost_retries: Annotated[int, Option("--lost-retries N", "whole", "retries", range=_ATTEMPTS, label="Lost retries",
+        help="Retry up to N times when the host is lost.", unset="no limit")] = -1
+    start_within_s: Annotated[float, Option("--start-within TIME", "duration", "when", range=_ANY_TIME,
+        label="Start within", help="Cancel the job if it has not started within this time.")] = 0.0
+    start_at: Annotated[float, Option("--at TIME", "moment", "when", range=(0, LATEST_AT), label="Earliest start",
+        changeable=True, copied=False,
+        help="Do not start before this time, such as 03:00, +2h or 2026-11-27T03:00.")] = 0.0
+    after: Annotated[tuple[Dependency, ...],
+        Option("--after JOB[:ok|fail|any]", "texts", "when", copied=False, scheduled=False, nested=False,
+            help="Start when this job has succeeded (ok, the default), failed, or ended in any way."),
+        Option("--after-each JOB[:ok|fail|any]", "texts", "when", keyword="after_each", copied=False, scheduled=False,
+            nested=False, help="Each task waits for the task of this job with the same index.")] = ()
+    #: -1 = all tasks of the job start together; 0 = each starts alone
+    gang: Annotated[int, Option("--gang [N]", "whole", "where", not_in=_ATTENDED, nested=False,
+        help="Start N tasks together or none of them. Without N, that means all tasks of the job.")] = 0
+    task_start_within_s: Annotated[float, Option("--task-start-within TIME", "duration", "when", range=_ANY_TIME,
+        label="Host within", help="Cancel each task that has not got a host within this time.")] = 0.0
+    stdin: Annotated[Payload | None, Option("--stdin FILE", "text", "files", not_in=("notebook",), nested=False,
+        help="Each task reads this local file on stdin. With -, it reads your stdin.")] = None
+    alternatives: Annotated[tuple[Alternative, ...], Option("--or NAME=VALUE,…", "texts", "where", nested=False,
+        help="Other resources that a task can also run with, such as cpus=16,memory=8G.")] = ()
+    survive_s: Annotated[float, Option("--survive TIME", "duration", "long", range=(0, MAX_SURVIVE_S), since=LEVEL_0_4,
+        label="Outage limit", help="How long a task may go on while its host reaches no master.",
+        unset="a quarter of the time it has run")] = -1.0
+    checkpoint: Annotated[str, Option("--checkpoint DIR", "text", "long", since=LEVEL_0_4, label="Saves in",
+        not_in=("notebook",), help="A directory in the scratch directory that follows the task: every attempt finds "
+        "its last committed version. A task commits it with `depalmactl checkpoint`, or by exiting with 0 after a "
+        "warning.")] = ""
+    checkpoint_exit_code: Annotated[int, Option("--checkpoint-exit-code CODE", "whole", "long", range=EXIT_CODES,
+        since=LEVEL_0_4, label="Saves on code", not_in=("notebook",),
+        help="If a task exits with this code, commit its checkpoint and run it again.")] = 0
+    checkpoint_every_s: Annotated[float, Option("--checkpoint-every TIME", "duration", "long", range=_ANY_TIME,
+        since=LEVEL_0_4, label="Saves every", not_in=("notebook",),
+        help="Commit the checkpoint this often, as soon as its files have stopped changing.")] = 0.0
+    warn_signal: Annotated[str, Option("--signal NAME[@TIME]", "text", "long", keyword="signal", since=LEVEL_0_4,
+        label="Warning signal", not_in=("notebook",), help="Warn a task with this signal before it is evicted or "
+        "reaches its time limit. USR1@120 warns 120 seconds before (default: 60).")] = ""
+    warn_before_s: Annotated[float, Option(range=(0, _DAY_S), since=LEVEL_0_4)] = 0.0  #: 0 = a minute
+    resume_on_timeout: Annotated[int, Option("--resume-on-timeout N", "whole", "long", range=_ATTEMPTS, since=LEVEL_0_4,
+        label="Resumptions",
+        help="Queue a task again at its time limit, up to N times. It goes on from its checkpoint.")] = 0
+    #: a task that is killed for memory runs again with twice as much, up to this
+    memory_max_bytes: Annotated[int, Option(range=_ANY_SIZE, since=LEVEL_0_4, changeable=True)] = 0
+    #: the tasks whose results its tasks get as arguments
+    sources: Annotated[tuple[SourceGroup, ...], Option(since=LEVEL_0_4, scheduled=False)] = ()
+    #: False: large results stay on their hosts, and are computed again if they are lost
+    durable: Annotated[bool, Option(kind="switch", since=LEVEL_0_4, label="Durable")] = True
     #: of an array with gaps: the DEPALMA_TASK_INDEX of each task, while the tasks themselves are numbered from 0
-    indices: tuple[int, ...] = ()
-    hosts: int = 0  #: makes gangs of so many, with each member on another host; `count` counts all members
-    project: Project | None = None  #: its own source and packages; None = those of the agent and the code log
-    data: tuple[DataVersion, ...] = ()  #: data sets, which tasks find as read-only directories under their names
+    indices: Annotated[tuple[int, ...], Option(since=LEVEL_0_4)] = ()
+    #: makes gangs of so many, with each member on another host; `count` counts all members
+    hosts: Annotated[int, Option("--hosts N", "whole", "where", since=LEVEL_0_4, not_in=("map", "notebook"),
+        nested=False, help="Run it on N hosts at once, with one task on each. They get each other's addresses, also "
+        "for torchrun.")] = 0
+    #: None = the packages of the agent, and the code log. A nested job without these options gets its parent's project.
+    project: Annotated[Project | None,
+        Option("--project DIR", "text", "common", since=LEVEL_0_4, nested=False, help="Run in a snapshot of this "
+            "directory, with its Python and packages. With `installed`, use the packages that you have installed."),
+        Option("--with PACKAGE", "texts", "packages", keyword="packages", since=LEVEL_0_4, nested=False,
+            help="Install this package too."),
+        Option("--python PATH", "text", "packages", keyword="python", since=LEVEL_0_4, nested=False,
+            help="Use this Python, which the hosts share, and install nothing. "
+            "A version such as 3.12 only replaces the project's version."),
+        Option("--no-project", "switch", "packages", keyword="no_project", since=LEVEL_0_4,
+            help="Ignore the project of [tool.depalma], and a script's metadata.")] = None
+    data: Annotated[tuple[DataVersion, ...], Option("--data NAME", "texts", "files", since=LEVEL_0_4,
+        help="A data set, which tasks find as the read-only directory NAME.")] = ()
     #: the command runs on a terminal: `attached` starts with its first user and ends with them, unless they detach
-    terminal: Literal["", "attached", "detached"] = ""
-    idle_s: float = 0.0  #: an attempt that nobody uses, and that does no work, is cancelled after so long; 0 = never
-    ports: tuple[str, ...] = ()  #: names; each attempt gets a free TCP port of its host for each (model/ports.py)
-    gpu_memory_bytes: int = 0  #: with `gpus`: each card has at least this much; without: so much of one shared card
-    gpu_model: str = ""  #: words of the card's name, such as `a100`; commas separate several models
-    idle_gpu_s: float = 0.0  #: a task that leaves its cards unused for this long is warned and ended; 0 = never
+    terminal: Annotated[Literal["", "attached", "detached"], Option(kind="switch", since=LEVEL_0_4)] = ""
+    idle_s: Annotated[float, Option("--idle TIME", "duration", "limits", range=_ANY_TIME, since=LEVEL_0_4,
+        help="Cancel a task, after a warning, that has had no input and has used no CPU or GPU for this long.")] = 0.0
+    ports: Annotated[tuple[str, ...], Option("--port NAME", "texts", "common", since=LEVEL_0_4, help="Give each task "
+        "a free port, as {port} in its command and in $DEPALMA_PORT_NAME. Reach it with `forward`.")] = ()
+    gpu_memory_bytes: Annotated[int, Option("--gpu-memory SIZE", "size", "gpus", range=_ANY_SIZE, since=LEVEL_0_4,
+        label="GPU memory", form="Any", changeable=True, nested=False,
+        help="Take this much of a shared GPU, such as 20G. With --gpus: whole GPUs of at least this size.")] = 0
+    gpu_model: Annotated[str, Option("--gpu-model MODEL", "text", "gpus", since=LEVEL_0_4, label="GPU model",
+        form="Any", changeable=True, nested=False, help="Use only GPUs of this model, such as a100 or a100,h100.")] = ""
+    idle_gpu_s: Annotated[float, Option("--idle-gpu TIME", "duration", "gpus", range=(0, 365 * _DAY_S), since=LEVEL_0_4,
+        nested=False, help="Warn and end a task that leaves its GPUs unused for this long.")] = 0.0
+    # fmt: on
 
     def __post_init__(self) -> None:
         if self.gpus.__class__ is float:
@@ -201,9 +308,18 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
             force_setattr(self, "gang", self.hosts)
 
 
-FIELDS_OF_0_4 = JobSpec.__struct_fields__[JobSpec.__struct_fields__.index("survive_s") :]
-_options_of_0_4 = attrgetter(*FIELDS_OF_0_4)
-_DEFAULTS_OF_0_4 = _options_of_0_4(JobSpec(kind="command"))
+_PLAIN_JOB = JobSpec(kind="command")
+#: The table of options, by their keywords.
+OPTIONS = {option.keyword: option for option in options_of(_PLAIN_JOB)}
+# The class is public: `help()` and the tools that read its annotations are to find the plain types.
+JobSpec.__annotations__ = get_type_hints(JobSpec)
+FIELDS_OF_0_4 = {option.field for option in OPTIONS.values() if option.since == LEVEL_0_4}
+#: For each later level, the newest first, a getter of the fields that the level brought.
+_FIELDS_BY_LEVEL = {
+    level: attrgetter(*{option.field for option in OPTIONS.values() if option.since == level})
+    for level in sorted({option.since for option in OPTIONS.values()} - {LEVEL_0_1}, reverse=True)
+}
+_DEFAULTS_BY_LEVEL = {level: fields_of(_PLAIN_JOB) for level, fields_of in _FIELDS_BY_LEVEL.items()}
 
 
 def spec_level(spec: JobSpec) -> int:
@@ -211,11 +327,14 @@ def spec_level(spec: JobSpec) -> int:
 
     A field at its default is not encoded, so only options that are used count.
     """
+    for level, fields_of in _FIELDS_BY_LEVEL.items():
+        if fields_of(spec) != _DEFAULTS_BY_LEVEL[level]:
+            return level
     if takes_job_outputs(spec):
         return LEVEL_0_4
     if spec.alternatives and any(each.gpu_memory_bytes or each.gpu_model for each in spec.alternatives):
         return LEVEL_0_4
-    return LEVEL_0_1 if _options_of_0_4(spec) == _DEFAULTS_OF_0_4 else LEVEL_0_4
+    return LEVEL_0_1
 
 
 def wants_gpus(spec: JobSpec | Alternative) -> bool:

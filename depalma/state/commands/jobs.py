@@ -110,7 +110,9 @@ class RetryJobs(Command, frozen=True, tag="job.retry"):
 
     def needed_level(self) -> int:
         """See `Command`."""
-        return Capability.JOB_CHANGES if self.changes or self.cancelled else self.since
+        if self.changes:
+            return self.changes.needed_level()
+        return Capability.JOB_CHANGES if self.cancelled else self.since
 
 
 class RetryWithDependents(RetryJobs, frozen=True, tag="job.retry_with_dependents"):
@@ -135,7 +137,7 @@ class SetJobs(Command, frozen=True, tag="job.set"):
 
     def needed_level(self) -> int:
         """See `Command`."""
-        return Capability.JOB_CHANGES if self.changes else self.since
+        return self.changes.needed_level() if self.changes else self.since
 
 
 class CancelJobs(Command, frozen=True, tag="job.cancel"):

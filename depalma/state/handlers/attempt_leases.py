@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from depalma.model.jobs import MAX_SURVIVE_S
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import Applied, CommandRejected, ExtendLeases, LoseAttempts
 from depalma.state.handlers.finishing import lose_attempts
 from depalma.state.handlers.host_lifecycle import refusal_for, unknown_host
-from depalma.state.handlers.validation import MAX_SURVIVE_S, bad_field
+from depalma.state.handlers.validation import bad_field
 from depalma.state.steps import Steps
 
 

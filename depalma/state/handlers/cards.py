@@ -5,10 +5,11 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from depalma.model.cards import MAX_CARDS, MAX_NAME, Card
+from depalma.model.jobs import MAX_MEMORY_BYTES
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import Applied, CommandRejected, NoteCards
 from depalma.state.handlers.host_lifecycle import refusal_for, unknown_host
-from depalma.state.handlers.validation import MAX_MEMORY_BYTES, bad_field
+from depalma.state.handlers.validation import bad_field
 from depalma.state.hosts import Host
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from depalma.model.jobs import MAX_PRIORITY
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import (
     Applied,
@@ -25,7 +26,7 @@ from depalma.state.handlers.job_changes import (
     rerun_problem,
     was_cancelled,
 )
-from depalma.state.handlers.validation import MAX_PRIORITY, bad_field, range_problem, tags_problem, text_problem
+from depalma.state.handlers.validation import bad_field, range_problem, tags_problem, text_problem
 from depalma.state.jobs import Job, Suspension
 from depalma.state.queue import sources as task_sources
 from depalma.state.queue.dependencies import watch

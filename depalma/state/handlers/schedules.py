@@ -12,17 +12,11 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from depalma.model import cron
+from depalma.model.jobs import LATEST_AT, OPTIONS
 from depalma.state.commands import AddSchedule, Applied, CommandRejected, RemoveSchedule, TickSchedule
 from depalma.state.event_log import Detail
 from depalma.state.handlers.submissions import create
-from depalma.state.handlers.validation import (
-    LATEST_AT,
-    bad_field,
-    name_problem,
-    range_problem,
-    spec_problem,
-    text_problem,
-)
+from depalma.state.handlers.validation import bad_field, name_problem, range_problem, spec_problem, text_problem
 from depalma.state.schedule import Schedule
 
 if TYPE_CHECKING:
@@ -75,6 +69,7 @@ def schedule_problem(command: AddSchedule) -> CommandRejected | None:
         return bad_field("after", [one.job for one in spec.after], "nothing in a schedule")
     if not spec.count:
         return bad_field("count", spec.count, "at least one task in a schedule")
+    unscheduled = [one.field for one in OPTIONS.values() if not one.scheduled and one.is_used_by(spec)]
     return (
         name_problem("name", command.name)
         or spec_problem(spec)
@@ -82,6 +77,7 @@ def schedule_problem(command: AddSchedule) -> CommandRejected | None:
         or (bad_field("zone", command.zone, "at most 100 characters") if len(command.zone) > 100 else None)
         or text_problem("by", command.by)
         or range_problem("first_at", command.first_at, command.at, LATEST_AT)
+        or next((bad_field(field, getattr(spec, field), "nothing in a schedule") for field in unscheduled), None)
     )
 
 

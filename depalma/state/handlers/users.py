@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 
+from depalma.model.jobs import LATEST_AT
 from depalma.model.owner_policy import HostPause
 from depalma.model.users import ROLES
 from depalma.state.cluster_state import ClusterState
@@ -23,7 +24,7 @@ from depalma.state.commands import (
 from depalma.state.event_secrets import cut_earlier_events
 from depalma.state.handlers.host_settings import host_that_stays
 from depalma.state.handlers.schedules import drop_schedule
-from depalma.state.handlers.validation import LATEST_AT, bad_digest, bad_field, range_problem
+from depalma.state.handlers.validation import bad_digest, bad_field, range_problem
 from depalma.state.hosts import Host
 from depalma.state.users import Token, User
 

@@ -19,7 +19,7 @@ from depalma.model import MAX_TASKS, JobSpec, Payload, cards
 from depalma.model.arrays import MAX_HOSTS, MAX_LISTED_INDICES
 from depalma.model.data_sets import MAX_DATA_SETS_OF_JOB
 from depalma.model.gpu_fractions import parts_of
-from depalma.model.jobs import MAX_ALTERNATIVES, Alternative, wants_gpus
+from depalma.model.jobs import LATEST_AT, MAX_ALTERNATIVES, MAX_SURVIVE_S, OPTIONS, Alternative, wants_gpus
 from depalma.model.ports import unmet_rule
 from depalma.model.signals import WARNING_SIGNALS, is_warning_signal
 from depalma.state.commands import CommandRejected
@@ -27,31 +27,32 @@ from depalma.state.printable_text import is_plain, shown
 from depalma.state.queue.label_constraints import ALLOWED, rule_of
 from depalma.state.queue.resource_requests import GPUS, MEMORY, gang_size
 
-MAX_PRIORITY = 1_000_000
-MAX_FIRST_INDEX = 1 << 40
-MAX_RETRIES = 1000
 MAX_REQUEST = 200
-#: The year 9999, as far as dates go.
-LATEST_AT = 253_370_764_800.0
 MAX_GLOBS = 100
 MAX_RULES = 100
 #: Each member of a gang is told the hosts of all, in one variable of its environment.
 MAX_GANG = 1000
 MAX_RESOURCES = 100
 MAX_AFTER = 1000
-MAX_MEMORY_BYTES = 1 << 50
 MAX_AFTER_EACH = 8  #: a bit each, in one byte a task
 #: Arguments that are not a blob; the commands of the log stay far below the size that PySyncObj cuts in pieces.
 MAX_INLINE_BYTES = 65_536
 _MAX_TEXT_BYTES = 131_072
-MAX_SURVIVE_S = 30 * 86_400
+#: A refusal names the first wrong field, so these ranges are checked in the order in which they were released.
+_RELEASED_ORDER = (
+    "priority", "memory_bytes", "max_running", "cpu_time_s", "max_processes", "max_output_bytes", "scratch_bytes",
+    "retries", "timeout_retries", "lost_retries", "backoff_s", "start_at", "start_within_s", "task_start_within_s",
+    "timeout_s", "grace_s", "checkpoint_exit_code", "idle_s", "checkpoint_every_s", "warn_before_s",
+    "resume_on_timeout", "memory_max_bytes", "first_index", "count",
+)  # fmt: skip
+_RANGES = {option.field: (option.default, *option.range) for option in OPTIONS.values() if option.range}
+_OTHER_RANGES = [field for field in _RANGES if field not in _RELEASED_ORDER]
 
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 _CODE_NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]{0,99}")
 _DIGEST = re.compile(r"[0-9a-f]{64}")
 #: What a resource cannot be called: it is counted already.
 _RESERVED = frozenset({MEMORY, GPUS, "memory", "gpu", "slots", "cpus"})
-_MAX_IDLE_GPU_S = 365 * 86_400
 _PYTHON = re.compile(r"3\.[0-9]{1,3}")
 #: The last spec that passed, without its pickles: calls in a row differ in these alone.
 _last_good: list[JobSpec] = []
@@ -145,8 +146,8 @@ def spec_problem(spec: JobSpec) -> CommandRejected | None:
     wrong = _work_problem(spec) or _texts_problem(spec) or _numbers_problem(spec) or _files_problem(spec)
     wrong = wrong or _placement_problem(spec) or _gang_problem(spec) or _tasks_problem(spec) or _after_problem(spec)
     wrong = wrong or _indices_problem(spec) or _project_problem(spec) or _data_problem(spec) or _ports_problem(spec)
-    wrong = wrong or _terminal_problem(spec)
-    if (wrong := wrong or _alternatives_problem(spec) or _resumption_problem(spec)) is None:
+    wrong = wrong or _terminal_problem(spec) or _alternatives_problem(spec) or _resumption_problem(spec)
+    if (wrong := wrong or _ranges_problem(spec, _OTHER_RANGES)) is None:
         _last_good[:] = [options]
     return wrong
 
@@ -159,7 +160,7 @@ def _alternatives_problem(spec: JobSpec) -> CommandRejected | None:
     if count and spec.gang:
         return bad_field("alternatives", f"{count} alternatives", "none in a gang, whose tasks are all alike")
     for place, one in enumerate(spec.alternatives):
-        wrong = _cpus_problem(one.cpus) or range_problem("memory_bytes", one.memory_bytes, 0, MAX_MEMORY_BYTES)
+        wrong = _cpus_problem(one.cpus) or _ranges_problem(one, ["memory_bytes"])
         wrong = wrong or _gpus_problem(one) or resources_problem(one.resources or {})
         if wrong:
             return CommandRejected(wrong.code, f"alternatives.{place}.{wrong.message}")
@@ -303,43 +304,24 @@ def text_problem(field: str, text: str) -> CommandRejected | None:
     return None
 
 
+def _ranges_problem(spec: JobSpec | Alternative, fields: Iterable[str]) -> CommandRejected | None:
+    """Refuses the first of these fields that is neither at its default nor in the range of its option."""
+    for field in fields:
+        value, (default, low, high) = getattr(spec, field), _RANGES[field]
+        if value != default and not low <= value <= high:
+            return bad_field(field, value, f"{default if default == low - 1 else low} to {high}")
+    return None
+
+
 def _numbers_problem(spec: JobSpec) -> CommandRejected | None:
-    if wrong := _cpus_problem(spec.cpus):
+    if wrong := _cpus_problem(spec.cpus) or _ranges_problem(spec, _RELEASED_ORDER):
         return wrong
-    for field, value, low, high in (
-        ("priority", spec.priority, -MAX_PRIORITY, MAX_PRIORITY),
-        ("memory_bytes", spec.memory_bytes, 0, MAX_MEMORY_BYTES),
-        ("max_running", spec.max_running, 0, MAX_TASKS),
-        ("cpu_time_s", spec.cpu_time_s, 0, 1e9),
-        ("max_processes", spec.max_processes, 0, 4_000_000),
-        ("max_output_bytes", spec.max_output_bytes, 0, 1 << 50),
-        ("scratch_bytes", spec.scratch_bytes, 0, 1 << 50),
-        ("retries", spec.retries, 0, MAX_RETRIES),
-        ("timeout_retries", spec.timeout_retries, -1, MAX_RETRIES),
-        ("lost_retries", spec.lost_retries, -1, MAX_RETRIES),
-        ("backoff_s", spec.backoff_s, 0, 86_400),
-        ("start_at", spec.start_at, 0, LATEST_AT),
-        ("start_within_s", spec.start_within_s, 0, 1e9),
-        ("task_start_within_s", spec.task_start_within_s, 0, 1e9),
-        ("timeout_s", spec.timeout_s, 0, 1e9),
-        ("grace_s", spec.grace_s, 0, 86_400),
-        ("checkpoint_exit_code", spec.checkpoint_exit_code, 0, 255),
-        ("idle_s", spec.idle_s, 0, 1e9),
-        ("checkpoint_every_s", spec.checkpoint_every_s, 0, 1e9),
-        ("warn_before_s", spec.warn_before_s, 0, 86_400),
-        ("resume_on_timeout", spec.resume_on_timeout, 0, MAX_RETRIES),
-        ("memory_max_bytes", spec.memory_max_bytes, 0, MAX_MEMORY_BYTES),
-        ("first_index", spec.first_index, 0, MAX_FIRST_INDEX),
-        ("count", spec.count, 0, MAX_TASKS),
-    ):
-        if not low <= value <= high:
-            return range_problem(field, value, low, high)
-    if spec.survive_s != -1 and not 0 <= spec.survive_s <= MAX_SURVIVE_S:
+    if _ranges_problem(spec, ["survive_s"]):
         return bad_field("survive_s", spec.survive_s, f"0 to {MAX_SURVIVE_S} (30 days), or -1 for the default")
     codes = spec.retry_exit_codes
     if codes and (len(codes) > 256 or not all(1 <= code <= 255 for code in codes)):
         return bad_field("retry_exit_codes", list(spec.retry_exit_codes), "at most 256 codes from 1 to 255")
-    if spec.max_files and not 16 <= spec.max_files <= 1 << 20:
+    if _ranges_problem(spec, ["max_files"]):
         return bad_field("max_files", spec.max_files, "0 (the host's own limit), or 16 to 1048576")
     return None
 
@@ -402,7 +384,7 @@ def _placement_problem(spec: JobSpec) -> CommandRejected | None:
             return wrong
     if spec.idle_gpu_s and not (wants_gpus(spec) or any(map(wants_gpus, spec.alternatives))):
         return bad_field("idle_gpu_s", spec.idle_gpu_s, "only in a job that asks for a GPU")
-    wrong = range_problem("idle_gpu_s", spec.idle_gpu_s, 0, _MAX_IDLE_GPU_S) or _gpus_problem(spec)
+    wrong = _ranges_problem(spec, ["idle_gpu_s"]) or _gpus_problem(spec)
     return wrong or resources_problem(spec.resources or {})
 
 
@@ -416,7 +398,7 @@ def _gpus_problem(asked: JobSpec | Alternative) -> CommandRejected | None:
     model = asked.gpu_model
     if model and not (len(model) <= cards.MAX_NAME and is_plain(model) and all(map(cards.words_of, model.split(",")))):
         return bad_field("gpu_model", model, "words of a card's name, such as a100, or several models: a100,h100")
-    return range_problem("gpu_memory_bytes", asked.gpu_memory_bytes, 0, MAX_MEMORY_BYTES)
+    return _ranges_problem(asked, ["gpu_memory_bytes"])
 
 
 def _hosts_problem(spec: JobSpec) -> CommandRejected | None:

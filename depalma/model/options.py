@@ -1,0 +1,57 @@
+"""How an option of a job is described. The descriptions themselves are on the fields of `JobSpec`. [pure]"""
+
+from collections.abc import Iterator
+from typing import Any, Literal, NamedTuple
+
+from depalma.model.features import LEVEL_0_1
+
+#: How users write a value. `whole` is a whole number, and `counts` are entries such as `licence=2`.
+Kind = Literal["switch", "text", "texts", "whole", "wholes", "number", "size", "duration", "moment", "counts"]
+#: The sections of the help, in their order, with their titles.
+GROUPS = {
+    "common": "Common options", "gpus": "GPUs", "packages": "Packages and variables", "files": "Files",
+    "where": "Where it runs", "when": "When it starts", "retries": "Retries", "long": "Long jobs",
+    "limits": "Limits of a task", "other": "Other options",
+}  # fmt: skip
+
+
+class Option(NamedTuple):
+    """One row of the table of options. A row without a `kind` only describes a field that other options fill."""
+
+    usage: str = ""  #: the flags and the name of their value, as in `-j --max-running N`; empty = only in Python
+    kind: Kind | None = None
+    group: str = "other"  #: one of GROUPS
+    help: str = ""
+    unset: str = ""  #: what holds without the option, in words; the help ends with it
+    keyword: str = ""  #: its name in Python and in graphs; by default that of its field, without `_bytes`
+    #: The lowest and the highest value, besides the default. Logs are replayed with it, so a released range is final.
+    range: tuple[float, float] | None = None
+    since: int = LEVEL_0_1  #: the feature level that masters and agents need for a job that uses it
+    label: str = ""  #: its heading in `show` and in the web UI
+    form: str | None = None  #: the placeholder of its input in the forms of the web UI; None = they do not offer it
+    not_in: tuple[str, ...] = ()  #: the commands that submit jobs but lack this option
+    changeable: bool = False  #: `set` and `retry` take it
+    copied: bool = True  #: `submit --like` takes it over from the earlier job
+    scheduled: bool = True  #: a schedule may have it
+    #: The jobs of an inner `joblib.Parallel` get it too. It is False for an option that names files of the caller or
+    #: of the outer task, or something that the outer task holds while it waits for the inner ones.
+    nested: bool = True
+    field: str = ""  #: filled in by `options_of`, as is `default`
+    default: Any = None
+
+    @property
+    def flags(self) -> list[str]:
+        """Its names on the command line."""
+        return [word for word in self.usage.split() if word.startswith("-")]
+
+    def is_used_by(self, spec: object) -> bool:
+        """Returns whether the option's field is not at its default in a job's specification."""
+        return bool(getattr(spec, self.field) != self.default)
+
+
+def options_of(defaults: object) -> Iterator[Option]:
+    """Yields the options in the annotations of a struct, given an instance whose fields are at their defaults."""
+    for field, annotation in type(defaults).__annotations__.items():
+        for option in getattr(annotation, "__metadata__", ()):
+            keyword = option.keyword or field.removesuffix("_bytes")
+            yield option._replace(field=field, keyword=keyword, default=getattr(defaults, field))
