@@ -66,6 +66,7 @@ class Capability:
     TASK_WARNINGS = LEVEL_0_5  #: the record of a task has its warnings
     FAULTS = LEVEL_0_5  #: reports name their cause in a field, and a task that keeps coming back ends
     FRESH_ENVIRONMENTS = LEVEL_0_5  #: a new agent has no environments until it has listed them
+    DIRECT_TRANSFERS = LEVEL_0_5  #: a host lets clients read and write chunks with a ticket of the leader
 
 
 @lru_cache(maxsize=64)
