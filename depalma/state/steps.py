@@ -13,6 +13,7 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 #: Work that returns a T. Nothing happens until it is run: by `yield from`, `at_once` or `event_loop.in_slices`.
+#: mypy reports a call that is never run (.ci/unrun_steps.py).
 Steps: TypeAlias = Generator[None, None, T]
 
 #: So many tasks, or things that are as cheap, make one step of a few milliseconds. Tasks that are cancelled in one
