@@ -1,0 +1,88 @@
+"""Real Lightning and the Hugging Face Trainer, with the lines of the manual: two moves change no weight."""
+
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+from typing import NamedTuple
+
+import pytest
+
+from tests.system.calm import START_S, STEADY
+
+PYTHON = os.environ.get("DEPALMA_TEST_TORCH_PYTHON", "")
+SCRIPTS = Path(__file__).parent / "scripts/training"
+PAGE = Path(__file__).parents[2] / "docs/checkpoints.md"
+UV, TORCHRUN = f"{os.path.dirname(sys.executable)}/uv", f"{os.path.dirname(PYTHON)}/torchrun"
+LAUNCHERS = {
+    "script": ["bash", "-c", f'set -e; {PYTHON} "$0" | tee train.log'],
+    "uv": [UV, "run", "--no-project", "--offline", "--no-cache", "--python", PYTHON, "python"],
+    "torchrun": [TORCHRUN, "--standalone", "--local-addr", "127.0.0.1"],
+}
+WARNINGS = {"lightning": {"signal": "USR1@200"}, "transformers": {"grace_s": 200}}
+
+pytestmark = [
+    pytest.mark.skipif(not PYTHON, reason="needs DEPALMA_TEST_TORCH_PYTHON, as .ci/run installs it"),
+    pytest.mark.timeout(900),
+]
+
+
+class Training(NamedTuple):
+    script: str
+    options: dict
+    unbroken_output: str
+
+
+@pytest.fixture(scope="module")
+def cluster(start_cluster):
+    made = start_cluster(masters=1, agents=2, slots=1, settings=STEADY, start_s=START_S)
+    yield made
+    assert made.stop() == []
+
+
+@pytest.fixture(scope="module", params=WARNINGS)
+def training(request, tmp_path_factory):
+    """Runs a training without Depalma. That also writes the library's bytecode, which all later starts use."""
+    library, directory = request.param, tmp_path_factory.mktemp("training")
+    blocks = re.findall(r"^```python\n(.*?)^```", PAGE.read_text(), re.DOTALL | re.MULTILINE)
+    (directory / "manual.py").write_text(next(block for block in blocks if f"import {library}" in block))
+    env = {
+        "PYTHONPATH": str(directory),
+        "OMP_NUM_THREADS": "1",
+        "GLOO_SOCKET_IFNAME": "lo",
+        "HF_HOME": str(directory),
+        "HF_HUB_OFFLINE": "1",
+        "HF_HUB_DISABLE_TELEMETRY": "1",
+    }
+    script = str(SCRIPTS / f"with_{library}.py")
+    output = subprocess.check_output([PYTHON, script], env=env, cwd=directory, text=True)
+    return Training(script, {"env": env, **WARNINGS[library]}, output)
+
+
+def printed(word, output):
+    return re.findall(rf"^{word} (\w+)$", output, re.MULTILINE)
+
+
+@pytest.mark.parametrize("launcher", LAUNCHERS)
+def test_a_training_that_is_moved_twice_ends_with_the_same_weights(ctl, client, wait_until, training, launcher):
+    job = client.command([*LAUNCHERS[launcher], training.script], checkpoint="ckpt", **training.options)
+
+    def move(attempt):
+        wait_until(job.tasks, lambda tasks: tasks[0].state == "running")
+        wait_until(lambda: "ready" in job.logs() or job.view().finished_at, timeout_s=200)
+        (task,) = job.tasks()
+        assert (task.state, task.attempt) == ("running", attempt), job.logs(stream="stderr")
+        client.drain_host(task.host, deadline_s=0)
+        try:
+            wait_until(job.tasks, lambda tasks: tasks[0].attempt > attempt, timeout_s=200)
+        finally:
+            client.undrain_host(task.host)
+
+    move(1)
+    move(2)
+    assert job.wait(200).state == "succeeded", job.logs(stream="stderr")
+    output = "".join(ctl("logs", str(job.id), "--attempt", attempt).stdout for attempt in ("1", "2", "3"))
+    assert printed("signals", output) == ["1", "1"]
+    assert printed("step", output) == [str(step) for step in range(12)], job.tasks()[0].attempts
+    assert printed("weights", output) == printed("weights", training.unbroken_output) != []
