@@ -67,6 +67,7 @@ from depalma.state.commands import (
     Applied,
     ChangeMasters,
     FinishTasks,
+    ForgetJobs,
     SubmitGraph,
     SubmitJob,
     encode,
@@ -202,7 +203,9 @@ class Master:
         self.history = ClusterHistory(
             master_id, directory, config.settings.archive_days, lambda: self.machine.state, self.replica, self.blobs
         )
-        self.backups = BackupSchedule(config, master_id, secrets.folder, lambda: self.state, self._current_snapshot)
+        self.backups = BackupSchedule(
+            config, master_id, secrets.folder, lambda: self.state, self._current_snapshot, self.blobs.freeing.paused
+        )
         self._backup_task: asyncio.Task[None] | None = None
         self._background_tasks: list[asyncio.Task[None]] = []
         self._runner: web.AppRunner | None = None
@@ -337,6 +340,14 @@ class Master:
         await state_at_rest(self.machine, self.notifier)  # a half-applied command already counts in the version
         return version
 
+    async def _flush_log(self) -> bool:
+        """Returns whether this master still leads, once everything that it has proposed so far is applied."""
+        try:
+            await self.execute(ForgetJobs((), self.wall()))  # This command changes nothing.
+        except (NotLeader, OutcomeUnknown, Rejected):
+            return False
+        return True
+
     async def _current_snapshot(self) -> Path:
         """Returns a snapshot of everything acknowledged so far: an old state must not pass for a new backup."""
         version = None
@@ -377,6 +388,7 @@ class Master:
         self._background_tasks = [
             asyncio.create_task(self.audit.run(), name="audit"),
             asyncio.create_task(self._blob_upkeep.run(), name="blobs"),
+            asyncio.create_task(self.blobs.freeing.run(self._flush_log), name="freeing"),
             asyncio.create_task(self.archive.run(), name="archive"),
             asyncio.create_task(self.history.run(), name="history"),
             asyncio.create_task(self._runner.app[API].features.raise_when_possible(), name="feature level"),

@@ -26,6 +26,7 @@ from depalma.agent.code.log_replay import CodeLogReplay
 from depalma.agent.code.reconciler import CodeReconciler
 from depalma.agent.core import events as ev
 from depalma.agent.core.agent_core import STOP_GRACE_S, AgentCore
+from depalma.agent.core.disk_use import needs_blob, needs_home
 from depalma.agent.exec_sessions import ExecSessions
 from depalma.agent.files.agent_directory import ReportJournal, empty_directory
 from depalma.agent.files.attempt_inputs import AttemptInputs
@@ -37,6 +38,7 @@ from depalma.agent.files.report_store import ReportKeeper
 from depalma.agent.files.retention import OutputRetention
 from depalma.agent.files.staging import StagingDirectory
 from depalma.agent.files.task_data import TaskData
+from depalma.agent.files.user_files import UserFiles
 from depalma.agent.gpus.meter import GpuMeter
 from depalma.agent.gpus.watch import GPU_TREES, GpuWatch
 from depalma.agent.host import owner_activity
@@ -60,6 +62,7 @@ from depalma.agent.projects.environments import ProjectEnvironments
 from depalma.agent.rendezvous import Rendezvous
 from depalma.agent.runner import Runner
 from depalma.agent.sandboxes.account_risks import keys_in_reach
+from depalma.agent.sandboxes.homes import Homes
 from depalma.agent.sandboxes.layout import Sandboxes
 from depalma.agent.sandboxes.monitor_router import MonitorRouter
 from depalma.agent.session import LeaderSession
@@ -244,11 +247,13 @@ class Agent:
             self._finder.ordered,
             self._settings.host_data_bytes,
             self._trust,
-            in_use=self._core.uses_blob,
+            in_use=partial(needs_blob, self._core),
             on_evicted=lambda digest: self.deliver(ev.Evicted(digest)),
             has_sandboxes=(self._root / "people").exists,
         )
-        self._blob_link = BlobLink(self._host.name, self._blobs, self._http, self._trust)
+        self._homes = Homes(self._root, self._blobs.cache, partial(needs_home, self._core))
+        user_files = UserFiles(self._runner.output.root, self._homes)
+        self._blob_link = BlobLink(self._host.name, self._blobs, self._http, self._trust, user_files)
         self._staging = StagingDirectory(
             self._root, self._settings.max_blob_bytes, in_use=self._inheritance is not None
         )
@@ -311,6 +316,7 @@ class Agent:
             self._session.send_heartbeats(),
             self._session.run(),
             self._blob_link.run(),
+            self._homes.watch(),
             self._code_reconciler.watch(),
             self._environments.watch(),
             self._owner_watch.watch(),
@@ -583,6 +589,7 @@ class Agent:
 
     async def _make_room(self, is_short: Callable[[], bool]) -> None:
         self._task_data.evict(is_short)
+        await asyncio.to_thread(empty_directory, self._root / "trash")  # Evicted directories take space until then.
         await asyncio.to_thread(self._output_retention.free_disk, is_short)
 
     def _report_started(self, action: ev.ReportStarted) -> None:

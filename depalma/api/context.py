@@ -20,6 +20,7 @@ from depalma.api.permissions import logins_of, permitted
 from depalma.api.problems import Problem
 from depalma.api.redaction import Redaction, may_hold
 from depalma.api.request_parsing import LARGE_BODY_BYTES, BodyDecoder, query_integer, query_wait_s, read_body
+from depalma.api.storage_quotas import admit_work
 from depalma.api.stored_names import as_stored
 from depalma.event_loop import in_slices
 from depalma.leader.change_notifier import ANY, LEADER, Key, state_at_rest
@@ -152,6 +153,7 @@ class Api:
         """
         await self.features.require(command.needed_level())
         command = await as_stored(command, self.state)
+        await admit_work(self, command)
         command = await with_data_versions(self, command)
         lock = self._locks.get(type(command))
         if lock is None:

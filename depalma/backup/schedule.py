@@ -68,7 +68,9 @@ class BackupSchedule:
         secrets: Path,
         state: Callable[[], ClusterState],
         snapshot: Callable[[], Awaitable[Path]],
+        holding_blobs: Callable[[], contextlib.AbstractContextManager[None]] = contextlib.nullcontext,
     ) -> None:
+        self._holding_blobs = holding_blobs  #: the blobs that a snapshot names must not be freed before they are saved
         self._config = config
         self._master_id = master_id
         self._secrets = secrets
@@ -133,7 +135,7 @@ class BackupSchedule:
         retry_s = 0.0
         while True:
             access = await self._access()
-            with self._own.guarded():
+            with self._own.guarded(), self._holding_blobs():
                 await self.save()
             retry_s = self._next_retry_s(retry_s, self._own)
             await self._wait(retry_s or self._every_s, access)

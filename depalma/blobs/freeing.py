@@ -21,6 +21,7 @@ from depalma.blobs.host_links import HostLink
 from depalma.blobs.read_leases import ReadLeases
 from depalma.model.attachments import MOST_DIGESTS, Digest
 from depalma.model.blob_protocol import AskUse
+from depalma.model.digests import is_chunked
 from depalma.model.features import Capability
 
 if TYPE_CHECKING:
@@ -112,6 +113,12 @@ class Freeing:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(_WAIT_S):
                 await self._next_round_over.wait()
+
+    async def note_checkpoint(self, digest: str) -> None:
+        """Frees what a committed checkpoint has superseded, and that checkpoint when its own turn comes."""
+        if is_chunked(digest):
+            self._blobs.referenced.short_lived.add(digest)
+            await self.free_now()
 
     async def run(self, flush_log: Callable[[], Awaitable[bool]]) -> None:
         """Runs the rounds that are asked for, until it is cancelled."""

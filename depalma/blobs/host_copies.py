@@ -5,13 +5,14 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+from collections import Counter
 from collections.abc import Awaitable, Callable, Collection
 from functools import partial
 
 from depalma.blobs.errors import BadBlob, NoRoom, StoreFull, UnknownBlob
 from depalma.blobs.host_links import HostLink, HostLinks
 from depalma.blobs.shared_tasks import SharedTasks
-from depalma.model.blob_protocol import Drop, Keep, Release, RemoveLeftFiles
+from depalma.model.blob_protocol import Drop, FileSizes, Keep, MeasureFiles, Release, RemoveLeftFiles
 from depalma.model.features import Capability
 from depalma.state.hosts import Host
 
@@ -19,6 +20,7 @@ log = logging.getLogger(__name__)
 
 _REPAIRS_AT_ONCE = 4
 _DROP_S = 5.0
+_MEASURE_S = 3.0
 
 
 def _is_on_loopback(host: Host) -> bool:
@@ -234,6 +236,20 @@ class HostCopies:
                     await link.call(Drop(digests), _DROP_S)
 
         await asyncio.gather(*map(drop_from, self._links.connected()))
+
+    async def file_sizes(self) -> FileSizes:
+        """Returns what users take apart from blobs, on all hosts that answer in time."""
+        left_bytes, home_bytes = Counter[int](), Counter[str]()
+
+        async def ask(link: HostLink) -> None:
+            with contextlib.suppress(BadBlob):
+                files = (await link.call(MeasureFiles(), _MEASURE_S)).files or FileSizes()
+                left_bytes.update(files.left_bytes)
+                home_bytes.update(files.home_bytes)
+
+        links = [link for link in self._links.connected() if self._links.understands(link, Capability.STORAGE_QUOTAS)]
+        await asyncio.gather(*map(ask, links))
+        return FileSizes(left_bytes, home_bytes)
 
     async def remove_left_files(self, jobs: set[int]) -> None:
         """Has each connected host delete the files that these jobs have left, unless it has done so already."""

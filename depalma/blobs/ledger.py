@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 MOST_LISTED = 5
 #: Sums that may be a little old are made anew in at most this share of the time.
 _SHARE = 0.05
+_NEGLIGIBLE_S = 0.005
 
 
 @dataclass
@@ -103,7 +104,8 @@ class Ledger:
                 if holder[0] == "user" or holder in state.quotas.most:
                     accounts[holder].jobs[job.id] = await charge(accounts[holder], digests - listed)
         self.accounts, self._sizes = dict(accounts), sizes
-        self._good_until_s = time.monotonic() + (time.thread_time() - began_s) / _SHARE
+        spent_s = time.thread_time() - began_s
+        self._good_until_s = time.monotonic() + (spent_s / _SHARE if spent_s > _NEGLIGIBLE_S else 0.0)
 
     def _is_on_hosts(self, digest: str) -> bool:
         return digest in self._blobs.copies.required or bool(self._blobs.copies.durable_holders(digest))

@@ -25,6 +25,8 @@ async def commit_checkpoint(context: LeaderContext, session: AgentSession, frame
         await context.blobs.ensure_majority(frame.checkpoint.digest)
         command = CommitCheckpoint(session.host, frame.attempt, frame.fence, frame.checkpoint, context.wall())
         await context.execute(command)
+        # The answer waits for this, so that the next version does not find a superseded one in its way.
+        await context.blobs.freeing.note_checkpoint(frame.checkpoint.digest)
     except (UnknownBlob, BadBlob, NoMajority, OSError) as error:
         problem, upload_again = str(error), True
     except (NotLeader, OutcomeUnknown) as error:

@@ -192,6 +192,7 @@ class WhyWaiting(Struct, frozen=True, kw_only=True):
     verdict: str = ""  #: the answer in one line
     never_starts: bool = False
     in_the_way: list[JobView] = []  #: the first running jobs that hold what it needs
+    warnings: tuple[str, ...] = ()  #: of its tasks, such as a checkpoint that cannot be committed
 
 
 class QueuePage(Struct, frozen=True):

@@ -13,8 +13,15 @@ def checkpoint_of(ref: AttemptRef, taken_ns: int) -> Checkpoint:
     return Checkpoint(f"{ref[2]:032d}{taken_ns:032d}", 1, taken_ns)
 
 
+class _SimFreeing:
+    async def note_checkpoint(self, digest: str) -> None:
+        """There are no archives to free."""
+
+
 class SimBlobs:
     """The masters have every archive."""
+
+    freeing = _SimFreeing()
 
     async def ensure_majority(self, digest: str) -> None:
         """See BlobService."""

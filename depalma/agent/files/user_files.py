@@ -21,7 +21,7 @@ class UserFiles:
     """Measures and removes these files for the leader. `output` is the directory with the output of tasks."""
 
     def __init__(self, output: Path, homes: Homes) -> None:
-        self.homes = homes
+        self._homes = homes
         self._output = output
         self._left_bytes: dict[int, int] = {}
         self._good_until_s = 0.0
@@ -32,7 +32,7 @@ class UserFiles:
         async with self._one_at_a_time:
             if time.monotonic() >= self._good_until_s:
                 await asyncio.to_thread(self._measure_left_files)
-        return FileSizes(self._left_bytes, self.homes.sizes())
+        return FileSizes(self._left_bytes, self._homes.sizes())
 
     def _measure_left_files(self) -> None:
         began_s, left_bytes = time.thread_time(), Counter[int]()

@@ -12,10 +12,10 @@ from depalma.api.permissions import refusal
 from depalma.api.problems import Problem
 from depalma.api.request_parsing import BodyDecoder, idempotency_key, query_choice
 from depalma.api.route import READ_QUERY, Mode, Permission, Route
-from depalma.api.schemas import Empty
 from depalma.api.submission import prepare_payload
 from depalma.model import Payload
 from depalma.model.data_sets import DataSet, DataSetView
+from depalma.state.commands import Applied
 from depalma.state.commands.data_sets import AddDataSet, RemoveDataSet
 from depalma.state.handlers.data_sets import data_set_problem
 from depalma.state.handlers.validation import name_problem
@@ -30,6 +30,10 @@ class DataSetToAdd(Struct, frozen=True, forbid_unknown_fields=True):
 
 class VersionAdded(Struct, frozen=True):
     version: int
+
+
+class DataSetRemoved(Struct, frozen=True, omit_defaults=True):
+    jobs: list[int] = []  #: these have its last version, which takes room until they are removed too
 
 
 class DataSetList(Struct, frozen=True):
@@ -49,7 +53,7 @@ async def add(api: Api, request: web.Request) -> web.StreamResponse:
     if wrong is not None:
         raise Problem(wrong.code, wrong.message)
     tree = await prepare_payload(wanted.tree, "tree", api.services.blobs)
-    applied = await api.execute(replace(command, tree=tree, at=now()))
+    applied = await _execute_and_free(api, replace(command, tree=tree, at=now()))
     assert isinstance(applied.value, int)
     return api.reply(request, VersionAdded(applied.value), status=201, version=applied.version)
 
@@ -80,8 +84,20 @@ async def remove(api: Api, request: web.Request) -> web.StreamResponse:
     """Removes a data set; jobs keep their versions."""
     name = request.match_info["name"]
     user = await _owner_to_change(api, name)
-    applied = await api.execute(RemoveDataSet(idempotency_key(request), name, user, now()))
-    return api.reply(request, Empty(), version=applied.version)
+    removed = api.state.data_sets.get(name)
+    applied = await _execute_and_free(api, RemoveDataSet(idempotency_key(request), name, user, now()))
+    jobs = api.services.blobs.referenced.jobs(removed.tree.digest) if removed else []
+    return api.reply(request, DataSetRemoved(sorted(job.id for job in jobs)), version=applied.version)
+
+
+async def _execute_and_free(api: Api, command: AddDataSet | RemoveDataSet) -> Applied:
+    """Commits a command, and frees the former version of its data set unless something still needs it."""
+    blobs, former = api.services.blobs, api.state.data_sets.get(command.name)
+    applied = await api.execute(command)
+    if former is not None:
+        blobs.referenced.short_lived.add(former.tree.digest)
+        await blobs.freeing.free_now()
+    return applied
 
 
 async def _owner_to_change(api: Api, name: str) -> str:
@@ -114,5 +130,5 @@ ROUTES = (
     Route("GET", "/v1/data/{name}", Permission.SUBMIT, show, Mode.READ, "Show a data set that you may read",
           query=READ_QUERY | {"intent"}, returns=DataSetView),
     Route("DELETE", "/v1/data/{name}", Permission.SUBMIT, remove, Mode.WRITE, "Remove a data set of your own",
-          returns=Empty),
+          returns=DataSetRemoved),
 )  # fmt: skip

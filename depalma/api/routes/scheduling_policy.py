@@ -10,9 +10,10 @@ from depalma.api.request_parsing import BodyDecoder, idempotency_key
 from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.api.schemas import Empty, LimitToSet, OrderChange, QuotaToSet, ShareToSet
 from depalma.model.policy_views import LimitView, OrderView, QuotaView, ShareView
+from depalma.model.storage import STORAGE
 from depalma.state.commands import SetLimit, SetQuota, SetSchedulingPolicy, SetShare
 from depalma.state.queue.concurrency_limits import KINDS
-from depalma.state.queue.quotas import Amounts
+from depalma.state.queue.quotas import Amounts, Holder
 from depalma.state.queue.resource_requests import shown
 
 _LIMIT = BodyDecoder(LimitToSet)
@@ -21,8 +22,12 @@ _SHARE = BodyDecoder(ShareToSet)
 _ORDER = BodyDecoder(OrderChange)
 
 
-def _shown(amounts: Amounts) -> Amounts:
-    return {name: shown(name, number) for name, number in amounts.items()}
+def _used(api: Api, holder: Holder) -> Amounts:
+    quotas = api.state.quotas
+    used = {name: shown(name, number) for name, number in quotas.used.get(holder, {}).items()}
+    if STORAGE in quotas.most[holder]:
+        used[STORAGE] = api.services.blobs.ledger.of(holder).stored_bytes
+    return used
 
 
 async def show(api: Api, request: web.Request) -> web.StreamResponse:
@@ -34,7 +39,7 @@ async def show(api: Api, request: web.Request) -> web.StreamResponse:
         for name, limit in sorted(state.limits.of_kind(kind).items())
     ]
     quotas = [
-        QuotaView(kind=kind, name=name, most=most, used=_shown(state.quotas.used.get((kind, name), {})))
+        QuotaView(kind=kind, name=name, most=most, used=_used(api, (kind, name)))
         for (kind, name), most in sorted(state.quotas.most.items())
     ]
     at = now()
@@ -95,6 +100,7 @@ async def _quota(api: Api, request: web.Request, most: dict[str, float] | None) 
     if kind not in KINDS:
         raise bad_field("kind", kind, ", ".join(KINDS))
     applied = await api.execute(SetQuota(idempotency_key(request), kind, name, most, now()))
+    await api.services.blobs.ledger.refresh()  # A tag or a group has an account only while it has a quota.
     return api.reply(request, Empty(), version=applied.version)
 
 

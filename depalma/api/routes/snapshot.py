@@ -28,7 +28,8 @@ async def snapshot(api: Api, request: web.Request) -> web.StreamResponse:
     await api.record("snapshot.save")
     api.services.blobs.hold(BLOBS_HELD_S)  # the client fetches the blobs after the snapshot
     try:
-        path = await api.services.replica.snapshot()
+        with api.services.blobs.freeing.paused(then_hold_s=BLOBS_HELD_S):
+            path = await api.services.replica.snapshot()
     except SnapshotFailed as error:
         raise Problem("snapshot_failed", str(error), status=500) from error
     # Opened at once, so that it stays readable when a newer snapshot replaces it.

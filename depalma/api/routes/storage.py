@@ -1,23 +1,29 @@
-"""/v1/storage: how much of the disk budgets is used, and which blobs are kept on hosts."""
+"""/v1/storage: how much of the disk budgets is used and by whom, and which blobs only hosts have."""
 
 from __future__ import annotations
+
+import heapq
 
 from aiohttp import web
 
 from depalma.api.context import Api
 from depalma.api.route import READ_QUERY, Mode, Permission, Route
-from depalma.model.storage import HostedBlob, HostStorage, StorageView
+from depalma.model.blob_protocol import FileSizes
+from depalma.model.storage import HostedBlob, HostStorage, StorageView, UserStorage
 
 _MOST_LISTED = 100
 _MOST_JOBS = 10
+_MOST_ONLY_ON_HOSTS = 10
 
 
 async def show(api: Api, request: web.Request) -> web.StreamResponse:
     """Shows the state of the store."""
-    return api.reply(request, storage_view(api))
+    files = await api.services.blobs.copies.file_sizes()
+    await api.services.blobs.ledger.refresh_if_cheap()
+    return api.reply(request, _storage_view(api, files))
 
 
-def storage_view(api: Api) -> StorageView:
+def _storage_view(api: Api, files: FileSizes) -> StorageView:
     """Returns what the leader knows. It changes without a change of the replicated state."""
     blobs = api.services.blobs
     hosts = [
@@ -26,23 +32,54 @@ def storage_view(api: Api) -> StorageView:
             kept_bytes=sum(each.size_bytes for each in link.blobs.values() if each.is_kept),
             cached_bytes=sum(each.size_bytes for each in link.blobs.values() if not each.is_kept),
             room_bytes=max(0, link.room_bytes),
+            budget_bytes=link.budget_bytes,
         )
         for link in blobs.hosts.connected()
     ]
     copies = blobs.copies
     short = sorted((digest for digest in copies.required if copies.count(digest) < copies.wanted), key=copies.count)
+    master_bytes = sum(blobs.store.chunked.sizes.values())
+    largest = heapq.nlargest(_MOST_ONLY_ON_HOSTS, copies.required, key=blobs.ledger.size)
     return StorageView(
         copies=copies.wanted,
-        master_bytes=sum(blobs.store.chunked.sizes.values()),
+        master_bytes=master_bytes,
         master_budget_bytes=blobs.budget_bytes,
         blobs_on_hosts=len(copies.required),
         too_few_copies=tuple(_hosted(api, digest) for digest in short[:_MOST_LISTED]),
         hosts=tuple(sorted(hosts, key=lambda host: host.name)),
+        master_room_bytes=max(0, min(blobs.budget_bytes - master_bytes, blobs.store.chunked.spare_bytes())),
+        only_on_hosts=tuple(_hosted(api, digest) for digest in largest),
+        users=_users(api, files),
     )
 
 
+def _users(api: Api, files: FileSizes) -> tuple[UserStorage, ...]:
+    blobs = api.services.blobs
+    left: dict[str, dict[int, int]] = {}  # by user and job
+    for number, size_bytes in files.left_bytes.items():
+        if job := api.state.jobs.get(number):
+            left.setdefault(job.spec.user, {})[number] = size_bytes
+    users = []
+    for name in sorted({name for kind, name in blobs.ledger.accounts if kind == "user"}.union(left, files.home_bytes)):
+        account, left_by_job = blobs.ledger.of(("user", name)), left.get(name, {})
+        user = UserStorage(
+            user=name,
+            stored_bytes=account.stored_bytes,
+            on_hosts_bytes=account.host_bytes,
+            quota_bytes=blobs.admission.quota_bytes(("user", name), has_token=name in api.state.users.by_name)
+            if name
+            else None,
+            left_bytes=sum(left_by_job.values()),
+            home_bytes=files.home_bytes.get(name, 0),
+            largest=blobs.ledger.largest(account, left_by_job),
+        )
+        if user.stored_bytes or user.left_bytes or user.home_bytes:
+            users.append(user)
+    return tuple(sorted(users, key=lambda user: -user.stored_bytes))
+
+
 async def hosted_blobs_of(api: Api, job: int) -> tuple[HostedBlob, ...]:
-    """Returns the blobs of a job that are kept on hosts instead of masters, those with the fewest copies first."""
+    """Returns the blobs of a job that only hosts have, those with the fewest copies first."""
     blobs = api.services.blobs
     copies = blobs.copies
     if not (copies.required or blobs.hosts.digests()):
@@ -56,11 +93,11 @@ async def hosted_blobs_of(api: Api, job: int) -> tuple[HostedBlob, ...]:
 
 def _hosted(api: Api, digest: str) -> HostedBlob:
     blobs = api.services.blobs
-    keepers = blobs.copies.durable_holders(digest)
+    holders = blobs.copies.durable_holders(digest)
     return HostedBlob(
         id=digest[:12],
-        size_bytes=keepers[0].blobs[digest].size_bytes if keepers else None,
-        hosts=tuple(sorted(link.host for link in keepers)),
+        size_bytes=holders[0].blobs[digest].size_bytes if holders else None,
+        hosts=tuple(sorted(link.host for link in holders)),
         missing_copies=max(0, blobs.copies.wanted - blobs.copies.count(digest)),
         jobs=tuple(job.id for job in blobs.referenced.jobs(digest)[:_MOST_JOBS]),
         data_sets=tuple(name for name, each in api.state.data_sets.items() if each.tree.digest == digest),
@@ -69,6 +106,6 @@ def _hosted(api: Api, digest: str) -> HostedBlob:
 
 
 ROUTES = (
-    Route("GET", "/v1/storage", Permission.VIEW, show, Mode.READ, "Show disk budgets, and what has too few copies",
+    Route("GET", "/v1/storage", Permission.VIEW, show, Mode.READ, "Show budgets, bytes by user, and missing copies",
           query=READ_QUERY, returns=StorageView),
 )  # fmt: skip

@@ -13,6 +13,7 @@ from depalma.client.calls import send, typed
 from depalma.client.http.transport import segment
 from depalma.client.specs import JobOptions
 from depalma.model.policy_views import OrderView, TrialView
+from depalma.model.storage import StorageView
 
 
 class SchedulingPolicyMethods:
@@ -22,6 +23,11 @@ class SchedulingPolicyMethods:
     def order(self) -> ApiCall[OrderView]:
         """Returns the limits, the users with their shares, and ageing."""
         return (yield from typed("/v1/order", OrderView))
+
+    @api_method
+    def storage(self) -> ApiCall[StorageView]:
+        """Returns how full the store is, and each user's bytes, quota, and largest jobs and data sets."""
+        return (yield from typed("/v1/storage", StorageView))
 
     @api_method
     def set_order(self, *, half_life_s: float | None = None, age_s: float | None = None) -> ApiCall[None]:
@@ -43,7 +49,9 @@ class SchedulingPolicyMethods:
     @api_method
     def set_quota(self, kind: str, name: str, most: Mapping[str, float] | None) -> ApiCall[None]:
         """Limits what the tasks of a `tag`, a `user` (`*`: each) or a `group` have at once, in the whole cluster, of
-        `slots`, `gpus`, `memory_bytes` and resources; None: no quota. Errors: Rejected.
+        `slots`, `gpus`, `memory_bytes` and resources, and what they store (`storage_bytes`). None: no quota.
+
+        Errors: Rejected.
         """
         path = f"/v1/quotas/{segment(kind)}/{segment(name)}"
         yield from _put_or_delete(path, "most", None if most is None else dict(most))

@@ -88,12 +88,15 @@ def data_get(session: CliSession, name: str, directory: Path | None) -> None:
 def data_rm(session: CliSession, name: str) -> None:
     """Remove a data set.
 
-    Jobs and schedules keep their versions. The disk space is freed when they are gone too.
+    Jobs and schedules keep their versions. The disk space is freed as soon as none of them has it: see `rm`.
     """
     from depalma.client.http.transport import segment
 
-    session.send("DELETE", f"/v1/data/{segment(name)}")
+    jobs = session.send("DELETE", f"/v1/data/{segment(name)}").get("jobs")
     _tell(session, {"name": name}, f"removed data set {name}")
+    if jobs:
+        named = " ".join(map(str, jobs))
+        session.narrate(f"it still takes room for {count(len(jobs), 'job')}; to free it: depalmactl rm {named}")
 
 
 def _tell(session: CliSession, value: Row, line: str) -> None:

@@ -11,24 +11,68 @@ from depalma.ctl.session import CliSession
 from depalma.errors import Rejected
 
 _MOST_NAMED = 10
+_MOST_USERS = 3
+#: A budget is nearly full, or full, when less than this part of it is left.
+_NEARLY_FULL, _FULL = 0.2, 0.05
 
 
 def storage_findings(session: CliSession) -> Iterator[Finding]:
-    """Yields the use of the masters' budget, and the data that has too few copies."""
+    """Yields the use of budgets and quotas, and the data that is in no backup or has too few copies."""
     try:
         storage = session.get("/v1/storage")
     except Rejected as error:
         if error.code in ("not_found", "old_masters"):
             return
         raise
-    detail = f"the masters use {size(storage['master_bytes'])} of {size(storage['master_budget_bytes'])}"
-    if storage["blobs_on_hosts"]:
-        detail += f"; only on hosts, and in no automatic backup: {count(storage['blobs_on_hosts'], 'blob')}"
-    yield Finding("ok", "data", detail)
+    yield from room_findings(storage)
     for blob in storage["too_few_copies"][:_MOST_NAMED]:
         yield _too_few_copies(blob, storage["copies"])
     if len(storage["too_few_copies"]) > _MOST_NAMED:
         yield Finding("warn", "copies", "more blobs have too few copies; the web UI lists them")
+
+
+def room_findings(storage: dict[str, Any]) -> Iterator[Finding]:
+    """Yields how full the store is, who fills it, and what no automatic backup has."""
+    yield _of_budgets(storage)
+    for user in storage.get("users", ()):
+        if user["quota_bytes"] is not None and user["stored_bytes"] > (1 - _NEARLY_FULL) * user["quota_bytes"]:
+            used = f"{user['user']} stores {size(user['stored_bytes'])} of {size(user['quota_bytes'])}"
+            yield Finding("warn", "quota", f"{used}; past that, uploads and submissions are refused")
+    if storage["blobs_on_hosts"]:
+        largest = storage.get("only_on_hosts", ())
+        names = [f"data set {name}" for blob in largest for name in blob["data_sets"]]
+        names += [f"job {job}" for blob in largest if not blob["data_sets"] for job in blob["jobs"]]
+        what = count(storage["blobs_on_hosts"], "blob")
+        if names:
+            what += f", the largest of {listed(dict.fromkeys(names), limit=_MOST_NAMED)}"
+        advice = "`depalmactl snapshot save --blobs` saves all"
+        yield Finding("warn", "backup", f"only on hosts, and in no automatic backup: {what}; {advice}")
+
+
+def _of_budgets(storage: dict[str, Any]) -> Finding:
+    used_bytes, budget_bytes = storage["master_bytes"], storage["master_budget_bytes"]
+    room_bytes = storage.get("master_room_bytes", max(0, budget_bytes - used_bytes))
+    detail = f"the masters use {size(used_bytes)} of {size(budget_bytes)}"
+    if room_bytes < budget_bytes - used_bytes:
+        detail += f", and the leader's disk has room for {size(room_bytes)}"
+    # A host's free part of its budget. Agents before 0.5 do not report their budget.
+    free = {
+        host["name"]: host["room_bytes"] / max(1, host.get("budget_bytes") or host["kept_bytes"] + host["room_bytes"])
+        for host in storage["hosts"]
+    }
+    short = [
+        f"{host['name']} ({size(host['room_bytes'])})" for host in storage["hosts"] if free[host["name"]] < _NEARLY_FULL
+    ]
+    if room_bytes >= _NEARLY_FULL * budget_bytes and not short:
+        return Finding("ok", "data", detail)
+    if short:
+        detail += f"; little room is left on {listed(short, limit=_MOST_NAMED)}"
+    if users := [user for user in storage.get("users", ())[:_MOST_USERS] if user["stored_bytes"]]:
+        named = (f"{user['user'] or 'the shared token'} ({size(user['stored_bytes'])})" for user in users)
+        detail += f"; the most is stored by {listed(named)}; see: depalmactl usage --users"
+    if room_bytes < _FULL * budget_bytes and sum(part >= _FULL for part in free.values()) < storage["copies"]:
+        return Finding("fail", "data", f"the store is full, so large results wait: {detail}")
+    return Finding("warn", "data", detail)
 
 
 def _too_few_copies(blob: dict[str, Any], wanted: int) -> Finding:

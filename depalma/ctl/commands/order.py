@@ -8,14 +8,18 @@ from typing import Any
 import click
 
 from depalma.ctl.command import SubGroup
+from depalma.ctl.commands.stored_bytes import STORAGE_COLUMNS, tell_largest, with_storage
 from depalma.ctl.option_values import DURATION, Number
 from depalma.ctl.render.output import Column, is_read_at_terminal, show_rows, show_value
 from depalma.ctl.render.text_format import count, duration, size
 from depalma.ctl.session import CliSession
 from depalma.model.quantities import parse_size
+from depalma.model.storage import STORAGE
 
 _KIND = click.argument("kind", metavar="tag|user|group", type=click.Choice(["tag", "user", "group"]))
 _NAME = click.argument("name", metavar="NAME")
+#: The amounts of a quota that are sizes, each with its name in the API.
+_SIZES = {"memory": "memory_bytes", "storage": STORAGE}
 _LIMITS = (
     Column("KIND", lambda row: row["kind"]),
     Column("NAME", lambda row: row["name"]),
@@ -48,7 +52,8 @@ _USERS_AT_TERMINAL = (
 
 def _listed(amounts: dict[str, float]) -> str:
     parts = (
-        f"memory={size(number)}" if what == "memory_bytes" else f"{what}={number:g}" for what, number in amounts.items()
+        f"{what.removesuffix('_bytes')}={size(number)}" if what in _SIZES.values() else f"{what}={number:g}"
+        for what, number in amounts.items()
     )
     return ", ".join(parts) or "-"
 
@@ -86,8 +91,10 @@ def order_users(session: CliSession) -> None:
 
     USAGE is in slot seconds, and older use counts less.
     """
+    rows = with_storage(session, session.get("/v1/order")["users"])
     columns = _USERS_AT_TERMINAL if is_read_at_terminal(session) else _USERS
-    show_rows(session, session.get("/v1/order")["users"], columns, key="user")
+    show_rows(session, rows, (*columns, *STORAGE_COLUMNS), key="user")
+    tell_largest(session, rows)
 
 
 @order.command("limits", examples=("depalmactl order limits",))
@@ -144,6 +151,7 @@ def order_quotas(session: CliSession) -> None:
     examples=(
         "depalmactl order quota user '*' slots=20 gpus=2    # what the tasks of each user take at once",
         "depalmactl order quota group render memory=256G",
+        "depalmactl order quota user '*' storage=200G",
         "depalmactl order quota user ann none               # no quota any more",
     ),
 )
@@ -154,13 +162,13 @@ def order_quotas(session: CliSession) -> None:
 def order_quota(session: CliSession, kind: str, name: str, amounts: tuple[str, ...]) -> None:
     """Limit the resources that a tag, user or group may use at once.
 
-    WHAT is slots, gpus, memory, or a resource of the hosts. The new quota replaces the old one, and anything that it
-    does not name is unlimited. Tasks that are already running continue.
+    WHAT is slots, gpus, memory, storage, or a resource of the hosts. The new quota replaces the old one. What it does
+    not name is unlimited, except that a user then gets half of the store. Tasks that are already running continue.
     """
     from depalma.client.http.transport import segment
 
     path = f"/v1/quotas/{kind}/{segment(name)}"
-    most = None if amounts == ("none",) else _amounts(amounts)
+    most = None if amounts == ("none",) else _amounts(session, amounts)
     session.send("DELETE" if most is None else "PUT", path, None if most is None else {"most": most})
     if session.structured or session.output == "name":
         show_value(session, {"kind": kind, "name": name, "most": most}, [], key="name")
@@ -168,18 +176,26 @@ def order_quota(session: CliSession, kind: str, name: str, amounts: tuple[str, .
     session.narrate(f"{kind} {name}: {message}")
 
 
-def _amounts(entries: tuple[str, ...]) -> dict[str, float]:
+def _is_size(session: CliSession, what: str, text: str) -> bool:
+    if what == "storage" and not text[-1:].isalpha():  # Hosts may offer a resource of this name.
+        return not any(what in host.get("resources", ()) for host in session.get("/v1/hosts")["hosts"])
+    return what in _SIZES
+
+
+def _amounts(session: CliSession, entries: tuple[str, ...]) -> dict[str, float]:
     """Returns what the entries say. Errors: click.BadParameter."""
     most: dict[str, float] = {}
     for entry in entries:
         what, _, text = entry.partition("=")
-        if ("memory_bytes" if what == "memory" else what) in most:
+        is_size = _is_size(session, what, text)
+        name = _SIZES[what] if is_size else what
+        if name in most:
             raise click.BadParameter(f"{entry!r}: {what} is given twice", param_hint="'WHAT=N…|none'")
         try:
-            number = parse_size(text) if what == "memory" else float(text)
+            number = parse_size(text) if is_size else float(text)
             if not isfinite(number):
                 raise ValueError
-            most["memory_bytes" if what == "memory" else what] = number
+            most[name] = number
         except ValueError:
             allowed = "WHAT=NUMBER, such as slots=20, gpus=2 or memory=64G"
             raise click.BadParameter(f"{entry!r} is not {allowed}", param_hint="'WHAT=N…|none'") from None

@@ -51,12 +51,12 @@ _GPU_COLUMNS = (
     },
     examples=(
         "depalmactl usage train.sh  # what to ask for next time",
-        "depalmactl usage --users  # who uses the cluster now",
+        "depalmactl usage --users  # who uses the cluster and its disks now",
         "depalmactl usage --by user --since 30d  # who has used it",
         "depalmactl usage --by job --since 30d -o csv > november.csv",
     ),
 )
-@click.option("--users", "of_users", is_flag=True, help="Show who uses the cluster now.")
+@click.option("--users", "of_users", is_flag=True, help="Show who uses the cluster and its disks now.")
 @click.option(
     "--by", type=click.Choice(accounting.GROUPS), metavar="WHAT", help="Add up past use by job, user, tag, host or day."
 )

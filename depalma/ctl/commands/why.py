@@ -74,6 +74,8 @@ def _why_task(session: CliSession, job: int, index: int) -> None:
             where = f" on {task['host']}" if task["host"] else ""
             cause = task["error"].strip().rpartition("\n")[2]
             click.echo(clean(f"Task {task['id']}: {task['state'].replace('_', ' ')}{where}{cause and ': ' + cause}"))
+        for warning in task.get("warnings", ()):
+            click.echo(clean(f"Warning: {warning}"))
         click.echo()
     _explain(session, f"/v1/tasks/{job}.{index}")
 
@@ -92,6 +94,7 @@ def _details(found: dict[str, Any]) -> list[tuple[str, object]]:
             ahead = listed(each["id"] for each in found["ahead"])
             lines.append(("Before it", f"{count(found['ahead_total'], 'job')}: {ahead}{more}"))
         lines.append(("Start", _start(found)))
+    lines += [("Warning", warning) for warning in found.get("warnings", ())]
     lines += [("Outage", outage_text(outage, f"task {outage['task']}")) for outage in found.get("outages", ())]
     for group in found["obstacles"]:
         first = group["hosts"][0]

@@ -34,13 +34,13 @@ def _escaped(word: str) -> str:
 
 
 def storage_lines(job: Row) -> Lines:
-    """Returns where the job's data is, as far as it is too large for the masters."""
+    """Returns where the job's data is, as far as the masters had no room for it."""
     blobs = job.get("kept_on_hosts") or ()
     if not blobs:
         return []
     hosts = sorted({host for blob in blobs for host in blob["hosts"]})
     size_bytes = sum(blob["size_bytes"] or 0 for blob in blobs)
-    text = f"{size(size_bytes)} is too large for the masters, and is kept on {listed(hosts, limit=8)}"
+    text = f"{size(size_bytes)} did not fit on the masters, and is kept on {listed(hosts, limit=8)}"
     if not all(blob["hosts"] for blob in blobs):
         text = "some of its data is only on hosts that are not connected"
     missing = sum(blob["missing_copies"] for blob in blobs)

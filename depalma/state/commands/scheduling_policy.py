@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from depalma.model.features import Capability
+from depalma.model.storage import STORAGE
 from depalma.state.commands.base import Command
 
 
@@ -23,8 +25,12 @@ class SetQuota(Command, frozen=True, tag="order.quota"):
     request: str
     kind: str  #: tag, user or group
     name: str
-    most: dict[str, float] | None
+    most: dict[str, float] | None  #: `storage_bytes` among them is enforced by the leader (blobs/admission.py)
     at: float
+
+    def needed_level(self) -> int:
+        """An older leader would take `storage_bytes` for a resource of hosts, and not enforce it."""
+        return Capability.STORAGE_QUOTAS if STORAGE in (self.most or ()) else self.since
 
 
 class SetShare(Command, frozen=True, tag="order.share"):

@@ -81,8 +81,9 @@ function Limits({ order, me }) {
     ),
   ];
   const use = ({ what, used, most }) => {
+    const sized = { memory_bytes: "", storage_bytes: " stored" }[what];
     const words =
-      what === "memory_bytes" ? `${size(used)} of ${size(most)}` : `${number(used)} of ${number(most)} ${what}`;
+      typeof sized === "string" ? `${size(used)} of ${size(most)}${sized}` : `${number(used)} of ${number(most)} ${what}`;
     return html`<${Meter} value=${used} of=${most} tone=${used >= most ? "warn" : "busy"}>${words}<//>`;
   };
   const columns = [

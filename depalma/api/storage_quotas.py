@@ -1,0 +1,41 @@
+"""Refuses new work of users, tags and groups that store more than their quota allows."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from depalma.blobs.errors import OverQuota
+from depalma.state.commands import AddSchedule, AddTasks, AnyCommand, SubmitGraph, SubmitJob
+from depalma.state.queue.quotas import Holder
+
+if TYPE_CHECKING:
+    from depalma.api.context import Api
+
+
+async def admit_work(api: Api, command: AnyCommand) -> None:
+    """Errors: OverQuota if the command submits work for somebody who is over a quota of storage."""
+    caller, blobs = api.caller, api.services.blobs
+    # What a task submits is part of a running job, whose result must not be lost to a quota.
+    if not blobs.ledger.accounts or caller.kind == "task":
+        return
+    match command:
+        case SubmitJob():
+            kind, specs = "submit", [command.spec]
+        case SubmitGraph():
+            kind, specs = "graph", list(command.specs)
+        case AddSchedule():
+            kind, specs = "schedule.add", [command.spec]
+        case AddTasks() if command.job in api.state.jobs:
+            kind, specs = "add_tasks", [api.state.jobs[command.job].spec]
+        case _:
+            return
+    holders: set[Holder] = set()
+    for spec in specs:
+        user = spec.user if caller.claims_names or spec.user in caller.submits_for else caller.name
+        holders.update([("user", user), ("group", spec.group), *(("tag", tag) for tag in spec.tags)])
+    try:
+        await blobs.admission.admit_submission(holders & blobs.ledger.accounts.keys(), has_token=caller.proven)
+    except OverQuota:
+        await api.services.barrier()
+        if api.state.dedup.peek(kind, command.request) is None:  # A repeat of an accepted request gets its answer.
+            raise

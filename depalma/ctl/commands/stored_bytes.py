@@ -1,0 +1,47 @@
+"""The part of `usage --users` about disks: what each user stores, and how to free it."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import msgspec
+
+from depalma.ctl.render.output import Column, Row
+from depalma.ctl.render.text_format import clean, size
+from depalma.ctl.session import CliSession
+from depalma.errors import Rejected
+from depalma.model.storage import StoredItem
+
+#: The scheduler forgets users who have run nothing for long, but their data stays.
+_IDLE = {"weight": 1.0, "usage_s": 0.0, "slots": 0.0, "tasks": 0, "waiting": 0}
+STORAGE_COLUMNS = (
+    Column("STORED", lambda row: size(row.get("stored_bytes")), right=True),
+    Column("QUOTA", lambda row: size(row.get("quota_bytes")), right=True, optional=True),
+)
+
+
+def with_storage(session: CliSession, shares: Sequence[Row]) -> list[Row]:
+    """Returns the rows of the users' shares together with what they store, if the masters can say that."""
+    rows = {row["user"]: row for row in shares}
+    try:
+        for stored in session.get("/v1/storage").get("users", ()):
+            rows[stored["user"]] = {**rows.get(stored["user"], _IDLE), **stored}
+    except Rejected as error:
+        if error.code not in ("not_found", "old_masters"):
+            raise
+    return [rows[user] for user in sorted(rows)]
+
+
+def tell_largest(session: CliSession, rows: Sequence[Row]) -> None:
+    """Names the largest things of each user, with the commands that free them."""
+    if session.structured:
+        return
+    for row in sorted((row for row in rows if "largest" in row), key=lambda row: -row["stored_bytes"]):
+        parts = [f"{size(row['stored_bytes'])} in the store"]
+        if row["left_bytes"]:
+            parts.append(f"{size(row['left_bytes'])} that tasks have left on hosts")
+        if row["home_bytes"]:
+            parts.append(f"{size(row['home_bytes'])} in homes on hosts")
+        session.narrate("\n" + clean(f"{row['user'] or 'the shared token'}: {', '.join(parts)}"))
+        for item in msgspec.convert(row["largest"], list[StoredItem]):
+            session.narrate(f"  {clean(item.described())}")
