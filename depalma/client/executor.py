@@ -25,6 +25,7 @@ from depalma.client.ctrl_c import is_ctrl_c
 from depalma.client.executor_job import Call, ExecutorJob
 from depalma.client.functions import Function, Pickled, Reference, Snapshot
 from depalma.client.futures import MapFuture, TaskFuture
+from depalma.client.job_fields import bad_option
 from depalma.client.methods.hosts import HostMethods
 from depalma.client.specs import PreparedJob
 from depalma.shipping.pickling import Packed
@@ -141,10 +142,10 @@ class Executor(StandardExecutor):
         ahead of the values that were taken, so the iterables may be endless. All calls get the globals of this moment.
         """
         if chunksize and chunksize < 0:
-            raise specs.bad_option("chunksize", chunksize, "1 or more")
+            raise bad_option("chunksize", chunksize, "1 or more")
         deadline = None if timeout is None else time.monotonic() + timeout
         if buffersize is not None and (not isinstance(buffersize, int) or buffersize < 1):
-            raise specs.bad_option("buffersize", buffersize, "1 or more, or None")
+            raise bad_option("buffersize", buffersize, "1 or more, or None")
         if type(self).submit is not Executor.submit:  # a subclass expects to see each call
             if buffersize is None:
                 return super().map(fn, *iterables, timeout=timeout)  # type: ignore[arg-type]

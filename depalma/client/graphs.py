@@ -12,6 +12,7 @@ from depalma.client import calls, functions, specs
 from depalma.client.core import ClientCore, core_of
 from depalma.client.functions import Function
 from depalma.client.job import JobHandle
+from depalma.client.job_fields import several
 from depalma.client.job_inputs import split_inputs
 from depalma.client.job_results import JobResults
 from depalma.client.specs import JobOptions, PreparedJob
@@ -136,11 +137,11 @@ class GraphFile(TypedDict):
     jobs: dict[str, _JobEntry]
 
 
-def specs_of(document: object) -> dict[str, PreparedJob]:
+def specs_of(document: object, defaults: Mapping[str, Any] | None = None) -> dict[str, PreparedJob]:
     """Returns the jobs of a YAML document, by name: `jobs: {NAME: {command: …, after: …, OPTION: …}}`.
 
     `command` is a list, or a line for the shell; other keys are `cwd`, `array`, `arguments` and the options of
-    `Client.command`. Errors: GraphError that names the job and the key.
+    `Client.command`. `defaults` are options for all jobs. Errors: GraphError that names the job and the key.
     """
     if not isinstance(document, dict) or set(document) != {"jobs"} or not isinstance(document["jobs"], dict):
         keys = ", ".join(map(repr, document)) if isinstance(document, dict) else type(document).__name__
@@ -161,11 +162,12 @@ def specs_of(document: object) -> dict[str, PreparedJob]:
             if (given := values.pop(option, None)) is not None:
                 values[option] = _with_id_lists(f"{name}: {option}", given, document["jobs"])
         dependencies, options = _split(name, values)
+        options = _with_defaults(options, defaults or {})
         array, arguments = options.pop("array", None), options.pop("arguments", None)
         cwd = options.pop("cwd", "")
         try:
             if arguments is not None:  # YAML would have turned 1.10 into 1.1, and 010 into 8
-                arguments = specs.several("arguments", arguments, str)
+                arguments = several("arguments", arguments, str)
             prepared = specs.command_job(command, cwd=cwd, indices=array, arguments=arguments, options=options)
             msgspec.convert(msgspec.to_builtins(prepared.spec), type=type(prepared.spec))
         except msgspec.ValidationError as error:
@@ -177,6 +179,15 @@ def specs_of(document: object) -> dict[str, PreparedJob]:
             raise GraphError(f"{name}: {error}") from error
         prepared_jobs[name] = prepared, dependencies
     return resolved(prepared_jobs)
+
+
+def _with_defaults(options: dict[str, Any], defaults: Mapping[str, Any]) -> dict[str, Any]:
+    """A key of a job replaces its default, except that variables add up."""
+    if isinstance(options.get("env"), Mapping):
+        options["env"] = {**defaults.get("env", {}), **options["env"]}
+    if "arguments" in options:
+        options.setdefault("array", None)
+    return {**defaults, **options}
 
 
 def _with_id_lists(where: str, given: object, names: Mapping[str, object]) -> list[object]:

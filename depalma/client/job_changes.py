@@ -11,11 +11,12 @@ from depalma.client import calls, specs
 from depalma.client.api_call import ApiCall
 from depalma.client.display import log_warnings
 from depalma.client.http.transport import MSGPACK, Request
+from depalma.client.job_fields import as_changes, fields_of
 from depalma.client.login import login_name
 from depalma.client.options import ChangeOptions
+from depalma.client.project.request import paths_from_top
 from depalma.errors import Rejected
-from depalma.model import JobSpec
-from depalma.model.job_changes import JobChanges
+from depalma.model import JobView
 
 
 def changes_of(options: Mapping[str, Any]) -> dict[str, Any]:
@@ -23,14 +24,7 @@ def changes_of(options: Mapping[str, Any]) -> dict[str, Any]:
     allowed = ChangeOptions.__annotations__.keys()
     for name in options.keys() - allowed:
         raise TypeError(f"{name!r} cannot be changed in a submitted job; allowed: {', '.join(allowed)}")
-    return {name: value for name, value in _fields(options).items() if name in JobChanges.__struct_fields__}
-
-
-def _fields(options: Mapping[str, Any]) -> dict[str, Any]:
-    values = specs.fields(options)
-    if "memory_bytes" in values:
-        values.setdefault("memory_max_bytes", 0)  # one size replaces a range
-    return values
+    return as_changes(fields_of(options))
 
 
 def for_old_masters(body: Mapping[str, Any], error: Rejected) -> dict[str, Any]:
@@ -56,14 +50,18 @@ def change(action: str, jobs: list[int], options: Mapping[str, Any], **fields: A
 
 def submit_like(job: int, options: Mapping[str, Any]) -> ApiCall[int]:
     """Submits a copy of a job in which these `JobOptions` are replaced, and returns its id."""
-    # A command with only these options shows what they become, also the files that have to be uploaded.
-    prepared = specs.command_job(["true"], options=options)
-    if prepared.project_options:
+    if specs.project_options(options):
         raise TypeError("a copy keeps the project of its job; for another project, submit a new job")
-    spec = yield from calls.stored(prepared)
-    changes = {name: getattr(spec, name) for name in _fields(options) if name in JobSpec.__struct_fields__}
-    if spec.hosts:
-        changes |= {"gang": spec.gang, "count": spec.count}
+    options = specs.rereadable(options)
+    changes = as_changes(specs.fields(options))
+    files = {name: options[name] for name in ("inputs", "stdin") if options.get(name) is not None}
+    uploaded = yield from calls.stored(specs.command_job(["true"], options=files))
+    # An empty value removes the job's files, while `inputs=["job:42"]` uploads nothing and leaves them.
+    changes |= {name: getattr(uploaded, name) for name in files if getattr(uploaded, name) or not files[name]}
+    if "outputs" in changes or "checkpoint" in changes:
+        asked = (yield from calls.typed(f"/v1/jobs/{job}", JobView)).asked
+        directory = asked.project.directory if asked and asked.project else ""
+        changes |= paths_from_top(directory, changes.get("outputs", ()), changes.get("checkpoint", ""))
     answer = yield Request("POST", f"/v1/jobs/{job}/like", msgspec.msgpack.encode({"changes": changes}), MSGPACK)
     log_warnings(answer.json())
     return int(answer.json()["id"])

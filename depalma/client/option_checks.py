@@ -8,18 +8,20 @@ from typing import Any
 
 from depalma.client import functions, specs
 from depalma.client.functions import Function
+from depalma.client.job_fields import bad_option
 from depalma.client.project.request import request_of
-from depalma.client.specs import FunctionOptions, bad_option
+from depalma.client.specs import FunctionOptions
+from depalma.model.jobs import OPTIONS
 from depalma.shipping.stored_value import StoredValue
 
-_OPTIONS = frozenset(FunctionOptions.__annotations__)
+_KEYWORDS = frozenset(FunctionOptions.__annotations__)
 _KINDS: dict[str, tuple[tuple[type, ...], str]] = {
     "int": ((int,), "a whole number"),
     "float": ((int, float), "a number"),
     "bool": ((bool,), "True or False"),
     "str": ((str,), "a text"),
 }
-_MAY_BE_NEGATIVE = frozenset({"priority", "code_index", "timeout_retries", "lost_retries"})
+_MAY_BE_NEGATIVE = {name for name, one in OPTIONS.items() if one.default == -1 or (one.range and one.range[0] < 0)}
 
 
 def of_executor(options: FunctionOptions, max_workers: int | None) -> FunctionOptions:
@@ -31,12 +33,10 @@ def of_executor(options: FunctionOptions, max_workers: int | None) -> FunctionOp
         if not isinstance(most, int) or most < 1:
             raise bad_option("max_tasks_per_child", most, "a whole number from 1 on")
         given["isolate"] = True
-    values = specs.function_fields(given, ("max_workers", "initializer", "initargs", "max_tasks_per_child"))
-    if "hosts" in values:
+    given = specs.with_absolute_paths(given, ("max_workers", "initializer", "initargs", "max_tasks_per_child"))
+    if given.get("hosts"):
         raise ValueError("hosts: given for an executor; use client.map(function, [item], hosts=N), with N results")
-    if "cwd" in values:
-        given["cwd"] = values["cwd"]  # The program may change its directory before the first call.
-    request_of(**specs.take_project_options(values))
+    request_of(**specs.project_options(given))
     for name, value in given.items():
         if value is not None:
             _check(name, value)
@@ -65,7 +65,7 @@ def of_call(fn: Function, keywords: Mapping[str, object]) -> None:
         return
     if not callable(fn) and not isinstance(fn, StoredValue):
         raise TypeError(f"a function is needed, not {type(fn).__name__}: write submit(f, x), not submit(f(x))")
-    if not keywords or _OPTIONS.isdisjoint(keywords):
+    if not keywords or _KEYWORDS.isdisjoint(keywords):
         return
     try:
         parameters = inspect.signature(fn, follow_wrapped=False).parameters
@@ -74,7 +74,7 @@ def of_call(fn: Function, keywords: Mapping[str, object]) -> None:
     if any(parameter.kind is parameter.VAR_KEYWORD for parameter in parameters.values()):
         return
     for name in keywords:
-        if name in _OPTIONS and name not in parameters:
+        if name in _KEYWORDS and name not in parameters:
             raise TypeError(
                 f"{functions.display_name(fn)}() takes no {name!r}, and submit passes all keywords to the function; "
                 f"for the option: client.executor({name}=…).submit(…)"

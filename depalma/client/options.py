@@ -8,7 +8,44 @@ from datetime import datetime
 from typing import Any, TypedDict
 
 
-class JobOptions(TypedDict, total=False):
+class ChangeOptions(TypedDict, total=False):
+    """Options of every job that `set_jobs` and `retry` can change too. There, what is not given stays as it is, and 0
+    or an empty value lifts a limit."""
+
+    cpus: float
+    """CPUs for each task. Default: 1."""
+    memory: int | str
+    """The memory that a task needs and may use. With a range such as `"4G..32G"`, a task that runs out of memory runs
+    again with twice as much. Default: no limit."""
+    gpus: float
+    """GPUs for each task. A number below 1, in hundredths, is a part of a shared GPU. Default: 0."""
+    gpu_memory: int | str
+    """So much of the memory of a shared GPU, such as `"20G"`. With `gpus`, each whole GPU has at least this much.
+    Default: any GPU."""
+    gpu_model: str
+    """Words of the GPU's name, such as `"a100"`, or several models: `"a100,h100"`. Default: any GPU."""
+    resources: Mapping[str, int]
+    """Countable resources of the host, such as `{"licence": 1}`. Default: none."""
+    timeout_s: float
+    """An attempt that runs longer is ended. Default: no limit."""
+    group: str
+    """Use only the hosts of this group. Default: any host."""
+    on_host: str
+    """Use only this host. Default: any host."""
+    labels: Sequence[str]
+    """Rules that the labels of a host must meet, such as `"disk=ssd"` or `"ram_gb>64"`. Default: none."""
+    max_running: int
+    """How many of its tasks may run at once. Default: no limit."""
+    retries: int
+    """Further attempts after a task has failed or timed out. Default: 0."""
+    priority: int
+    """Jobs with a higher number go first. Default: 0."""
+    start_at: float | datetime
+    """The earliest start, in seconds since the epoch or as a time, which is local if it has no zone. Default: at
+    once."""
+
+
+class JobOptions(ChangeOptions, total=False):
     """Options of every kind of job. Times are in seconds. A size is a number of bytes, or a text such as `"2G"`."""
 
     # Who and what
@@ -34,28 +71,12 @@ class JobOptions(TypedDict, total=False):
     Default: the project's version, or else the agent's Python."""
 
     # Resources of each task
-    cpus: float
-    """CPUs for each task. Default: 1."""
-    memory: int | str
-    """The memory that a task needs and may use. With a range such as `"4G..32G"`, a task that runs out of memory runs
-    again with twice as much. Default: no limit."""
-    gpus: float
-    """GPUs for each task. A number below 1, in hundredths, is a part of a shared GPU. Default: 0."""
-    gpu_memory: int | str
-    """So much of the memory of a shared GPU, such as `"20G"`. With `gpus`, each whole GPU has at least this much.
-    Default: any GPU."""
-    gpu_model: str
-    """Words of the GPU's name, such as `"a100"`, or several models: `"a100,h100"`. Default: any GPU."""
     idle_gpu_s: float
     """A task that leaves its GPUs unused for this long is warned, and then fails. Default: no limit."""
-    resources: Mapping[str, int]
-    """Countable resources of the host, such as `{"licence": 1}`. Default: none."""
     alternatives: Sequence[Mapping[str, Any]]
     """Other requests with which a task may run, the best first, such as `[{"cpus": 16}]`. Default: none."""
 
     # Limits of each task
-    timeout_s: float
-    """An attempt that runs longer is ended. Default: no limit."""
     grace_s: float
     """The time between SIGTERM and SIGKILL when a task is ended. Default: 5."""
     cpu_time_s: float
@@ -72,12 +93,6 @@ class JobOptions(TypedDict, total=False):
     """Whether each call of a function gets a process of its own. Default: False."""
 
     # Where tasks run
-    group: str
-    """Use only the hosts of this group. Default: any host."""
-    on_host: str
-    """Use only this host. Default: any host."""
-    labels: Sequence[str]
-    """Rules that the labels of a host must meet, such as `"disk=ssd"` or `"ram_gb>64"`. Default: none."""
     prefer: Sequence[str]
     """Rules as for `labels`. Hosts that meet more of them come first. Default: none."""
     pack: bool
@@ -90,21 +105,14 @@ class JobOptions(TypedDict, total=False):
     alone."""
 
     # When tasks run
-    priority: int
-    """Jobs with a higher number go first. Default: 0."""
     preempt: bool
     """Whether the job may evict restartable tasks of a lower priority. Default: False."""
-    max_running: int
-    """How many of its tasks may run at once. Default: no limit."""
     limits: Mapping[str, int]
     """For each tag, how many tasks with it may run at once in the whole cluster. Default: none."""
     hold: bool
     """Whether the job waits until it is released. Default: False."""
     open: bool
     """Whether `job.add` may add tasks until `job.close` is called. Default: False."""
-    start_at: float | datetime
-    """The earliest start, in seconds since the epoch or as a time, which is local if it has no zone. Default: at
-    once."""
     start_within_s: float
     """The job is cancelled if none of its tasks has started after this time. Default: it waits."""
     task_start_within_s: float
@@ -125,14 +133,14 @@ class JobOptions(TypedDict, total=False):
     """Patterns of the files to keep when a task has succeeded. `task.outputs()` fetches them. Default: none."""
     stdin: str | os.PathLike[str] | bytes
     """What each task of a command reads: a file on this machine, or the bytes themselves. Default: nothing."""
-    stdout: str
-    """A file on the host that gets the standard output. Default: it is kept for `logs`."""
-    stderr: str
-    """A file on the host that gets the standard error. Default: it is kept for `logs`."""
+    stdout: str | os.PathLike[str]
+    """A file on the host that gets the standard output. A relative path starts at `cwd`, or else at your current
+    directory, unless `outputs` or `checkpoint` takes the file from the scratch directory.
+    Default: it is kept for `logs`."""
+    stderr: str | os.PathLike[str]
+    """As `stdout`, but for the standard error. Default: it is kept for `logs`."""
 
     # After a failure
-    retries: int
-    """Further attempts after a task has failed or timed out. Default: 0."""
     backoff_s: float
     """The pause before the next attempt. It doubles each time, up to an hour. Default: from 0.1 up to 30."""
     retry_exit_codes: Sequence[int]
@@ -182,34 +190,3 @@ class FunctionOptions(JobOptions, total=False):
     durable: bool
     """Whether results are stored so that they outlive their host. If not, a large result stays where it was made until
     a task or the client asks for it, and is computed again if it is lost. Default: True."""
-
-
-class ChangeOptions(TypedDict, total=False):
-    """What `set_jobs` and `retry` can change. The values are those of `JobOptions`; 0 or nothing lifts a limit."""
-
-    cpus: float
-    """CPUs for each task that starts from now on. Default: unchanged."""
-    memory: int | str
-    """The memory of each task that starts from now on, or a range. Default: unchanged."""
-    gpus: float
-    """GPUs for each task that starts from now on. Default: unchanged."""
-    gpu_memory: int | str
-    """The GPU memory of each task that starts from now on. Default: unchanged."""
-    gpu_model: str
-    """The model of GPU for each task that starts from now on. Default: unchanged."""
-    resources: Mapping[str, int]
-    """All countable resources that a task needs. Default: unchanged."""
-    timeout_s: float
-    """The time limit, also of the tasks that are running. Default: unchanged."""
-    group: str
-    """The group of hosts. Default: unchanged."""
-    on_host: str
-    """The only host. Default: unchanged."""
-    labels: Sequence[str]
-    """All rules for the labels of hosts. Default: unchanged."""
-    max_running: int
-    """How many tasks may run at once. Default: unchanged."""
-    retries: int
-    """Further attempts after a failure. Default: unchanged."""
-    start_at: float | datetime
-    """An earlier time for a job that waits for its start. Default: unchanged."""

@@ -14,27 +14,10 @@ from depalma.client import specs
 from depalma.client.client import Client, newest_open_client
 from depalma.client.executor import Executor
 from depalma.client.specs import FunctionOptions
+from depalma.model.jobs import OPTIONS
 from depalma.shipping.large_data import SteadyArrays, steady_arrays
 
-#: Options that nested jobs do not inherit: they name files of this machine, or what a parent keeps while it waits.
-_OUTERMOST_ONLY = frozenset(
-    {
-        "inputs",
-        "stdin",
-        "after",
-        "after_each",
-        "hold",
-        "limits",
-        "gang",
-        "memory",
-        "gpus",
-        "gpu_memory",
-        "gpu_model",
-        "idle_gpu_s",
-        "resources",
-        "alternatives",
-    }
-)
+_OUTERMOST_ONLY = {name for name, option in OPTIONS.items() if not option.nested}
 
 
 class DepalmaBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
@@ -54,11 +37,10 @@ class DepalmaBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mi
         **options: Unpack[FunctionOptions],
     ) -> None:
         super().__init__(nesting_level=nesting_level, inner_max_num_threads=inner_max_num_threads)
-        specs.function_fields(options)
         # Libraries use `Parallel` for small inner loops too: inside a task only those that ask for jobs get them.
         self.default_n_jobs = 1 if nesting_level else -1
         self._client = client
-        self._options = options
+        self._options: FunctionOptions = specs.with_absolute_paths(options)
         #: By `Parallel`. Several use one backend at a time when they return generators.
         self._executors: dict[Any, Executor] = {}
         # joblib takes calls ahead of sending them, so no program can change their arrays while a `Parallel` runs.

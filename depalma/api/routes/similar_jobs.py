@@ -26,10 +26,11 @@ from depalma.blobs.errors import UnknownBlob
 from depalma.model import JobSpec, Payload
 from depalma.model.arrays import MAX_LISTED_INDICES, indices_of
 from depalma.model.job_changes import changed_spec
-from depalma.model.jobs import shown_argv
+from depalma.model.jobs import OPTIONS, shown_argv
 from depalma.model.names import with_normalised_names
 from depalma.model.nesting import PARENT
 from depalma.model.policy_views import TrialView
+from depalma.model.submit_directory import SUBMIT_DIR, SUBMIT_DIR_ID
 from depalma.state.jobs import Job
 
 #: A JobSpec in which every field may be missing.
@@ -46,6 +47,7 @@ class SimilarJob(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 _SIMILAR = BodyDecoder(SimilarJob)
+_NOT_COPIED = {option.field: option.default for option in OPTIONS.values() if not option.copied}
 
 
 async def submit(api: Api, request: web.Request) -> web.StreamResponse:
@@ -102,9 +104,12 @@ def _copy_of(job: Job, changes: dict[str, Any]) -> JobSpec:
         raise Problem("bad_field", f"job {job.id} runs over several hosts; with another array, give the hosts too")
     if changes.get("hosts") and not changes.get("indices") and job.total > (job.spec.hosts or 1):
         raise Problem("bad_field", f"job {job.id} is an array; with another number of hosts, give the array too")
-    env = {name: value for name, value in job.spec.env.items() if name != PARENT}
+    # Hosts prefer the directory of the submission to any other, so a copy that needs another one has to forget it.
+    moves = "cwd" in changes or any(map(changes.get, ("inputs", "outputs", "data")))
+    dropped = (PARENT, SUBMIT_DIR, SUBMIT_DIR_ID) if moves else (PARENT,)
+    env = {name: value for name, value in job.spec.env.items() if name not in dropped}
     inputs_from_jobs = tuple(dependency for dependency in job.spec.after if dependency.files)
-    spec = replace(job.spec, after=inputs_from_jobs, hold=False, start_at=0.0, open=False)
+    spec = replace(job.spec, **_NOT_COPIED | {"after": inputs_from_jobs})
     if "count" in changes:
         spec = replace(spec, first_index=0, indices=())
     if "after" in changes and not any(dependency.files for dependency in changes["after"]):

@@ -13,8 +13,8 @@ from msgspec import Struct
 from depalma.client.api_call import ApiCall, api_method
 from depalma.client.calls import SLICE_S, get, listed, send, typed, upload
 from depalma.client.http.transport import segment
+from depalma.client.job_fields import several
 from depalma.client.login import login_name
-from depalma.client.specs import several
 from depalma.errors import Rejected
 from depalma.files import whole_files
 from depalma.model import CodeView, MasterView

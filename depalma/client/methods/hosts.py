@@ -11,8 +11,8 @@ import msgspec
 from depalma.client.api_call import ApiCall, api_method
 from depalma.client.calls import SLICE_S, listed, send, typed
 from depalma.client.http.transport import segment, with_query
+from depalma.client.job_fields import texts
 from depalma.client.login import login_name
-from depalma.client.specs import texts
 from depalma.model import HostView
 from depalma.model.card_views import GpuPage, GpuView
 from depalma.model.views import GroupView, HostLoad, HostRemoval, Processes

@@ -12,6 +12,7 @@ import msgspec
 from depalma.client import calls, job_changes, specs
 from depalma.client.api_call import ApiCall, api_method
 from depalma.client.http.transport import MSGPACK, Request, segment
+from depalma.client.job_fields import bad_option, several, texts
 from depalma.client.job_results import JobResults
 from depalma.client.login import login_name
 from depalma.client.options import ChangeOptions
@@ -32,9 +33,9 @@ class HasId(Protocol):
 def _line_selection(tail: int | None, grep: str | None) -> Search | None:
     """Checks the arguments of `logs`, and returns what to search for. Errors: ValueError."""
     if tail is not None and (type(tail) is not int or tail < 0):
-        raise specs.bad_option("tail", tail, "a number of lines, 0 or more")
+        raise bad_option("tail", tail, "a number of lines, 0 or more")
     if grep is not None and (not isinstance(grep, str) or not grep or "\n" in grep):
-        raise specs.bad_option("grep", grep, "a text of one line")
+        raise bad_option("grep", grep, "a text of one line")
     return None if grep is None else Search(grep)
 
 
@@ -44,7 +45,7 @@ def ids_of(jobs: Iterable[int | HasId]) -> list[int]:
     for given in jobs:
         number = getattr(given, "id", given)
         if not isinstance(number, int) or isinstance(number, bool):
-            raise specs.bad_option("job", given, "ids (whole numbers) or handles of jobs, one after the other")
+            raise bad_option("job", given, "ids (whole numbers) or handles of jobs, one after the other")
         ids.append(number)
     return ids
 
@@ -74,7 +75,7 @@ class JobMethods:
     def cancel_tasks(self, *tasks: str) -> ApiCall[list[str]]:
         """Cancels single tasks, named like `"42.7"`; the rest of their jobs goes on. Returns those that were not over.
         Errors: Rejected (unknown_job, unknown_task), nothing is cancelled."""
-        return (yield from calls.cancel_tasks(specs.several("tasks", tasks, str)))
+        return (yield from calls.cancel_tasks(several("tasks", tasks, str)))
 
     @api_method
     def hold(self, *jobs: int | HasId) -> ApiCall[list[int]]:
@@ -111,7 +112,6 @@ class JobMethods:
     def set_jobs(
         self,
         *jobs: int | HasId,
-        priority: int | None = None,
         name: str | None = None,
         tags: Sequence[str] | None = None,
         **changes: Unpack[ChangeOptions],
@@ -120,7 +120,8 @@ class JobMethods:
 
         A new time limit holds for running tasks too. They keep their hosts and resources.
         """
-        tags = None if tags is None else specs.texts("tags", tags)
+        tags = None if tags is None else texts("tags", tags)
+        priority = changes.pop("priority", None)  # Masters of every release take it, but only beside the changes.
         return (yield from job_changes.change("set", ids_of(jobs), changes, priority=priority, name=name, tags=tags))
 
     @api_method

@@ -10,8 +10,8 @@ import msgspec
 from depalma.client.api_call import ApiCall, api_method
 from depalma.client.calls import listed, send, typed
 from depalma.client.http.transport import segment, with_query
+from depalma.client.job_fields import texts
 from depalma.client.login import login_name
-from depalma.client.specs import texts
 from depalma.model import WebhookView
 from depalma.model.views import WebhookSaved
 

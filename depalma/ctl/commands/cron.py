@@ -18,9 +18,10 @@ from depalma.ctl.render.text_format import ago, clean
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.bash_functions import with_functions
 from depalma.ctl.spec.command_words import job_spec, read_command
-from depalma.ctl.spec.job_options import OPTION_GROUPS, spec_options
+from depalma.ctl.spec.flags import OPTION_GROUPS, given_values, spec_options
 from depalma.ctl.spec.unknown_targets import warn_of_unknown_places
 from depalma.errors import DepalmaError
+from depalma.model.jobs import OPTIONS
 
 _COLUMNS = (
     Column("NAME", lambda one: one["name"]),
@@ -52,7 +53,7 @@ def cron() -> None:
         "depalmactl cron add poll '*/5 * * * mon-fri' --overlap skip -- ./poll",
     ),
 )
-@spec_options(files=True, array=True, hosts=True)
+@spec_options("cron")
 @click.option("--zone", default="UTC", show_default=True, metavar="ZONE", help="The time zone, like Europe/Berlin.")
 @click.option(
     "--catch-up",
@@ -91,8 +92,9 @@ def add(
     so later edits do not change the schedule's jobs.
     """
     session: CliSession = ctx.obj
-    if options.get("after") or options.get("after_each"):
-        raise click.UsageError("a schedule waits for no job: --after and --after-each are for single jobs")
+    for name in given_values(options):
+        if not OPTIONS[name].scheduled:
+            raise click.UsageError(f"{OPTIONS[name].flags[0]} is for single jobs, not for a schedule")
     spec = with_functions(job_spec(ctx, read_command(ctx, words), name=schedule), os.environ)
     warn_of_unknown_places(session, [spec])
     view = session.post(

@@ -2,79 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import click
 
+from depalma.client.job_fields import as_changes, fields_of
 from depalma.client.login import login_name
 from depalma.ctl import ids
 from depalma.ctl.command import command
-from depalma.ctl.option_values import DURATION, GPUS, SIZE, Number, Parsed, Whole, parse_counts
 from depalma.ctl.render.output import show_ids, show_value
 from depalma.ctl.render.text_format import clean, listed
 from depalma.ctl.session import CliSession
-from depalma.ctl.time_options import MOMENT
+from depalma.ctl.spec.flags import change_options, given_values
 from depalma.errors import Rejected
-from depalma.model.quantities import parse_size_range
 
 _JOBS = click.argument("jobs", nargs=-1, required=True, type=ids.JOBS, metavar="JOB…")
-_CHANGES = (
-    click.option(
-        "--timeout",
-        "timeout_s",
-        type=DURATION,
-        metavar="TIME",
-        help="The time limit of each task, counted from its start (0: none).",
-    ),
-    click.option(
-        "--memory",
-        type=Parsed("size", parse_size_range),
-        metavar="SIZE[..MAX]",
-        help="The memory of each task, such as 8G (0: no limit).",
-    ),
-    click.option("--cpus", type=Number(0, min_open=True), metavar="N", help="The CPUs of each task."),
-    click.option("--gpus", type=GPUS, metavar="N", help="The GPUs of each task."),
-    click.option("--gpu-memory", "gpu_memory_bytes", type=SIZE, help="The GPU memory of each task (0: any)."),
-    click.option("--gpu-model", metavar="MODEL", help="The model of its GPUs ('': any)."),
-    click.option("--group", metavar="GROUP", help="Use only the hosts of this group ('': any host)."),
-    click.option("--on-host", metavar="HOST", help="Use only this host ('': any host)."),
-    click.option(
-        "--label",
-        "labels",
-        multiple=True,
-        metavar="RULE",
-        help="Replace the rules for the labels of hosts ('': none). May be repeated.",
-    ),
-    click.option(
-        "--resource",
-        "resources",
-        multiple=True,
-        metavar="NAME=N",
-        callback=parse_counts,
-        help="Replace the countable resources of each task. May be repeated.",
-    ),
-    click.option("-j", "--max-running", type=Whole(0), metavar="N", help="Run at most N tasks at once (0: no limit)."),
-    click.option("--retries", type=Whole(0), metavar="N", help="Try a failed task again up to N times."),
-    click.option("--at", "start_at", type=MOMENT, help="Bring a planned start forward to this time."),
-    click.option("--priority", type=int, metavar="N", help="Jobs with a higher number start first."),
-)
-
-
-def _change_options(function: Callable[..., None]) -> Callable[..., None]:
-    for option in reversed(_CHANGES):
-        function = option(function)
-    return function
 
 
 def _changes(options: Mapping[str, Any]) -> dict[str, Any] | None:
     """Returns the options that were given as the API names them; None if there are none."""
-    changes = {name: value for name, value in options.items() if value not in (None, (), {})}
-    if "memory" in changes:
-        changes["memory_bytes"], changes["memory_max_bytes"] = changes.pop("memory")
-    if "labels" in changes:
-        changes["labels"] = [rule for rule in changes["labels"] if rule]
-    return changes or None
+    return as_changes(fields_of(given_values(options))) or None
 
 
 @command("hold", examples=("depalmactl hold 42", "depalmactl hold 40-45 last"))
@@ -117,11 +65,11 @@ def resume(session: CliSession, jobs: tuple[list[str], ...]) -> None:
 @command(
     "retry", examples=("depalmactl retry 42", "depalmactl retry 42 --memory 8G", "depalmactl retry 40-45 --timeout 4h")
 )
-@_change_options
+@change_options()
 @_JOBS
 @click.pass_obj
 def retry(session: CliSession, /, jobs: tuple[list[str], ...], **options: Any) -> None:
-    """Run the failed tasks of jobs again, with changes if you give options.
+    """Run the failed tasks of jobs again, with changes as for `set` if you give options.
 
     Of a cancelled job, all tasks run again that had not succeeded. The job keeps its id. Jobs that were cancelled
     because this one failed wait for it again. To repeat a whole job, use `submit --like JOB`.
@@ -138,7 +86,7 @@ def retry(session: CliSession, /, jobs: tuple[list[str], ...], **options: Any) -
         "depalmactl set 40-45 --tag exp2 --name sweep",
     ),
 )
-@_change_options
+@change_options()
 @click.option("--name", metavar="NAME", help="The name in lists of jobs.")
 @click.option("--tag", "tags", multiple=True, metavar="TAG", help="Replace the tags. May be repeated.")
 @click.option("--no-tags", is_flag=True, help="Remove all tags.")
@@ -157,6 +105,8 @@ def set_command(
     """Change jobs that wait or run.
 
     A new time limit holds for running tasks too. New resources hold for the tasks that start from now on.
+    A value of 0 or '' lifts a limit, a repeated option replaces all earlier values, and --at can only bring a start
+    forward.
     """
     if tags and no_tags:
         raise click.UsageError("give --tag or --no-tags, not both")

@@ -18,7 +18,7 @@ from depalma.ctl.render.text_format import clean
 from depalma.ctl.render.working_directories import tell_directories
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.command_words import job_spec, read_command
-from depalma.ctl.spec.job_options import OPTION_GROUPS, spec_options
+from depalma.ctl.spec.flags import OPTION_GROUPS, spec_options
 from depalma.ctl.spec.post_job import post_job
 from depalma.ctl.standard_streams import has_unread_input, unbuffered
 
@@ -39,7 +39,7 @@ from depalma.ctl.standard_streams import has_unread_input, unbuffered
         "zcat words.gz | depalmactl run -i -- sort",
     ),
 )
-@spec_options(hosts=True)
+@spec_options("run")
 @click.option(
     "-t/-T",
     "--tty/--no-tty",

@@ -16,7 +16,7 @@ from depalma.ctl.render.text_format import count
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.command_words import Command, follows_dashes, job_spec, read_command
 from depalma.ctl.spec.dry_run import show_trial
-from depalma.ctl.spec.job_options import OPTION_GROUPS, spec_options
+from depalma.ctl.spec.flags import OPTION_GROUPS, spec_options
 from depalma.ctl.spec.post_job import post_job, post_to
 from depalma.ctl.spec.project_options import given_options
 from depalma.ctl.spec.similar_job import changes_of
@@ -37,7 +37,7 @@ from depalma.ctl.spec.unknown_targets import warn_of_unknown_places
         "id=$(depalmactl submit -q -- sleep 60)",
     ),
 )
-@spec_options(files=True, hold=True, array=True, hosts=True)
+@spec_options("submit")
 @click.option("--wait", is_flag=True, help="Wait for the job and exit with its code.")
 @click.option("--like", metavar="JOB", help="Submit this job again. Other options, or a command, change the copy.")
 @click.option("--dry-run", is_flag=True, help="Print where and when it would run, but submit nothing.")

@@ -27,7 +27,8 @@ from depalma.ctl.render.output import show_rows
 from depalma.ctl.render.text_format import count
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.command_words import Command, follows_dashes, job_spec, read_command
-from depalma.ctl.spec.job_options import OPTION_GROUPS, payload_of, spec_options
+from depalma.ctl.spec.flags import OPTION_GROUPS, spec_options
+from depalma.ctl.spec.job_options import payload_of
 from depalma.ctl.spec.post_job import post_job
 from depalma.model.jobs import SCRIPT_START
 
@@ -123,7 +124,7 @@ class _Map(CliCommand):
     "--halt", "--halt-on-error", type=Parsed("halt", parse_halt), metavar="WHEN",
     help="Wait, and stop early. WHEN is like now,fail=1 or soon,fail=20% or now,success=1.",
 )  # fmt: skip
-@spec_options(files=True, hold=True, max_running=True)
+@spec_options("map")
 @click.option(
     "--open", "is_open", is_flag=True, help="Keep the job open, so that `add` can add tasks until you `close` it."
 )

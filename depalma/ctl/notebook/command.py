@@ -12,9 +12,9 @@ from depalma.ctl.command import command, refuse_other_options
 from depalma.ctl.commands.forward import task_of
 from depalma.ctl.failures import Failure
 from depalma.ctl.interruptions import attending, watching
-from depalma.ctl.notebook.job import NOT_FOR_NOTEBOOKS, local_root, notebook_spec
+from depalma.ctl.notebook.job import local_root, notebook_spec
 from depalma.ctl.session import CliSession
-from depalma.ctl.spec.job_options import OPTION_GROUPS, spec_options
+from depalma.ctl.spec.flags import OPTION_GROUPS, spec_options
 from depalma.ctl.spec.post_job import post_job
 from depalma.model.ports import NOTEBOOK_TAG
 
@@ -28,7 +28,7 @@ from depalma.model.ports import NOTEBOOK_TAG
         "depalmactl notebook 42                    # return to it, also from another machine",
     ),
 )
-@spec_options()
+@spec_options("notebook")
 @click.argument("job", required=False, metavar="[JOB]", shell_complete=ids.JOB.shell_complete)
 @click.pass_context
 def notebook(ctx: click.Context, /, job: str | None, **_options: Any) -> None:
@@ -53,9 +53,6 @@ def notebook(ctx: click.Context, /, job: str | None, **_options: Any) -> None:
     connection = NotebookConnection(session, number, root)
     with presence:
         sys.exit(connection.attend())
-
-
-notebook.params = [option for option in notebook.params if option.name not in NOT_FOR_NOTEBOOKS]
 
 
 def _existing(session: CliSession, text: str) -> int:

@@ -11,14 +11,11 @@ import click
 from depalma.client.project.request import default_options, layered, request_of
 from depalma.ctl.notebook import on_host
 from depalma.ctl.session import CliSession
-from depalma.ctl.spec.dependency_options import put_after
 from depalma.ctl.spec.job_options import build_spec, stage_files
 from depalma.ctl.spec.option_layers import combined, defaults_of
 from depalma.ctl.spec.project_options import given_options, project_errors, project_of
 from depalma.model.ports import NOTEBOOK_PORT, NOTEBOOK_TAG
 
-#: Options of jobs that would work against a notebook. It has its own checkpoint.
-NOT_FOR_NOTEBOOKS = ("checkpoint", "checkpoint_every", "checkpoint_exit_code", "signal", "stdin")
 _IDLE_S = 2 * 3600.0
 #: JupyterLab, and what `Client()` needs. The agent can lend the latter only to its own version of Python.
 _PACKAGES = ("jupyterlab>=4", "msgspec", "blake3", "pyfastcdc", "pathspec")
@@ -43,7 +40,7 @@ def _project_options(ctx: click.Context) -> dict[str, Any]:
 def notebook_spec(ctx: click.Context) -> dict[str, Any]:
     """Returns the job, after its files were uploaded. Errors: click.UsageError, Failure."""
     session: CliSession = ctx.obj
-    options = combined(ctx, {"idle": _IDLE_S, "tags": (NOTEBOOK_TAG,), "ports": (NOTEBOOK_PORT,)}, defaults_of(ctx))
+    options = combined(ctx, {"idle_s": _IDLE_S, "tags": (NOTEBOOK_TAG,), "ports": (NOTEBOOK_PORT,)}, defaults_of(ctx))
     with project_errors():
         wanted = _project_options(ctx)
         request = request_of(**wanted)
@@ -52,11 +49,10 @@ def notebook_spec(ctx: click.Context) -> dict[str, Any]:
     project = project_of(session, wanted, None, upload=True, defaults=False)
     argv = ["/bin/sh", "-c", f'exec python3 "$DEPALMA_SCRATCH/{_PROGRAM}"']
     options["inputs"] = [*options["inputs"], f"{on_host.__file__}={_PROGRAM}"]
-    spec = build_spec(argv, options, default_name="notebook", project=project)
+    spec = build_spec(session, argv, options, default_name="notebook", project=project)
     # The masters show the variables of a job to nobody, while its command line can be seen in `ps`.
     spec["env"] = spec.get("env", {}) | {on_host.TOKEN_VARIABLE: secrets.token_hex(24)}
     if not options["cwd"]:
         spec["checkpoint"] = _CHECKPOINT
-    put_after(session, spec, options)
     stage_files(session, options, spec)
     return spec

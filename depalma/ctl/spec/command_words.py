@@ -12,7 +12,6 @@ import click
 
 from depalma.ctl.command import ARGUMENTS
 from depalma.ctl.session import CliSession
-from depalma.ctl.spec.dependency_options import put_after
 from depalma.ctl.spec.interpreters import BY_SUFFIX
 from depalma.ctl.spec.job_options import build_spec, stage_files
 from depalma.ctl.spec.option_layers import combined, defaults_of
@@ -108,8 +107,7 @@ def job_spec(
     else:
         options = combined(ctx, defaults_of(ctx) if defaults else {})
         project = project_of(session, options, None, upload=upload, defaults=defaults)
-        spec = build_spec(argv, options, default_name=name, project=project)
-        put_after(session, spec, options)
+        spec = build_spec(session, argv, options, default_name=name, project=project)
         if upload:
             stage_files(session, options, spec)
     _warn_of_slurms_output(session, command, spec.get("outputs", ()))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
@@ -13,17 +12,18 @@ from msgspec.structs import replace
 from depalma.client import submit_directory
 from depalma.client.calls import stored
 from depalma.client.graphs import GraphError, GraphFile, specs_of
+from depalma.client.job_fields import UPLOADED
 from depalma.client.project.client_projects import ClientProjects
 from depalma.client.specs import PreparedJob
 from depalma.ctl.render.output import show_ids, show_value
 from depalma.ctl.render.text_format import clean, count
 from depalma.ctl.session import CliSession
-from depalma.ctl.spec.job_options import build_spec, stage_files
+from depalma.ctl.spec.job_options import keywords_of, stage_files
 from depalma.ctl.spec.option_layers import combined, defaults_of
 from depalma.ctl.spec.project_options import given_options, project_errors
 from depalma.ctl.spec.unknown_targets import warn_of_unknown_places
 from depalma.errors import ConfigError
-from depalma.model.jobs import JobSpec, has_staged_files
+from depalma.model.jobs import has_staged_files
 
 
 def submit_file(ctx: click.Context, session: CliSession, path: str, words: tuple[str, ...], *, wait: bool) -> None:
@@ -55,36 +55,32 @@ def submit_file(ctx: click.Context, session: CliSession, path: str, words: tuple
 
 def _specs(ctx: click.Context, session: CliSession, path: Path) -> dict[str, dict[str, Any]]:
     """Returns the jobs of the file by name, as the API takes them, after their files were uploaded."""
-    document, prepared_jobs = _read(ctx, path)
-    default_options = combined(ctx, defaults_of(ctx))
-    defaults = build_spec(["unused"], default_options, default_name="")
-    stage_files(session, default_options, defaults)
+    options = combined(ctx, defaults_of(ctx))
+    defaults = {name: value for name, value in keywords_of(session, options).items() if name not in UPLOADED}
+    document, prepared_jobs = _read(ctx, path, defaults)
+    files: dict[str, Any] = {}  # The default files are uploaded once for all jobs.
+    stage_files(session, options, files)
     specs = {}
     with project_errors():
         projects = ClientProjects(" ".join(session.connection.masters), given_options(ctx.params), session.narrate)
         for name, prepared in prepared_jobs.items():
-            prepared = replace(prepared, spec=_with_defaults(prepared.spec, defaults, document["jobs"][name]))
             spec = session.run(stored(projects.attach(prepared, session.run, in_loop=True)))
-            has_directory = spec.cwd or spec.outputs or has_staged_files(spec)
+            default_files = {field: file for field, file in files.items() if field not in document["jobs"][name]}
+            has_directory = (
+                options["in_scratch"] or "inputs" in default_files or spec.cwd or spec.outputs or has_staged_files(spec)
+            )
             if not has_directory and submit_directory.is_program_here(spec.argv):
                 spec = replace(spec, env=spec.env | submit_directory.variables())
-            specs[name] = msgspec.to_builtins(spec)
+            specs[name] = msgspec.to_builtins(spec) | default_files
     return specs
 
 
-def _with_defaults(spec: JobSpec, defaults: dict[str, Any], keys: Iterable[str]) -> JobSpec:
-    """Fills in fields that a job's keys do not set. The spec cannot tell these, because it omits such as `gpus: 0`."""
-    given = {key + unit for key in keys for unit in ("", "_bytes", "_max_bytes")}
-    fields = {field: value for field, value in defaults.items() if field not in given} | msgspec.to_builtins(spec)
-    return msgspec.convert(fields | {"env": defaults.get("env", {}) | spec.env}, JobSpec)
-
-
-def _read(ctx: click.Context, path: Path) -> tuple[GraphFile, dict[str, PreparedJob]]:
+def _read(ctx: click.Context, path: Path, defaults: dict[str, Any]) -> tuple[GraphFile, dict[str, PreparedJob]]:
     from depalma.files import yaml_files
 
     try:
         document = yaml_files.load(path, GraphFile)
-        return document, specs_of(document)
+        return document, specs_of(document, defaults)
     except GraphError as error:
         raise click.UsageError(f"{path}: {error}", ctx) from error
     except FileNotFoundError as error:

@@ -11,14 +11,14 @@ from click.core import ParameterSource
 
 from depalma.client.project.request import PROJECT_KEYS, find_settings
 from depalma.ctl.command import PASS_THROUGH, command
-from depalma.ctl.spec.job_options import spec_options
+from depalma.ctl.spec.flags import spec_options
 from depalma.errors import ConfigError
 
 
 @cache
 def _parser() -> click.Command:
     @command("submit", context_settings=PASS_THROUGH, examples=())
-    @spec_options(files=True, hold=True, array=True, hosts=True)
+    @spec_options("submit")
     @click.option("--wait", "--dry-run", "--like", "-f", "--file", "of_submit", is_flag=True)
     @click.argument("words", nargs=-1)
     def parser(**_: Any) -> None:

@@ -8,7 +8,6 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 import click
-import msgspec
 
 from depalma.client.project.request import (
     INSTALLED,
@@ -16,7 +15,6 @@ from depalma.client.project.request import (
     default_options,
     inherited_project,
     layered,
-    paths_from_top,
     request_of,
     script_metadata,
 )
@@ -27,25 +25,6 @@ from depalma.model.jobs import Project
 
 if TYPE_CHECKING:
     from depalma.ctl.spec.script import Script
-
-OPTIONS = (
-    click.option(
-        "--project",
-        metavar="DIR",
-        help="Run in a snapshot of this directory, with its Python and packages. "
-        "With `installed`, use the packages that you have installed.",
-    ),
-    click.option(
-        "--with", "packages", multiple=True, metavar="PACKAGE", help="Install this package too. May be repeated."
-    ),
-    click.option(
-        "--python",
-        metavar="PATH",
-        help="Use this Python, which the hosts share, and install nothing. "
-        "A version such as 3.12 only replaces the project's version.",
-    ),
-    click.option("--no-project", is_flag=True, help="Ignore the project of [tool.depalma], and a script's metadata."),
-)
 
 
 def given_options(options: Mapping[str, Any]) -> dict[str, Any]:
@@ -108,11 +87,3 @@ def _send(session: CliSession, request: ProjectRequest) -> Project:
     if request.packages_from == INSTALLED:  # depalmactl may be installed as a tool, in an environment of its own.
         request = request._replace(caller_prefix=os.environ.get("VIRTUAL_ENV") or os.environ.get("CONDA_PREFIX", ""))
     return SentProject(request, Cluster(" ".join(session.connection.masters), session.run, session.narrate)).project
-
-
-def spec_fields(project: Project | None, spec: Mapping[str, Any]) -> dict[str, Any]:
-    """Returns the fields that a project adds to a job's specification, or changes in it."""
-    if project is None:
-        return {}
-    paths = paths_from_top(project.directory, spec.get("outputs", ()), spec.get("checkpoint", ""))
-    return {"project": msgspec.to_builtins(project), **paths}

@@ -27,7 +27,6 @@ from depalma.ctl.slurm.lab import Lab
 from depalma.ctl.slurm.prologue import MPIRUN_FUNCTIONS, exported, prologue, variables
 from depalma.ctl.slurm.translation import at_line
 from depalma.ctl.spec.bash_functions import exported_functions
-from depalma.ctl.spec.dependency_options import put_after
 from depalma.ctl.spec.interpreters import BY_SUFFIX
 from depalma.ctl.spec.job_options import build_spec, stage_files
 from depalma.ctl.spec.option_layers import combined, defaults_of, parse_options
@@ -54,8 +53,7 @@ def script_spec(
             raise ScriptError(f"it asks for --{name}, which {ctx.command.name} does not have; use submit")
     python_script = script if _is_python(script) or _is_for_uv(script) else None
     project = project_of(session, options, python_script, upload=upload, defaults=defaults)
-    spec = build_spec(argv, options, default_name=default_name, script=True, project=project)
-    put_after(session, spec, options)
+    spec = build_spec(session, argv, options, default_name=default_name, script=True, project=project)
     lines = []
     if script.slurm:
         spec["tags"] = [*spec.get("tags", ()), *script.slurm.remembered_tags()]

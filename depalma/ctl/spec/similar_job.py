@@ -7,6 +7,7 @@ from typing import Any
 
 import click
 
+from depalma.client.job_fields import as_changes
 from depalma.client.project.request import paths_from_top
 from depalma.ctl.spec.command_words import Command, job_spec
 
@@ -20,13 +21,11 @@ def changes_of(ctx: click.Context, job: Mapping[str, Any], command: Command | No
     if project and (options["packages"] or options["python"]) and not (options["project"] or options["no_project"]):
         raise click.UsageError(f"to change the packages or the Python of job {job['id']}, give --project too", ctx)
 
-    changes = job_spec(ctx, command or Command(["unused"]), upload=upload, defaults=False)
+    changes = as_changes(job_spec(ctx, command or Command(["unused"]), upload=upload, defaults=False))
     if command is None:
         del changes["kind"], changes["argv"]
         if not options["name"]:
             del changes["name"]
-    if options["memory"]:
-        changes.setdefault("memory_max_bytes", 0)  # One size replaces a range.
     if options["in_scratch"]:
         changes["cwd"] = ""
     if options["no_project"]:

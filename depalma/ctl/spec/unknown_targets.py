@@ -7,14 +7,13 @@ from typing import Any
 
 from depalma.ctl.render.text_format import clean, listed
 from depalma.ctl.session import CliSession
-from depalma.ctl.spec.mail_options import warn_if_no_mail
 from depalma.model.mail import MAIL_TYPE
 
 
 def warn_of_unknown_places(session: CliSession, specs: Sequence[Mapping[str, Any]]) -> None:
     """Names each unknown one once. Asks the cluster only if a job names any."""
     if any(MAIL_TYPE in spec.get("env", ()) for spec in specs):
-        warn_if_no_mail(session)
+        _warn_if_no_mail(session)
     wanted = {
         (kind, spec[field])
         for spec in specs
@@ -35,3 +34,12 @@ def warn_of_unknown_places(session: CliSession, specs: Sequence[Mapping[str, Any
                 else f"there are: {listed(names.values(), limit=10) or 'none'}"
             )
             session.warn(f"there is no {kind} {clean(name)} ({hint}); the job waits until there is")
+
+
+def _warn_if_no_mail(session: CliSession) -> None:
+    """Says so if the cluster sends no mail."""
+    answer = session.ask("/v1/mail", raw=True)
+    if answer.status != 200 or not answer.json()["enabled"]:
+        session.warn("no mail will be sent: an administrator has to set `smtp` in the cluster file")
+    elif answer.json()["failing"]:
+        session.warn("the mail server takes no mail at present; it is kept and sent later")

@@ -14,9 +14,11 @@ import pytest
 
 from depalma.client import functions, specs
 from depalma.client.futures import LoneFuture, TaskFuture
+from depalma.client.job_fields import fields_of
 from depalma.client.task_outcome import original_error, value_of
 from depalma.errors import JobCancelled, JobFailed, JobLost, JobTimeout, RemoteError
 from depalma.model import Payload
+from depalma.model.arrays import Array
 from depalma.model.function_names import name_of
 from depalma.model.wire import TaskResult
 
@@ -87,34 +89,35 @@ def test_references_and_pickled_functions_are_values_that_can_be_called() -> Non
 @pytest.mark.parametrize(
     ("text", "expected"),
     [
-        (None, specs.Array(0, 1, 0)),
-        (1000, specs.Array(0, 1000, 0)),
-        ("12", specs.Array(0, 12, 0)),
-        ("5-9", specs.Array(5, 5, 0)),
-        ("0-99%10", specs.Array(0, 100, 10)),
+        (None, Array(0, 1, 0)),
+        (1000, Array(0, 1000, 0)),
+        ("12", Array(0, 12, 0)),
+        ("5-9", Array(5, 5, 0)),
+        ("0-99%10", Array(0, 100, 10)),
     ],
 )
-def test_arrays(text: int | str | None, expected: specs.Array) -> None:
-    assert specs.array(text) == expected
+def test_arrays(text: int | str | None, expected: Array) -> None:
+    spec = specs.command_job(["true"], indices=text, options={}).spec
+    assert Array(spec.first_index, spec.count, spec.max_running) == expected
 
 
 @pytest.mark.parametrize("bad", [0, -1, "9-5", "1,x", "a", "0-9%", 10_000_001])
 def test_bad_arrays_are_refused_by_name(bad: int | str) -> None:
     with pytest.raises(ValueError, match="array: "):
-        specs.array(bad)
+        fields_of({"array": bad})
 
 
 @pytest.mark.parametrize(
     ("text", "expected"), [(17, 17), ("512", 512), ("2G", 2 << 30), ("1.5k", 1536), ("3MiB", 3 << 20), ("1 T", 1 << 40)]
 )
 def test_sizes(text: int | str, expected: int) -> None:
-    assert specs.size_bytes(text) == expected
+    assert fields_of({"memory": text}) == {"memory_bytes": expected}
 
 
 @pytest.mark.parametrize("bad", ["", "G", "1X", "-1", "1 2"])
 def test_bad_sizes_are_refused(bad: str) -> None:
     with pytest.raises(ValueError, match="memory: "):
-        specs.size_bytes(bad)
+        fields_of({"memory": bad})
 
 
 def test_an_unknown_option_is_refused_and_the_known_ones_are_named() -> None:

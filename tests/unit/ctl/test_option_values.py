@@ -10,7 +10,8 @@ import pytest
 
 from depalma.ctl.commands.submit import submit
 from depalma.ctl.option_values import parse_env, parse_gpus
-from depalma.ctl.spec.alternative_options import parse_alternatives
+from depalma.ctl.session import CliSession
+from depalma.ctl.spec.flags import ALTERNATIVE
 from depalma.ctl.spec.job_options import build_spec
 from depalma.model.arrays import Array, parse_array
 from depalma.model.quantities import parse_duration, parse_size
@@ -87,11 +88,10 @@ def test_bad_gpus_name_the_value_and_what_is_allowed(text: str) -> None:
 
 
 def test_alternatives() -> None:
-    given = parse_alternatives(None, None, ["cpus=16", "gpus=0.5,memory=2G,cpus=0.5", "tape=2"])  # type: ignore[arg-type]
+    given = list(map(ALTERNATIVE, ["cpus=16", "gpus=0.5,memory=2G,cpus=0.5", "tape=2"]))
     assert given == [
-        {"cpus": 16.0}, {"gpus": 0.5, "memory_bytes": 2 << 30, "cpus": 0.5}, {"resources": {"tape": 2}},
+        {"cpus": 16.0}, {"gpus": 0.5, "memory": 2 << 30, "cpus": 0.5}, {"resources": {"tape": 2}},
     ]  # fmt: skip
-    assert parse_alternatives(None, None, []) == []  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize(
@@ -115,7 +115,7 @@ def test_alternatives() -> None:
 )
 def test_bad_alternatives(text: str, words: str) -> None:
     with pytest.raises(click.BadParameter, match=re.escape(words)):
-        parse_alternatives(None, None, [text])  # type: ignore[arg-type]
+        ALTERNATIVE(text)
 
 
 def test_array_counts_both_ends() -> None:
@@ -198,12 +198,12 @@ def test_gang(arguments: list[str], expected: int | None) -> None:
     """A number of tasks, or all of the job."""
     context = submit.make_context("submit", [*arguments, "--", "true"], parent=root_context())
     assert context.params["gang"] == expected
-    assert build_spec(["true"], context.params, default_name="x").get("gang") == expected
+    assert build_spec(CliSession(), ["true"], context.params, default_name="x").get("gang") == expected
 
 
 def test_the_grace_time() -> None:
     context = submit.make_context("submit", ["--grace", "1m", "--", "true"], parent=root_context())
-    assert build_spec(["true"], context.params, default_name="x")["grace_s"] == 60
+    assert build_spec(CliSession(), ["true"], context.params, default_name="x")["grace_s"] == 60
 
 
 @pytest.mark.parametrize("text", ["0", "some", "2.5"])

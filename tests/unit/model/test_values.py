@@ -13,7 +13,7 @@ import pytest
 
 from depalma.ctl.render.text_format import duration
 from depalma.ctl.slurm.notation import parse_time_s
-from depalma.ctl.spec.dependency_options import AFTER
+from depalma.ctl.spec.flags import AFTER
 from depalma.model.id_lists import parse_ids
 from depalma.model.quantities import Ambiguous, parse_duration, parse_size
 from depalma.model.times import parse_moment, parse_past

@@ -1,0 +1,243 @@
+"""The one builder: turns options, named by their Python keywords, into the fields of a `JobSpec`.
+
+The command line, scripts, `[tool.depalma]`, graphs and Python all end here. Each start of `depalmactl submit` imports
+this module, so what only functions need is in specs.py.
+"""
+
+from __future__ import annotations
+
+import os
+import posixpath
+import re
+from collections.abc import Callable, Iterable, Mapping
+from datetime import datetime
+from enum import Enum
+from typing import Any, TypeVar
+
+import msgspec
+
+from depalma.client.job_inputs import split_inputs
+from depalma.client.login import login_name
+from depalma.model.arrays import MAX_HOSTS, Array, on_hosts, parse_array
+from depalma.model.jobs import MAX_TASKS, OPTIONS, Alternative, DataVersion, Dependency
+from depalma.model.nesting import JOB_USER, parent_variables
+from depalma.model.quantities import Ambiguous, SizeRange, parse_size, parse_size_range
+from depalma.model.signals import SignalOption, parse_signal_option
+
+T = TypeVar("T")
+#: These options name what has to be uploaded first, so the caller fills their fields.
+UPLOADED = ("inputs", "stdin", "project", "packages", "python")
+_ALTERNATIVE_KEYWORDS = ("cpus", "memory", "gpus", "gpu_memory", "gpu_model", "resources")
+_AFTER = r"([1-9][0-9]{0,17})(?::(ok|fail|any))?"
+
+
+def new_job_fields(options: Mapping[str, Any]) -> dict[str, Any]:
+    """Returns the fields of these options, and those that say who submits the job. Errors: ValueError."""
+    fields = fields_of(options) if options else {}
+    if parent := parent_variables(os.environ):
+        fields["env"] = fields.get("env", {}) | parent
+    fields.setdefault("user", os.environ.get(JOB_USER, login_name()))
+    return fields
+
+
+def fields_of(options: Mapping[str, Any]) -> dict[str, Any]:
+    """Returns only the fields that these options set; None sets nothing. Errors: ValueError, which names the option."""
+    values = {name: _read(name, given) for name, given in options.items() if given is not None and name not in UPLOADED}
+    # First come the options that fill several fields, or that depend on each other.
+    fields: dict[str, Any] = {}
+    if "memory" in values:
+        values["memory"], most_bytes = values["memory"]
+        if most_bytes:  # Masters before 0.4 refuse the field, even at its default.
+            fields["memory_max_bytes"] = most_bytes
+    if "signal" in values:
+        fields |= values.pop("signal")._asdict()
+    if "hosts" in values:
+        values["gang"] = values.get("gang") or values["hosts"]
+        values["array"] = _named("array", on_hosts, values.get("array", Array()), values["hosts"])
+    if array := values.pop("array", None):
+        fields |= {"count": array.tasks, "first_index": array.first}
+        fields |= {name: getattr(array, name) for name in ("max_running", "indices") if getattr(array, name)}
+    for stream in filter(values.get, ("stdout", "stderr")):
+        # The host would put a relative file into the scratch directory, which is deleted when the task ends.
+        values[stream] = _absolute(stream, posixpath.join(values.get("cwd", ""), os.path.expanduser(values[stream])))
+    if after := (*values.pop("after", ()), *values.pop("after_each", ()), *_input_jobs(options.get("inputs"))):
+        fields["after"] = after
+    return {OPTIONS[name].field: value for name, value in values.items()} | fields
+
+
+def as_changes(fields: dict[str, Any]) -> dict[str, Any]:
+    """Returns fields that are to replace those of a job: one size replaces a range, and an empty text clears a list."""
+    cleared = {name: () for name, value in fields.items() if value == ("",)}
+    return ({"memory_max_bytes": 0} if "memory_bytes" in fields else {}) | fields | cleared
+
+
+def bad_option(name: str, given: object, allowed: str) -> ValueError:
+    """Returns the error of an option's value: what was given, and what is allowed."""
+    text = f"a {type(given).__name__}" if name == "env" else repr(given)  # Variables may hold secrets.
+    return ValueError(f"{name}: {text if len(text) <= 80 else text[:77] + '...'} given; allowed: {allowed}")
+
+
+def texts(name: str, given: Any) -> tuple[str, ...]:
+    """Returns texts; a single one counts as a list of one, not as its letters. Errors: ValueError."""
+    return (given,) if isinstance(given, str) else several(name, given, str)
+
+
+def several(name: str, given: Any, kind: type) -> tuple[Any, ...]:
+    """Returns a list, tuple or the like of texts, or of whole numbers. Errors: ValueError."""
+    what = "texts (in quotes, if one looks like something else)" if kind is str else "whole numbers"
+    values = listed(name, given, what)
+    for value in values:
+        if not isinstance(value, kind) or isinstance(value, bool):
+            raise bad_option(name, value, what)
+    return values
+
+
+def listed(name: str, given: Any, what: str) -> tuple[Any, ...]:
+    """Returns the items of anything that users would call a list. Errors: ValueError."""
+    if isinstance(given, str | bytes | Mapping) or not isinstance(given, Iterable):
+        raise bad_option(name, given, f"a list of {what}")
+    return tuple(given)
+
+
+def path_text(name: str, given: Any) -> str:
+    """Returns a text or a path as a text. Errors: ValueError."""
+    text = os.fspath(given) if isinstance(given, os.PathLike) else given
+    if not isinstance(text, str):
+        raise bad_option(name, given, "a text or a path")
+    return text
+
+
+def _read(name: str, given: Any) -> Any:
+    read = _BY_KEYWORD.get(name) or _BY_KIND.get(OPTIONS[name].kind)
+    return read(name, given) if read else given
+
+
+def _named(name: str, parse: Callable[..., T], *arguments: object) -> T:
+    """Calls a parser, and puts the name of the option before its error."""
+    try:
+        return parse(*arguments)
+    except ValueError as error:
+        raise ValueError(f"{name}: {error}") from None
+
+
+def _size(name: str, given: Any) -> int:
+    if isinstance(given, int) and not isinstance(given, bool):
+        return given
+    try:
+        return parse_size(given if isinstance(given, str) else "")
+    except Ambiguous as error:
+        raise ValueError(f"{name}: {error}") from None
+    except ValueError:
+        raise bad_option(name, given, "bytes, or a number with K, M, G or T") from None
+
+
+def _memory(name: str, given: Any) -> SizeRange:
+    if isinstance(given, str) and ".." in given:
+        return _named(name, parse_size_range, given)
+    return given if isinstance(given, SizeRange) else SizeRange(_size(name, given))
+
+
+def _signal(name: str, given: Any) -> SignalOption:
+    text = given.name if isinstance(given, Enum) else str(given)
+    return given if isinstance(given, SignalOption) else _named(name, parse_signal_option, text)
+
+
+def _array(name: str, given: Any) -> Array:
+    """Reads 1000 as the indices 0 to 999, and `"5-9%2"` as 5 to 9, two at once."""
+    if isinstance(given, str):
+        given = int(given) if given.isdecimal() else _named(name, parse_array, given)
+    if isinstance(given, Array):
+        return given
+    if not isinstance(given, int) or isinstance(given, bool):
+        raise bad_option(name, given, "a count, or like 0-99 or 0-99%10")
+    if not 1 <= given <= MAX_TASKS:
+        raise bad_option(name, given, f"1 to {MAX_TASKS} tasks")
+    return Array(tasks=given)
+
+
+def _mapping(name: str, given: Any) -> dict[Any, Any]:
+    if not isinstance(given, Mapping):
+        raise bad_option(name, given, "a mapping of names to values")
+    return dict(given)
+
+
+def _absolute(name: str, given: Any) -> str:
+    path = os.path.expanduser(path_text(name, given))
+    # A path from `/` is the host's own, before which Windows would put a drive.
+    return path and (posixpath.normpath(path) if path.startswith("/") else os.path.abspath(path))
+
+
+def _checkpoint(name: str, given: Any) -> str:
+    if given == "":
+        raise ValueError(f"{name}: it is empty; name a directory, such as ckpt")
+    return posixpath.normpath(path_text(name, given).replace(os.sep, "/"))
+
+
+def _hosts(name: str, given: Any) -> int:
+    if type(given) is not int or not 1 <= given <= MAX_HOSTS:
+        raise bad_option(name, given, f"a number of hosts, 1 to {MAX_HOSTS}")
+    return given
+
+
+def _gang(name: str, given: Any) -> Any:
+    if isinstance(given, str) and given != "all":
+        raise bad_option(name, given, "a number of tasks, or 'all'")
+    return -1 if given == "all" else given
+
+
+def _dependencies(name: str, given: object) -> Iterable[Dependency]:
+    for one in given if isinstance(given, list | tuple | set | frozenset) else (given,):
+        if isinstance(one, Dependency):
+            yield one
+        elif match := re.fullmatch(_AFTER, str(getattr(one, "id", one))):
+            yield Dependency(int(match[1]), match[2] or "ok", name == "after_each")  # type: ignore[arg-type]
+        else:
+            raise bad_option(name, one, "a job's id or handle, or like '42:ok', '42:fail', '42:any'")
+
+
+def _input_jobs(inputs: object) -> Iterable[Dependency]:
+    for one in split_inputs(inputs).jobs:
+        if not one.job.isdecimal():
+            raise bad_option("inputs", f"job:{one.job}", "the id of a job, as in job:42")
+        yield Dependency(int(one.job), files=one.directory)
+
+
+def _alternatives(name: str, given: Any) -> tuple[Alternative, ...]:
+    requests = listed(name, given, "mappings such as {'cpus': 16}")
+    return tuple(_alternative(f"{name}.{place}", one) for place, one in enumerate(requests))
+
+
+def _alternative(name: str, given: Any) -> Alternative:
+    if isinstance(given, Alternative):
+        return given
+    if not isinstance(given, Mapping):
+        raise bad_option(name, given, f"a mapping of {', '.join(_ALTERNATIVE_KEYWORDS)}")
+    fields = {}
+    for key, value in given.items():
+        if key not in _ALTERNATIVE_KEYWORDS:
+            raise bad_option(name, key, ", ".join(_ALTERNATIVE_KEYWORDS))
+        fields[OPTIONS[key].field] = _size(f"{name}.{key}", value) if OPTIONS[key].kind == "size" else value
+    try:
+        return msgspec.convert(fields, Alternative)
+    except msgspec.ValidationError as error:
+        raise ValueError(f"{name}: {error}") from error
+
+
+#: A reader gets the name of an option and its value. The values of the other kinds are sent as they are.
+_BY_KIND: dict[str | None, Callable[[str, Any], Any]] = {
+    "texts": texts,
+    "wholes": lambda name, given: several(name, given, int),
+    "size": _size,
+    "moment": lambda _, given: given.timestamp() if isinstance(given, datetime) else given,
+    "counts": _mapping,
+}
+#: The options that are read otherwise than the rest of their kind.
+_BY_KEYWORD: dict[str, Callable[[str, Any], Any]] = {
+    "after": _dependencies, "after_each": _dependencies, "alternatives": _alternatives, "array": _array,
+    "checkpoint": _checkpoint, "cwd": _absolute, "gang": _gang, "hosts": _hosts, "memory": _memory, "signal": _signal,
+    "stdout": path_text, "stderr": path_text,
+    "data": lambda name, given: tuple(map(DataVersion, dict.fromkeys(texts(name, given)))),
+    "env": lambda name, given: {str(key): str(value) for key, value in _mapping(name, given).items()},
+    "ports": lambda name, given: tuple(dict.fromkeys(texts(name, given))),
+    "terminal": lambda _, given: "detached" if given else "",
+}  # fmt: skip

@@ -1,0 +1,146 @@
+"""Makes the options of commands from the table of options (model/jobs.py), and reads their values back."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, TypeVar
+
+import click
+
+from depalma.ctl.option_values import ALL, DURATION, GPUS, SIZE, Number, Parsed, Whole, parse_counts, parse_gang
+from depalma.ctl.time_options import MOMENT
+from depalma.model import mail
+from depalma.model.arrays import MAX_HOSTS, Array, parse_array
+from depalma.model.id_lists import parse_ids
+from depalma.model.jobs import EXIT_CODES, OPTIONS
+from depalma.model.options import GROUPS, Option
+from depalma.model.quantities import parse_size_range
+from depalma.model.signals import parse_signal_option
+
+F = TypeVar("F", bound=Callable[..., Any])
+#: A job as other options name it.
+JOB = r"last|[1-9][0-9]{0,17}"
+_WITH_FLAGS = [option for option in OPTIONS.values() if option.usage]
+#: How the help of every command that submits is divided.
+OPTION_GROUPS = {title: [one.flags[0] for one in _WITH_FLAGS if one.group == name] for name, title in GROUPS.items()}
+OPTION_GROUPS[GROUPS["common"]] += ["--wait", "--like", "--dry-run", "--tty", "--detach", "--pass-stdin"]
+OPTION_GROUPS[GROUPS["when"]] += ["--file"]
+
+
+def spec_options(command: str) -> Callable[[F], F]:
+    """Returns the decorator that gives a command its options of a job."""
+    return _decorator(option for option in _WITH_FLAGS if command not in option.not_in)
+
+
+def change_options() -> Callable[[F], F]:
+    """Returns the decorator for `set` and `retry`. Their help names no defaults, since what is not given stays."""
+    return _decorator(option._replace(unset="") for option in _WITH_FLAGS if option.changeable)
+
+
+def given_values(parameters: Mapping[str, Any]) -> dict[str, Any]:
+    """Returns those options of a job that were given, by their keywords."""
+    values = {}
+    for option in _WITH_FLAGS:
+        value = parameters.get(_parameter_name(option))
+        if value is not False and value not in (None, (), {}):
+            values[option.keyword] = not option.default if option.kind == "switch" else value
+    return values
+
+
+def _parameter_name(option: Option) -> str:
+    return f"not_{option.keyword}" if option.default is True else option.keyword
+
+
+def _decorator(options: Iterable[Option]) -> Callable[[F], F]:
+    def decorate(function: F) -> F:
+        for option in reversed(list(options)):
+            function = click.option(*option.flags, _parameter_name(option), **_settings(option))(function)
+        return function
+
+    return decorate
+
+
+def _settings(option: Option) -> dict[str, Any]:
+    text = f"{option.help.removesuffix('.')} (default: {option.unset})." if option.unset else option.help
+    if option.kind == "switch":
+        return {"help": text, "is_flag": True}
+    settings = {"help": text, "metavar": option.usage.split()[-1], "type": _type_of(option)}
+    if option.kind in ("texts", "wholes", "counts"):
+        settings |= {"help": f"{text} May be repeated.", "multiple": True}
+    if option.kind == "counts":
+        settings["callback"] = parse_counts
+    if option.keyword == "gang":  # Its value may be left out.
+        settings |= {"type": None, "is_flag": False, "flag_value": ALL, "callback": parse_gang}
+    return settings
+
+
+def _type_of(option: Option) -> Any:
+    if option.keyword in _TYPES_BY_KEYWORD:
+        return _TYPES_BY_KEYWORD[option.keyword]
+    if option.kind in ("whole", "wholes"):  # Too high a number is left to the masters, whose limits may differ.
+        return Whole(int(option.range[0]) if option.range else 0)
+    return {"number": Number(0), "size": SIZE, "duration": DURATION, "moment": MOMENT}.get(str(option.kind))
+
+
+def _array(text: str) -> Array:
+    array = parse_array(text)
+    if "%" in text and not array.max_running:
+        raise ValueError(f"{text!r}: the number of tasks at once, after the %, must be at least 1")
+    return array
+
+
+def _dependencies(text: str) -> list[tuple[str, str]]:
+    """Reads `42`, `42:fail` or `last:any` as jobs, each with the way in which it has to end."""
+    jobs, _, when = text.strip().rpartition(":")
+    if ":" in jobs or when not in ("ok", "fail", "any"):  # Otherwise the end holds for the whole list: `3,4:any`.
+        jobs, when = text, "ok"
+    matches = [re.fullmatch(f"({JOB})(?::(ok|fail|any))?", entry) for entry in parse_ids(jobs)]
+    if not all(matches):
+        raise ValueError(f"{text!r} is not a job and its end (such as 42, 42:ok, 42:fail, last:any)")
+    return [(match[1], match[2] or when) for match in matches if match]
+
+
+def _alternative(text: str) -> dict[str, Any]:
+    """Reads `cpus=16,memory=8G,tape=1` as Python would give it."""
+    found: dict[str, Any] = {}
+    resources: dict[str, int] = {}
+    for word in text.split(","):
+        name, _, value = (part.strip() for part in word.partition("="))
+        keyword = name.replace("-", "_")
+        if not name or not value:
+            names = "cpus, memory, gpus, gpu-memory, gpu-model, or a resource of hosts"
+            raise ValueError(f"{text!r} given; allowed: NAME=VALUE with commas between: {names}")
+        if keyword in found or name in resources:
+            raise ValueError(f"{text!r} says {name} twice")
+        if keyword in _ALTERNATIVE_TYPES:
+            try:
+                found[keyword] = _ALTERNATIVE_TYPES[keyword](value)
+            except click.BadParameter as error:
+                raise ValueError(f"{name}: {error.message}") from error
+        elif value.isascii() and value.isdecimal():
+            resources[name] = int(value)
+        else:
+            raise ValueError(f"{name}: {value!r} is not a number")
+    return found | {"resources": resources} if resources else found
+
+
+def _mail_types(text: str) -> str:
+    if unknown := mail.types_of(text).difference(mail.TYPES):
+        raise ValueError(f"{min(unknown)!r} given; allowed: {', '.join(mail.TYPES)}")
+    return text
+
+
+AFTER, ALTERNATIVE = Parsed("after", _dependencies), Parsed("alternative", _alternative)
+_CPUS = Number(0, min_open=True)
+_ALTERNATIVE_TYPES: dict[str, Any] = {"cpus": _CPUS, "memory": SIZE, "gpus": GPUS, "gpu_memory": SIZE, "gpu_model": str}
+#: The options that are read otherwise than the rest of their kind.
+_TYPES_BY_KEYWORD = {
+    "after": AFTER, "after_each": AFTER, "alternatives": ALTERNATIVE, "cpus": _CPUS, "gpus": GPUS, "priority": int,
+    "checkpoint_exit_code": Whole(*EXIT_CODES), "retry_exit_codes": Whole(*EXIT_CODES), "hosts": Whole(1, MAX_HOSTS),
+    "array": Parsed("array", _array),
+    "mail_type": Parsed("events", _mail_types),
+    "mail_user": Parsed("addresses", lambda text: ",".join(mail.recipients_of(text))),
+    "memory": Parsed("size", parse_size_range),
+    "signal": Parsed("signal", parse_signal_option),
+}  # fmt: skip
