@@ -3,17 +3,23 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
+from contextlib import contextmanager
 
 from aiohttp import web
 
 from depalma.api.problems import Problem
 from depalma.api.request_parsing import BODY_TIMEOUT_S, check_encoding, too_large
-from depalma.model.manifests import Bytes
+from depalma.blobs.pulling import receive_batch
+from depalma.model.manifests import BATCH_BYTES, Bytes
 
 
 async def whole_body(request: web.Request, limit_bytes: int) -> Bytes:
     """Returns the body of a request. Errors: as `body_pieces`."""
+    if request.content_length and request.content_length <= min(limit_bytes, BATCH_BYTES):
+        check_encoding(request)
+        with _refusing_a_standstill():
+            return await receive_batch(request.content, request.content_length, BODY_TIMEOUT_S)
     pieces, size_bytes = [], 0
     async for piece in body_pieces(request, limit_bytes):
         pieces.append(piece)
@@ -35,12 +41,18 @@ def body_pieces(request: web.Request, limit_bytes: int) -> AsyncIterator[Bytes]:
 
 
 async def _pieces(request: web.Request) -> AsyncIterator[Bytes]:
-    try:
+    with _refusing_a_standstill():
         while True:
             async with asyncio.timeout(BODY_TIMEOUT_S):
                 piece = await request.content.readany()
             if not piece:
                 return
             yield piece
+
+
+@contextmanager
+def _refusing_a_standstill() -> Iterator[None]:
+    try:
+        yield
     except TimeoutError:
         raise Problem("body_timeout", f"no data of the body arrived for {BODY_TIMEOUT_S:g} s") from None

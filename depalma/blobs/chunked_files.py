@@ -31,7 +31,7 @@ from depalma.model.manifests import Bytes, Chunk, Manifest, chunk_hash
 
 log = logging.getLogger(__name__)
 
-#: Another local source of chunks. It is called in a thread, and what it returns is verified.
+#: Looks for a chunk elsewhere on this machine. It is called in a thread, and what it returns is verified.
 Reuse = Callable[[Chunk], Bytes | None]
 
 #: How long a reader waits for chunks that are on their way to this machine.
@@ -204,7 +204,7 @@ class ChunkedFiles:
 
         def verify_and_write() -> None:
             manifest.verified(numbers, data)
-            # The part is gone if another sender has completed it. Otherwise `finish` notices.
+            # The part is gone if another sender has completed the blob. If it was deleted instead, `finish` fails.
             with contextlib.suppress(FileNotFoundError):
                 _write_chunks(self._part(digest), _runs(manifest, numbers), data, flush=self._synced)
 
@@ -285,14 +285,14 @@ class ChunkedFiles:
         with self._reading(digest):
             return await asyncio.to_thread(self._read_manifest, self.path(digest))
 
-    async def read(self, digest: str, numbers: list[int]) -> bytes:
+    async def read(self, digest: str, numbers: list[int], *, always_verify: bool = False) -> bytes:
         """Returns chunks, and waits for those that are on their way. Errors: UnknownBlob, BadBlob."""
         manifest = await self.manifest(digest)
         manifest.check_batch(numbers)
         await self._wait_for(digest, numbers)
 
         path = self.path(digest) if digest in self.sizes else self._part(digest)
-        is_fresh = self._is_fresh(digest)
+        is_fresh = self.is_fresh(digest) and not always_verify
 
         def read_and_verify() -> bytes:
             try:
@@ -306,7 +306,8 @@ class ChunkedFiles:
         with self._reading(digest):
             return await asyncio.to_thread(read_and_verify)
 
-    def _is_fresh(self, digest: str) -> bool:
+    def is_fresh(self, digest: str) -> bool:
+        """Returns whether this machine has hashed the blob so recently that it need not do so again."""
         if digest not in self.sizes:
             return self.is_arriving(digest)
         try:
@@ -420,7 +421,7 @@ def _interrupted(digest: str) -> BadBlob:
 
 
 def _runs(manifest: Manifest, numbers: list[int]) -> list[tuple[int, int]]:
-    """Returns the offsets and sizes of chunks; as one, if they follow each other as usual."""
+    """Returns the offset and size of each chunk, or a single pair if the chunks are consecutive."""
     if numbers and numbers == list(range(numbers[0], numbers[0] + len(numbers))):
         return [(manifest[numbers[0]].offset, manifest.size_of(numbers))]
     return [(chunk.offset, chunk.size_bytes) for chunk in map(manifest.__getitem__, numbers)]
@@ -464,10 +465,10 @@ def _prepare_part(part: Path, manifest: Manifest, bases: list[Path], reuse: Reus
         if manifest.size_bytes:
             os.posix_fallocate(file.fileno(), 0, manifest.size_bytes)  # a full disk shows now, not after an hour
 
-        def fill_from(source: Reuse) -> None:
+        def fill_from(find: Reuse) -> None:
             for number in sorted(missing):
                 chunk = manifest[number]
-                data = source(chunk)
+                data = find(chunk)
                 if data is not None and len(data) == chunk.size_bytes and chunk_hash(data) == chunk.hash:
                     file.seek(chunk.offset)
                     file.write(data)
@@ -475,9 +476,9 @@ def _prepare_part(part: Path, manifest: Manifest, bases: list[Path], reuse: Reus
 
         wanted = {manifest[number].hash for number in missing}
         for base in bases:
-            with _chunks_in(base, wanted) as source:
-                if source is not None:
-                    fill_from(source)
+            with _chunks_in(base, wanted) as find:
+                if find is not None:
+                    fill_from(find)
         if reuse is not None:
             fill_from(reuse)
     return missing

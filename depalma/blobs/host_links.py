@@ -7,12 +7,26 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import secrets
 from collections.abc import Awaitable, Callable, Collection
 from itertools import count
 
 from depalma.blobs.errors import BadBlob, UnknownBlob, Unreachable, error_of
 from depalma.leader.data_locations import DataLocations
-from depalma.model.blob_protocol import Allow, Call, Holding, Holdings, Listen, Order, Peer, Ping, Read, Reply
+from depalma.model.blob_protocol import (
+    Admit,
+    Allow,
+    Call,
+    Holding,
+    Holdings,
+    Introduction,
+    Listen,
+    Order,
+    Peer,
+    Ping,
+    Read,
+    Reply,
+)
 from depalma.model.features import Capability
 from depalma.model.manifests import Manifest
 from depalma.state.cluster_state import ClusterState
@@ -24,7 +38,7 @@ _ANSWER_S = 5.0
 
 
 class HostLink:
-    """The connection to one agent. A `Source`."""
+    """The connection to one agent. A `Holder`."""
 
     def __init__(self, host: str, send: Callable[[Call], Awaitable[None]], disconnect: Callable[[], None]) -> None:
         self.host = host
@@ -32,7 +46,7 @@ class HostLink:
         self.room_bytes = self.budget_bytes = 0
         self.cleaned_jobs: set[int] = set()  #: the removed jobs whose left files the host has deleted
         self.is_open = True
-        self.last_served = 0  #: grows with each fetch that it is named for, so that hosts take turns
+        self.last_served = 0  #: the turn in which this host was last named as a holder; the lowest is named next
         self._send = send
         self._disconnect = disconnect
         self._numbers = count(1)
@@ -83,11 +97,11 @@ class HostLink:
         return self._peer
 
     async def manifest(self, digest: str) -> Manifest:
-        """See `Source`."""
+        """See `Holder`."""
         return await asyncio.to_thread(Manifest, (await self.call(Read(digest))).data, digest)
 
     async def read(self, digest: str, numbers: list[int]) -> bytes:
-        """See `Source`."""
+        """See `Holder`."""
         return (await self.call(Read(digest, numbers))).data
 
 
@@ -226,6 +240,34 @@ class HostLinks:
             raise Unreachable(f"blob {digest[:12]} may be on host {awaited[0]}, which is not connected")
         raise UnknownBlob(digest, f"no master and no live host has blob {digest}")
 
+    # ------------------------------------------------------------ for clients
+
+    async def introduce_reader(self, digest: str, avoid: Collection[str], *, is_on_masters: bool) -> Introduction:
+        """Returns a host that now lets a client read a blob; an empty introduction if there is none."""
+        usable = [
+            link
+            for link in self.holders(digest)
+            if link.host not in avoid and self.understands(link, Capability.DIRECT_TRANSFERS)
+        ]
+        idle = [link for link in usable if self.state().hosts[link.host].presence is None]
+        # A host whose owner is there serves only what no other machine can.
+        candidates = idle if idle or is_on_masters else usable
+        if not candidates:
+            return Introduction()
+        link = min(candidates, key=lambda link: link.last_served)
+        link.last_served = next(self._turns)
+        return await self.admit(link, Admit(digest, secrets.token_hex(), is_for_writing=False))
+
+    async def admit(self, link: HostLink, order: Admit) -> Introduction:
+        """Gives a host a client's ticket. Returns an empty introduction if the host is too old or does not answer."""
+        if self.understands(link, Capability.DIRECT_TRANSFERS):
+            with contextlib.suppress(BadBlob, TimeoutError):
+                async with asyncio.timeout(_ANSWER_S / 2):  # The client has to hear from us before it gives up.
+                    peer = await link.peer()
+                    await link.call(order)
+                return Introduction(link.host, peer.url, peer.certificate, order.ticket)
+        return Introduction()
+
     # ------------------------------------------------------------ between hosts
 
     async def introduce(self, host: str, digest: str, avoid: Collection[str]) -> list[Peer]:
@@ -252,11 +294,11 @@ class HostLinks:
         peers = await asyncio.gather(*(self._allow(other, link, digest) for other in chosen))
         return [peer for peer in peers if peer is not None]
 
-    async def _allow(self, source: HostLink, reader: HostLink, digest: str) -> Peer | None:
+    async def _allow(self, holder: HostLink, reader: HostLink, digest: str) -> Peer | None:
         try:
-            source_peer, reader_peer = await asyncio.gather(source.peer(), reader.peer())
-            await source.call(Allow(digest, reader_peer.certificate), _ANSWER_S)
+            holder_peer, reader_peer = await asyncio.gather(holder.peer(), reader.peer())
+            await holder.call(Allow(digest, reader_peer.certificate), _ANSWER_S)
         except (UnknownBlob, BadBlob):
-            self._stop_fetching(source, digest)
+            self._stop_fetching(holder, digest)
             return None
-        return source_peer
+        return holder_peer

@@ -13,21 +13,21 @@ import msgspec
 
 from depalma.blobs.chunked_files import ARRIVAL_S, ChunkedFiles
 from depalma.blobs.errors import BadBlob, NoRoom, UnknownBlob, Unreachable, error_of
-from depalma.files.buffers import new_buffer
+from depalma.files.buffers import batch_buffer, recycle
 from depalma.model.manifests import BATCH_BYTES, Bytes, Manifest, format_numbers
 
 if TYPE_CHECKING:
     from aiohttp.abc import AbstractStreamWriter
     from aiohttp.web import StreamResponse
 
-#: With two requests under way, the link is busy while a batch is read, hashed or written.
-REQUESTS_AT_ONCE = 2
-#: What a socket takes at once. A larger write is copied into the transport's buffer, and holds up the event loop.
+#: One batch is at the sender, one on the network, and one at the receiver.
+REQUESTS_AT_ONCE = 3
+#: A socket takes about this much at once. The rest of a larger write would be copied into the transport's buffer.
 _WRITE_BYTES = 256 * 1024
 _TIMEOUT = aiohttp.ClientTimeout(total=None, sock_connect=5.0, sock_read=ARRIVAL_S + 10.0)
 
 
-class Source(Protocol):
+class Holder(Protocol):
     """A machine from which chunked blobs can be read. Errors: UnknownBlob, BadBlob."""
 
     async def manifest(self, digest: str) -> Manifest:
@@ -66,7 +66,7 @@ class Pieces(aiohttp.Payload):
 
 
 class HttpBlobs:
-    """The blobs of a master or of another host, below a URL. A `Source`."""
+    """The blobs of a master or of another host, below a URL. A `Holder`."""
 
     def __init__(
         self, http: aiohttp.ClientSession, url: str, tls: ssl.SSLContext | bool, query: Mapping[str, str] | None = None
@@ -77,11 +77,11 @@ class HttpBlobs:
         self._query = query or {}
 
     async def manifest(self, digest: str) -> Manifest:
-        """See `Source`."""
+        """See `Holder`."""
         return await asyncio.to_thread(Manifest, bytes(await self.request("GET", f"{digest}/manifest")), digest)
 
     async def read(self, digest: str, numbers: list[int]) -> Bytes:
-        """See `Source`."""
+        """See `Holder`."""
         return await self.request("GET", f"{digest}/chunks?numbers={format_numbers(numbers)}")
 
     async def write(self, digest: str, numbers: list[int], data: Bytes) -> None:
@@ -110,49 +110,57 @@ class HttpBlobs:
 
 
 async def _body_of(answer: aiohttp.ClientResponse) -> Bytes:
-    """Copies the pieces of a batch together as they arrive, while the processor's cache still has them."""
     if not answer.content_length or answer.content_length > BATCH_BYTES or "Content-Encoding" in answer.headers:
         return await answer.read()
-    body, filled = new_buffer(answer.content_length), 0
-    async for piece, _ in answer.content.iter_chunks():
-        body[filled : filled + len(piece)] = piece
+    return await receive_batch(answer.content, answer.content_length)
+
+
+async def receive_batch(body: aiohttp.StreamReader, size_bytes: int, standstill_s: float | None = None) -> memoryview:
+    """Returns a body of known length, in memory that can be recycled. Errors: TimeoutError, those of the stream."""
+    buffer, filled = batch_buffer(size_bytes), 0
+    while filled < size_bytes and not body.at_eof():
+        async with asyncio.timeout(standstill_s):
+            piece, _ = await body.readchunk()
+        buffer[filled : filled + len(piece)] = piece
         filled += len(piece)
-    return body[:filled]
+    return buffer[:filled]
 
 
 async def pull(
     files: ChunkedFiles,
     digest: str,
-    sources: Mapping[str, Source],
+    holders: Mapping[str, Holder],
     begin: Callable[[Manifest], Awaitable[list[int]]],
 ) -> dict[str, Exception]:
-    """Fetches a blob until it is complete or all sources have failed. Returns the errors by the name of their source.
+    """Fetches a blob until it is complete or all holders have failed. Returns the errors by the name of their holder.
 
     `begin` makes room for the blob and calls `files.begin`. Errors: NoRoom, BadBlob.
     """
     errors: dict[str, Exception] = {}
-    for name, source in sources.items():
+    for name, holder in holders.items():
         try:
-            manifest = await source.manifest(digest)
+            manifest = await holder.manifest(digest)
             break
         except (UnknownBlob, BadBlob) as error:
             errors[name] = error
     else:
         return errors
-    # In ascending order, as every machine fetches them, so that a source which is still fetching has them first.
+    # Every machine fetches in ascending order, so a holder that is itself still fetching has the early chunks first.
     batches = deque(manifest.batches(await begin(manifest)))
 
     async def take_batches(name: str) -> None:
         while batches and name not in errors:
             numbers = batches.popleft()
             try:
-                await files.write(digest, numbers, await sources[name].read(digest, numbers))
+                data = await holders[name].read(digest, numbers)
+                await files.write(digest, numbers, data)
+                recycle(data)
             except (UnknownBlob, BadBlob) as error:
                 errors.setdefault(name, error)
                 batches.appendleft(numbers)
 
-    while batches and len(errors) < len(sources):
-        await asyncio.gather(*(take_batches(name) for _ in range(REQUESTS_AT_ONCE) for name in sources))
+    while batches and len(errors) < len(holders):
+        await asyncio.gather(*(take_batches(name) for _ in range(REQUESTS_AT_ONCE) for name in holders))
     for failure in errors.values():
         if isinstance(failure, NoRoom):
             raise failure

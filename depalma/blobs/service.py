@@ -16,7 +16,6 @@ from collections import OrderedDict
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Collection, Mapping
 from contextlib import AbstractAsyncContextManager
 from functools import partial
-from operator import methodcaller
 from pathlib import Path
 from typing import TypeVar
 
@@ -32,7 +31,7 @@ from depalma.blobs.host_copies import HostCopies
 from depalma.blobs.host_links import HostLinks
 from depalma.blobs.ledger import Ledger
 from depalma.blobs.plain_names import PlainNames
-from depalma.blobs.pulling import HttpBlobs, Source, pull
+from depalma.blobs.pulling import Holder, HttpBlobs, pull
 from depalma.blobs.readers import Readers
 from depalma.blobs.references import ReferencedBlobs
 from depalma.blobs.relay import Relay, relayed
@@ -113,7 +112,7 @@ class BlobService:
         self._full_peers: set[str] = set()  #: those that had no room for the last blob
         self._trust = trust
         self.limit_bytes = limit_bytes
-        self._holders: OrderedDict[str, dict[str, float]] = OrderedDict()  #: digest → peer → when it had the blob
+        self._peer_copies: OrderedDict[str, dict[str, float]] = OrderedDict()  #: digest → peer → when it had one
         self.set_peers(peers)
         self._headers = {"Authorization": f"Bearer {token}"}
         self._session: aiohttp.ClientSession | None = None
@@ -156,7 +155,7 @@ class BlobService:
         self.hosts.close()
         self.hosts = HostLinks(self.state, locations)
         self.copies = HostCopies(self.hosts, self.copies.wanted, min(self.limit_bytes, self.budget_bytes))
-        self._holders.clear()  # The former leader may have had them delete a blob before the end of its grace period.
+        self._peer_copies.clear()  # The former leader may have had them delete a blob before the end of its grace period.
 
     def set_token(self, token: str) -> None:
         """Uses another `master_token` from now on."""
@@ -166,8 +165,8 @@ class BlobService:
         """Sets the other masters: id to base URL."""
         self._peers = dict(peers)
         self._majority = (len(peers) + 1) // 2 + 1
-        for digest, holders in self._holders.items():
-            self._holders[digest] = {peer: at for peer, at in holders.items() if peer in peers}
+        for digest, holders in self._peer_copies.items():
+            self._peer_copies[digest] = {peer: at for peer, at in holders.items() if peer in peers}
 
     def path(self, digest: str) -> Path:
         """Returns the path of a blob's file, whether it exists or not."""
@@ -185,7 +184,7 @@ class BlobService:
     def drop(self, digest: str) -> None:
         """Deletes a blob that is neither referenced nor in use."""
         self._forget(digest)
-        self._holders.pop(digest, None)
+        self._peer_copies.pop(digest, None)
         if is_chunked(digest):
             self.store.chunked.remove(digest)
         else:
@@ -305,7 +304,7 @@ class BlobService:
     async def _ensure(self, digest: str, *, ask_first: bool) -> None:
         if self.use(digest) and self._count(digest) >= self._majority:
             return
-        # Not after an upload of a new blob, which no other master can have. Sending a chunked one begins by asking.
+        # Asking is useless for a new blob, which no other master has, and for a chunked one, whose copy asks anyway.
         if ask_first and not (is_chunked(digest) and self.has(digest)):
             await self._until_majority(digest, self._ask_head, self._peers.keys() - self._fresh(digest))
         if not self.has(digest):
@@ -327,13 +326,13 @@ class BlobService:
     def _fresh(self, digest: str) -> set[str]:
         """Returns the peers that had the blob a moment ago: each keeps it for its grace period from then on."""
         since = time.monotonic() - TRUST_S
-        return {peer for peer, at in self._holders.get(digest, {}).items() if at >= since and peer in self._peers}
+        return {peer for peer, at in self._peer_copies.get(digest, {}).items() if at >= since and peer in self._peers}
 
     def _note_holder(self, digest: str, peer: str) -> None:
-        self._holders.setdefault(digest, {})[peer] = time.monotonic()
-        self._holders.move_to_end(digest)
-        if len(self._holders) > KNOWN_DIGESTS:
-            self._holders.popitem(last=False)
+        self._peer_copies.setdefault(digest, {})[peer] = time.monotonic()
+        self._peer_copies.move_to_end(digest)
+        if len(self._peer_copies) > KNOWN_DIGESTS:
+            self._peer_copies.popitem(last=False)
 
     async def _until_majority(
         self, digest: str, act: Callable[[str, str], Awaitable[bool]], peers: Collection[str]
@@ -422,33 +421,33 @@ class BlobService:
 
     # ------------------------------------------------------------ reading
 
-    async def fetch(self, digest: str, source: str = "") -> Path:
+    async def fetch(self, digest: str, receiver: str = "") -> Path:
         """Returns the path of the blob's file, after copying it from another machine if it is not here.
 
-        `source`: the master to which it is being uploaded. Errors: UnknownBlob, BadBlob, OSError.
+        `receiver`: the master to which the blob is being uploaded. Errors: UnknownBlob, BadBlob, OSError.
         """
         if not is_digest(digest):
             raise UnknownBlob(digest)
         if is_chunked(digest):
             if not await self.store.chunked.is_sound(digest):
-                await self.tasks.run(digest, lambda: self._fetch_chunked(digest, source))
+                await self.tasks.run(digest, lambda: self._fetch_chunked(digest, receiver))
         elif not self.has(digest):
             await self.tasks.run(digest, lambda: self._fetch(digest))
         return self.path(digest)
 
-    async def _fetch_chunked(self, digest: str, source: str) -> None:
-        sources = {source: self._peer_blobs(source)} if source in self._peers else await self.sources(digest)
+    async def _fetch_chunked(self, digest: str, receiver: str) -> None:
+        holders = {receiver: self._peer_blobs(receiver)} if receiver in self._peers else await self.holders(digest)
 
         async def begin(manifest: Manifest) -> list[int]:
             if manifest.size_bytes > self.limit_bytes and self.copies.durable_holders(digest):
                 raise NoRoom(f"its {manifest.size_bytes:,} bytes are too much for a master to open (max_blob_bytes)")
             return await self.store.chunked.begin(manifest)
 
-        errors = await pull(self.store.chunked, digest, sources, begin)
+        errors = await pull(self.store.chunked, digest, holders, begin)
         if not self.use(digest):
             raise UnknownBlob(digest, f"blob {digest} cannot be fetched: {'; '.join(map(str, errors.values()))}")
 
-    async def sources(self, digest: str) -> Mapping[str, Source]:
+    async def holders(self, digest: str) -> Mapping[str, Holder]:
         """Returns other machines that have a chunked blob, at least one. Errors: UnknownBlob, Unreachable."""
         if not self.hosts.holders(digest):
             if not self._fresh(digest):
@@ -459,26 +458,32 @@ class BlobService:
                 raise UnknownBlob(digest)
         return {link.host: link for link in await self.hosts.find(digest)}
 
-    async def read_chunked(self, digest: str, read: Callable[[Source], Awaitable[T]]) -> T:
+    async def read_chunked(self, digest: str, read: Callable[[Holder], Awaitable[T]]) -> T:
         """Reads from this master's copy, or relays from another machine. Errors: UnknownBlob, BadBlob."""
         if self.has(digest):
             with contextlib.suppress(UnknownBlob):  # damaged
                 return await read(self.store.chunked)
         problems = []
-        for source in (await self.sources(digest)).values():
+        for holder in (await self.holders(digest)).values():
             try:
-                return await read(source)
+                return await read(holder)
             except (UnknownBlob, Unreachable) as error:
                 problems.append(str(error))
-        self._holders.pop(digest, None)
+        self._peer_copies.pop(digest, None)
         raise Unreachable(f"blob {digest[:12]} cannot be read: {'; '.join(problems)}")
 
     async def stream(self, manifest: Manifest, begin: int, end: int) -> AsyncIterator[Bytes]:
         """Yields a range of a chunked blob from wherever it is, verified. Errors: UnknownBlob, BadBlob."""
-        for numbers in manifest.batches(manifest.covering(begin, end)):
-            self.freeing.note_read(manifest.digest)
-            data = await self.read_chunked(manifest.digest, methodcaller("read", manifest.digest, numbers))
+
+        async def read_verified(numbers: list[int], holder: Holder) -> Bytes:
+            if holder is self.store.chunked:
+                return await self.store.chunked.read(manifest.digest, numbers, always_verify=True)
+            data = await holder.read(manifest.digest, numbers)
             await asyncio.to_thread(manifest.verified, numbers, data)
+            return data
+
+        for numbers in manifest.batches(manifest.covering(begin, end)):
+            data = await self.read_chunked(manifest.digest, partial(read_verified, numbers))
             offset = manifest[numbers[0]].offset
             yield data[max(0, begin - offset) : end - offset]
 
@@ -515,7 +520,7 @@ class BlobService:
         return next((self._peers[peer] for peer in self._fresh(digest)), "")
 
     async def _fetch(self, digest: str) -> Path:
-        known = self._holders.get(digest, {})
+        known = self._peer_copies.get(digest, {})
         for peer in sorted(self._peers, key=lambda peer: peer not in known):
             try:
                 async with self._http().get(self._url(peer, digest), ssl=verifying(self._trust)) as answer:
@@ -598,7 +603,8 @@ class BlobService:
         if path.stat().st_size <= CACHE_ENTRY_BYTES:
             view = memoryview(await self.read(digest))
         else:
-            await self.check(digest)
+            if not self.store.chunked.is_fresh(digest):
+                await self.check(digest)
             with path.open("rb") as file:
                 view = memoryview(mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ))
         self._mapped[digest] = view

@@ -6,14 +6,17 @@ The chunks go to one machine, the leader itself or a host. The other copies are 
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import secrets
 import time
+from collections.abc import Collection
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, NamedTuple
 
 from depalma.blobs.chunked_files import RESUMABLE_IF_FULL_S, RESUMABLE_S
 from depalma.blobs.errors import BadBlob, NoRoom, UnknownBlob, Unreachable
 from depalma.blobs.host_links import HostLink
-from depalma.model.blob_protocol import INTERRUPTED, Begin, Keep, Write
+from depalma.model.blob_protocol import INTERRUPTED, Admit, Begin, Introduction, Keep, Write, Written
 from depalma.model.manifests import Bytes, Manifest
 
 if TYPE_CHECKING:
@@ -40,6 +43,13 @@ class _Upload:
     copying: dict[str, asyncio.Task[bool]]  #: by the master that fetches the blob while it arrives
     began_s: float
     active_s: float
+    ticket: str = ""  #: with which the sender writes to the host directly
+
+    async def count_direct_writes(self) -> None:
+        """Asks the host which chunks this sender has brought it. If it does not answer, they stay owed."""
+        if self.host is not None and self.ticket and self.owed:
+            with contextlib.suppress(BadBlob):
+                self.owed.difference_update((await self.host.call(Written(self.ticket))).written)
 
 
 class Uploads:
@@ -79,6 +89,7 @@ class Uploads:
             if not resumed:
                 await self._blobs.readers.note_first_sender(user, digest)
             elif earlier:
+                await earlier.count_direct_writes()
                 owed.update(earlier.owed)
             elif not await self._blobs.readers.was_first_sender(user, digest):
                 owed.update(range(len(manifest)))
@@ -125,6 +136,14 @@ class Uploads:
 
         return min(links.holders(digest) or candidates, key=unlikeness)
 
+    async def introduce(self, digest: str, user: str, avoid: Collection[str]) -> Introduction:
+        """Returns where the chunks of an upload go. Only an admitted upload gets a ticket. Errors: BadBlob."""
+        upload = self._upload(digest, user)
+        if upload.host is None or upload.host.host in avoid:
+            return Introduction()
+        upload.ticket = upload.ticket or secrets.token_hex()
+        return await self._blobs.hosts.admit(upload.host, Admit(digest, upload.ticket, is_for_writing=True))
+
     async def write(self, digest: str, user: str, numbers: list[int], data: Bytes) -> None:
         """Verifies and stores chunks. Errors: BadBlob."""
         upload = self._upload(digest, user)
@@ -140,6 +159,7 @@ class Uploads:
     async def commit(self, digest: str, user: str) -> None:
         """Returns when the blob is durable. Errors: BadBlob, NoMajority."""
         upload = self._upload(digest, user)
+        await upload.count_direct_writes()
         if upload.owed:
             raise BadBlob(f"{len(upload.owed)} chunks of blob {digest[:12]} have not been sent", code=INTERRUPTED)
         await self._blobs.tasks.run(("commit", digest), lambda: self._commit(digest, upload))

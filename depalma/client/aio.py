@@ -367,6 +367,8 @@ class AsyncClient(
         return await api_call.run_async(call, self._call)
 
     async def _call(self, request: Request) -> Response:
+        if request.carry is not None:
+            return await _in_thread(self._core.connections.call, request)
         await self._flush_burst()
         clock = asyncio.get_running_loop().time
         exchange = Exchange(self._sync.endpoints, request, now=clock(), deadline_s=self._deadline_s)

@@ -33,6 +33,8 @@ def run(call: ApiCall[T], send: Callable[[Request], Response]) -> T:
     except StopIteration as done:
         value: T = done.value
         return value
+    finally:
+        call.close()  # An interrupted call may hold files or connections.
 
 
 async def run_async(call: ApiCall[T], send: Callable[[Request], Awaitable[Response]]) -> T:
@@ -49,6 +51,8 @@ async def run_async(call: ApiCall[T], send: Callable[[Request], Awaitable[Respon
     except StopIteration as done:
         value: T = done.value
         return value
+    finally:
+        call.close()  # An interrupted call may hold files or connections.
 
 
 class api_method(Generic[P, T]):

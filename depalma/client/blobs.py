@@ -10,6 +10,7 @@ from typing import IO
 import msgspec
 
 from depalma.client.api_call import ApiCall
+from depalma.client.chunk_transfers import Download, Upload
 from depalma.client.http.transport import BYTES, JSON, UPLOAD_BYTES_PER_S, Request
 from depalma.errors import DepalmaError, Rejected
 from depalma.files.buffers import new_buffer
@@ -18,13 +19,13 @@ from depalma.model import Payload
 from depalma.model.attachments import AttachmentsMissing, AttachmentsToSend
 from depalma.model.blob_protocol import INTERRUPTED, POLL_S, UploadState
 from depalma.model.digests import BadBlob, is_chunked
-from depalma.model.manifests import CHUNKED_FROM_BYTES, Bytes, Chunk, Manifest, format_numbers
+from depalma.model.manifests import CHUNKED_FROM_BYTES, Bytes, Chunk, Manifest
 
 #: Is told how many bytes are done, and how many there are in all.
 Progress = Callable[[int, int], object]
 
 #: How often in a row an upload may be interrupted without having made progress.
-_MOST_INTERRUPTIONS = 5
+_MOST_INTERRUPTIONS = 10
 
 
 def takes_chunks() -> ApiCall[bool]:
@@ -65,28 +66,30 @@ def upload_chunks(
 ) -> ApiCall[int]:
     """Stores a chunked blob durably, and returns how many bytes of chunks had to be sent.
 
-    `read` is called for the missing chunks in order; after a change of the leader it may start over.
+    `read` is called for the missing chunks in order; after an interruption it may start over.
     `base`: the digest of an earlier version; without it, blobs of similar size are searched for chunks.
     Errors: Rejected (too_large, too_few_hosts; bad_digest if `read` returns other bytes than the manifest says).
     """
     path = f"/v1/blobs/{manifest.digest}"
     begin = Request("PUT", f"{path}/manifest?base={base}", manifest.encoded, BYTES, wait_s=POLL_S)
-    sent_bytes = interruptions = furthest_bytes = 0
+    sent_bytes = done_bytes = furthest_bytes = interruptions = 0
+
+    def note_sent(size_bytes: int) -> None:
+        nonlocal sent_bytes, done_bytes
+        sent_bytes += size_bytes
+        done_bytes += size_bytes
+        if progress is not None:
+            progress(done_bytes, manifest.size_bytes)
+
+    chunks = Upload(manifest, read, note_sent)
     while True:
         try:
             missing = yield from _until_done(begin)
             done_bytes = manifest.size_bytes - manifest.size_of(missing)
-            for numbers in manifest.batches(missing):
-                if progress is not None:
-                    progress(done_bytes, manifest.size_bytes)
-                data = b"".join(read(manifest[number]) for number in numbers)
-                yield Request("PUT", f"{path}/chunks?numbers={format_numbers(numbers)}", data, BYTES, wait_s=POLL_S)
-                sent_bytes += len(data)
-                done_bytes += len(data)
-                if done_bytes > furthest_bytes:
-                    furthest_bytes, interruptions = done_bytes, 0
-            if progress is not None:
-                progress(done_bytes, manifest.size_bytes)
+            if done_bytes > furthest_bytes:
+                furthest_bytes, interruptions = done_bytes, 0
+            note_sent(0)
+            yield from chunks.send(missing)
             yield from _until_done(Request("POST", f"{path}/commit", wait_s=POLL_S))
             return sent_bytes
         except Rejected as error:
@@ -106,6 +109,8 @@ def _until_done(request: Request) -> ApiCall[list[int]]:
 def download(payload: Payload, write: Callable[[Bytes], object], progress: Progress | None = None) -> ApiCall[None]:
     """Passes the bytes of a payload to `write` in order, each piece after it was verified.
 
+    A piece is valid only until `write` returns.
+
     Errors: Rejected (unknown_blob), DepalmaError if they are damaged.
     """
     if is_chunked(payload.digest):
@@ -124,11 +129,7 @@ def download_whole(payload: Payload) -> ApiCall[bytearray | memoryview]:
         return bytearray((yield from _download_plain(payload)))
     chunks = yield from manifest(payload.digest)
     whole = new_buffer(chunks.size_bytes)
-
-    def take(chunk: Chunk, data: memoryview) -> None:
-        whole[chunk.offset : chunk.offset + chunk.size_bytes] = data
-
-    yield from download_chunks(chunks, range(len(chunks)), take)
+    yield from Download(chunks, lambda _chunk, _data: None, whole).fetch(range(len(chunks)))
     return whole
 
 
@@ -156,18 +157,18 @@ def download_chunks(
     take: Callable[[Chunk, memoryview], object],
     progress: Progress | None = None,
 ) -> ApiCall[None]:
-    """Passes some chunks of a blob to `take`, in the given order. Errors: as `download`."""
+    """Passes some chunks of a blob to `take`, in the given order. Each is valid only until `take` returns.
+
+    Errors: as `download`.
+    """
     wanted = list(numbers)
     done_bytes, total_bytes = 0, manifest.size_of(wanted)
-    for batch in manifest.batches(wanted):
-        path = f"/v1/blobs/{manifest.digest}/chunks?numbers={format_numbers(batch)}"
-        answer = yield Request("GET", path, accept=BYTES, wait_s=POLL_S)
-        try:
-            chunks = manifest.verified(batch, answer.body)
-        except BadBlob as error:
-            raise DepalmaError(f"blob {manifest.digest[:12]} came damaged: {error}") from None
-        for chunk, data in chunks:
-            take(chunk, data)
-        done_bytes += len(answer.body)
+
+    def take_and_report(chunk: Chunk, data: memoryview) -> None:
+        nonlocal done_bytes
+        take(chunk, data)
+        done_bytes += len(data)
         if progress is not None:
             progress(done_bytes, total_bytes)
+
+    yield from Download(manifest, take_and_report).fetch(wanted)

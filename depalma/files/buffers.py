@@ -6,8 +6,42 @@ import contextlib
 import math
 import mmap
 import sys
+from collections import deque
+
+from depalma.model.manifests import BATCH_BYTES, Bytes
 
 _HUGE_PAGE_BYTES = 2 * 1024 * 1024
+#: Enough for two transfers at full speed.
+_MOST_SPARE_BUFFERS = 6
+#: The allocator itself uses smaller pieces of memory again.
+_REUSED_FROM_BYTES = 256 * 1024
+
+
+class _BatchBuffer(bytearray):
+    """Memory for one batch of chunks, which `recycle` recognises by this class."""
+
+
+_spare: deque[_BatchBuffer] = deque(maxlen=_MOST_SPARE_BUFFERS)
+
+
+def batch_buffer(size_bytes: int) -> memoryview:
+    """Returns memory with arbitrary content. Fresh pages cost more than receiving into them, so old ones are reused."""
+    if not _REUSED_FROM_BYTES <= size_bytes <= BATCH_BYTES:
+        return memoryview(bytearray(size_bytes))
+    try:
+        return memoryview(_spare.pop())[:size_bytes]
+    except IndexError:
+        return memoryview(_BatchBuffer(BATCH_BYTES))[:size_bytes]
+
+
+def recycle(data: Bytes) -> None:
+    """Gives back memory if it came from `batch_buffer`.
+
+    Call it only after a success. After an error or a cancellation, a thread may still be reading the memory.
+    """
+    if isinstance(data, memoryview) and isinstance(data.obj, _BatchBuffer):
+        _spare.append(data.obj)
+        data.release()
 
 
 def new_buffer(size_bytes: int) -> memoryview:

@@ -11,6 +11,9 @@ MAX_MESSAGE_BYTES = 2 * MAX_MANIFEST_BYTES
 POLL_S = 5.0
 #: The error code that tells an uploader to send the manifest again, and to go on with what is missing then.
 INTERRUPTED = "upload_interrupted"
+#: A client asks for a new introduction after `LEG_S`. A host honours a ticket for `TICKET_S`, so that is how long a
+#: transfer can outlive its user's access.
+LEG_S, TICKET_S = 10.0, 20.0
 
 # ---------------------------------------------------------------- over HTTP
 
@@ -22,6 +25,15 @@ class UploadState(Struct, frozen=True):
     pending: bool = False  #: the cluster is still working on this request: repeat it
 
 
+class Introduction(Struct, frozen=True):
+    """Where a client reads or writes chunks. If all fields are empty, it does so at the master that it has asked."""
+
+    name: str = ""  #: what to give as `avoid` if this holder fails
+    url: str = ""
+    certificate: str = ""  #: of a host, as PEM; empty for a master, which takes the client's usual token
+    ticket: str = ""  #: the bearer token for that host
+
+
 class Peer(Struct, frozen=True):
     """How other hosts reach a host."""
 
@@ -30,14 +42,14 @@ class Peer(Struct, frozen=True):
     certificate: str  #: PEM
 
 
-class SourcesWanted(Struct, frozen=True, forbid_unknown_fields=True):
+class HoldersWanted(Struct, frozen=True, forbid_unknown_fields=True):
     """An agent asks where it may fetch a blob."""
 
     avoid: list[str] = []  #: hosts that it could not fetch from
 
 
-class Sources(Struct, frozen=True):
-    """The leader's answer."""
+class Holders(Struct, frozen=True):
+    """Where the agent may fetch the blob."""
 
     peers: list[Peer]  #: if there are none, the masters send or relay the blob
     ticket: str  #: proves to any master that the leader has allowed it
@@ -64,6 +76,20 @@ class Allow(_Message, frozen=True):
 
     digest: str
     certificate: str
+
+
+class Admit(_Message, frozen=True):
+    """Let a client with this ticket read, or write, the chunks of a blob for `TICKET_S`."""
+
+    digest: str
+    ticket: str
+    is_for_writing: bool
+
+
+class Written(_Message, frozen=True):
+    """Say which chunks have come with this ticket. The reply has `written`."""
+
+    ticket: str
 
 
 class Read(_Message, frozen=True):
@@ -123,7 +149,22 @@ class RemoveLeftFiles(_Message, frozen=True):
     jobs: list[int]
 
 
-Order = Ping | Listen | Allow | Read | Begin | Write | Keep | Release | Drop | AskUse | MeasureFiles | RemoveLeftFiles
+Order = (
+    Ping
+    | Listen
+    | Allow
+    | Admit
+    | Written
+    | Read
+    | Begin
+    | Write
+    | Keep
+    | Release
+    | Drop
+    | AskUse
+    | MeasureFiles
+    | RemoveLeftFiles
+)
 
 
 class Call(_Message, frozen=True):
@@ -155,6 +196,7 @@ class Reply(_Message, frozen=True):
     peer: Peer | None = None
     in_use: list[str] = []
     files: FileSizes | None = None
+    written: list[int] = []
 
 
 class Holding(Struct, frozen=True, array_like=True, gc=False):

@@ -12,7 +12,7 @@ import pytest
 
 from chaos.cluster import ChaosCluster
 from chaos.mounts import MountedFileSystems
-from chaos.network import Network
+from chaos.network import HUB, Network
 from chaos.waiting import wait_until
 from depalma.client import blobs
 from depalma.client.client import Client
@@ -44,10 +44,11 @@ def keepers(cluster: ChaosCluster) -> list[str]:
     return [name for name in HOSTS if any(cluster.folder(name).glob("blobs/cache/*.kept"))]
 
 
-def test_the_master_relays_between_hosts_that_cannot_reach_each_other(started: Started) -> None:
+def test_the_master_relays_for_a_client_and_hosts_that_reach_no_host(started: Started) -> None:
     cluster, client = started
     for name in HOSTS:
         cluster.network.cut(name, HOSTS)
+    cluster.network.block([HUB], *HOSTS)
     data = os.urandom(12 * MIB)
 
     stored = client.put(data)
@@ -55,6 +56,7 @@ def test_the_master_relays_between_hosts_that_cannot_reach_each_other(started: S
 
     assert list(client.map(zlib.crc32, [stored], on_host=third).results()) == [zlib.crc32(data)]
     assert cluster.network.sent_bytes("m1") > 3 * len(data)
+    assert list(client.map(bytes, [stored], durable=False).results()) == [data]
 
 
 def test_a_fetch_outlives_a_host_that_is_killed_while_it_sends(started: Started) -> None:

@@ -77,7 +77,7 @@ class Port:
 async def port(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Port]:
     secrets = throwaway_secrets(tmp_path / "secrets", ["m1"])
     port = Port(Trust(secrets / CA_FILE))
-    server = web.Server(port.handle)
+    server = web.Server(port.handle, lingering_time=1.0)
     keys = ServerKeys(CertificateFiles.of(secrets, CLUSTER, "m1"), port.trust)
     listener = Listener(HttpServerConnections(server), keys, plain=True)
     await listener.start("127.0.0.1", 0)

@@ -152,6 +152,13 @@ class BlobLink:
             case protocol.Allow():
                 self._blobs.peers.allow(order.digest, order.certificate)
                 self._cache.note_use(order.digest)
+            case protocol.Admit():
+                self._blobs.peers.tickets.admit(order)
+                if not order.is_for_writing:
+                    self._cache.note_read(order.digest)  # This lease outlasts the ticket.
+                self._cache.note_use(order.digest)
+            case protocol.Written():
+                return Reply(written=self._blobs.peers.tickets.written(order.ticket))
             case protocol.Read():
                 self._cache.note_use(order.digest)
                 if order.numbers is None:

@@ -26,7 +26,7 @@ from depalma.blobs.pulling import REQUESTS_AT_ONCE, HttpBlobs, pull
 from depalma.blobs.shared_tasks import SharedTasks
 from depalma.files.chunking import manifest_of
 from depalma.model import Payload
-from depalma.model.blob_protocol import Sources, UploadState
+from depalma.model.blob_protocol import Holders, UploadState
 from depalma.model.digests import is_chunked, is_digest
 from depalma.model.manifests import CHUNKED_FROM_BYTES, Manifest, chunk_hash
 from depalma.security.trust import Trust, verifying
@@ -67,7 +67,7 @@ class BlobTransfer:
     ) -> None:
         self.cache = BlobCache(root, budget_bytes, in_use, on_evicted)
         self.peers = Peers(self.cache.chunked)
-        self.cluster_takes_chunks = False  #: set by the `BlobLink`, like the next
+        self.cluster_takes_chunks = False  #: The `BlobLink` sets this and `is_linked`.
         self.is_linked = asyncio.Event()
         self._files = self.cache.chunked
         self._plain = PlainBlobs(session, masters, trust)
@@ -157,25 +157,25 @@ class BlobTransfer:
             pause_s = min(_LONGEST_PAUSE_S, pause_s * 1.5)
 
     async def _fetch_once(self, digest: str, reuse: Reuse | None, failed: set[str]) -> str:
-        """Fetches from where the leader says, and adds to `failed` the sources that fail. Returns their problems."""
+        """Fetches from where the leader says, and adds to `failed` the holders that fail. Returns their problems."""
         if not self.is_linked.is_set():
             with contextlib.suppress(TimeoutError):  # without the link, the leader cannot name other hosts
                 await asyncio.wait_for(self.is_linked.wait(), _LONGEST_PAUSE_S)
         leader = self._leader()
         asked = self._blobs_at(f"{leader}/v1/agent/blobs")
         answer = await asked.request("POST", f"{digest}/sources", json={"avoid": sorted(failed)})
-        sources = msgspec.json.decode(answer, type=Sources)
-        if sources.peers:
-            used = {peer.host: self.peers.blobs_of(peer) for peer in sources.peers}
+        holders = msgspec.json.decode(answer, type=Holders)
+        if holders.peers:
+            used = {peer.host: self.peers.blobs_of(peer) for peer in holders.peers}
         else:
-            is_follower_usable = sources.follower in self._masters() and sources.follower not in failed
-            url = sources.follower if is_follower_usable else leader
-            used = {url: self._blobs_at(f"{url}/v1/blobs", ticket=sources.ticket)}
+            is_follower_usable = holders.follower in self._masters() and holders.follower not in failed
+            url = holders.follower if is_follower_usable else leader
+            used = {url: self._blobs_at(f"{url}/v1/blobs", ticket=holders.ticket)}
         errors = await pull(self._files, digest, used, partial(self.cache.begin, reuse=reuse))
         for name, error in errors.items():
             log.info("blob %s cannot be fetched from %s: %s", digest[:12], name, error)
             failed.add(name)
-            if isinstance(error, Unreachable) and sources.peers:
+            if isinstance(error, Unreachable) and holders.peers:
                 self._avoid_until[name] = time.monotonic() + _AVOID_S
         if self._files.sizes.get(digest, 0) >= CHUNKED_FROM_BYTES:
             log.info("blob %s was fetched from %s", digest[:12], ", ".join(sorted(used.keys() - errors)))
@@ -200,7 +200,7 @@ class BlobTransfer:
     async def adopt(self, file: Path, durable: bool = True) -> Payload:
         """Names a finished file by its content, and moves it into the cache. Errors: OSError."""
         if self._has_sandboxes():
-            # Its task may still have it open, and could change what another user's task then gets under this digest.
+            # The task may still have the file open. Without a copy, it could change what others get under this digest.
             await asyncio.to_thread(_copy, file, file)
         size_bytes = os.path.getsize(file)
         if self.cluster_takes_chunks and (size_bytes >= CHUNKED_FROM_BYTES or not durable):

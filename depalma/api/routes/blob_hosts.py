@@ -17,11 +17,11 @@ from depalma.api.routes.chunks import chunked_digest_in
 from depalma.api.routes.task_streams import require_upgrade
 from depalma.blobs.host_links import HostLink
 from depalma.http_server import abort
-from depalma.model.blob_protocol import MAX_MESSAGE_BYTES, Call, Holdings, Reply, Sources, SourcesWanted
+from depalma.model.blob_protocol import MAX_MESSAGE_BYTES, Call, Holders, HoldersWanted, Holdings, Reply
 from depalma.model.protocol import HOST_HEADER
 from depalma.state.hosts import Host
 
-_WANTED = BodyDecoder(SourcesWanted)
+_WANTED = BodyDecoder(HoldersWanted)
 _from_agent: msgspec.msgpack.Decoder[Holdings | Reply] = msgspec.msgpack.Decoder(Holdings | Reply)
 
 
@@ -34,22 +34,22 @@ def _host_of(api: Api, request: web.Request) -> Host:
 
 
 async def connect(api: Api, request: web.Request) -> web.StreamResponse:
-    """Serves an agent's connection for blobs until it ends. It has its own, so that no chunk delays a heartbeat."""
+    """Serves an agent's connection for blobs, which is separate so that no chunk delays a heartbeat."""
     host, links = _host_of(api, request), api.services.blobs.hosts
     incarnation = request.query.get("incarnation")
 
-    def counts() -> bool:
+    def is_current() -> bool:
         is_heard = host.state in ("up", "suspect") and not host.is_silent
         return is_heard and host.incarnation == incarnation and links is api.services.blobs.hosts
 
-    if not counts():
+    if not is_current():
         raise Problem("rejected", f"this agent of host {host.name} has to connect to /v1/agent first")
     require_upgrade(request)
     websocket = web.WebSocketResponse(max_msg_size=MAX_MESSAGE_BYTES + 1, compress=False)
     await websocket.prepare(request)
     link = HostLink(host.name, partial(_send, websocket), partial(abort, request.transport))
     with contextlib.suppress(ConnectionError, msgspec.DecodeError, UnicodeDecodeError), contextlib.closing(link):
-        while (message := await websocket.receive()).type is WSMsgType.BINARY and counts():
+        while (message := await websocket.receive()).type is WSMsgType.BINARY and is_current():
             links.receive(link, _from_agent.decode(message.data))
     return websocket
 
@@ -58,23 +58,23 @@ async def _send(websocket: web.WebSocketResponse, call: Call) -> None:
     await websocket.send_bytes(msgspec.msgpack.encode(call))
 
 
-async def sources(api: Api, request: web.Request) -> web.StreamResponse:
+async def holders(api: Api, request: web.Request) -> web.StreamResponse:
     """Allows a host to fetch a blob that it needs, and tells it where."""
     digest, blobs = chunked_digest_in(request), api.services.blobs
-    wanted: SourcesWanted = await api.parsed(request, _WANTED)
+    wanted: HoldersWanted = await api.parsed(request, _WANTED)
     host = _host_of(api, request)
     if not await blobs.readers.is_needed_by(host.name, digest):
         raise Problem("not_authorised", f"no task of host {host.name} needs blob {digest}")
     if not blobs.has(digest):
-        await blobs.sources(digest)  # raises if it is lost
+        await blobs.holders(digest)  # This raises if the blob is lost.
     peers = await blobs.hosts.introduce(host.name, digest, wanted.avoid)
     follower = "" if peers else await blobs.follower_with(digest)
-    return api.reply(request, Sources(peers, ticket_for(api, host.name, digest), follower))
+    return api.reply(request, Holders(peers, ticket_for(api, host.name, digest), follower))
 
 
 ROUTES = (
     Route("GET", "/v1/agent/blobs", Permission.AGENT, connect, Mode.LEADER,
           "Connect an agent's blobs (WebSocket)", query=frozenset({"incarnation"}), other_statuses=(101,)),
-    Route("POST", "/v1/agent/blobs/{digest}/sources", Permission.AGENT, sources, Mode.WRITE,
-          "Ask where a host may fetch a blob", body=_WANTED, returns=Sources),
+    Route("POST", "/v1/agent/blobs/{digest}/sources", Permission.AGENT, holders, Mode.WRITE,
+          "Ask where a host may fetch a blob", body=_WANTED, returns=Holders),
 )  # fmt: skip

@@ -17,14 +17,15 @@ from depalma.api.schemas import Empty
 from depalma.blobs.errors import BadBlob
 from depalma.blobs.freeing import FREEING_PATH, FreeingRequest
 from depalma.blobs.plain_names import PLAIN_NAME_PATH, PlainName
-from depalma.blobs.pulling import Source
+from depalma.blobs.pulling import Holder
 from depalma.blobs.readers import is_restricted
 from depalma.blobs.receipts import RECEIPTS_PATH, ReceiptRequest
 from depalma.blobs.sending import send_bytes
 from depalma.blobs.service import HELD_PATH
 from depalma.blobs.uploads import Sender
+from depalma.files.buffers import recycle
 from depalma.model.attachments import AttachmentsToSend
-from depalma.model.blob_protocol import POLL_S, UploadState
+from depalma.model.blob_protocol import POLL_S, Introduction, UploadState
 from depalma.model.digests import CHUNKED_SUFFIX, is_chunked
 from depalma.model.features import Capability
 from depalma.model.manifests import BATCH_BYTES, MAX_MANIFEST_BYTES, Bytes, Manifest, parse_numbers
@@ -61,7 +62,9 @@ async def put_manifest(api: Api, request: web.Request) -> web.StreamResponse:
 async def put_chunks(api: Api, request: web.Request) -> web.StreamResponse:
     """Stores chunks of an upload."""
     digest, numbers = chunked_digest_in(request), parse_numbers(request.query.get("numbers", ""))
-    await api.services.blobs.uploads.write(digest, _user(api), numbers, await whole_body(request, BATCH_BYTES))
+    data = await whole_body(request, BATCH_BYTES)
+    await api.services.blobs.uploads.write(digest, _user(api), numbers, data)
+    recycle(data)
     return api.reply(request, Empty())
 
 
@@ -81,7 +84,7 @@ def _user(api: Api) -> str:
 
 
 async def _polled(api: Api, request: web.Request, work: Awaitable[list[int] | None]) -> web.Response:
-    """Answers `pending` if the work takes long. It goes on meanwhile, as it only waits for shared tasks."""
+    """Answers `pending` if the work takes long. The timeout ends only the wait: the work runs in a shared task."""
     try:
         missing = await asyncio.wait_for(work, POLL_S)
         state = UploadState(missing or [])
@@ -90,12 +93,38 @@ async def _polled(api: Api, request: web.Request, work: Awaitable[list[int] | No
     return api.reply(request, state)
 
 
+async def holder_to_write(api: Api, request: web.Request) -> web.StreamResponse:
+    """Introduces the sender of an upload to the host that takes its chunks, if a host does."""
+    uploads = api.services.blobs.uploads
+    return api.reply(request, await uploads.introduce(chunked_digest_in(request), _user(api), _avoided(request)))
+
+
+async def holder_to_read(api: Api, request: web.Request) -> web.StreamResponse:
+    """Introduces a caller who may read a blob to a holder other than the leader, if there is one."""
+    digest, blobs, avoided = chunked_digest_in(request), api.services.blobs, _avoided(request)
+
+    async def respond() -> web.StreamResponse:
+        blobs.freeing.note_read(digest)  # This lease lasts until the client asks again.
+        if not blobs.has(digest):
+            await blobs.holders(digest)  # This raises if the blob is lost.
+        found = await blobs.hosts.introduce_reader(digest, avoided, is_on_masters=blobs.has(digest))
+        if not found.name and api.leads and (follower := await blobs.follower_with(digest)) not in avoided:
+            found = Introduction(name=follower, url=follower)
+        return api.reply(request, found, headers={"Cache-Control": "no-store"})
+
+    return await if_permitted(api, request, digest, respond)
+
+
+def _avoided(request: web.Request) -> list[str]:
+    return request.query.get("avoid", "").split(",")
+
+
 async def get_manifest(api: Api, request: web.Request) -> web.StreamResponse:
     """Sends a manifest."""
     digest = chunked_digest_in(request)
 
-    async def read(source: Source) -> bytes:
-        return (await source.manifest(digest)).encoded
+    async def read(holder: Holder) -> bytes:
+        return (await holder.manifest(digest)).encoded
 
     return await _send(api, request, digest, read)
 
@@ -103,14 +132,14 @@ async def get_manifest(api: Api, request: web.Request) -> web.StreamResponse:
 async def get_chunks(api: Api, request: web.Request) -> web.StreamResponse:
     """Sends chunks, one after the other."""
     digest, numbers = chunked_digest_in(request), parse_numbers(request.query.get("numbers", ""))
-    return await _send(api, request, digest, lambda source: source.read(digest, numbers))
+    return await _send(api, request, digest, lambda holder: holder.read(digest, numbers))
 
 
 async def _send(
-    api: Api, request: web.Request, digest: str, read: Callable[[Source], Awaitable[Bytes]]
+    api: Api, request: web.Request, digest: str, read: Callable[[Holder], Awaitable[Bytes]]
 ) -> web.StreamResponse:
     blobs = api.services.blobs
-    if api.caller.role == "master":  # asks for this master's own copy, which may still be arriving
+    if api.caller.role == "master":  # Another master asks only for our own copy, which may still be arriving.
         return await send_bytes(request, await read(blobs.store.chunked))
 
     async def respond() -> web.StreamResponse:
@@ -164,6 +193,10 @@ ROUTES = (
           query=_NUMBERS, raw_body=True, returns=Empty),
     Route("POST", f"{_PUBLIC}/commit", Permission.BLOBS, commit, Mode.WRITE, "Make an uploaded blob durable",
           returns=UploadState),
+    Route("POST", f"{_PUBLIC}/holder", Permission.BLOBS, holder_to_write, Mode.WRITE,
+          "Ask where to send the chunks of an upload", query=frozenset({"avoid"}), returns=Introduction),
+    Route("GET", f"{_PUBLIC}/holder", Permission.BLOBS, holder_to_read, Mode.LOCAL, "Ask where to read chunks",
+          query=frozenset({"avoid"}), returns=Introduction),
     Route("GET", f"{_PUBLIC}/manifest", Permission.BLOBS, get_manifest, Mode.LOCAL, "Read a manifest", query=_TICKET),
     Route("GET", f"{_PUBLIC}/chunks", Permission.BLOBS, get_chunks, Mode.LOCAL, "Read chunks",
           query=_NUMBERS | _TICKET),

@@ -8,6 +8,7 @@ import re
 import socket
 import threading
 import time
+from functools import lru_cache
 from io import BufferedReader
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
@@ -18,6 +19,8 @@ from depalma.client.http.transport import Endpoints, Exchange, Request, Response
 from depalma.errors import ConfigError, DepalmaError, NoLeader
 
 if TYPE_CHECKING:
+    from ssl import SSLContext
+
     from depalma.security.trust import Trust
 
 NEEDS_CA = (
@@ -42,6 +45,7 @@ class HttpConnection:
         self.sock: socket.socket | None = None
         self._address = host, port
         self._trust = trust
+        self._pinned = ""  #: the only certificate that the other side may have (PEM), in place of `trust`
         self._timeout_s = timeout_s
         self._reader: BufferedReader | None = None
         self._method = ""
@@ -60,6 +64,14 @@ class HttpConnection:
         if trust is None:
             raise ConfigError(f"{url}: {NEEDS_CA}")
         return cls(parts.hostname or "", parts.port or 443, trust, timeout_s, prefix)
+
+    @classmethod
+    def to_host(cls, url: str, certificate: str, *, timeout_s: float) -> HttpConnection:
+        """Returns a connection, not yet opened, to an agent whose certificate the leader has named."""
+        parts = urlsplit(url)
+        connection = cls(parts.hostname or "", parts.port or 443, None, timeout_s)
+        connection._pinned = certificate
+        return connection
 
     def connect(self) -> socket.socket:
         """Connects; with https, returns after the other side has proved who it is."""
@@ -83,6 +95,8 @@ class HttpConnection:
                 self._trust.refresh()
                 context = self._trust.context
                 sock = context.wrap_socket(sock, server_hostname=self._address[0] if context.check_hostname else None)
+            elif self._pinned:
+                sock = _context_trusting(self._pinned).wrap_socket(sock)
         except BaseException:
             sock.close()
             raise
@@ -123,6 +137,17 @@ class HttpConnection:
             if part is not None:
                 part.close()
         self._reader = self.sock = None
+
+
+@lru_cache(maxsize=32)
+def _context_trusting(certificate: str) -> SSLContext:
+    import ssl
+
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    context.check_hostname = False
+    context.load_verify_locations(cadata=certificate)
+    return context
 
 
 class HttpStream:
@@ -171,6 +196,7 @@ class ConnectionPool:
         self._idle: dict[str, list[HttpConnection]] = {}
         self._process = os.getpid()
         self.is_closed = False
+        self.holders_hidden_until_s = 0.0  #: until then, blobs go through the masters (pipeline.py)
         self._stale: tuple[type[OSError], ...] = _STALE
         if trust is not None:
             import ssl
@@ -209,6 +235,9 @@ class ConnectionPool:
         while True:
             if self.is_closed:
                 raise DepalmaError("the client is closed")
+            if exchange.request.carry is not None:
+                exchange.request.carry(self)
+                return Response(200, {})
             step = exchange.next(time.monotonic())
             if isinstance(step, Wait):
                 if not again:

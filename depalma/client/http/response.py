@@ -76,6 +76,21 @@ class HttpResponse:
             body.write(piece)
         return body.getvalue()
 
+    def read_into(self, target: memoryview) -> None:
+        """Receives the body at its final place, which it must fill exactly."""
+        if self._left == len(target) and not self._more_chunks:
+            if self._file.readinto(target) != len(target):
+                raise _incomplete()
+            self._left = 0
+            return
+        while piece := self.read_piece():  # A proxy may have dropped the Content-Length.
+            if len(piece) > len(target):
+                raise BadResponse("the response is longer than what was asked for")
+            target[: len(piece)] = piece
+            target = target[len(piece) :]
+        if target:
+            raise _incomplete()
+
     def read_piece(self) -> bytes:
         """Returns the next bytes of the body as soon as there are any; none at its end."""
         if self._left is None:

@@ -13,12 +13,15 @@ import os
 import re
 import sys
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import quote, urlencode
 
 from depalma.client.credentials import expiry_warning, log_warning, logins
 from depalma.errors import DepalmaError, NoLeader, Rejected
 from depalma.model.credential_headers import LOGIN_HEADER
+
+if TYPE_CHECKING:
+    from depalma.client.http.connections import ConnectionPool
 
 JSON = "application/json"
 MSGPACK = "application/msgpack"
@@ -67,6 +70,8 @@ class Request(NamedTuple):
     #: newest known version before the key was first used; None: unknown, as the caller made the key
     seen: int | None = None
     maybe_done: bool = False  #: it was sent before with this key, with unknown outcome
+    #: Carries the request in place of an `Exchange`, as a step of a `Pipeline`. It blocks, and the response is empty.
+    carry: Callable[[ConnectionPool], None] | None = None
 
 
 class Response(NamedTuple):
@@ -194,6 +199,11 @@ class Endpoints:
     def is_direct(self, url: str) -> bool:
         """Returns whether a base URL is a master's own, and so not that of a proxy or a tunnel."""
         return url in self._own_urls
+
+    def way_to(self, master_url: str, now: float) -> str:
+        """Returns the base URL of that master. If it is unknown, or the client uses a tunnel, returns the usual one."""
+        usual, wanted = self.order(now)[0], self._ours(master_url)
+        return wanted if self.is_direct(usual) and self.is_direct(wanted) else usual
 
     def _ours(self, url: str) -> str:
         """Returns a base URL with the scheme given by the user, whatever masters report: after https nothing is sent in
