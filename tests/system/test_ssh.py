@@ -68,6 +68,15 @@ def test_a_command_has_the_variables_limits_and_sandbox_of_the_task(lab, ssh):
     assert done.stderr.startswith("cat: ")
 
 
+def test_a_command_ends_when_nobody_reads_its_output(lab, ssh, wait_until):
+    words = shlex.join([sys.executable, "-m", "depalma.ctl", *as_user("ann"), "ssh", "Dev", "-F", os.devnull, "yes"])
+    line = f"timeout 60 {words} | head -2; echo $PIPESTATUS"
+    done = subprocess.run(["bash", "-c", line], env=lab.client_environ, capture_output=True, text=True, check=True)
+    assert (done.stdout.split(), done.stderr) == (["y", "y", "141"], "")
+    with lab.client() as client:
+        wait_until(lambda: [each.command for each in client.ps().processes], lambda commands: "yes" not in commands)
+
+
 def test_rsync_has_equal_checksums_although_the_leader_dies(lab, ssh):
     data = random.Random(0).randbytes(24 << 20)
     Path("data").write_bytes(data)

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import os
+import select
 import shlex
 import shutil
+import signal
+import stat
 import subprocess
 import sys
 
@@ -22,6 +25,8 @@ from depalma.model.ssh import SSH_SERVER
 
 _DOMAIN = "depalma"
 _NOT_FOUND = 127
+_CHUNK_BYTES = 256 * 1024
+_LOOK_S = 0.05
 #: The cluster authenticates both ends, and each connection has a new host key.
 _SETTINGS = {
     "StrictHostKeyChecking": "no",
@@ -84,9 +89,41 @@ def _run_ssh(session: CliSession, name: str, words: tuple[str, ...]) -> int:
     # A shared connection with this name could lead to another cluster.
     settings = _settings(session) | {"ControlPath": "none"}
     argv = [program, *(f"-o{name}={value}" for name, value in settings.items()), host, *words]
-    if os.name != "nt":  # Windows cannot replace a process.
+    if os.name == "nt":  # Windows cannot replace a process.
+        return subprocess.call(argv)
+    if not stat.S_ISFIFO(os.fstat(1).st_mode):
         os.execv(program, argv)
-    return subprocess.call(argv)
+    return _run_into_pipe(argv)
+
+
+def _run_into_pipe(argv: list[str]) -> int:
+    """Runs ssh and copies its output, so that the connection can be ended once nobody reads that output.
+
+    ssh reports a broken pipe only to OpenSSH's own server. With any other it discards output for as long as some comes.
+    """
+    stderr = subprocess.STDOUT if os.path.sameopenfile(1, 2) else None  # One pipe preserves the order of the two.
+    with subprocess.Popen(argv, stdout=subprocess.PIPE, stderr=stderr, close_fds=False) as child:
+        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+            signal.signal(number, lambda received, _: child.send_signal(received))
+        try:
+            _copy_output(child)
+        except BrokenPipeError:
+            child.terminate()
+            return 128 + signal.SIGPIPE
+    return child.returncode if child.returncode >= 0 else 128 - child.returncode
+
+
+def _copy_output(child: subprocess.Popen[bytes]) -> None:
+    assert child.stdout is not None
+    while True:
+        has_exited = child.poll() is not None  # With `ssh -f`, a process in the background holds the pipe open.
+        is_readable = select.select([child.stdout], [], [], _LOOK_S)[0]
+        data = os.read(child.stdout.fileno(), _CHUNK_BYTES) if is_readable else b""
+        if not data and (is_readable or has_exited):
+            return
+        while data:
+            select.select([], [1], [])  # Another program may have made the pipe non-blocking.
+            data = data[os.write(1, data) :]
 
 
 def _be_proxy(session: CliSession, host: str) -> int:
