@@ -16,7 +16,7 @@ from depalma.agent.core.events import LocalAttempt
 from depalma.agent.exec_sessions import ExecSessions
 from depalma.model import AttemptRef
 from depalma.model.protocol import ConnectStream, OpenExec, OpenTunnel, StreamClosed
-from depalma.model.stream_protocol import STREAMS_PER_HOST
+from depalma.model.stream_protocol import STREAMS_ASSURED_PER_USER, STREAMS_PER_HOST
 from depalma.security.trust import Trust, verifying
 from depalma.streams.channels import Channel, Channels
 from depalma.streams.dial import dial
@@ -29,7 +29,7 @@ _DIAL_S = 10.0
 _PATIENCE_AFTER_CLOSE_S = 8.0
 
 
-class _KeptStream:
+class _OpenStream:
     """A stream, and its latest connection."""
 
     def __init__(self, wanted: OpenExec | OpenTunnel) -> None:
@@ -37,6 +37,7 @@ class _KeptStream:
         self.ref: AttemptRef = wanted.job, wanted.task, wanted.attempt
         self.stream = Stream()
         self.is_started = False
+        self.user = ""  #: of the task's job, once the stream has started
         self.ticket = ""
         self.connection: asyncio.Task[None] | None = None
         self.was_closed = asyncio.Event()  #: the leader says so of the user's side
@@ -58,41 +59,41 @@ class Streams:
         self._http = http
         self._trust = trust
         self._spawn = spawn
-        self._kept: dict[tuple[int, str], _KeptStream] = {}
+        self._open: dict[tuple[int, str], _OpenStream] = {}
 
     def take(self, leader_url: str, frame: ConnectStream | StreamClosed) -> None:
         """Handles a frame of the leader."""
         name, url = (frame.job, frame.key), f"{leader_url}/v1/agent/streams/{frame.ticket}"
-        kept = self._kept.get(name)
+        entry = self._open.get(name)
         if isinstance(frame, StreamClosed):
-            if kept is not None and frame.is_revoked:
-                kept.stream.abandon("the token is not valid any more")
-            elif kept is not None and kept.ticket == frame.ticket:
-                kept.was_closed.set()
+            if entry is not None and frame.is_revoked:
+                entry.stream.abandon("the token is not valid any more")
+            elif entry is not None and entry.ticket == frame.ticket:
+                entry.was_closed.set()
             return
-        if kept is None and frame.opens is not None:
-            kept = self._kept[name] = _KeptStream(frame.opens)
-            self._spawn(self._keep(name, kept))
-        if kept is None or kept.stream.over.is_set():
+        if entry is None and frame.opens is not None:
+            entry = self._open[name] = _OpenStream(frame.opens)
+            self._spawn(self._hold(name, entry))
+        if entry is None or entry.stream.over.is_set():
             self._spawn(self._decline(url))
             return
-        kept.ticket = frame.ticket
-        kept.was_closed.clear()
-        if kept.connection is not None:
-            kept.connection.cancel()
-        kept.connection = self._spawn(self._connect(kept, url, frame.patience_s))
+        entry.ticket = frame.ticket
+        entry.was_closed.clear()
+        if entry.connection is not None:
+            entry.connection.cancel()
+        entry.connection = self._spawn(self._connect(entry, url, frame.patience_s))
 
     def look(self) -> None:
         """Ends the tunnels into attempts that have ended."""
-        for kept in self._kept.values():
-            if isinstance(kept.wanted, OpenTunnel) and self._running(kept.ref) is None:
-                job, task, attempt = kept.ref
-                kept.stream.finish(f"attempt {attempt} of task {job}.{task} does not run any more, or not yet")
+        for entry in self._open.values():
+            if isinstance(entry.wanted, OpenTunnel) and self._running(entry.ref) is None:
+                job, task, attempt = entry.ref
+                entry.stream.finish(f"attempt {attempt} of task {job}.{task} does not run any more, or not yet")
 
     def forget_all(self) -> None:
         """Ends all streams: everything was killed, or is about to be."""
-        for kept in self._kept.values():
-            kept.stream.abandon("the host was cut off from the masters, and has ended its tasks")
+        for entry in self._open.values():
+            entry.stream.abandon("the host was cut off from the masters, and has ended its tasks")
 
     def _running(self, ref: AttemptRef) -> LocalAttempt | None:
         attempt = self._core.attempts.get(ref)
@@ -100,27 +101,27 @@ class Streams:
 
     # ------------------------------------------------------------ connections
 
-    async def _keep(self, name: tuple[int, str], kept: _KeptStream) -> None:
+    async def _hold(self, name: tuple[int, str], entry: _OpenStream) -> None:
         with contextlib.ExitStack() as started:
-            kept.stream.on_connected = lambda: self._start(kept, started)
-            await kept.stream.over.wait()
-        del self._kept[name]
-        if kept.connection is not None:
-            kept.connection.cancel()
+            entry.stream.on_connected = lambda: self._start(entry, started)
+            await entry.stream.over.wait()
+        del self._open[name]
+        if entry.connection is not None:
+            entry.connection.cancel()
 
-    async def _connect(self, kept: _KeptStream, url: str, patience_s: float) -> None:
+    async def _connect(self, entry: _OpenStream, url: str, patience_s: float) -> None:
         """Carries the stream, and then waits to be cancelled by the next connection."""
         is_closed = False
         try:
             async with dial(self._http, url, self._trust, _DIAL_S) as websocket:
-                is_closed = await kept.stream.carry(websocket, speaks_first=True)
+                is_closed = await entry.stream.carry(websocket, speaks_first=True)
         except (aiohttp.ClientError, OSError) as error:
-            log.info("a stream into task %d.%d cannot be connected: %r", *kept.ref[:2], error)
+            log.info("a stream into task %d.%d cannot be connected: %r", *entry.ref[:2], error)
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(patience_s if kept.is_started else _DIAL_S):
-                await (kept.was_closed if is_closed else kept.stream.over).wait()
+            async with asyncio.timeout(patience_s if entry.is_started else _DIAL_S):
+                await (entry.was_closed if is_closed else entry.stream.over).wait()
                 await asyncio.sleep(_PATIENCE_AFTER_CLOSE_S)
-        kept.stream.abandon("its user has not come back")
+        entry.stream.abandon("its user has not come back")
 
     async def _decline(self, url: str) -> None:
         with contextlib.suppress(aiohttp.ClientError, OSError):  # the user asks again
@@ -129,24 +130,27 @@ class Streams:
 
     # ------------------------------------------------------------ what they carry
 
-    def _start(self, kept: _KeptStream, started: contextlib.ExitStack) -> None:
-        if kept.is_started or kept.stream.over.is_set():
+    def _start(self, entry: _OpenStream, started: contextlib.ExitStack) -> None:
+        if entry.is_started or entry.stream.over.is_set():
             return
-        if sum(each.is_started for each in self._kept.values()) >= STREAMS_PER_HOST:
-            kept.stream.finish(f"this host has {STREAMS_PER_HOST} sessions and tunnels already, the most at once")
+        if (attempt := self._running(entry.ref)) is not None:
+            entry.user = attempt.job.spec.user
+        users = [each.user for each in self._open.values() if each.is_started]
+        if len(users) >= STREAMS_PER_HOST and users.count(entry.user) >= STREAMS_ASSURED_PER_USER:
+            entry.stream.finish(f"this host has {len(users)} sessions and tunnels already; close one of yours first")
             return
-        kept.is_started = True
-        if isinstance(kept.wanted, OpenExec):
-            started.enter_context(self._exec_sessions.over_stream(kept.stream, kept.wanted))
+        entry.is_started = True
+        if isinstance(entry.wanted, OpenExec):
+            started.enter_context(self._exec_sessions.over_stream(entry.stream, entry.wanted))
         else:
-            self._start_tunnel(kept, started)
+            self._start_tunnel(entry, started)
             self.look()
 
-    def _start_tunnel(self, kept: _KeptStream, started: contextlib.ExitStack) -> None:
+    def _start_tunnel(self, entry: _OpenStream, started: contextlib.ExitStack) -> None:
         tasks: set[asyncio.Task[None]] = set()
 
         def serve(channel: Channel) -> None:
-            task = self._spawn(self._serve(kept.ref, channel))
+            task = self._spawn(self._serve(entry.ref, channel))
             tasks.add(task)
             task.add_done_callback(tasks.discard)
 
@@ -156,10 +160,10 @@ class Streams:
                 task.cancel()
 
         def note_use() -> None:
-            if (attempt := self._running(kept.ref)) is not None:
+            if (attempt := self._running(entry.ref)) is not None:
                 attempt.was_used = True
 
-        Channels(kept.stream, serve).on_data = note_use
+        Channels(entry.stream, serve).on_data = note_use
 
     async def _serve(self, ref: AttemptRef, channel: Channel) -> None:
         try:

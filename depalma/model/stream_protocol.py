@@ -17,8 +17,9 @@ from depalma.model.exec_protocol import ProtocolViolation
 #: Kinds of frames. END follows the last message, carries a reason, and is answered by END.
 HELLO, MESSAGE, ACK, END = range(4)
 MAX_FRAME_BYTES = 300 * 1024
-#: Streams at once on one host.
-STREAMS_PER_HOST = 64
+#: Streams at once on one host. The tasks of each user can always have the second number, so that no user can lock the
+#: others out.
+STREAMS_PER_HOST, STREAMS_ASSURED_PER_USER = 64, 8
 #: How long a stream waits for its next connection: that of a command, that at which a user works, and at most.
 COMMAND_PATIENCE_S = 60
 INTERACTIVE_PATIENCE_S = 600

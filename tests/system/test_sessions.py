@@ -21,6 +21,7 @@ from chaos.network import HUB
 from depalma import AsyncClient, Client, DepalmaError, Rejected
 from depalma.client.exec_session import Source, converse
 from depalma.model.exec_protocol import End
+from depalma.model.stream_protocol import STREAMS_PER_HOST
 from depalma.model.views import ExecGranted
 from depalma.streams.stream import HEARTBEAT_S
 from tests.support.separate_hosts import SeparateHosts, separate_hosts
@@ -193,6 +194,25 @@ def test_only_what_is_idle_ends_and_after_a_warning(lab: SeparateHosts, client: 
     client.cancel(working)
     assert "idle for 8 s" in idle.view().reason
     assert "is idle, and ends in 4 s" in lab.ctl("logs", "--stderr", str(idle.id)).stdout
+
+
+async def test_one_user_cannot_take_all_streams(lab: SeparateHosts, client: Client, wait_until: WaitUntil) -> None:
+    greedy, other = (client.command(["sleep", "600"], user=name) for name in ("ann", "bob"))
+    wait_until(lambda: greedy.state == other.state == "running")
+    begun = lab.shared / "sessions"
+    begun.touch()
+    stay = ["sh", "-c", f"echo >> {begun}; exec sleep 600"]
+    async with AsyncClient(lab.urls, token_file=lab.token_file) as many:
+        sessions = []
+        for count in range(1, STREAMS_PER_HOST + 1):
+            sessions.append(asyncio.create_task(many.run_in(greedy.id, stay)))
+            await asyncio.to_thread(wait_until, lambda count=count: begun.stat().st_size == count)
+        with pytest.raises(DepalmaError, match="sessions and tunnels already"):
+            await many.run_in(greedy.id, ["true"])
+        assert (await many.run_in(other.id, ["echo", "in"])).stdout == b"in\n"
+        client.cancel(greedy)
+        client.cancel(other)
+        await asyncio.gather(*sessions, return_exceptions=True)
 
 
 async def test_programs_attach_too(lab: SeparateHosts, client: Client, wait_until: WaitUntil) -> None:
