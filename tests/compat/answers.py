@@ -11,6 +11,8 @@ from typing import Any
 from tests.compat.stored_cluster import StoredCluster
 
 FINAL = {"succeeded", "failed", "cancelled", "timed_out", "lost"}
+#: The name of the job whose result cannot be read without an agent.
+ON_ITS_HOST = "not-durable"
 #: Fields that are not compared, by the beginning of the path, and why.
 MOVING = {
     "/": {"leader": "of refusals: elections"},
@@ -21,6 +23,8 @@ MOVING = {
         "reason": "of the state",
         "since": "of the state",
     },
+    "/v1/data": {"hosts": "only those that are connected"},
+    "/v1/gpus": {"busy_percent": "measured now", "memory_used_bytes": "measured now"},
     "/v1/groups": {"free_slots": "only of hosts that are connected"},
     "/v1/code/status": {"state": "as of /v1/hosts"},
     "/v1/order": {"usage_s": "of users: grows while tasks run, and is forgotten by and by"},
@@ -51,18 +55,22 @@ def read_all(cluster: StoredCluster) -> dict[str, Any]:
         for task in read(f"/v1/jobs/{job['id']}/tasks?limit=1000")["tasks"]:
             if final:  # why others wait depends on who is connected
                 read(f"/v1/tasks/{task['id']}/explain")
-            if job["kind"] == "function" and task["state"] in FINAL:
+            if job["kind"] == "function" and task["state"] in FINAL and job["name"] != ON_ITS_HOST:
                 read(f"/v1/tasks/{task['id']}/result")
             if task["outputs"]:
                 read(f"/v1/blobs/{task['outputs']['digest']}")
+            if task["checkpoint"]:
+                read(f"/v1/blobs/{task['checkpoint']['digest']}")
         if final:
             read(f"/v1/jobs/{job['id']}/explain")
+        if final and job["progress"]:
+            read(f"/v1/jobs/{job['id']}/progress")
     for entry in read("/v1/code")["entries"]:
         read(f"/v1/code/{entry['index']}/hosts")
         if entry["size"]:
             read(f"/v1/blobs/{entry['digest']}")
     for path in ("code/status", "schedules", "webhooks", "order", "groups", "hosts", "archive", "masters", "users",
-                 "accounting?since=0&limit=1000"):  # fmt: skip
+                 "data", "gpus", "accounting?since=0&limit=1000"):  # fmt: skip
         read(f"/v1/{path}")
     read(f"/v1/audit?limit={len(cluster.get('/v1/audit', limit=10_000)['entries'])}")
     events = cluster.get("/v1/events", after=0, limit=10_000)["events"]
@@ -78,6 +86,9 @@ def read_output(cluster: StoredCluster) -> dict[str, Any]:
     """Returns what the tasks of finished jobs have written, by path. Their hosts are there."""
     answers = {}
     for job in cluster.get("/v1/jobs", all=1, limit=1000)["jobs"]:
+        if job["state"] in FINAL and job["progress"]:
+            path = f"/v1/jobs/{job['id']}/curves?name=loss"
+            answers[path] = answer(cluster, path)
         for task in cluster.get(f"/v1/jobs/{job['id']}/tasks", limit=1000)["tasks"] if job["state"] in FINAL else ():
             for stream in ("stdout", "stderr"):
                 path = f"/v1/tasks/{task['id']}/logs?stream={stream}"

@@ -19,11 +19,13 @@ from pathlib import Path
 from typing import Any
 
 from depalma import Client
-from tests.compat.answers import FINAL, read_all, read_output
+from tests.compat.answers import FINAL, ON_ITS_HOST, read_all, read_output
 from tests.compat.packing import pack
 from tests.compat.stored_cluster import (
+    CARD,
     CLUSTER_FILE,
     DEAF,
+    DRIVER,
     MASTERS,
     PORT,
     RAFT_PORT,
@@ -32,6 +34,8 @@ from tests.compat.stored_cluster import (
     alone,
     wait_until,
 )  # fmt: skip
+from tests.support.gpus import Nvml
+from tests.support.user_projects import PASSWORD, package_index, pyproject, uv_variables, write
 
 SCRATCH = Path("/tmp/depalma-stored")
 #: A task waits for this file, which is there only when no master is.
@@ -39,7 +43,7 @@ GO = SCRATCH / "go"
 #: Nothing is forgotten for its age, however late the files are opened.
 KEPT = {
     "lease_s": 30.0, "heartbeat_s": 0.5, "history_days": 100_000, "archive_days": 100_000, "output_keep_days": 36_500,
-    "open_job_idle_s": 1e9, "blob_grace_s": 1e9,
+    "open_job_idle_s": 1e9, "blob_grace_s": 1e9, "max_blob_bytes": 4 << 20,
 }  # fmt: skip
 MAIL = {"smtp": f"{SMTP[0]}:{SMTP[1]}", "mail_from": "cluster@example.org"}
 #: A leader's log begins this many entries before its snapshot; who lacks older ones is given the snapshot.
@@ -61,6 +65,17 @@ def parent(text):
 
     with Client() as client:
         return list(client.map("words:count", [text], name="nested-child").results())
+"""
+#: Its first attempt commits two versions and then runs its arguments. Its second attempt prints what it finds.
+SAVES = """
+test $DEPALMA_ATTEMPT = 1 || exec sh -c 'cat ckpt/latest; wc -c <ckpt/weights; stat -c "%a %Y" ckpt/step'
+yes | head -c 1500000 >ckpt/weights
+ln -s step ckpt/latest
+for step in 1 2; do
+  echo step $step >ckpt/step; chmod 750 ckpt/step; touch -d @1000$step ckpt/step
+  depalmactl checkpoint
+done
+exec "$@"
 """
 
 
@@ -218,7 +233,7 @@ class Maker:
         text = self.client.put("word " * 2_000)
         self.client.map("words:count", [text], name="stored-value", user="ada", hold=True)
 
-    def people(self) -> None:
+    def users(self) -> None:
         """Roles, tokens that hold and one that was revoked, a user's job and workstation."""
         century = {"valid_s": 100 * 365 * 86_400}
         self.post("/v1/users", name="ada", role="admin", **century)
@@ -255,6 +270,51 @@ class Maker:
         for host in ("h1", "h2"):
             self.until(self.job("true", name=f"after-revocation-{host}", on_host=host), "succeeded")
 
+    def data_sets(self) -> None:
+        """Two versions of a data set, of which h1 has unpacked the first, and a data set that only hosts can hold."""
+        images = write(SCRATCH / "images", {"label": "cat\n", "train/large": "pixel\n" * 250_000})
+        (images / "link").symlink_to("label")
+        self.client.add_data("images", images)
+        read = ["sh", "-c", "cat images/link; wc -c <images/train/large"]
+        self.until(self.client.command(read, name="read-data", data=["images"], on_host="h1").id, "succeeded")
+        self.client.command(read, name="first-version", data=["images"], on_host="h1", hold=True)
+        self.client.add_data("images", write(images, {"label": "dog\n"}))
+        self.client.add_data("on-hosts", write(SCRATCH / "on-hosts", {"large": "frame\n" * 1_000_000}))
+
+    def projects(self) -> None:
+        """A project that has run, and a held job with it. Its package travels with it, since the index is private."""
+        train = "import apple\nprint(apple.VERSION, open('rate').read())\n"
+        lab = write(SCRATCH / "lab", {"pyproject.toml": pyproject("lab", "apple<2"), "train.py": train, "rate": "0.1"})
+        with package_index(SCRATCH / "index", private=True) as url:
+            os.environ |= uv_variables(url.replace("//", f"//ann:{PASSWORD}@"), SCRATCH / "cache")
+            options = {"project": lab, "on_host": "h1"}
+            self.until(self.client.command(["python", "train.py"], name="project", **options).id, "succeeded")
+            self.client.command(["python", "train.py"], name="held-project", hold=True, **options)
+
+    def futures(self) -> None:
+        """Results in chunks, on the masters and on a host, and held jobs that take results and output files."""
+        with (
+            self.client.executor(name="durable") as durable,
+            self.client.executor(name=ON_ITS_HOST, durable=False, on_host="h1") as not_durable,
+        ):
+            futures = [durable.submit(bytes, 1_500_000), not_durable.submit(bytes, 1_600_000)]
+            self.client.map(len, [*futures, bytes(1_700_000)], name="takes-futures", hold=True)
+        made = self.client.command(["sh", "-c", "echo made >model"], name="gives-files", outputs=["model"]).wait()
+        self.client.command(["cat", "model"], name="takes-files", inputs=[f"job:{made.id}"], hold=True)
+
+    def training(self) -> None:
+        """Checkpoints, progress, a card, a kept worker, ports, several hosts, and a job that was changed."""
+        self.until(self.job("sh", "-c", SAVES, "-", "false", name="saved-and-failed", checkpoint="ckpt"), "failed")
+        running = self.job("sh", "-c", SAVES, "-", "sleep", "600", name="saved", checkpoint="ckpt", on_host="h1")
+        wait_until(lambda: (self.cluster.get(f"/v1/tasks/{running}.0")["checkpoint"] or {}).get("version") == 2)
+        self.until(self.job("sh", "-c", "echo progress=1 loss=0.25 >&3", name="reports"), "succeeded")
+        assert list(self.client.map(abs, [-1], name="kept-worker", gpus=0.5, keep_state=True).results()) == [1]
+        card = self.client.command(["printenv", "CUDA_VISIBLE_DEVICES"], name="card", gpu_model="h100", hold=True)
+        self.client.set_jobs(card.id, gpu_model="a100")
+        gang = ["sh", "-c", "test {port} -gt 0 && echo $WORLD_SIZE"]
+        self.until(self.client.command(gang, name="two-hosts", hosts=2, ports="web").id, "succeeded")
+        self.client.command(gang, name="held-two-hosts", hosts=2, ports="web", hold=True)
+
     def waiting(self) -> None:
         """Jobs that wait: held, for another, for a time, for a host; and one whose answer is asked for again."""
         held = self.job("echo", "released", name="held", hold=True, priority=7, env={"COLOUR": "blue"})
@@ -270,8 +330,10 @@ class Maker:
 
     def running(self) -> None:
         """Jobs on hosts: of one that is lost, and of one that goes on."""
-        lost = self.job("sleep", "600", name="lost", on_host="h2", restartable=False)
-        moved = self.job("sh", "-c", "test $DEPALMA_ATTEMPT = 2 || sleep 600", name="moved", prefer=["disk=hdd"])
+        lost = self.job("sleep", "600", name="lost", on_host="h2", restartable=False, survive_s=0)
+        moved = self.job(
+            "sh", "-c", "test $DEPALMA_ATTEMPT = 2 || sleep 600", name="moved", prefer=["disk=hdd"], survive_s=0
+        )
         self.until(lost, "running")
         self.until(moved, "running")
         assert self.cluster.get(f"/v1/tasks/{moved}.0")["host"] == "h2"
@@ -288,7 +350,7 @@ class Maker:
             "suspended": self.job("sh", "-c", again, name="suspended"),
         }
         for job in jobs.values():
-            self.until(job, "running")
+            wait_until(lambda job=job: self.cluster.get(f"/v1/jobs/{job}")["started_at"])
         self.post("/v1/jobs/suspend", jobs=[jobs["suspended"]], by="ada", reason="let others go first")
         self.until(jobs["suspended"], "suspended")
 
@@ -308,6 +370,7 @@ def agree(cluster: StoredCluster) -> bool:
 def make(directory: Path) -> dict[str, Any]:
     """Runs the cluster; its directory then has the masters' `raft` in three conditions. Returns what is expected."""
     write_cluster_file(directory, history_jobs=0)
+    Nvml(directory / DRIVER, CARD)
     subprocess.run(
         [sys.executable, "-m", "depalma.ctl", "cluster", "init", "-f", CLUSTER_FILE], cwd=directory, check=True
     )
@@ -329,12 +392,16 @@ def make(directory: Path) -> dict[str, Any]:
         maker.finished()
         maker.mended()
         maker.nested()
+        maker.data_sets()
+        maker.projects()
+        maker.futures()
+        maker.training()
         maker.mail()
         maker.revoked_host()
         output = read_output(cluster)
         maker.running()
         maker.waiting()
-        maker.people()
+        maker.users()
         wait_until(lambda: cluster.get("/v1/schedules/ticked")["runs"] == 1, 90.0)
         maker.until(cluster.get("/v1/schedules/ticked")["last_job"], *FINAL)
         expected = {"secrets": maker.secrets, "reads": read_all(cluster), "output": output}
@@ -369,7 +436,7 @@ def a_line_each(expected: dict[str, dict[str, Any]]) -> str:
 
 def main(name: str) -> None:
     """Makes the directory of this name."""
-    os.environ |= {"USER": "ada", "LOGNAME": "ada", "TZ": "UTC"}
+    os.environ |= {"USER": "ada", "LOGNAME": "ada", "TZ": "UTC", "XDG_CACHE_HOME": str(SCRATCH / "cache")}
     shutil.rmtree(SCRATCH, ignore_errors=True)
     (SCRATCH / "cluster").mkdir(parents=True)
     with alone():
@@ -377,7 +444,9 @@ def main(name: str) -> None:
     target = Path(__file__).with_name("stored") / name
     target.mkdir(parents=True, exist_ok=True)
     (target / "expected.json").write_text(a_line_each(expected))
-    pack(SCRATCH / "cluster", SCRATCH / "raft", target, [str(Path.home()), str(Path(__file__).parents[2])])
+    private = [str(Path.home()), str(Path(__file__).parents[2]), sys.prefix]
+    assert not [each for each in private if each in a_line_each(expected)]
+    pack(SCRATCH / "cluster", SCRATCH / "raft", target, private)
     shutil.rmtree(SCRATCH)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import signal
 import socket
 import subprocess
 import sys
@@ -22,6 +23,7 @@ MASTERS, AGENTS = ("m1", "m2", "m3"), ("h1", "h2", "h3")
 #: On a busy machine any process may stand still for a second or two: no host is lost, and no leader replaced, for that.
 SETTINGS = {"lease_s": 10.0, "heartbeat_s": 0.5, "election_s": [2.0, 3.0]}
 ALONE = {**SETTINGS, "election_s": [0.1, 0.2]}  # a single master has nobody to wait for
+EXIT_HANDED_OVER = 6  # of an agent that leaves its commands to the next one
 wait_until = partial(waiting.wait_until, within_s=60.0, every_s=0.05)
 
 
@@ -87,13 +89,14 @@ class MixedCluster:
             error.add_note(self.tail(name))
             raise
 
-    def end(self, name: str) -> None:
+    def end(self, name: str, by: int = signal.SIGTERM) -> None:
         """Ends a process in order, as before an upgrade."""
         self._alive(name)
-        self._processes[name].terminate()
+        self._processes[name].send_signal(by)
         code = self._processes[name].wait(30)
         told = f"{name} ({self.releases[name].name}) was told to stop"
-        assert code == 0, f"{told}, and ended with {code}; {self.tail(name)}"
+        expected = EXIT_HANDED_OVER if by == signal.SIGUSR1 else 0
+        assert code == expected, f"{told}, and ended with {code}; {self.tail(name)}"
 
     def exchange(self, name: str, release: Release) -> None:
         """Ends a process and starts another release on what it has left."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gzip
 import io
 import json
 import lzma
@@ -16,6 +17,7 @@ ARCHIVE = "cluster.tar.xz"
 #: A master's own log of commands; three conditions of it are kept. All else in its directory is the same everywhere.
 RAFT = "raft"
 AGENTS = ("h1", "h2")
+_GZIP_MAGIC = b"\x1f\x8b\x08"
 
 
 def _identities() -> dict[bytes, bytes]:
@@ -38,30 +40,34 @@ def pack(directory: Path, conditions: Path, target: Path, private: Iterable[str]
                          *((agent, directory / agent) for agent in AGENTS)]:  # fmt: skip
         wanted |= {Path(part, file.relative_to(source)): file for file in _files(source)}
     data = io.BytesIO()
-    with tarfile.open(fileobj=data, mode="w", format=tarfile.USTAR_FORMAT) as archive:
+    with tarfile.open(fileobj=data, mode="w", format=tarfile.GNU_FORMAT) as archive:
         for name, file in sorted(wanted.items()):
             if name.parts[:2] == ("master", RAFT):
+                continue
+            entry = tarfile.TarInfo(name.as_posix())
+            if file.is_symlink():
+                entry.type, entry.linkname = tarfile.SYMTYPE, str(file.readlink())
+                assert not file.readlink().is_absolute(), f"{name} leads to {entry.linkname}"
+                archive.addfile(entry)
                 continue
             content = file.read_bytes()
             if name.parts[0] in AGENTS:
                 for token, value in (_identities() | _lock(directory / name.parts[0])).items():
                     content = content.replace(value, token)
-            found = [
-                each for each in (*private, *map(bytes.decode, _identities().values())) if each.encode() in content
-            ]
+            plain = gzip.decompress(content) if content.startswith(_GZIP_MAGIC) else content
+            found = [each for each in (*private, *map(bytes.decode, _identities().values())) if each.encode() in plain]
             assert not found, f"{name} names {found}"
-            entry = tarfile.TarInfo(name.as_posix())
             entry.size, entry.mode = len(content), file.stat().st_mode & 0o777
             archive.addfile(entry, io.BytesIO(content))
     (target / ARCHIVE).write_bytes(lzma.compress(data.getvalue(), preset=9 | lzma.PRESET_EXTREME))
 
 
 def _files(directory: Path) -> Iterator[Path]:
-    """Yields all files but those of Python environments, which agents make again."""
+    """Yields all files and links but those of Python environments, which name this machine. Agents make them again."""
     for path in directory.iterdir():
-        if path.is_file():
+        if path.is_file() or path.is_symlink():
             yield path
-        elif path.is_dir() and not (path / "pyvenv.cfg").exists():
+        elif path.is_dir() and path.name != "environments" and not (path / "pyvenv.cfg").exists():
             yield from _files(path)
 
 
@@ -74,10 +80,9 @@ def unpack(stored: Path, condition: str, directory: Path) -> None:
         (directory / agent / "lock").touch()
         identities = _identities() | _lock(directory / agent)
         for file in filter(Path.is_file, (directory / agent).rglob("*")):
-            content = file.read_bytes()
             for token, value in identities.items():
-                content = content.replace(token, value)
-            file.write_bytes(content)
+                if token in (content := file.read_bytes()):
+                    file.write_bytes(content.replace(token, value))
     for master in MASTERS:
         shutil.copytree(directory / "master", directory / master)
         shutil.copytree(directory / RAFT / condition, directory / master / RAFT)

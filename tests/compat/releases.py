@@ -24,8 +24,9 @@ import depalma
 ROOT = Path(__file__).parents[2]
 #: The commit of each release, oldest first.
 COMMITS = json.loads(Path(__file__).with_name("releases.json").read_text())
-#: What is taken of a release: the package, and the page whose blocks are a program.
-PARTS = ("depalma", "docs/python.md")
+*_, LAST_RELEASE = COMMITS
+#: What is taken of a release: the package, the page whose blocks are a program, and the tests for their fuzzer.
+PARTS = ("depalma", "docs/python.md", "tests", ":!tests/compat")
 
 
 @dataclass(frozen=True)

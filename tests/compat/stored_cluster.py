@@ -22,6 +22,8 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
+from tests.support.gpus import Device
+
 MASTERS = {"m1": "127.86.0.1", "m2": "127.86.0.2", "m3": "127.86.0.3"}
 PORT, RAFT_PORT = 7470, 7471
 #: Where the stored webhook delivers to. The port is held and nobody listens there.
@@ -29,6 +31,8 @@ DEAF = ("127.86.0.9", 7470)
 #: The stored cluster's mail server. Mail waits in the outbox until a test starts one there.
 SMTP = ("127.86.0.9", 7425)
 CLUSTER_FILE = "cluster.yaml"
+#: The directory in which h1 looks for the stand-in for NVIDIA's driver, and the card that it has had since 0.4.
+DRIVER, CARD = "driver", Device("GPU-stored", "NVIDIA A100-SXM4-80GB", 80)
 START_S = 60.0
 
 
@@ -74,10 +78,12 @@ class StoredCluster:
         for name in names:
             which = ["depalma.master", "--id"] if name in MASTERS else ["depalma.remote", "--name"]
             program = [sys.executable, "-m", which[0], "--config", CLUSTER_FILE, which[1], name]
+            driver = {"LD_LIBRARY_PATH": str(self.folder / DRIVER)} if name == "h1" else {}
             with (self.folder / f"{name}.log").open("ab") as log:
                 self._running[name] = subprocess.Popen(
-                    program, cwd=self.folder, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
-                )
+                    program, cwd=self.folder, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True,
+                    env=os.environ | driver,
+                )  # fmt: skip
 
     def end(self, *names: str, by: int = signal.SIGTERM) -> None:
         """Signals them all and returns when they are gone."""

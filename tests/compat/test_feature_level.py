@@ -2,14 +2,27 @@
 
 from __future__ import annotations
 
+import os
+import signal
 from pathlib import Path
 
 import pytest
 
-from depalma import Client, Rejected, __version__
-from depalma.model.features import CURRENT_LEVEL, LEVEL_0_1
+from depalma import Client, JobHandle, Rejected, __version__
+from depalma.model.features import CURRENT_LEVEL, LEVEL_0_1, level_of_release
 from tests.compat.mixed_cluster import MixedCluster, wait_until
-from tests.compat.releases import released, today
+from tests.compat.releases import LAST_RELEASE, released, today
+from tests.support.user_projects import write
+
+LONG_COMMAND = """
+echo before
+until test -e "$0"; do sleep 0.2; done
+echo first >ckpt/state
+depalmactl checkpoint >&2
+echo last >ckpt/state
+echo loss=0.5 >&3
+echo after
+"""
 
 
 @pytest.mark.timeout(400)
@@ -45,6 +58,78 @@ def test_a_new_option_waits_for_all_masters_and_its_task_for_a_new_agent(
         cluster.exchange("h2", today())
         assert job.wait(60).state == "succeeded"
         assert f"{__version__} everywhere, at feature level {CURRENT_LEVEL}" in ctl(cluster, "doctor")
+
+
+@pytest.mark.timeout(400)
+def test_the_level_of_the_last_release_rises_with_the_first_new_agent_and_commands_go_on(
+    tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
+) -> None:
+    """This is the order of `cluster up`, with the ways back that it takes when a daemon does not come up."""
+    old, old_level = released(LAST_RELEASE, tmp_path_factory), level_of_release(LAST_RELEASE)
+    with MixedCluster(tmp_path, old, masters=1, agents=2) as cluster, cluster.client() as client:
+        cluster.start(old)
+        wait_until(lambda: feature_level(client) == old_level, what="the release has its level")
+        gate = tmp_path / "gate"
+        jobs = [start_long_command(client, gate)]
+
+        cluster.exchange("m1", today())
+        everyday_work(cluster, client)
+        assert feature_level(client) == old_level, "the masters could not go back any more"
+        cluster.exchange("m1", old)
+        everyday_work(cluster, client)
+        cluster.exchange("m1", today())
+
+        # Each agent takes over the commands, and the monitor, that the other release has started.
+        for release in (today(), old, today()):
+            cluster.end("h1", signal.SIGUSR1)
+            cluster.start(release, "h1")
+            jobs.append(start_long_command(client, gate))
+            wait_until(lambda: feature_level(client) == CURRENT_LEVEL, what="the level has risen")
+        everyday_work(cluster, client)
+        gate.touch()
+        for job in jobs:
+            (task,) = job.wait(60).tasks()
+            assert (task.state, task.attempt, job.logs()) == ("succeeded", 1, "before\nafter\n")
+            assert task.progress.values == {"loss": 0.5}
+            job.checkpoint(tmp_path / task.id)
+            assert (tmp_path / task.id / "state").read_text() == "last\n"
+        assert client.get("/v1/gpus")["hides_gpus"]
+
+
+@pytest.mark.timeout(400)
+def test_agents_of_the_last_release_get_their_level_from_newer_masters(
+    tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
+) -> None:
+    oldest = released("0.3", tmp_path_factory)
+    with MixedCluster(tmp_path, oldest, masters=1, agents=1) as cluster, cluster.client() as client:
+        cluster.start(oldest, "m1")
+        cluster.start(released(LAST_RELEASE, tmp_path_factory), "h1")
+        cluster.exchange("m1", today())
+        wait_until(lambda: feature_level(client), lambda level: level == level_of_release(LAST_RELEASE), what="a level")
+
+
+def start_long_command(client: Client, gate: Path) -> JobHandle:
+    job = client.command(
+        ["sh", "-ec", LONG_COMMAND, str(gate)], checkpoint="ckpt", survive_s=300, cpus=0.5, on_host="h1"
+    )
+    wait_until(lambda: job.view().state == "running" and job.logs() == "before\n", what="the command has begun")
+    return job
+
+
+def everyday_work(cluster: MixedCluster, client: Client) -> None:
+    """Today's client uses what the last release offered, on h2, whose agent is of that release."""
+    directory = write(cluster.directory / "given", {"small": "a\n", "large": os.urandom(2_000_000)})
+    client.add_data("set", directory)
+    copy = "cmp given/large set/large && cp given/* ckpt && cp set/small copy"
+    options = {"inputs": [directory], "data": ["set"], "outputs": ["copy"], "checkpoint": "ckpt", "on_host": "h2"}
+    job = client.command(["sh", "-c", f"{copy} && test $DEPALMA_ATTEMPT = 2"], **options)
+    assert job.wait(60).state == "failed"
+    job.retry()
+    assert job.wait(60).state == "succeeded"
+    with client.executor(on_host="h2") as executor:
+        assert executor.submit(len, executor.submit(bytes, 2_000_000)).result(60) == 2_000_000
+    for command in ("doctor", "top"):
+        assert ctl(cluster, command)
 
 
 def let_lead(cluster: MixedCluster, client: Client, master: str) -> None:

@@ -19,12 +19,13 @@ from typing import Any
 
 import pytest
 
-from depalma import Client
+from depalma import Client, JobHandle
 from depalma.errors import HostMismatch
-from tests.compat.answers import FINAL, answer, differences
+from tests.compat.answers import FINAL, ON_ITS_HOST, answer, differences
 from tests.compat.packing import AGENTS, unpack
-from tests.compat.stored_cluster import CLUSTER_FILE, MASTERS, SMTP, StoredCluster, alone, wait_until
+from tests.compat.stored_cluster import CARD, CLUSTER_FILE, DRIVER, MASTERS, SMTP, StoredCluster, alone, wait_until
 from tests.mail_server import running_mail_server
+from tests.support.gpus import Nvml
 
 STORED = sorted(folder for folder in Path(__file__).with_name("stored").iterdir() if folder.is_dir())
 #: These releases showed their agents as 0.1.0, which masters now correct.
@@ -63,6 +64,8 @@ def test_all_that_was_stored_is_there_and_work_goes_on(opened: tuple[StoredClust
     all_is_there(cluster, reads)
     assert len(logs(cluster, ids["chatty"])) == 65_536  # the masters keep the end of it, the agent all
     a_repeated_request_is_known(cluster, **secrets["repeated"])
+    if "card" in ids:
+        Nvml(cluster.folder / DRIVER, CARD)
     cluster.start(*AGENTS)
     wait_until(lambda: [host["state"] for host in cluster.get("/v1/hosts")["hosts"]][:2] == ["up", "up"])
     all_is_there(cluster, expected["output"])
@@ -76,6 +79,11 @@ def test_all_that_was_stored_is_there_and_work_goes_on(opened: tuple[StoredClust
     if "mails" in ids:
         the_waiting_mail_is_sent(cluster)
         assert cluster.get("/v1/trust")["revoked"] == ["stolen"]
+    if "saved" in ids:
+        with Client(cluster.urls, token_file=cluster.folder / "secrets" / "token") as client:
+            checkpoints_are_resumed(client, ids, cluster.folder)
+            data_sets_are_usable(client, ids, cluster.folder)
+            held_jobs_get_what_they_asked_for(client, ids, reads["/v1/hosts"]["body"]["hosts"][0]["python"])
 
 
 def all_is_there(cluster: StoredCluster, reads: dict[str, Any]) -> None:
@@ -156,6 +164,45 @@ def what_waited_runs(cluster: StoredCluster, ids: dict[str, int], python: str) -
         assert new.id > max(ids.values())
         assert new.wait(60).exit_code == 0
         assert new.logs() == "new\n"
+
+
+def printed_by(job: JobHandle) -> str:
+    """Releases a job if it is held, and returns the output of its first task once the job has succeeded."""
+    if job.view().state == "held":
+        job.release()
+    assert job.wait(60).state == "succeeded", job.explain()
+    return job.logs(0)
+
+
+def checkpoints_are_resumed(client: Client, ids: dict[str, int], directory: Path) -> None:
+    """One task ran when the cluster was stopped, and the other had failed."""
+    failed = client.job(ids["saved-and-failed"])
+    assert (failed.checkpoint(directory / "fetched-checkpoint") / "latest").read_text() == "step 2\n"
+    failed.retry()
+    for name in ("saved", "saved-and-failed"):
+        assert printed_by(client.job(ids[name])) == "step 2\n1500000\n750 10002\n"
+
+
+def data_sets_are_usable(client: Client, ids: dict[str, int], directory: Path) -> None:
+    assert printed_by(client.job(ids["first-version"])) == "cat\n1500000\n"
+    client.get_data("images", fetched := directory / "fetched-images")
+    assert (fetched / "link").read_text() == "dog\n"
+    (fetched / "label").write_text("owl\n")
+    assert client.add_data("images", fetched).version == 3
+    read = "cat images/link; cat images/train/large on-hosts/large | wc -c"
+    assert printed_by(client.command(["sh", "-c", read], data=["images", "on-hosts"], on_host="h1")) == "owl\n7500000\n"
+
+
+def held_jobs_get_what_they_asked_for(client: Client, ids: dict[str, int], python: str) -> None:
+    assert printed_by(client.job(ids["card"])) == "0\n"
+    assert printed_by(client.job(ids["held-two-hosts"])) == "2\n"
+    assert printed_by(client.job(ids["takes-files"])) == "made\n"
+    assert list(client.job(ids[ON_ITS_HOST]).results()) == [bytes(1_600_000)]
+    if sys.version.startswith(f"{python}."):  # projects and pickled calls are bound to a version of Python
+        assert printed_by(client.job(ids["held-project"])) == "1.0 0.1\n"
+        assert printed_by(client.submit_like(ids["project"])) == "1.0 0.1\n"
+        client.job(ids["takes-futures"]).release()
+        assert list(client.job(ids["takes-futures"]).results()) == [1_500_000, 1_600_000, 1_700_000]
 
 
 @contextmanager
