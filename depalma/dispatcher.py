@@ -41,7 +41,7 @@ from depalma.scheduler.fair_share import UNKNOWN_S, FairShare, PriorityQueue, Qu
 from depalma.scheduler.gangs import could_start, gang_command, hold, room_at
 from depalma.scheduler.lent_slots import keeping_slots, slots_by_host, waiting_tasks
 from depalma.scheduler.near_results import nearer_hosts
-from depalma.scheduler.pauses import JobPauses
+from depalma.scheduler.pauses import ALL_TASKS, JobPauses
 from depalma.scheduler.placement import Choice, HostCandidate, HostOffer, HostPool, choice
 from depalma.scheduler.preemption import highest_preempting
 from depalma.state.cluster_state import ClusterState
@@ -278,7 +278,7 @@ class _Round:
             cursor.position = next(cursor.positions, -1)
         pool, numbers = self.pool, self.state.host_index.numbers
         hidden = sum(1 << numbers[host] for host in pauses.hosts if host in numbers)
-        if cursor.position < 0:
+        if cursor.position < 0 or ALL_TASKS in pauses.positions:
             cursor.next_job(self.state)
             return 0
         if not hidden:

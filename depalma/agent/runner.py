@@ -59,8 +59,9 @@ from depalma.agent.workers.worker_handle import (
     limits_of,
     task_variables,
 )
-from depalma.model import AttemptRef, JobSpec, Report
+from depalma.model import AttemptRef, JobSpec, Report, faults
 from depalma.model.environments import python_of
+from depalma.model.faults import Fault
 from depalma.model.in_task import CHECKPOINT_VARIABLE, REPORT_DIRECTORY, report_file_name
 from depalma.model.jobs import JOB_SLOT, has_staged_files
 from depalma.model.mail import MAIL_TYPE, MAIL_USER
@@ -344,6 +345,9 @@ class Runner:
             error = error or (f"killed by {signal_name(-code)}" if code < 0 else f"exit code {code}")
         exit_code, number = (None, -code) if code < 0 else (code, None)
         report = self._report(command.attempt, outcome, exit_code, number, error, end.started_at, end.ended_at)
+        # These are a shell's codes for a program that cannot be started. If a shell has run, the words are its own.
+        if code in (126, 127) and end.error and not (end.wrote or end.error_code):
+            report = msgspec.structs.replace(report, fault=Fault(faults.NOT_STARTED))
         directory = self.scratch_meter.report(ref, left_files=end.left_files, in_submit_dir=end.in_submit_dir)
         if end.left_running and outcome == "succeeded":
             note = printable(KILLED_AT_END + ", ".join(end.left_running[:5]))
@@ -354,7 +358,8 @@ class Runner:
 
     def _fail(self, attempt: LocalAttempt, problem: str) -> None:
         now = time.time()
-        self.emit(AttemptsEnded((self._report(attempt, "failed", None, None, printable(problem), now, now),)))
+        report = self._report(attempt, "failed", None, None, printable(problem), now, now)
+        self.emit(AttemptsEnded((msgspec.structs.replace(report, fault=Fault(faults.NOT_STARTED)),)))
 
     def _report(
         self,

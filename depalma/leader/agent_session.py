@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable
 from aiohttp import WSCloseCode, web
 
 from depalma.model import AttemptRef, HostFacts, Load, protocol
+from depalma.model.faults import Fault
 from depalma.model.health import HealthReport, HostProblem
 from depalma.model.owner_policy import HostPause, OwnerPolicy
 from depalma.model.progress import TaskSample
@@ -52,6 +53,7 @@ class AgentSession:
         self.code_sent = 0  #: the last code index that was sent over this connection
         self.code_sent_whole = False  #: the whole code log was sent, because the host had another tree
         self.killed: dict[tuple[AttemptRef, str], str] = {}  #: (attempt to end, its outcome) → the reason given
+        self.faults: dict[AttemptRef, Fault] = {}  #: of the attempts that the leader takes back because of a fault
         self.slots_told = 0  #: in the last welcome
         self.policy_told = OwnerPolicy()  #: in the last welcome
         self.pause_told: HostPause | None = None  #: in the last welcome
@@ -157,6 +159,7 @@ class AgentSession:
         if self.killed:
             over = frozenset(refs)
             self.killed = {each: why for each, why in self.killed.items() if each[0] not in over}
+            self.faults = {ref: fault for ref, fault in self.faults.items() if ref not in over}
 
     async def ask(self, question: Callable[[int], ToAgent]) -> Answer:
         """Sends `question(request id)` and returns the agent's answer. Errors: ConnectionError."""

@@ -14,13 +14,12 @@ from math import inf
 from typing import Literal
 
 from depalma.leader.failure_causes import Cause
+from depalma.model.old_wording import NOT_COUNTED
 from depalma.state.attempt_history import PastAttempt
 from depalma.state.hosts import Host
 from depalma.state.jobs import Job
 from depalma.state.task_states import SUCCEEDED
 
-#: How the error of an attempt begins that costs no retry. It is in the state, where the next leader finds it.
-NOT_COUNTED = "not counted, "
 #: Failures in a row that raise suspicion: of different jobs, and of the tasks of one.
 JOBS, TASKS = 3, 5
 #: How long failures of different jobs count together.
@@ -94,7 +93,11 @@ def past_attempts(job: Job, index: int) -> list[PastAttempt]:
 
 def hosts_at_fault(job: Job, index: int) -> list[str]:
     """Returns the host of each attempt of a task that was not counted."""
-    return [past.host for past in past_attempts(job, index) if past.reason.startswith(NOT_COUNTED)]
+    return [past.host for past in past_attempts(job, index) if _blames_host(past)]
+
+
+def _blames_host(past: PastAttempt) -> bool:
+    return past.fault.blames_host if past.fault is not None else past.reason.startswith(NOT_COUNTED)
 
 
 class FailureAttribution:

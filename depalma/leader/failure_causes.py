@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import builtins
-import re
 from typing import NamedTuple
 
-from depalma.model import Report
-from depalma.model.in_task import OUTPUT_NOT_WRITTEN
+from depalma.model import Report, faults
 
 #: An attempt that fails later than this eats no queue, and is too expensive to repeat on suspicion.
 QUICK_S = 30.0
@@ -26,6 +24,7 @@ HANGING = Cause("a file system that hangs", is_typical=True)
 UNPREPARED = Cause("inputs or code that cannot be put there", is_typical=True, has_begun=False)
 NO_ROOM = Cause("data that its disk has no room for", is_typical=True, has_begun=False)
 _MISSING_PROGRAM = "a missing program or interpreter"
+#: What other programs print on a bad host. Of their failures nothing but the text is known.
 _SYMPTOMS = {
     "a full disk": ("No space left on device", "Disk quota exceeded"),
     "a read-only disk": ("Read-only file system",),
@@ -37,10 +36,7 @@ _SYMPTOMS = {
     ),
 }  # fmt: skip
 _SIGILL = 4
-#: How agents begin to say that they could not fetch or unpack something (agent/files/task_data.py).
-_NEED = re.compile(r"stage:|tree:|[0-9a-f]{20}: ")
-_FULL = re.compile("has no room for|No space left|Disk quota exceeded")
-_NOT_STARTED = ("the command cannot be started", "its argument cannot be written", "no worker process could be started")
+_OF_RETURNS = {faults.UNPREPARED: UNPREPARED, faults.NO_ROOM: NO_ROOM}
 
 
 def duration_s(report: Report) -> float:
@@ -50,18 +46,14 @@ def duration_s(report: Report) -> float:
 
 def cause_of(report: Report, stderr: str = "") -> Cause | None:
     """Returns the cause; None if the attempt did not fail, or by a limit or input of its job."""
-    error = report.error
-    if report.outcome == "returned" and _NEED.match(error):
-        return NO_ROOM if _FULL.search(error) else UNPREPARED
+    error, kind = report.error, report.fault.kind if report.fault else ""
+    if report.outcome == "returned":
+        return _OF_RETURNS.get(kind)
     if report.outcome == "timed_out":
-        return HANGING if "hangs in the kernel" in error or "it had not begun" in error else None
-    lost_output = report.error_code == "bad_outputs" and OUTPUT_NOT_WRITTEN in error  # as on a failed disk
-    if report.outcome != "failed" or (report.error_code and not lost_output):
+        return HANGING if kind == faults.HANGING else None
+    if report.outcome != "failed" or (report.error_code and kind != faults.LOST_OUTPUT):
         return None
-    # The monitor has words of its own only for a program that it could not start.
-    is_refused = report.exit_code in (126, 127) and report.tail is None and report.result is None
-    is_refused = is_refused and not error.startswith(("exit code", "worker process", "output could not"))
-    has_begun = not (is_refused or (report.result is None and error.startswith(_NOT_STARTED)))
+    has_begun = kind != faults.NOT_STARTED
     said = error[-_LAST_CHARACTERS:] + stderr[-_LAST_CHARACTERS:]
     for words, signs in _SYMPTOMS.items():
         if any(sign in said for sign in signs):

@@ -10,8 +10,8 @@ from msgspec.structs import replace
 
 from depalma.leader.agent_session import AgentSession
 from depalma.leader.context import LeaderContext
+from depalma.leader.endless_returns import MOST_SETBACKS, EndlessReturns
 from depalma.leader.failure_attribution import (
-    NOT_COUNTED,
     OUTLIVES_S,
     FailureAttribution,
     Verdict,
@@ -19,16 +19,22 @@ from depalma.leader.failure_attribution import (
     past_attempts,
 )
 from depalma.leader.failure_causes import HANGING, NO_ROOM, QUICK_S, UNPREPARED, Cause, cause_of, duration_s
+from depalma.leader.missing_data import MissingData
 from depalma.leader.no_room import NoRoomRecord
 from depalma.leader.task_blobs import AGENT_TOO_OLD
 from depalma.leader.task_failures import FailureReader
 from depalma.leader.task_messages import TaskMessages
-from depalma.model import AttemptRef, Report
+from depalma.model import AttemptRef, Report, faults
+from depalma.model.faults import Fault
+from depalma.model.features import Capability
+from depalma.model.health import HostProblem
+from depalma.model.old_wording import NOT_COUNTED, fault_in_words, without_prefix
 from depalma.scheduler.pauses import Pauses
+from depalma.state.attempt_history import NO_SETBACKS, is_setback
 from depalma.state.hosts import Host
 from depalma.state.jobs import Job
 from depalma.state.queue.eligibility import misfit
-from depalma.state.queue.gangs import gang_of, members
+from depalma.state.queue.gangs import positions_with
 
 #: Hosts that may be held at fault for one task: it may be the task that fills their disks.
 MOST_HOSTS = 3
@@ -45,7 +51,7 @@ def _pause_s(pause: tuple[float, float, float], earlier: int) -> float:
 
 
 class FailureReview:
-    """Of one leader."""
+    """What one leader makes of the reports of attempts that did not succeed."""
 
     def __init__(self, context: LeaderContext, orders: TaskMessages, sessions: Mapping[str, AgentSession]) -> None:
         self._context = context
@@ -54,6 +60,8 @@ class FailureReview:
         self.attribution = FailureAttribution()
         self.pauses = Pauses()
         self._no_room = NoRoomRecord()
+        self._endless_returns = EndlessReturns()
+        self.missing_data = MissingData(context, self.pauses)
         self.not_counted_total = 0
         self._chosen_last: dict[str, AgentSession] = {}  #: until the next success anywhere
 
@@ -76,20 +84,67 @@ class FailureReview:
 
     async def reviewed(self, session: AgentSession, reports: tuple[Report, ...]) -> tuple[Report, ...]:
         """Returns the reports as they are to be recorded. It may wait a moment for how their jobs fare elsewhere."""
-        problem = session.unhealthy  # an agent tells it before the failures that come of it
+        problem = session.unhealthy  # An agent tells of a problem before it reports the failures that come of it.
+        reports = tuple([await self._with_fault(session, report) for report in reports])
+        judged = await self._judged(session, reports, problem)
+        return tuple(self._unless_endless(session, *pair) for pair in zip(reports, judged, strict=True))
+
+    async def _with_fault(self, session: AgentSession, report: Report) -> Report:
+        """Returns a report with its true fault, whichever release its agent has."""
+        ref = report.job, report.task, report.attempt
+        job = self._job(session, ref)
+        if job is None or report.outcome == "succeeded":
+            return report
+        if report.outcome in ("returned", "moved") and ref in session.faults:
+            return replace(report, fault=session.faults[ref])
+        if report.fault is None and session.facts.feature_level < Capability.FAULTS:
+            report = replace(report, fault=fault_in_words(report))
+        if report.outcome != "returned":
+            return report
+        report = replace(report, fault=fault_in_words(report) or report.fault)
+        return await self.missing_data.reviewed(job, replace(report, error=without_prefix(report.error)))
+
+    def _unless_endless(self, session: AgentSession, report: Report, judged: Report) -> Report:
+        """Returns the judged report, or the task's failure if the task has come back too often."""
+        context = self._context
+        job = self._job(session, (report.job, report.task, report.attempt))
+        if job is None or not is_setback(judged.outcome, judged.fault):
+            return judged
+        history = job.histories.get(report.task - job.first)
+        setbacks = (history.setbacks if history else NO_SETBACKS).with_another(session.host, context.wall())
+        failure = self._endless_returns.failure(job, report, setbacks, context.state.hosts.values(), context.wall())
+        if failure is not None:
+            self.pauses.let_back(job.id, session.host)  # The rest of an array need not wait for its failure.
+        elif setbacks.count >= MOST_SETBACKS:
+            self._wait_for_other_hosts(job, report.task, session.host)
+        return failure or judged
+
+    def _wait_for_other_hosts(self, job: Job, index: int, host: str) -> None:
+        """Makes the attempts of a task rare while a host on which it may fare better is busy or down."""
+        until_s, positions = self._context.clock() + HOST_PAUSE[-1], positions_with(job, index)
+        if job.queued < len(positions):  # No other task of the job needs this host.
+            self.pauses.keep_away(job.id, host, until_s, self.pauses.hosts_of(job.id).get(host, "repeated faults"))
+        else:
+            for position in positions:
+                self.pauses.pause_task(job.id, position, until_s)
+
+    async def _judged(
+        self, session: AgentSession, reports: tuple[Report, ...], problem: HostProblem | None
+    ) -> tuple[Report, ...]:
+        """Returns the reports, changed where the host is to blame or where no host has room."""
         causes = await self._causes(reports)
         began_s, failures, recorded = self._context.clock(), [], list(reports)
         for place, (report, cause) in enumerate(zip(reports, causes, strict=True)):
             job = self._job(session, (report.job, report.task, report.attempt))
             if job is not None and report.outcome == "succeeded":
                 self.note_successes(session.host, (report,))
-            elif job is not None and report.outcome == "returned" and report.error == AGENT_TOO_OLD:
+            elif job is not None and report.fault == Fault(faults.OLD_AGENT):
                 self.pauses.keep_away(job.id, session.host, began_s + HOST_PAUSE[-1], AGENT_TOO_OLD)
             elif job is not None and cause is NO_ROOM and (failure := self._if_no_host_has_room(session, job, report)):
                 recorded[place] = failure
                 if job.spec.retries:
                     self._pause_task(job, report)
-            elif job is not None and (cause or report.outcome == "failed"):
+            elif job is not None and (cause or report.outcome == "failed" or report.fault == Fault(faults.NOT_READY)):
                 failures.append((place, job, cause))
                 if cause and not problem and _is_evidence(job, report, cause):
                     self.attribution.note_failure(job, session.host, cause, began_s)
@@ -127,21 +182,24 @@ class FailureReview:
                 self.attribution.note_failure(job, session.host, HANGING, self._context.clock())
                 self._keep_away(session, job, HANGING)
                 self.not_counted_total += 1
-                self._orders.kill(session, [ref], outcome="moved", reason=f"{NOT_COUNTED}{HANGING.words}")
+                fault = Fault(faults.HANGING, blames_host=True)
+                self._orders.take_back(session, ref, fault, f"{NOT_COUNTED}{HANGING.words}", outcome="moved")
 
     def pause_reason(self, job: int) -> str:
         """Returns in one line how a job is held back after failures; empty if it is not."""
         parts = [
             f"kept from {host} for now: it failed there with {why}" for host, why in self.pauses.hosts_of(job).items()
         ]
-        if job in self.pauses.by_job and self.pauses.by_job[job].positions:
+        if missing_data := self.missing_data.reason(job):
+            parts.insert(0, missing_data)
+        elif job in self.pauses.by_job and self.pauses.by_job[job].positions:
             parts.insert(0, "tasks that failed at once pause before they run again")
         return "; ".join(parts[:MOST_HOSTS])
 
     def forget_ended(self) -> None:
         """Forgets jobs that have ended, and hosts that are gone."""
         state = self._context.state
-        for known in (self.attribution.jobs, self.pauses.by_job, self._no_room.by_job):
+        for known in (self.attribution.jobs, self.pauses.by_job, self._no_room.by_job, self._endless_returns.by_job):
             for job in [job for job in known if job not in state.jobs or state.jobs[job].is_final]:
                 del known[job]
         for host in self.attribution.hosts.keys() - state.hosts.keys():
@@ -253,7 +311,8 @@ class FailureReview:
         self.not_counted_total += 1
         said = report.error.rstrip().rpartition("\n")[2][:_QUOTED_CHARACTERS]
         outcome = "moved" if cause.has_begun else "returned"
-        return replace(report, outcome=outcome, error=f"{NOT_COUNTED}{why}: {said}", result=None, finished_at=None)
+        error, fault = f"{NOT_COUNTED}{why}: {said}", replace(report.fault or Fault(), blames_host=True)
+        return replace(report, outcome=outcome, error=error, fault=fault, result=None, finished_at=None)
 
     def _pause_task(self, job: Job, report: Report) -> None:
         """Keeps a task that may run again from beginning sooner than a pause after it began last."""
@@ -267,8 +326,7 @@ class FailureReview:
         else:
             earlier = 0
         left_s = _pause_s(TASK_PAUSE, earlier) - max(0.0, duration_s(report))
-        positions = members(job, gang_of(job, report.task)) if job.request.gang else (report.task - job.first,)
-        for position in positions if left_s > 0 else ():
+        for position in positions_with(job, report.task) if left_s > 0 else ():
             self.pauses.pause_task(job.id, position, self._context.clock() + left_s)
 
 

@@ -9,7 +9,8 @@ from collections.abc import Mapping
 from depalma.leader.agent_session import AgentSession
 from depalma.leader.context import LeaderContext
 from depalma.leader.task_messages import TaskMessages
-from depalma.model import AttemptRef, Report
+from depalma.model import AttemptRef, Report, faults
+from depalma.model.faults import Fault
 from depalma.model.protocol import AskMember, MemberState, RendezvousOffer, RendezvousStep
 from depalma.model.rendezvous import Offer, next_step
 from depalma.state.jobs import Attempt
@@ -38,7 +39,7 @@ class GangMembers:
         offers = {other: offer for other, attempt in live.items() if (offer := self._offer_of(other, attempt))}
         if len(live) < self._context.state.jobs[ref[0]].spec.hosts:
             # The roster was lost on its way to this member, and another one has come and gone since.
-            self._orders.kill(session, [ref], outcome="returned", reason="it missed the start of its gang")
+            self._orders.take_back(session, ref, Fault(faults.NOT_READY), "it missed the start of its gang")
         elif len(offers) == len(live):
             step = next_step([attempt.host for attempt in live.values()], list(offers.values()))
             for other, attempt in live.items():

@@ -71,6 +71,7 @@ class HostHealth:
         """Ends pauses and quarantines that are over. Returns the commands that make the state say what is known."""
         context, review = self._context, self._review
         now, hosts = context.clock(), context.state.hosts
+        review.missing_data.end_waits()
         review.forget_ended()
         tried = review.pauses.expire(now)
         for name, (until_s, _) in list(self._quarantines.items()):

@@ -28,7 +28,7 @@ class NoRoomRecord:
 
         A host that is down or drained may have the largest disk, so the job waits for it.
         """
-        need = report.error.partition(":")[0]
+        need = report.fault.blob if report.fault else ""
         refused_at = self.by_job.setdefault(job.id, {}).setdefault(need, {})
         if _is_running_tasks(hosts[name]):  # their files and data will make room
             refused_at.pop(name, None)
@@ -41,7 +41,7 @@ class NoRoomRecord:
         if (is_running and not job.request.gang) or not refused_at.keys() >= set(suitable):
             return None
         tried = ", ".join(suitable[:_NAMED_HOSTS]) + (", …" if len(suitable) > _NAMED_HOSTS else "")
-        error = f"its data fits on no host (tried: {tried}); on {name}: {report.error.partition(': ')[2]}"
+        error = f"its data fits on no host (tried: {tried}); on {name}: {report.error}"
         return replace(report, outcome="failed", error=error, error_code="bad_inputs")
 
     def note_success(self, job: int, name: str) -> None:

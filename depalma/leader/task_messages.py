@@ -18,9 +18,10 @@ from depalma.leader.hidden_gpus import hides_gpus, may_have_gpus, with_gpus_hidd
 from depalma.leader.job_outputs import job_outputs_for
 from depalma.leader.source_results import TABLE_LIMIT_BYTES, with_results, with_table_as_blob
 from depalma.leader.task_blobs import AGENT_TOO_OLD, blobs_named, needs_chunks
-from depalma.model import INLINE_LIMIT_BYTES, AttemptRef, Payload
+from depalma.model import INLINE_LIMIT_BYTES, AttemptRef, Payload, faults
 from depalma.model.attachments import Table, attached_to, table_of
 from depalma.model.code_tree import CodeEntry
+from depalma.model.faults import Fault
 from depalma.model.features import Capability
 from depalma.model.protocol import Assign, Assignment, JobTemplate, Kill
 from depalma.model.sources import Source
@@ -133,6 +134,13 @@ class TaskMessages:
             session.killed.update(((ref, outcome), reason) for ref in new)
             session.send(Kill(self.next_order(), self._context.term, tuple(new), outcome, reason, warn))
 
+    def take_back(
+        self, session: AgentSession, ref: AttemptRef, fault: Fault, reason: str, outcome: str = "returned"
+    ) -> None:
+        """Tells the agent to give back an attempt, and notes the fault that its report is to get."""
+        session.faults[ref] = fault
+        self.kill(session, [ref], outcome=outcome, reason=reason)
+
     def kill_cancelled_tasks(self, job: Job, sessions: Mapping[str, AgentSession]) -> None:
         """Tells the agents of these hosts to end the single tasks of a job that were cancelled."""
         self._kill_tasks(job, job.cancelling, "cancelled", sessions)
@@ -174,7 +182,7 @@ class TaskMessages:
         readable = []
         for task in tasks:
             if needs_chunks(self._context.state.jobs[task.job].spec, task):
-                self.kill(session, [(task.job, task.task, task.attempt)], outcome="returned", reason=AGENT_TOO_OLD)
+                self.take_back(session, (task.job, task.task, task.attempt), Fault(faults.OLD_AGENT), AGENT_TOO_OLD)
             else:
                 readable.append(task)
         return readable
@@ -246,7 +254,7 @@ class TaskMessages:
                 assignment, problem = None, f"its arguments could not be stored: {error}"
                 await asyncio.sleep(_AFTER_FAILED_STORE_S)
         if assignment is None:
-            self.kill(session, [(bare.job, bare.task, bare.attempt)], outcome="returned", reason=problem)
+            self.take_back(session, (bare.job, bare.task, bare.attempt), Fault(faults.NOT_READY), problem)
         else:
             self.data_locations.note(session.host, assignment.attached)
         return assignment

@@ -12,6 +12,7 @@ from msgspec import Struct
 from msgspec.structs import asdict, force_setattr, replace
 
 from depalma.model.cards import GpuUse
+from depalma.model.faults import Fault
 from depalma.model.features import LEVEL_0_1, LEVEL_0_4
 from depalma.model.gpu_fractions import normal
 from depalma.model.options import Option, options_of
@@ -433,6 +434,7 @@ class Report(Struct, frozen=True, array_like=True, gc=False):
     values: LastValues = ()  #: what it has reported last; since 0.4
     gpu: GpuUse | None = None  #: since 0.4
     warnings: tuple[str, ...] = ()  #: for its user; since 0.5
+    fault: Fault | None = None  #: what has stopped it, if its program has not; since 0.5
 
 
 #: `error_code` of a task: which of its limits ended it, or what of its files or peers could not be had.

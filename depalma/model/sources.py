@@ -18,8 +18,6 @@ if TYPE_CHECKING:
 MAX_SOURCES = 100_000
 #: As the `job` of a source: the task is submitted together with the one that needs it, and `task` counts from 0.
 SAME_SUBMISSION = 0
-#: How an agent begins the error of a task that it gives back because nobody has a blob. The digest follows.
-BLOB_IS_LOST = "no machine has blob "
 #: How the reason begins when a task is cancelled for lack of a result. It is stored, and retries go by it.
 DEPENDS_ON = "depends on task "
 
@@ -49,3 +47,6 @@ def jobs_read_by(spec: JobSpec) -> set[int]:
     """Returns the jobs whose results a job gets. Its user must be allowed to read them, and they are kept for it."""
     with_files = {dependency.job for dependency in spec.after if dependency.files and dependency.job > 0}
     return source_jobs(spec.sources) | with_files
+
+
+BLOB_IS_LOST = "no machine has blob "

@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 from heapq import heappop, heappush
+from math import inf
+
+#: In the place of a position: the pause holds for every task of the job.
+ALL_TASKS = -2
 
 
 class JobPauses:
     """The pauses of one job."""
 
     def __init__(self) -> None:
-        self.positions: set[int] = set()  #: of its tasks that wait
+        self.positions: dict[int, float] = {}  #: until when each of these tasks waits
         self.hosts: dict[str, tuple[float, str]] = {}  #: where none of its tasks goes: until when, and why
 
 
@@ -21,9 +25,10 @@ class Pauses:
         self._ends: list[tuple[float, int, int, str]] = []  #: heap of time, job, and position or host
 
     def pause_task(self, job: int, position: int, until_s: float) -> None:
-        """Keeps a task in the queue."""
-        self.by_job.setdefault(job, JobPauses()).positions.add(position)
-        heappush(self._ends, (until_s, job, position, ""))
+        """Keeps a task in the queue until a time, which replaces the end of an earlier pause."""
+        self.by_job.setdefault(job, JobPauses()).positions[position] = until_s
+        if until_s < inf:
+            heappush(self._ends, (until_s, job, position, ""))
 
     def keep_away(self, job: int, host: str, until_s: float, why: str) -> None:
         """Keeps a job from a host."""
@@ -47,7 +52,8 @@ class Pauses:
             if (pauses := self.by_job.get(job)) is None:
                 continue
             ended.add(host)
-            pauses.positions.discard(position)
+            if pauses.positions.get(position, inf) <= now:
+                del pauses.positions[position]
             if host in pauses.hosts and pauses.hosts[host][0] <= now:
                 del pauses.hosts[host]
             if not (pauses.positions or pauses.hosts):

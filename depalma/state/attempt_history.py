@@ -5,7 +5,9 @@ from __future__ import annotations
 from msgspec import Struct
 from msgspec.structs import replace
 
+from depalma.model import faults
 from depalma.model.cards import GpuUse
+from depalma.model.faults import Fault
 from depalma.model.output_tail import OutputTail, not_kept
 
 #: Attempts that a history keeps; older ones are only counted.
@@ -29,6 +31,28 @@ class PastAttempt(Struct, frozen=True, gc=False, array_like=True):
     tail: OutputTail | None = None  #: the end of what it wrote
     alternative: int = 0
     gpu: GpuUse | None = None
+    fault: Fault | None = None
+
+
+class Setbacks(Struct, frozen=True, gc=False, array_like=True):
+    """The attempts in a row that a fault has sent back to the queue without using a retry."""
+
+    count: int = 0
+    since: float = 0.0
+    hosts: tuple[str, ...] = ()
+
+    def with_another(self, host: str, at: float) -> Setbacks:
+        """Returns the setbacks after one more."""
+        hosts = self.hosts if host in self.hosts else (*self.hosts, host)
+        return Setbacks(self.count + 1, self.since if self.count else at, hosts)
+
+
+NO_SETBACKS = Setbacks()
+
+
+def is_setback(outcome: str, fault: Fault | None) -> bool:
+    """Returns whether an attempt counts as one. A missing blob does not: it is waited for, or computed again."""
+    return outcome in ("returned", "moved") and fault is not None and fault.kind != faults.MISSING_BLOB
 
 
 class AttemptHistory(Struct, gc=False, array_like=True):
@@ -40,6 +64,8 @@ class AttemptHistory(Struct, gc=False, array_like=True):
     timeouts: int = 0  #: those that timed out, where these count apart
     losses: int = 0  #: those whose host was lost
     resumes: int = 0  #: time limits that were covered by the job's `resume_on_timeout`
+    setbacks: Setbacks = NO_SETBACKS
+    quick_losses: int = 0  #: attempts in a row whose host was lost soon after their start
 
     def add(self, past: PastAttempt) -> None:
         """Appends an attempt; one is forgotten for it, and the output of one before that."""
@@ -48,6 +74,19 @@ class AttemptHistory(Struct, gc=False, array_like=True):
         del attempts[:-KEEP_ATTEMPTS]
         if len(attempts) > KEEP_TAILS and attempts[-KEEP_TAILS - 1].tail is not None:
             attempts[-KEEP_TAILS - 1] = replace(attempts[-KEEP_TAILS - 1], tail=_REPLACED)
+
+    def count_setback(self, at: float) -> None:
+        """Counts the last attempt if it was a setback. An attempt that has really run ends the series."""
+        past = self.attempts[-1]
+        if is_setback(past.state, past.fault):
+            self.setbacks = self.setbacks.with_another(past.host, at)
+        elif past.started_at is not None and past.state != "returned":
+            self.setbacks = NO_SETBACKS
+
+    def renew_retries(self) -> None:
+        """Gives the task all its allowances again."""
+        self.failures = self.timeouts = self.losses = self.resumes = self.quick_losses = 0
+        self.setbacks = NO_SETBACKS
 
     def attempt(self, number: int) -> PastAttempt | None:
         """Returns the attempt of this number, if it is not forgotten."""

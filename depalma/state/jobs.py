@@ -477,7 +477,7 @@ class Job:
                 self.reopen_task(position)
                 history = self.histories.get(position)
                 if history is not None:
-                    history.failures = history.timeouts = history.losses = history.resumes = 0
+                    history.renew_retries()
             count += len(batch)
             yield
         return count
@@ -650,8 +650,11 @@ class Job:
         finished = at if report.finished_at is None else report.finished_at
         error, tail = (report.error or reason)[-MAX_PAST_ERROR:], shared(report.tail)
         gpu = recorded_use(report.gpu, attempt.gpu_parts)
-        past = PastAttempt(attempt.number, attempt.host, word, started, finished, error, tail, attempt.alternative, gpu)
+        past = PastAttempt(
+            attempt.number, attempt.host, word, started, finished, error, tail, attempt.alternative, gpu, report.fault
+        )
         self._put_back(index - self.first, past, wait=wait)
+        self.histories[index - self.first].count_setback(at)
 
     def reopen_task(self, position: int, *, reason: str = "", wait: bool = False) -> int:
         """Takes back the end of a task, whose last attempt becomes a past one; returns the number of that attempt.

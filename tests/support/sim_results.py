@@ -6,8 +6,9 @@ from collections import defaultdict
 from collections.abc import Iterable
 
 from depalma.agent.core import events as ev
-from depalma.model import AttemptRef, Payload
-from depalma.model.sources import BLOB_IS_LOST
+from depalma.model import AttemptRef, Payload, faults
+from depalma.model.faults import Fault
+from depalma.model.old_wording import BLOB_IS_LOST
 
 _PREFIX = "result of "
 
@@ -34,6 +35,6 @@ class SimResults:
         """Answers the action Prepare. A result comes from any machine whose agent runs."""
         if need.startswith(_PREFIX):
             if not any(need in self.disks[other] for other in running):
-                return ev.Unprepared(need, BLOB_IS_LOST + need)
+                return ev.Unprepared(need, BLOB_IS_LOST + need, fault=Fault(faults.MISSING_BLOB, need))
             self.disks[machine].add(need)
         return ev.Prepared(need)

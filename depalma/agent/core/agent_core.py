@@ -22,9 +22,10 @@ from depalma.agent.core.leases import AgentLeases
 from depalma.agent.core.slot_executors import SlotExecutor, SlotExecutors, learn_duration
 from depalma.agent.core.worker_key import WorkerKey
 from depalma.agent.monitor.messages import LEASE_OVER
-from depalma.model import AttemptRef, HostFacts, Payload, Report
+from depalma.model import AttemptRef, HostFacts, Payload, Report, faults
 from depalma.model.digests import is_chunked, is_digest
 from depalma.model.environments import ENVIRONMENT_NEED, environment_key
+from depalma.model.faults import Fault
 from depalma.model.features import LEVEL_0_1, Capability
 from depalma.model.jobs import has_staged_files
 from depalma.model.output_tail import not_kept
@@ -505,7 +506,7 @@ class AgentCore:
             if attempt.state == "preparing":
                 attempt.state = "dropped"
                 outcome, code = ("failed", event.error_code) if event.for_good else ("returned", "")
-                self._report_unstarted(attempt, outcome, event.error, code)
+                self._report_unstarted(attempt, outcome, event.error, code, event.fault)
         self._finish_event(now)
 
     def _on_evicted(self, event: ev.Evicted, now: float) -> None:
@@ -517,7 +518,9 @@ class AgentCore:
         expected = job.template.tree_digest
         if expected and self._trees.get(job.code_index, expected) != expected:
             text = f"the code at index {job.code_index} is that of another log ({self._trees[job.code_index][:12]})"
-            self._report_unstarted(attempt, "returned", f"{text}, expected {expected[:12]}")
+            self._report_unstarted(
+                attempt, "returned", f"{text}, expected {expected[:12]}", fault=Fault(faults.NOT_READY)
+            )
             self._reset_code(text)
             return
         if job.spec.hosts and attempt.argument.roster is None:  # last, so that no program waits for another's files
@@ -640,7 +643,8 @@ class AgentCore:
         for attempt in self.executors.all_waiting():
             if attempt.worker_key == worker.key:
                 self._dropped.append(attempt)
-                self._report_unstarted(attempt, "failed", f"no worker process could be started: {reason}")
+                error = f"no worker process could be started: {reason}"
+                self._report_unstarted(attempt, "failed", error, fault=Fault(faults.NOT_STARTED))
                 break
 
     # ------------------------------------------------------------ warnings and signals
@@ -822,12 +826,14 @@ class AgentCore:
 
     # ------------------------------------------------------------ reports
 
-    def _report_unstarted(self, attempt: LocalAttempt, outcome: str, reason: str, code: str = "") -> None:
+    def _report_unstarted(
+        self, attempt: LocalAttempt, outcome: str, reason: str, code: str = "", fault: Fault | None = None
+    ) -> None:
         """Ends an attempt that never started."""
         self._drop(attempt)
         if outcome != "forget":
             report = outcomes.bare_report(attempt, outcome, reason)
-            self.ready_reports.append(msgspec.structs.replace(report, error_code=code) if code else report)
+            self.ready_reports.append(msgspec.structs.replace(report, error_code=code, fault=fault))
 
     def _report_or_upload(self, attempt: LocalAttempt, report: Report) -> None:
         """Reports an attempt that is over, once the masters have everything that the report names."""

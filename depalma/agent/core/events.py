@@ -12,9 +12,10 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from depalma.agent.core.worker_key import WorkerKey, worker_key
-from depalma.model import AttemptRef, JobSpec, Payload, Report, slots_of
+from depalma.model import AttemptRef, JobSpec, Payload, Report, faults, slots_of
 from depalma.model.cards import GpuUse
 from depalma.model.code_tree import CodeEntry
+from depalma.model.faults import Fault
 from depalma.model.job_changes import spec_of_attempt
 from depalma.model.output_tail import OutputTail
 from depalma.model.progress import LastValues
@@ -127,6 +128,7 @@ class Unprepared(Event, frozen=True):
     error: str
     for_good: bool = False
     error_code: str = "bad_inputs"  #: of that failure
+    fault: Fault = Fault(faults.NOT_READY)
 
 
 class Evicted(Event, frozen=True):

@@ -8,10 +8,13 @@ from depalma.agent.core import events as ev
 from depalma.agent.core import warnings
 from depalma.agent.core.events import LocalAttempt
 from depalma.agent.monitor.messages import LEASE_OVER, STUCK
-from depalma.model import Report, cards
+from depalma.model import Report, cards, faults
+from depalma.model.faults import Fault
 from depalma.model.jobs import ERROR_CODES
 
 LEASE_EXPIRED = "its host heard no leader for longer than the task may go on without one"
+#: What the error code of a process says about its host. Before the upload, only lost output gives `bad_outputs`.
+_FAULTS = {STUCK: Fault(faults.HANGING), "bad_outputs": Fault(faults.LOST_OUTPUT)}
 
 
 def _forced_code(attempt: LocalAttempt) -> str:
@@ -42,6 +45,8 @@ def _has_ended_its_gang(attempt: LocalAttempt, report: Report) -> bool:
 def of_exit(attempt: LocalAttempt, report: Report, *, worker_stops: bool) -> Report:
     """Returns the report of a command that has exited, or of a function that has answered."""
     warnings.note_end(attempt)
+    if report.error_code in _FAULTS:
+        report = msgspec.structs.replace(report, fault=_FAULTS[report.error_code])
     # A task may handle SIGTERM and end well. But a function that returned before its worker got it was in time.
     was_signalled = worker_stops or not attempt.job.is_function or attempt.polls or attempt.notice is not None
     attempt.commits_at_exit = warnings.commits_at_exit(attempt, report)
@@ -68,6 +73,7 @@ def died_with_worker(attempt: LocalAttempt, event: ev.WorkerEnded, age_s: float)
         bare_report(attempt, outcome, error),
         exit_code=event.exit_code,
         signal=event.signal,
+        fault=_FAULTS.get(event.error_code),
         started_at=event.at - age_s,
         finished_at=event.at,
         values=event.values.get(attempt.ref, ()),

@@ -7,6 +7,7 @@ import contextlib
 import hashlib
 import logging
 import os
+from collections import Counter
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 
@@ -26,10 +27,16 @@ _STALL_S = 10.0
 _CONNECT_S, _SLOW_CONNECT_S = 2.0, 10.0
 _OFFER_S = 5.0
 _REMEMBERED = 10_000
+#: When all masters have denied having a blob so many times, which takes two seconds, waiting longer does not help.
+_DENIALS = 8
 
 
 class BlobUnavailable(DepalmaError):
     """A blob cannot be fetched in time, or cannot be stored."""
+
+
+class _NotFound(BlobUnavailable):
+    """A master has answered that it does not have the blob."""
 
 
 class PlainBlobs:
@@ -39,7 +46,8 @@ class PlainBlobs:
         self._session = session
         self._trust = trust
         self._masters = masters
-        self._fetching: dict[Path, asyncio.Future[str | None]] = {}  #: the problem; empty = it was fetched
+        #: how each transfer ends: with an error, with the blob (True), or by its cancellation (False)
+        self._fetching: dict[Path, asyncio.Future[BlobUnavailable | bool]] = {}
         self._doubted: dict[tuple[str, str], None] = {}  #: (master, digest) that had another SHA-256
 
     async def fetch(self, digest: str, target: Path, for_s: float) -> None:
@@ -47,24 +55,25 @@ class PlainBlobs:
         while (under_way := self._fetching.get(target)) is not None:
             # Two transfers into one file would damage it, although each verifies what it has received.
             await asyncio.wait([under_way])
-            if under_way.result() is not None:
-                return self._check_fetched(under_way.result())
+            outcome = under_way.result()
+            if isinstance(outcome, BlobUnavailable):
+                raise outcome
+            if outcome:
+                return
         mine = self._fetching[target] = asyncio.get_running_loop().create_future()
-        problem: str | None = None  # if this is cancelled it stays None, and the next one that waits tries
+        outcome = False
         try:
-            problem = await self._fetch(digest, target, for_s)
+            await self._fetch(digest, target, for_s)
+            outcome = True
+        except BlobUnavailable as error:
+            outcome = error
+            raise
         finally:
             del self._fetching[target]
-            mine.set_result(problem)
-        return self._check_fetched(problem)
+            mine.set_result(outcome)
 
-    @staticmethod
-    def _check_fetched(problem: str | None) -> None:
-        if problem:
-            raise BlobUnavailable(problem)
-
-    async def _fetch(self, digest: str, target: Path, for_s: float) -> str:
-        """Returns the problem after trying for so long; empty = it was fetched."""
+    async def _fetch(self, digest: str, target: Path, for_s: float) -> None:
+        denials: Counter[str] = Counter()
         end = asyncio.get_running_loop().time() + for_s
         pause_s, problem = _FIRST_PAUSE_S, "no master is known"
         connect_s, most_bytes = _CONNECT_S, 0
@@ -72,19 +81,20 @@ class PlainBlobs:
             for url in self._masters():
                 try:
                     await self._fetch_from(url, digest, target, connect_s)
-                    return ""
+                    return
                 except (aiohttp.ClientError, OSError, TimeoutError, BlobUnavailable) as error:
                     if isinstance(error, OSError) and error.errno in DISK_ERRORS:  # no other master helps
                         with contextlib.suppress(OSError):
                             os.unlink(f"{target}.part")
-                        return f"blob {digest[:12]} cannot be stored: {error.strerror}"
+                        raise BlobUnavailable(f"blob {digest[:12]} cannot be stored: {error.strerror}") from error
+                    denials[url] += isinstance(error, _NotFound)
                     problem = f"{url}: {error or type(error).__name__}"
             connect_s = min(_SLOW_CONNECT_S, connect_s + 1)
             if (have_bytes := _fetched_bytes(target)) > most_bytes:  # it may take longer as long as it gets on
                 most_bytes = have_bytes
                 end = asyncio.get_running_loop().time() + for_s
-            if asyncio.get_running_loop().time() + pause_s > end:
-                return f"blob {digest[:12]} cannot be fetched: {problem}"
+            if asyncio.get_running_loop().time() + pause_s > end or min(denials.values(), default=0) >= _DENIALS:
+                raise BlobUnavailable(f"blob {digest[:12]} cannot be fetched: {problem}")
             await asyncio.sleep(pause_s)
             pause_s = min(_LONGEST_PAUSE_S, pause_s * 1.5)
 
@@ -100,6 +110,8 @@ class PlainBlobs:
         ) as answer:
             if answer.status == 416:
                 part.unlink(missing_ok=True)
+            if answer.status == 404:
+                raise _NotFound("HTTP 404")
             if answer.status not in (200, 206):
                 raise BlobUnavailable(f"HTTP {answer.status}")
             if answer.status == 200:

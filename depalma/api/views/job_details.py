@@ -23,7 +23,7 @@ from depalma.model.views import Asked
 from depalma.scheduler import foreign_load
 from depalma.state.jobs import Job
 from depalma.state.queries.progress import current_use, job_warnings, time_left_s
-from depalma.state.queries.verdict import Verdict, is_fetching_data, verdict_of
+from depalma.state.queries.verdict import Verdict, is_fetching_data, repeated_returns, verdict_of
 
 #: The names of inputs are only in their archive. A view reads no more of it than this.
 _LISTED_BYTES, _LISTED_FILES = 16 * 1024 * 1024, 20
@@ -39,7 +39,9 @@ async def with_details(api: Api, request: web.Request, job: Job, view: JobView) 
         uses=current_use(state, job),
         warnings=job_warnings(state, job),
         time_left_s=time_left_s(state, job, now()),
-        verdict=(await find_verdict(api, job)).line if job.queued or is_fetching_data(job) else "",
+        verdict=(await find_verdict(api, job)).line
+        if job.queued or is_fetching_data(job) or repeated_returns(job)
+        else "",
         after=dependencies_of(spec),
         dependents=await in_slices(request.app[CACHES].dependents.of(state, job.id)),
     )
@@ -74,7 +76,10 @@ def _names_in(path: Path) -> tuple[str, ...]:
 
 async def find_verdict(api: Api, job: Job) -> Verdict:
     """Returns why a job waits, also for reasons that only the leader knows."""
-    return await in_slices(verdict_of(api.state, job, _withheld_hosts(api, job) if api.leads else {}))
+    if not api.leads:
+        return await in_slices(verdict_of(api.state, job, {}))
+    missing_data = api.services.sessions.review.missing_data.reason(job.id)
+    return await in_slices(verdict_of(api.state, job, _withheld_hosts(api, job), missing_data))
 
 
 def _withheld_hosts(api: Api, job: Job) -> dict[str, str]:

@@ -32,6 +32,7 @@ from depalma.state.queries.never_starts import never_warning
 from depalma.state.queries.obstacles import obstacles
 from depalma.state.queries.placement_reasons import waiting_reason
 from depalma.state.queries.queue_position import jobs_ahead, position_lines, queues_in_turn
+from depalma.state.queries.verdict import repeated_returns
 from depalma.state.queue.eligibility import room_of_gang
 from depalma.state.queue.quotas import holders_of
 from depalma.state.queue.ready_jobs import UserQueues
@@ -114,7 +115,11 @@ async def why(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
     review = api.services.sessions.review
     failing = review.pauses.hosts_of(job.id) | api.services.sessions.environments.failed_hosts(job.request.environment)
     offers = {name: offer for name, offer in offers.items() if name not in failing}
-    if waits:
+    if waits and review.missing_data.reason(job.id):
+        forecast = Forecast(None, "it starts when its data is back")
+    elif waits and repeated_returns(job):
+        forecast = Forecast(None, "it keeps coming back to the queue")
+    elif waits:
         forecast = Forecaster(state, offers, api.services.rates.mean_s, at).start(tried)
         if forecast.at is not None and forecast.at <= at and installing_text(state, job):
             forecast = Forecast(None, "it starts when its environment is installed")

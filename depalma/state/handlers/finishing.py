@@ -26,6 +26,8 @@ from depalma.state.task_states import BLOCKED, CANCELLED, FAILED, LOST, OUTCOMES
 
 #: The longest pause between two attempts.
 MAX_BACKOFF_S = 3600.0
+#: A task whose host is lost so many times in a row, each time so soon after its start, is what brings the hosts down.
+MOST_QUICK_LOSSES, QUICK_LOSS_S = 50, 600.0
 #: Longest reason why the rest of a gang ends.
 _MAX_REASON = 300
 _BACK_WORDS = {"returned": RETURNED, "moved": MOVED, "succeeded": SUCCEEDED}
@@ -104,6 +106,8 @@ def finish_tasks(state: ClusterState, command: FinishTasks) -> Steps[Applied | C
             job = touched[job_id] = state.jobs[job_id]
         host.release(ref, attempt, job.request_of(attempt), at)
         recorded.append(ref)
+        if report.fault is not None and state.feature_level < Capability.FAULTS:
+            report = replace(report, fault=None)  # Older masters do not see the field, and all must decide alike.
         if job.resumption is not None and report.task in job.resumption.requeuing:
             # A program that asks to be queued again often exits at once, before its agent has heard of that.
             reason = job.resumption.requeuing[report.task]
@@ -164,7 +168,8 @@ def _decide(state: ClusterState, job: Job, attempt: Attempt, report: Report) -> 
     code = OUTCOMES.get(outcome, FAILED)
     counts = code in (FAILED, TIMED_OUT)
     ended_with = 128 + report.signal if report.signal else report.exit_code  # as everywhere where a code is shown
-    retry = counts and _may_retry(job, report.task, code, ended_with)
+    is_final = report.fault is not None and report.fault.is_final
+    retry = counts and not is_final and _may_retry(job, report.task, code, ended_with)
     if retry and cancelled:
         code = CANCELLED
     return _Decision(code, retry and not cancelled, counts, WORDS[code])
@@ -193,6 +198,10 @@ def _end_attempt(
     state: ClusterState, job: Job, attempt: Attempt, report: Report, decision: _Decision, at: float, endings: _Endings
 ) -> None:
     """Ends an attempt that has left its host: the task ends with it, or goes back to the queue."""
+    quick_losses = _quick_losses(state, job, attempt, report, decision, at)
+    if decision.again and quick_losses >= MOST_QUICK_LOSSES:
+        why = f"given up, because its host was lost soon after its start {quick_losses} times in a row"
+        report, decision = replace(report, error=f"{why}: {report.error}"), decision._replace(again=False)
     index, again = report.task, decision.again
     if job.resumption is not None:
         job.resumption.requeuing.pop(index, None)
@@ -208,7 +217,21 @@ def _end_attempt(
             _use_retry(state, job, index - job.first, decision.code, at)
     else:
         job.finish_task(index, decision.code, attempt, report, at)
+    if again and decision.word != "returned":
+        job.histories[index - job.first].quick_losses = quick_losses
     endings.note((job.id, index, attempt.number), decision, again=again)
+
+
+def _quick_losses(
+    state: ClusterState, job: Job, attempt: Attempt, report: Report, decision: _Decision, at: float
+) -> int:
+    """Returns the task's `quick_losses` after this attempt. They are not counted if the job sets `lost_retries`."""
+    is_counted = state.feature_level >= Capability.FAULTS and job.spec.lost_retries < 0
+    # The masters have waited for the lease of the attempt before they called it lost.
+    if not is_counted or decision.word != "lost" or at - attempt.assigned_at > QUICK_LOSS_S + 2 * attempt.lease_s:
+        return 0
+    history = job.histories.get(report.task - job.first)
+    return 1 + (history.quick_losses if history else 0)
 
 
 def _use_retry(state: ClusterState, job: Job, position: int, code: int, at: float) -> None:

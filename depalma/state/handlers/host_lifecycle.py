@@ -100,6 +100,9 @@ def host_up(state: ClusterState, command: HostUp) -> Steps[Applied | CommandReje
         )
         host.retire()
         host.incarnation = command.incarnation
+        if state.feature_level >= Capability.FRESH_ENVIRONMENTS:
+            # A reboot may have cost the host some of them. The new agent lists what it has as soon as it is welcomed.
+            host.environments = host.installing = frozenset()
         for attempt in host.attempts.values():
             attempt.incarnation = command.incarnation
     if host.state != "up":

@@ -6,8 +6,9 @@ misses its own arguments, the same happens to these, and so on back to results t
 
 from __future__ import annotations
 
-from depalma.model import Report
-from depalma.model.sources import BLOB_IS_LOST, Source, SourceGroup
+from depalma.model import Report, faults
+from depalma.model.old_wording import fault_in_words
+from depalma.model.sources import Source, SourceGroup
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import Applied, CommandRejected, RecomputeResult
 from depalma.state.completions import FinishedTask
@@ -51,8 +52,9 @@ def task_returned(state: ClusterState, job: Job, report: Report, at: float) -> S
     number = job.sources.group_of(report.task - job.first) if job.sources else None
     if job.sources is None or number is None or job.outcome(report.task) is not None:
         return changed
-    if report.error.startswith(BLOB_IS_LOST):
-        digest = report.error.removeprefix(BLOB_IS_LOST)
+    fault = report.fault or fault_in_words(report)
+    if fault is not None and fault.kind == faults.MISSING_BLOB:
+        digest = fault.blob
         for source in (yield from _lost_sources(state, job.sources.groups[number], digest)):
             source_job = state.jobs[source.job]
             outcome = source_job.outcome(source.task)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
+from itertools import chain, islice, takewhile
 from typing import NamedTuple
 
 from depalma.model.amounts import counted
@@ -23,6 +24,10 @@ from depalma.state.steps import Steps
 _MOST_IN_THE_WAY = 10
 #: Jobs that the line names.
 _NAMED = 3
+#: So many waiting tasks of a job are searched for one that keeps coming back.
+_SEARCHED = 20
+#: A task keeps coming back after so many returns in a row, or after fewer that faults have caused.
+_MANY_RETURNS, _MANY_SETBACKS = 5, 2
 _ENDINGS = {"succeeded": "has succeeded", "failed": "has failed", "timed_out": "has timed out", "lost": "was lost"}
 _HOST_STATES = {"owner": "in use by its owner", "kicked": "set aside"}
 
@@ -34,8 +39,11 @@ class Verdict(NamedTuple):
     in_the_way: tuple[int, ...] = ()  #: running jobs, those with the most tasks first
 
 
-def verdict_of(state: ClusterState, job: Job, withheld: Mapping[str, str]) -> Steps[Verdict]:
-    """Returns the verdict. `withheld` says why the leader does not use hosts on which the state sees room."""
+def verdict_of(state: ClusterState, job: Job, withheld: Mapping[str, str], missing_data: str = "") -> Steps[Verdict]:
+    """Returns the verdict, with two things that only the leader knows.
+
+    `withheld` says why it does not use hosts on which the state sees room, and `missing_data` what tasks wait for.
+    """
     if job.is_final or job.cancelled:
         return Verdict(_ending(job))
     never = never_warning(state, job)
@@ -46,6 +54,10 @@ def verdict_of(state: ClusterState, job: Job, withheld: Mapping[str, str]) -> St
         return Verdict(f"Job {job.id} is {reason}.")
     if job.waits:
         return Verdict(f"Job {job.id} {reason}.")
+    if missing_data:
+        return Verdict(f"Job {job.id} {missing_data}.")
+    if returns := repeated_returns(job):
+        return Verdict(returns, (yield from _by_hosts(state, job, withheld)).in_the_way)
     if is_fetching_data(job):
         host, names = next(iter(job.running.values())).host, ", ".join(data.name for data in job.spec.data)
         return Verdict(f"Job {job.id} starts as soon as {host} has its data ({names}).")
@@ -55,6 +67,24 @@ def verdict_of(state: ClusterState, job: Job, withheld: Mapping[str, str]) -> St
         line = f"Job {job.id} {reason}." if reason.startswith("waits") else f"Job {job.id} waits: {reason}."
         return Verdict(line, (yield from _under_same_limits(state, job)))
     return (yield from _by_hosts(state, job, withheld))
+
+
+def repeated_returns(job: Job) -> str:
+    """Returns a sentence about a task that keeps coming back to the queue and has not started since; else nothing."""
+    on_hosts = islice(reversed(job.running.items()), _SEARCHED)
+    unstarted = (index - job.first for index, attempt in on_hosts if attempt.started_at is None)
+    for position in chain(islice(job.queued_positions(), _SEARCHED), unstarted):
+        history = job.histories.get(position)
+        if history is None:
+            continue
+        returns = list(takewhile(lambda past: past.state in ("returned", "lost"), reversed(history.attempts)))
+        if len(returns) >= _MANY_RETURNS or history.setbacks.count >= _MANY_SETBACKS:
+            last = history.attempts[-1]
+            cause = last.reason.strip().rpartition("\n")[2]
+            # api/redaction.py knows this form, and hides the cause from those who may not read the job.
+            ending = f"attempt {last.number} on {last.host}: {last.state}: {cause}"
+            return f"Task {job.id}.{job.first + position} keeps coming back to the queue; the last was {ending}"
+    return ""
 
 
 def is_fetching_data(job: Job) -> bool:

@@ -41,6 +41,12 @@ def members(job: Job, number: int) -> range:
     return range(number * size, (number + 1) * size)
 
 
+def positions_with(job: Job, index: int) -> range:
+    """Returns the positions of the tasks that start together with a task: its gang, or else the task alone."""
+    position = index - job.first
+    return members(job, gang_of(job, index)) if job.request.gang else range(position, position + 1)
+
+
 def checkpoint_owner(job: Job, index: int) -> int:
     """Returns the task from whose checkpoint a task resumes: in a job over several hosts, rank 0 saves for all."""
     return index - (index - job.first) % job.spec.hosts if job.spec.hosts else index

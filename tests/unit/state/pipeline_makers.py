@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from depalma.model import JobSpec, Payload, Report
-from depalma.model.sources import BLOB_IS_LOST, SAME_SUBMISSION, Source, SourceGroup
+from depalma.model.old_wording import BLOB_IS_LOST
+from depalma.model.sources import SAME_SUBMISSION, Source, SourceGroup
 from depalma.state import commands as c
 
 CALL: dict[str, Any] = {"kind": "function", "function": "module:function", "argv": ()}

@@ -10,7 +10,8 @@ from msgspec.structs import replace
 
 from depalma import items
 from depalma.model import JobSpec, Payload
-from depalma.model.sources import BLOB_IS_LOST, SAME_SUBMISSION, Source, SourceGroup
+from depalma.model.old_wording import BLOB_IS_LOST
+from depalma.model.sources import SAME_SUBMISSION, Source, SourceGroup
 from depalma.state import commands as c
 from depalma.state.handlers.lost_results import MOST_LOSSES
 from depalma.state.jobs import Job

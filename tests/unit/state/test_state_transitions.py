@@ -11,7 +11,8 @@ import pytest
 import depalma.state
 from depalma import items
 from depalma.model import Dependency, HostFacts, JobSpec, Payload, Report, TaskState
-from depalma.model.sources import BLOB_IS_LOST, Source, SourceGroup
+from depalma.model.old_wording import BLOB_IS_LOST
+from depalma.model.sources import Source, SourceGroup
 from depalma.state import commands as c
 from depalma.state.task_states import TRANSITIONS, transitions_markdown
 from tests.unit.state.pipeline_makers import CALL, large

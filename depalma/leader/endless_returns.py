@@ -1,0 +1,53 @@
+"""Fails a task that keeps coming back to the queue by faults which use no retry. [pure]"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from msgspec.structs import replace
+
+from depalma.model import Report, faults
+from depalma.model.faults import Fault
+from depalma.state.attempt_history import Setbacks
+from depalma.state.hosts import Host
+from depalma.state.jobs import Job
+from depalma.state.queue.eligibility import suits
+from depalma.state.task_states import SUCCEEDED
+
+#: With the growing pauses between them, so many attempts take some minutes, which outlasts elections and restarts.
+MOST_SETBACKS = 20
+#: A host that has not been tried may be busy or down for days. The task waits for that host no longer than this.
+LONGEST_S = 7 * 86_400.0
+
+
+class EndlessReturns:
+    """The faults for which one leader has given up tasks."""
+
+    def __init__(self) -> None:
+        #: by job: the fault of the last such task, and how many tasks of the job had succeeded by then
+        self.by_job: dict[int, tuple[Fault | None, int]] = {}
+
+    def failure(self, job: Job, report: Report, setbacks: Setbacks, hosts: Iterable[Host], at: float) -> Report | None:
+        """Returns the report of a task's latest setback as its failure, if there is no point in another attempt."""
+        evidence = report.fault, job.tally[SUCCEEDED]
+        if _is_hopeless(job, report, setbacks, hosts, at):
+            self.by_job[job.id] = evidence
+            why = f"it came back to the queue {setbacks.count} times in a row"
+        elif self.by_job.get(job.id) == evidence:  # Otherwise each task of a large array would take minutes to fail.
+            why = "another task of its job kept coming back to the queue for the same cause"
+        else:
+            return None
+        error = f"given up, because {why}: " + report.error.rstrip().rpartition("\n")[2]
+        fault = replace(report.fault or Fault(), is_final=True)
+        code = "bad_inputs" if fault.kind in (faults.UNPREPARED, faults.NO_ROOM) else report.error_code
+        return replace(report, outcome="failed", error=error, error_code=code, result=None, fault=fault)
+
+
+def _is_hopeless(job: Job, report: Report, setbacks: Setbacks, hosts: Iterable[Host], at: float) -> bool:
+    if setbacks.count < MOST_SETBACKS:
+        return False
+    if at - setbacks.since >= LONGEST_S:
+        return True
+    if report.fault is not None and report.fault.kind == faults.NO_ROOM:
+        return False  # A host may have room once its tasks have ended, which no_room.py waits for.
+    return all(host.name in setbacks.hosts for host in hosts if host.facts and suits(job.request, host))

@@ -1,0 +1,107 @@
+"""Decides what becomes of a task whose data its host could not get.
+
+If a host that is away may have the data, the task waits for that host without further attempts. If every host has
+answered and none has the data, the task fails. A new leader finds out the same by one more attempt.
+"""
+
+from __future__ import annotations
+
+from math import inf
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from depalma.blobs.errors import Unreachable
+from depalma.leader.context import LeaderContext
+from depalma.model import Report, faults
+from depalma.model.digests import is_chunked, is_digest
+from depalma.model.faults import Fault
+from depalma.model.lost_data import where_it_may_be
+from depalma.scheduler.pauses import ALL_TASKS, Pauses
+from depalma.state.jobs import Job
+from depalma.state.queries.data_names import DataName, data_name
+from depalma.state.queue.gangs import positions_with
+
+
+class _Wait(NamedTuple):
+    """The tasks of one job that wait for one blob."""
+
+    name: DataName
+    positions: set[int]
+
+
+class MissingData:
+    """The blobs for which tasks wait under one leader."""
+
+    def __init__(self, context: LeaderContext, pauses: Pauses) -> None:
+        self._context = context
+        self._pauses = pauses
+        self._waits: dict[tuple[int, str], _Wait] = {}  #: by job and digest
+
+    async def reviewed(self, job: Job, report: Report) -> Report:
+        """Returns the report as it is to be recorded. Its fault is MISSING_BLOB only if the blob is really missing."""
+        fault = report.fault
+        if fault is None or fault.kind not in (faults.MISSING_BLOB, faults.UNPREPARED) or not is_digest(fault.blob):
+            return report
+        digest = fault.blob
+        name = await self._name(job, report.task, digest)
+        if not name.is_durable:
+            # The state has a lost result computed again. While its host is only silent, the lease limits the attempts.
+            is_host_silent = fault.kind == faults.UNPREPARED and self._context.blobs.hosts.awaited(digest)
+            return replace(report, fault=None) if is_host_silent else report
+        if await self._may_be_available(digest):
+            return replace(report, fault=replace(fault, kind=faults.UNPREPARED))
+        if self._absent_hosts(digest):
+            self._wait(job, report.task, digest, name)
+            error = f"no master and no connected host has {name.words}"
+            return replace(report, error=error, fault=Fault(faults.MISSING_BLOB, digest))
+        error = f"the cluster has lost {name.words}; {name.remedy}, or restore a snapshot that was saved with --blobs"
+        fault = Fault(faults.MISSING_BLOB, digest, is_final=True)
+        return replace(report, outcome="failed", error=error, error_code="bad_inputs", fault=fault)
+
+    def reason(self, job: int) -> str:
+        """Returns what tasks of a job wait for, as the rest of a sentence about the job; empty if none waits."""
+        for (waiting_job, digest), wait in self._waits.items():
+            if waiting_job == job:
+                whereabouts = where_it_may_be(self._absent_hosts(digest))
+                return f"waits for {wait.name.words}, which no connected machine has; {whereabouts}"
+        return ""
+
+    def end_waits(self) -> None:
+        """Lets the tasks go whose blob is back, and those whose blob is now known to be lost."""
+        context = self._context
+        for (job, digest), wait in list(self._waits.items()):
+            has_ended = job not in context.state.jobs or context.state.jobs[job].is_final
+            is_back = context.blobs.has(digest) or context.blobs.hosts.holders(digest)
+            if has_ended or is_back or not self._absent_hosts(digest):
+                del self._waits[job, digest]
+                for position in wait.positions:
+                    self._pauses.pause_task(job, position, until_s=-inf)
+
+    async def _name(self, job: Job, index: int, digest: str) -> DataName:
+        context = self._context
+        name = await context.compute(data_name(context.state, job, index, digest))
+        if name is not None:
+            return name
+        if job.sources is not None:
+            await context.blobs.referenced.refresh()
+            if digest not in context.blobs.referenced.of_job(job.id):
+                return DataName("a result that is being computed again", is_durable=False)
+        return DataName("the code or data that the task was sent with")
+
+    async def _may_be_available(self, digest: str) -> bool:
+        blobs = self._context.blobs
+        try:
+            return not await blobs.on_no_master({digest}) or bool(blobs.hosts.holders(digest))
+        except Unreachable:
+            return True
+
+    def _absent_hosts(self, digest: str) -> list[str]:
+        """Returns the hosts that may have a blob and are not connected. Hosts pass on only chunked blobs."""
+        return self._context.blobs.hosts.absent(digest) if is_chunked(digest) else []
+
+    def _wait(self, job: Job, index: int, digest: str, name: DataName) -> None:
+        positions = (ALL_TASKS,) if name.is_shared else positions_with(job, index)
+        self._waits.setdefault((job.id, digest), _Wait(name, set())).positions.update(positions)
+        for position in positions:
+            self._pauses.pause_task(job.id, position, until_s=inf)

@@ -1,0 +1,15 @@
+"""Says what can be done about a blob that no connected machine has. [pure]"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+_NAMED_HOSTS = 5
+
+
+def where_it_may_be(absent_hosts: Sequence[str]) -> str:
+    """Returns the advice, given the hosts that may have the blob and are not connected."""
+    if not absent_hosts:
+        return "the data is lost: send or compute it again, or restore a snapshot that was saved with --blobs"
+    names = ", ".join(absent_hosts[:_NAMED_HOSTS]) + (", …" if len(absent_hosts) > _NAMED_HOSTS else "")
+    return f"the data may be on a host that is not connected ({names}); if one is gone for good, use `host remove`"
