@@ -28,6 +28,7 @@ from depalma.model.blob_protocol import (
     Reply,
 )
 from depalma.model.features import Capability
+from depalma.model.lost_data import where_it_may_be
 from depalma.model.manifests import Manifest
 from depalma.state.cluster_state import ClusterState
 
@@ -238,7 +239,8 @@ class HostLinks:
         awaited = self.awaited(digest)
         if awaited:
             raise Unreachable(f"blob {digest[:12]} may be on host {awaited[0]}, which is not connected")
-        raise UnknownBlob(digest, f"no master and no live host has blob {digest}")
+        advice = where_it_may_be(self.absent(digest))
+        raise UnknownBlob(digest, f"no master and no live host has blob {digest}; {advice}")
 
     # ------------------------------------------------------------ for clients
 

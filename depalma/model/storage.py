@@ -21,7 +21,7 @@ class HostedBlob(Struct, frozen=True, kw_only=True):
     missing_copies: int  #: copies on hosts that are being drained do not count
     jobs: tuple[int, ...] = ()  #: the first jobs that it belongs to
     data_sets: tuple[str, ...] = ()
-    problem: str = ""  #: why the last try to make a copy has failed
+    problem: str = ""  #: why the last try to make a copy has failed, or what to do if no host has the blob
 
 
 class HostStorage(Struct, frozen=True, kw_only=True):

@@ -52,6 +52,7 @@ def test_from_the_loss_of_one_master_to_the_loss_of_all(needs: Callable[..., Non
     for directory in (nas := tmp_path / "nas", environments := tmp_path / "environments"):
         directory.mkdir()
     settings = {"backup_dir": str(nas), "backup_every_s": 30, "lease_s": 15, "election_s": [1, 2]}
+    settings |= {"max_blob_bytes": 2**21, "copies": 1}
     with lab("a b c d e", tmp_path, environments) as made:
         made.write({"m1": "a", "m2": "b", "m3": "c"}, {"h1": "e"}, **settings)
         made.ctl("init")
@@ -60,6 +61,9 @@ def test_from_the_loss_of_one_master_to_the_loss_of_all(needs: Callable[..., Non
         with made.client() as client:
             ended = client.submit(bytes, data)
             assert ended.result(120) == data
+            large = os.urandom(3 * 2**20)  # It is too much for the masters, so only the host has it, and no backup.
+            on_host = client.submit(bytes, large)
+            assert on_host.result(120) == large
             # It fails if it ever runs twice at once.
             script = f"echo >> {tmp_path}/starts; until test -e {go}; do sleep 1; done"
             running = client.command(["flock", "-n", str(tmp_path / "lock"), "sh", "-c", script], survive_s=0).id
@@ -94,6 +98,7 @@ def test_from_the_loss_of_one_master_to_the_loss_of_all(needs: Callable[..., Non
         go.touch()
         with made.client() as client:
             assert client.job(running).wait(120).exit_code == 0
+            assert list(client.job(on_host.job_id).results(120)) == [large]
             assert list(client.job(ended.job_id).results(120)) == [data]
         assert {"m4"} <= {row["master"] for row in json.loads(made.use("snapshot", "ls", str(nas), "-o", "json"))}
         assert "Checksums" in made.use("snapshot", "inspect", str(copy.root))

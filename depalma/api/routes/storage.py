@@ -9,6 +9,7 @@ from aiohttp import web
 from depalma.api.context import Api
 from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.model.blob_protocol import FileSizes
+from depalma.model.lost_data import where_it_may_be
 from depalma.model.storage import HostedBlob, HostStorage, StorageView, UserStorage
 
 _MOST_LISTED = 100
@@ -94,6 +95,7 @@ async def hosted_blobs_of(api: Api, job: int) -> tuple[HostedBlob, ...]:
 def _hosted(api: Api, digest: str) -> HostedBlob:
     blobs = api.services.blobs
     holders = blobs.copies.durable_holders(digest)
+    is_held = bool(blobs.hosts.holders(digest))
     return HostedBlob(
         id=digest[:12],
         size_bytes=holders[0].blobs[digest].size_bytes if holders else None,
@@ -101,7 +103,7 @@ def _hosted(api: Api, digest: str) -> HostedBlob:
         missing_copies=max(0, blobs.copies.wanted - blobs.copies.count(digest)),
         jobs=tuple(job.id for job in blobs.referenced.jobs(digest)[:_MOST_JOBS]),
         data_sets=tuple(name for name, each in api.state.data_sets.items() if each.tree.digest == digest),
-        problem=blobs.copies.problems.get(digest, ""),
+        problem=blobs.copies.problems.get(digest, "") if is_held else where_it_may_be(blobs.hosts.absent(digest)),
     )
 
 

@@ -79,6 +79,7 @@ def _too_few_copies(blob: dict[str, Any], wanted: int) -> Finding:
     owners = [f"data set {name}" for name in blob["data_sets"]] + [f"job {job}" for job in blob["jobs"]]
     what = f"blob {blob['id']} of {listed(owners, limit=3) or 'the code log or a schedule'}"
     if not blob["hosts"]:
-        return Finding("fail", "copies", f"{what} is on no connected host; start the hosts that are down")
+        advice = blob["problem"] or "see whether all hosts are up"
+        return Finding("fail", "copies", f"{what} is on no connected host; {advice}")
     copies = f"{wanted - blob['missing_copies']} of {wanted} copies (on {listed(blob['hosts'])})"
     return Finding("warn", "copies", f"{what} has {copies}: {blob['problem'] or 'another is being made'}")

@@ -67,7 +67,7 @@ function Backups({ masters }) {
 }
 
 function shortage({ hosts, problem }) {
-  if (!hosts.length) return "No connected host has it. Start the hosts that are down.";
+  if (!hosts.length) return `No connected host has it; ${problem || "see whether all hosts are up"}.`;
   return capital(problem || "another copy is being made");
 }
 
