@@ -54,7 +54,8 @@ class Lab:
 
     def can_be_node(self, host: View) -> bool:
         """Returns whether a host can take part in a job with several nodes, now or when it is back."""
-        return min(self.feature_level, level_of_release(host["version"])) >= Capability.SEVERAL_HOSTS
+        needed = Capability.SEVERAL_HOSTS
+        return level_of_release(host["version"]) >= needed and self.feature_level >= needed
 
     @cached_property
     def feature_level(self) -> int:
