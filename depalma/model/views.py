@@ -5,7 +5,7 @@ Their field names are a promise (docs/api.md). Times are seconds since the epoch
 
 from __future__ import annotations
 
-from typing import Literal
+from typing import Any, Literal
 
 from msgspec import Struct, field
 
@@ -44,6 +44,15 @@ class TaskFailure(Struct, frozen=True, kw_only=True):
     stderr_file: str = ""  #: where the job sends stderr instead
 
 
+class AskedOption(Struct, frozen=True):
+    """An option of a job, with what a program needs to show it without knowing it."""
+
+    field: str  #: of the job's specification
+    label: str
+    kind: str  #: such as `duration`, `size`, `moment` or `switch`
+    value: Any
+
+
 class Asked(Struct, frozen=True, kw_only=True):
     """What a job asks for. The fields mean what they do in its specification."""
 
@@ -77,6 +86,7 @@ class Asked(Struct, frozen=True, kw_only=True):
     data: tuple[DataVersion, ...] = ()
     outputs: tuple[str, ...] = ()
     project: Project | None = None
+    options: tuple[AskedOption, ...] = ()  #: the further ones that are not at their defaults
 
 
 class JobView(Struct, frozen=True, kw_only=True):

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import gzip
 import hashlib
+import json
 import re
+from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
@@ -13,9 +15,13 @@ from aiohttp import web
 from depalma.api.context import Api
 from depalma.api.problems import Problem, shown
 from depalma.api.route import Mode, Permission, Route
+from depalma.model.jobs import OPTIONS
+from depalma.model.options import GROUPS
 from depalma.web.origins import master_origins
 
 STATIC = Path(__file__).with_name("static")
+#: The one module that is no file.
+OPTION_TABLE = STATIC / "option-table.js"
 _NAME = re.compile(r"(?:\w[\w.-]*/)*\w[\w.-]*", re.ASCII)
 _MAX_DEPTH = 20
 _TYPES = {
@@ -72,6 +78,8 @@ async def page(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 def _read(path: Path) -> _File | None:
+    if path == OPTION_TABLE:
+        return _option_table()
     try:
         changed_ns = path.stat().st_mtime_ns
         if path not in _files or _files[path].changed_ns != changed_ns:
@@ -79,6 +87,17 @@ def _read(path: Path) -> _File | None:
     except OSError:
         return None
     return _files[path]
+
+
+@cache
+def _option_table() -> _File:
+    """Returns the options of a job that forms offer, in the order of the help."""
+    rows = [
+        {"name": max(one.flags, key=len)[2:], "key": one.field, "kind": one.kind, "label": one.label,
+         "placeholder": one.form, "unset": one.default, "changeable": one.changeable}
+        for group in GROUPS for one in OPTIONS.values() if one.group == group and one.form is not None
+    ]  # fmt: skip
+    return _packed(0, f"export default {json.dumps(rows)};\n".encode())
 
 
 def _packed(changed_ns: int, data: bytes) -> _File:

@@ -18,8 +18,8 @@ from depalma.api.views.caches import CACHES, dependencies_of
 from depalma.event_loop import in_slices
 from depalma.files import task_files
 from depalma.model import JobSpec, JobView, Payload
-from depalma.model.jobs import shown_argv
-from depalma.model.views import Asked
+from depalma.model.jobs import OPTIONS, shown_argv
+from depalma.model.views import Asked, AskedOption
 from depalma.scheduler import foreign_load
 from depalma.state.jobs import Job
 from depalma.state.queries.progress import current_use, job_warnings, time_left_s
@@ -27,6 +27,9 @@ from depalma.state.queries.verdict import Verdict, is_fetching_data, repeated_re
 
 #: The names of inputs are only in their archive. A view reads no more of it than this.
 _LISTED_BYTES, _LISTED_FILES = 16 * 1024 * 1024, 20
+#: `show` and the web UI have rows of their own for these fields. They list every other option by its label.
+_WITH_OWN_ROWS = {*Asked.__struct_fields__, *JobView.__struct_fields__} - {"survive_s", "checkpoint"}
+_LISTED_OPTIONS = [option for option in OPTIONS.values() if option.label and option.field not in _WITH_OWN_ROWS]
 
 
 async def with_details(api: Api, request: web.Request, job: Job, view: JobView) -> JobView:
@@ -50,6 +53,10 @@ async def with_details(api: Api, request: web.Request, job: Job, view: JobView) 
 def _asked(spec: JobSpec, inputs: tuple[str, ...]) -> Asked:
     fields = {name: getattr(spec, name) for name in Asked.__struct_fields__ if name in JobSpec.__struct_fields__}
     fields |= {"resources": spec.resources or {}, "inputs": inputs}
+    used = (option for option in _LISTED_OPTIONS if option.is_used_by(spec))
+    fields["options"] = tuple(
+        AskedOption(one.field, one.label, str(one.kind), getattr(spec, one.field)) for one in used
+    )
     return Asked(**fields, inputs_bytes=spec.inputs.size_bytes if spec.inputs else 0)
 
 

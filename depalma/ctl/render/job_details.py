@@ -3,16 +3,24 @@
 from __future__ import annotations
 
 import shlex
+from collections.abc import Callable
+from typing import Any
 
 from depalma.ctl.render import gpus
 from depalma.ctl.render.eta import progress_bar
 from depalma.ctl.render.output import Row
-from depalma.ctl.render.text_format import count, duration, listed, size
+from depalma.ctl.render.text_format import count, duration, listed, moment, size
 from depalma.model.ports import NOTEBOOK_PORT, NOTEBOOK_TAG
 
 #: Headings and texts. A line without a text is not printed.
 Lines = list[tuple[str, object]]
 _ESCAPES = {"\\": "\\\\", "'": "\\'", "\n": "\\n", "\t": "\\t"}
+#: How the value of an option is shown, by its kind.
+_TEXT_OF: dict[str, Callable[[Any], str]] = {
+    "duration": duration, "size": size, "moment": moment, "texts": listed, "wholes": listed,
+    "switch": lambda is_on: "yes" if is_on else "no",
+    "counts": lambda counts: listed(f"{name}={number}" for name, number in counts.items()),
+}  # fmt: skip
 
 
 def command_to_paste(job: Row) -> str:
@@ -69,6 +77,7 @@ def asked_lines(job: Row) -> Lines:
         ("At once", f"at most {count(asked['max_running'], 'task')}" if asked.get("max_running") else None),
         ("Gang", _gang(asked.get("gang", 0), asked.get("hosts", 0))),
         ("Retries", asked.get("retries") or None),
+        *((one["label"], _TEXT_OF.get(one["kind"], str)(one["value"])) for one in asked.get("options", ())),
         *(("Port", _port(job, name)) for name in asked.get("ports", ())),
         ("Inputs", inputs),
         ("Data", listed(f"{data['name']} (version {data['version']})" for data in asked.get("data", ()))),

@@ -136,6 +136,13 @@ function projectFacts({ name, git_commit: commit, git_dirty: dirty, source, envi
   };
 }
 
+/** How the value of an option is shown, by its kind. */
+const SHOWN = {
+  duration, size, moment: when, texts: tags, wholes: tags,
+  switch: (isOn) => (isOn ? "Yes" : "No"),
+  counts: (counts) => tags(resourceWords(counts)),
+};
+
 export function Asked({ job: { id, asked, priority, tasks, finished_at } }) {
   if (!asked) return null;
   const ceiling = asked.memory_max_bytes ? `, and up to ${size(asked.memory_max_bytes)} if needed` : "";
@@ -165,5 +172,6 @@ export function Asked({ job: { id, asked, priority, tasks, finished_at } }) {
     Inputs: asked.inputs_bytes && html`${tags(asked.inputs)}${size(asked.inputs_bytes)} packed`,
     "Result files": tags(asked.outputs),
   };
+  for (const { label, kind, value } of asked.options ?? []) facts[label] = (SHOWN[kind] ?? String)(value);
   return html`<${Card} title=${tasks.total > 1 ? "Each task asks for" : "Asked for"}><${Facts} facts=${facts} /><//>`;
 }

@@ -2,48 +2,23 @@
 
 import { exactDuration, exactSize, parseDuration, parseList, parseNumber, parseSize } from "../core/format.js";
 import { flags } from "../core/text.js";
+import TABLE from "../option-table.js"; // The master makes this module from its table of options.
 
-const text = { parse: String, show: String, unset: "" };
-const amount = { parse: parseNumber, show: String, unset: 0 };
-const list = { parse: parseList, show: (words) => words.join(", "), unset: [] };
-
-/** By the name of the option. `key` is its field in the API, and `unset` what an empty text means. */
-export const OPTIONS = {
-  cpus: { ...amount, label: "CPUs", key: "cpus", unset: 1, placeholder: "1" },
-  memory: { label: "Memory", key: "memory_bytes", parse: parseSize, show: exactSize, unset: 0, placeholder: "No limit" },
-  gpus: { ...amount, label: "GPUs", key: "gpus", placeholder: "0" },
-  "gpu-memory": {
-    label: "GPU memory",
-    key: "gpu_memory_bytes",
-    parse: parseSize,
-    show: exactSize,
-    unset: 0,
-    placeholder: "Any",
-  },
-  "gpu-model": { ...text, label: "GPU model", key: "gpu_model", placeholder: "Any" },
-  timeout: {
-    label: "Time limit",
-    key: "timeout_s",
-    parse: parseDuration,
-    show: exactDuration,
-    unset: 0,
-    placeholder: "No limit",
-  },
-  group: { ...text, label: "Group", key: "group", placeholder: "Any" },
-  label: { ...list, label: "Host labels", key: "labels", placeholder: "Any" },
-  priority: { ...amount, label: "Priority", key: "priority", placeholder: "0" },
-  retries: { ...amount, label: "Retries", key: "retries", placeholder: "0" },
-  name: { ...text, label: "Name", key: "name" },
-  tag: { ...list, label: "Tags", key: "tags" },
-  user: { ...text, label: "User", key: "user" },
-  output: { ...list, label: "Result files", key: "outputs", placeholder: "Such as *.png" },
-  cwd: { ...text, label: "Directory", key: "cwd", placeholder: "A new one" },
+const amount = { parse: parseNumber, show: String };
+const KINDS = {
+  text: { parse: String, show: String },
+  texts: { parse: parseList, show: (words) => words.join(", ") },
+  whole: amount,
+  number: amount,
+  size: { parse: parseSize, show: exactSize },
+  duration: { parse: parseDuration, show: exactDuration },
 };
 
+/** By the name of the option. `key` is its field in the API, and `unset` what an empty text means. */
+export const OPTIONS = Object.fromEntries(TABLE.map((option) => [option.name, { ...option, ...KINDS[option.kind] }]));
+
 /** The options that `set` and `retry` change. */
-export const REQUESTS = [
-  "cpus", "memory", "gpus", "gpu-memory", "gpu-model", "timeout", "group", "label", "priority", "retries",
-];
+export const REQUESTS = Object.keys(OPTIONS).filter((name) => OPTIONS[name].changeable);
 
 /** Returns the text of an option for these fields of a job. */
 export function textOf(name, fields) {

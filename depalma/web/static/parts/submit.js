@@ -7,7 +7,7 @@ import { href, navigate } from "../core/router.js";
 import { hasDirectives, isScript, programOf } from "../core/script-job.js";
 import { ctl, flags } from "../core/text.js";
 import { Field } from "./actions.js";
-import { optionsForm, optionWords, parseOptions, REQUESTS } from "./job-options.js";
+import { OPTIONS, optionsForm, optionWords, parseOptions, REQUESTS } from "./job-options.js";
 import { Notice, Problem } from "./layout.js";
 
 const MAX_SCRIPT_BYTES = 1024 * 1024;
@@ -74,7 +74,8 @@ function opened({ id, warning }) {
 
 export function submitJob(me) {
   // Only the shared token has no name of its own.
-  const { fields, edited } = optionsForm([...REQUESTS, "name", "output", "cwd", ...(me.name ? [] : ["user"])]);
+  const others = Object.keys(OPTIONS).filter((name) => ![...REQUESTS, "tag", me.name && "user"].includes(name));
+  const { fields, edited } = optionsForm([...REQUESTS, ...others]);
   return {
     title: "Submit a job",
     verb: "Submit",
