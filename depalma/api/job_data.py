@@ -66,6 +66,8 @@ def _check_has_outputs(api: Api, job_id: int, graph: Sequence[JobSpec]) -> None:
     """Says at once, and not after the wait, that a job keeps no files. Unknown and foreign jobs are refused later."""
     job = api.state.jobs.get(job_id)
     if job is not None and api.caller.may_read(job):
+        if job.removed:
+            raise Problem("job_removed", f"inputs: the files of job {job_id} were removed")
         source, name = job.spec, str(job_id)
     elif -len(graph) <= job_id < 0:
         source = graph[-1 - job_id]

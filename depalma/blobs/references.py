@@ -14,7 +14,7 @@ from depalma.model import JobSpec
 from depalma.model.digests import is_chunked
 from depalma.state.cluster_state import ClusterState
 from depalma.state.jobs import Job
-from depalma.state.snapshot.new_cluster import blobs_of_code, blobs_of_job, blobs_of_spec
+from depalma.state.snapshot.new_cluster import blobs_of_code, blobs_of_job, blobs_of_spec, printed_blobs_of_job
 
 if TYPE_CHECKING:
     from depalma.blobs.service import BlobService
@@ -45,6 +45,7 @@ class ReferencedBlobs:
         self._printed: dict[int, set[str]] = {}  #: by job, the ends of what its tasks have printed
         #: Blobs that get no grace period once nothing refers to them: checkpoints, data sets, those of removed jobs.
         self.short_lived: set[str] = set()
+        self._removed: set[int] = set()
         self._scanning = asyncio.Lock()
         self._unread: dict[int, set[str]] = {}  #: by job, blobs that may name attachments and are not here yet
         #: The jobs that the state has dropped since the last scan, which may not have seen their results.
@@ -101,6 +102,19 @@ class ReferencedBlobs:
             return set()
         candidates = set(self.short_lived)
         return candidates - await self.scan()
+
+    def removed_jobs(self) -> set[int]:
+        """Returns the jobs of the state that `rm` has removed, as of the last `refresh`."""
+        self._removed = set(filter(self._state().jobs.__contains__, self._removed))
+        return set(self._removed)
+
+    async def split_by_sharing(self, jobs: set[int]) -> tuple[set[str], set[str]]:
+        """Returns the blobs that removing these jobs would free, and those that something else refers to as well."""
+        await self.scan()
+        theirs = {digest for job in jobs for digest in self.of_job(job) if digest not in self._printed.get(job, ())}
+        shared = theirs & await self._outside_jobs()
+        shared.update(*(theirs & digests for job, digests in self._by_job.items() if job not in jobs))
+        return theirs - shared, shared
 
     def charged_by_job(self) -> Iterator[tuple[Job, set[str]]]:
         """Yields each job with those of its blobs that count towards quotas. The state may change between two jobs."""
@@ -184,6 +198,9 @@ class ReferencedBlobs:
         return unread
 
     async def _scan_job(self, job: Job) -> None:
+        if job.removed:
+            self._removed.add(job.id)
+            self.short_lived.update(filter(is_chunked, self.of_job(job.id)))
         found = await _collected(blobs_of_job(job))
         if found and not job.spec.durable:
             self._transient[job.id] = await _collected(transient_results(job))
@@ -192,6 +209,8 @@ class ReferencedBlobs:
         if found:
             self.note_owner(found.difference(self.of_job(job.id)), owner_of(job))
             self._by_job[job.id] = found
+            if printed := await _collected(printed_blobs_of_job(job)):
+                self._printed[job.id] = printed
             if job.resumption is not None:
                 self.short_lived.update(filter(is_chunked, job.resumption.blobs()))
         else:

@@ -107,6 +107,7 @@ class BlobUpkeep:
         on_hosts = filter(copies.durable_holders, referenced.intersection(self._blobs.hosts.digests()))
         copies.repair(on_no_master.union(on_hosts))
         await copies.collect(referenced, grace_s, self.referenced.scan_all)
+        await copies.remove_left_files(self.referenced.removed_jobs())  # A host may have been down during `rm`.
 
     async def _fetch(self, missing: set[str]) -> int:
         queue = sorted(missing)

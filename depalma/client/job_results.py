@@ -39,7 +39,7 @@ class JobResults:
         """Takes the final state of the job."""
         with self._changed:
             if state == "unknown":
-                self.error = DepalmaError(f"there is no job {self.job} (any more)")
+                self.error = DepalmaError(f"there is no job {self.job} (any more), or its results were removed")
             self.state = state
         self._tell()
 

@@ -35,6 +35,7 @@ COMMANDS = {
         "release": Entry("commands.job_control:release", "Let held jobs start"),
         "suspend": Entry("commands.job_control:suspend", "Pause running jobs"),
         "resume": Entry("commands.job_control:resume", "Continue suspended jobs"),
+        "rm": Entry("commands.rm:rm", "Free the files, results and checkpoints of ended jobs"),
         "add": Entry("commands.open_jobs:add", "Add tasks to an open job"),
         "close": Entry("commands.open_jobs:close", "Say that an open job gets no more tasks"),
         "cron": Entry("commands.cron:cron", "Submit jobs on a schedule"),

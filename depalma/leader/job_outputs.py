@@ -22,6 +22,8 @@ def job_outputs_for(state: ClusterState, spec: JobSpec) -> tuple[JobOutput, ...]
         source = state.jobs.get(dependency.job)
         if source is None:  # only if a finished job is retried much later
             return (JobOutput(dependency.job, problem="that job is no longer kept"),)
+        if source.removed:
+            return (JobOutput(source.id, problem="they were removed"),)
         tasks += source.total
         if tasks > MAX_SOURCE_TASKS:
             return (JobOutput(source.id, problem=f"a job can take the files of at most {MAX_SOURCE_TASKS:,} tasks"),)

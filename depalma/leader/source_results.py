@@ -25,7 +25,7 @@ def with_results(state: ClusterState, assignment: Assignment, sources: Iterable[
     for batch in batches(sources):
         for source in batch:
             outcome = outcome_of(state, source)
-            if outcome is None or outcome.state != "succeeded":
+            if outcome is None or outcome.state != "succeeded" or state.jobs[source.job].removed:
                 return None
             if outcome.result is not None:
                 table[source.key] = outcome.result.digest or outcome.result.inline

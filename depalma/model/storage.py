@@ -73,3 +73,11 @@ class StorageView(Struct, frozen=True, kw_only=True):
     master_room_bytes: int | None = None  #: left in the budget and on the leader's disk; None from masters before 0.5
     only_on_hosts: tuple[HostedBlob, ...] = ()  #: the largest of the `blobs_on_hosts`
     users: tuple[UserStorage, ...] = ()  #: who takes the most comes first
+
+
+class JobsRemoved(Struct, frozen=True):
+    """What removing jobs has freed, or would free."""
+
+    removed: tuple[int, ...]  #: without those that were removed or archived before
+    freed_bytes: int  #: each blob once, however many copies it had, and the files that were left on hosts
+    shared_bytes: int  #: what stays, because other jobs, schedules or data sets have it too

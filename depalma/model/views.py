@@ -108,6 +108,7 @@ class JobView(Struct, frozen=True, kw_only=True):
     open: bool = False
     command: str = ""  #: the command line or the function's name, for humans
     archived: bool = False  #: the masters have it in their archives only: its results and its output are gone
+    removed: bool = False  #: `rm` has freed its files, results and checkpoints
     submitted_by: str = ""  #: the user whose token submitted it; empty = `user` is unauthenticated
     failure: TaskFailure | None = None  #: of its first task that failed; not in lists of jobs
     checkpoint: CheckpointView | None = None  #: of its first task

@@ -434,8 +434,12 @@ class Completions(Sequence[int]):
         """Yields the digests of results, outputs and ends of output that are kept beside the log; empty ones among
         them, so that the caller can let others run between any two tasks."""
         yield from (result.digest if result is not None else "" for result in self._results)
-        yield from (tail.digest if tail is not None else "" for tail in self._tails)
+        yield from self.printed_blobs()
         yield from (outcome.outputs.digest if outcome.outputs is not None else "" for outcome in self._table)
+
+    def printed_blobs(self) -> Iterator[str]:
+        """Yields the part of `blobs` that holds the ends of what tasks have printed."""
+        return (tail.digest if tail is not None else "" for tail in self._tails)
 
     def records(self, size: int) -> Iterator[CompletionsRecord]:
         """Yields the columns for a snapshot, at most `size` rows and outcomes at a time; at least one record."""

@@ -121,6 +121,7 @@ class Job:
         "open",
         "queue",
         "ready",
+        "removed",
         "request",
         "requeued",
         "resumption",
@@ -150,6 +151,7 @@ class Job:
         self.suspension: Suspension | None = None  #: nothing begins, and what is on a host stands still
         self.cancelled = False  #: intent: tasks that still live are to be killed
         self.cancelled_by = ""
+        self.removed = False  #: `rm` has freed its files, results and checkpoints, and only its record is left
         self.cancel_reason = ""  #: when nobody did: what it waited for cannot come any more, or a deadline has passed
         #: by index, why single tasks on hosts are to be killed; a new dict whenever some are added
         self.cancelling = NONE_CANCELLING
@@ -227,6 +229,8 @@ class Job:
 
     def reruns(self, positions: range | None = None) -> Reruns:
         """Returns how any of the tasks at these positions, or else of the whole job, may still run."""
+        if self.removed:
+            return Reruns(in_this_job=False, in_a_copy=False)
         spec = self.spec
         in_a_copy = self.total == spec.count  # the specification lacks the tasks that were added later
         if self.is_final and self.tally[SUCCEEDED] == self.total:
@@ -327,7 +331,11 @@ class Job:
         position = index - self.first
         if not 0 <= position < len(self.states) or self.states[position] not in FINAL_CODES:
             return None
-        return self.done.find(index, WORDS[self.states[position]])
+        record = self.done.find(index, WORDS[self.states[position]])
+        if self.removed and record is not None:
+            directory = record.directory and replace(record.directory, files=0, files_bytes=0, names=())
+            return replace(record, result=None, outputs=None, directory=directory)
+        return record
 
     def end_of(self, index: int, number: int) -> tuple[str, OutputTail | None]:
         """Returns how an attempt of a task that is over ended, and the end of what it wrote; empty: not known."""
@@ -344,7 +352,7 @@ class Job:
         at = bisect_right(self.chunks, position, key=lambda chunk: chunk[0]) - 1
         if at >= 0:
             first, count, payload = self.chunks[at]
-            if first <= position < first + count:
+            if first <= position < first + count and not (self.removed and payload.digest):
                 return payload, position - first
         return None, -1
 
@@ -430,6 +438,12 @@ class Job:
         if self.resumption is None:
             self.resumption = Resumption()
         return self.resumption
+
+    def remove(self) -> None:
+        """Gives up the blobs of a job that has ended, except for what its tasks have printed."""
+        self.removed = True
+        if self.resumption is not None:
+            self.resumption.checkpoints = {}
 
     def close(self) -> None:
         """Lets no further tasks be added."""

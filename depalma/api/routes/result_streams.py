@@ -217,7 +217,8 @@ class CompletionStream:
         if cursor is None:
             return None
         job = self._services.machine.state.jobs.get(job_id)
-        if job is None or not self._caller.may_read(job):  # it may have been named before it was submitted
+        # The job may have been named before it was submitted. Of a removed one, clients would take None for a result.
+        if job is None or job.removed or not self._caller.may_read(job):
             self._drop(job_id)
             return ResultBatch(job_id, cursor, (), "unknown", True)
         results = self._results(job, cursor, room)

@@ -96,6 +96,8 @@ async def _require_data(api: Api, job: Job, copy: JobSpec) -> None:
 
 def _copy_of(job: Job, changes: dict[str, Any]) -> JobSpec:
     """Returns the specification without what tied it to its moment: its start, its dependencies and its parent."""
+    if job.removed:
+        raise Problem("job_removed", f"the files of job {job.id} were removed, so it cannot be copied")
     if not job.reruns().in_a_copy and "arguments" not in changes:
         raise Problem("bad_field", f"job {job.id} got its tasks after its submission, so it cannot be copied; retry it")
     if "inputs" in changes and "argv" not in changes and shown_argv(job.spec) != job.spec.argv:

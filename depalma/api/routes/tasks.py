@@ -115,6 +115,8 @@ async def result(api: Api, request: web.Request) -> web.StreamResponse:
     done = job.outcome(index)
     if done is None:
         raise Problem("not_finished", f"task {job.id}.{index} is {job.state_of(index)}; it has no result yet")
+    if job.removed:
+        raise Problem("result_gone", f"the result of task {job.id}.{index} was removed with its job")
     payload = done.result
     if payload is None:
         raise Problem("no_result", f"task {job.id}.{index} {done.state} without a result value")

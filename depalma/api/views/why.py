@@ -31,6 +31,7 @@ from depalma.state.queries.installations import installing_text
 from depalma.state.queries.never_starts import never_warning
 from depalma.state.queries.obstacles import obstacles
 from depalma.state.queries.placement_reasons import waiting_reason
+from depalma.state.queries.progress import job_warnings
 from depalma.state.queries.queue_position import jobs_ahead, position_lines, queues_in_turn
 from depalma.state.queries.verdict import repeated_returns
 from depalma.state.queue.eligibility import room_of_gang
@@ -146,6 +147,7 @@ async def why(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
         starting=_starting(state, tried) if forecast.at is not None and forecast.at <= at else 0,
         starts_about=forecast.at and round(forecast.at),
         forecast=forecast.why,
+        warnings=job_warnings(state, job) if api.caller.may_read(job) else (),
         outages=list(islice(_outages(api, job), _AHEAD)),
         obstacles=await in_slices(obstacles(state, tried.request, reduced, failing)) if waits else [],
     )

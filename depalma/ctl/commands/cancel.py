@@ -19,7 +19,7 @@ from depalma.ctl.session import CliSession
 _MANY = 10
 
 
-class _Targets(ids.TargetType):
+class Targets(ids.TargetType):
     """A list of jobs, ranges of jobs, and tasks."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
@@ -38,7 +38,7 @@ class _Targets(ids.TargetType):
     ),
 )
 @click.option("-y", "--yes", is_flag=True, help=f"Do not ask, even for more than {_MANY} jobs.")
-@click.argument("jobs", nargs=-1, required=True, type=_Targets(), metavar="JOB[.TASK]…")
+@click.argument("jobs", nargs=-1, required=True, type=Targets(), metavar="JOB[.TASK]…")
 @click.pass_obj
 def cancel(session: CliSession, jobs: tuple[list[ids.Target], ...], yes: bool) -> None:
     """Cancel jobs or single tasks.

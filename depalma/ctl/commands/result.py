@@ -62,6 +62,8 @@ def result(
     """
     job, index = target
     number = ids.job_id(session, job)
+    if (checkpoint or folder is not None) and session.get(f"/v1/jobs/{number}").get("removed"):
+        raise failures.Failure(f"the files and checkpoints of job {number} were removed", code="output_gone")
     if checkpoint:
         if raw or everything or attempt:
             raise click.UsageError("--checkpoint does not go with --raw, --all or --attempt")

@@ -43,6 +43,8 @@ def _escaped(word: str) -> str:
 
 def storage_lines(job: Row) -> Lines:
     """Returns where the job's data is, as far as the masters had no room for it."""
+    if job.get("removed"):
+        return [("Storage", "its files, results and checkpoints were removed")]
     blobs = job.get("kept_on_hosts") or ()
     if not blobs:
         return []

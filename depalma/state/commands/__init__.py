@@ -46,6 +46,7 @@ from depalma.state.commands.jobs import (
     HoldJobs,
     PassTime,
     ReleaseJobs,
+    RemoveJobs,
     ResumeJobs,
     RetryJobs,
     RetryWithDependents,
@@ -151,6 +152,7 @@ __all__ = [
     "RemoveDataSet",
     "RemoveGroup",
     "RemoveHost",
+    "RemoveJobs",
     "RemoveSchedule",
     "RemoveUser",
     "RemoveWebhook",
@@ -201,6 +203,7 @@ AnyCommand = (
     | CancelJobs
     | CancelTasks
     | ForgetJobs
+    | RemoveJobs
     | PassTime
     | AssignTasks
     | AssignGang

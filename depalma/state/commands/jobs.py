@@ -161,6 +161,17 @@ class CancelTasks(Command, frozen=True, tag="task.cancel"):
     by: str = ""
 
 
+class RemoveJobs(Command, frozen=True, tag="job.remove"):
+    """Frees the files, results and checkpoints of ended jobs. Answers Applied(those that were not removed before)."""
+
+    since = Capability.JOB_REMOVAL
+
+    request: str
+    jobs: tuple[int, ...]
+    at: float
+    by: str = ""
+
+
 class ForgetJobs(Command, frozen=True, tag="job.forget"):
     """Drops finished jobs that are older than the history setting. Never drops a live one."""
 

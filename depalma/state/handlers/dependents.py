@@ -87,6 +87,8 @@ def _bring_back(state: ClusterState, retried: Iterable[int], command: RetryWithD
 
 def _cancelled_for(job: Job, source: Job) -> Steps[Iterable[int] | None]:
     """Returns the positions that are to wait again, but for those of the cancelled range; None if the job is not."""
+    if job.removed:
+        return None
     if job.sources is not None and not job.cancelled:
         causes = yield from _first_causes(job)
         retried = [at for at, cause in causes.items() if cause.job == source.id and source.outcome(cause.task) is None]

@@ -152,6 +152,8 @@ def retry_jobs(
 
 
 def _retry_problem(state: ClusterState, job: Job, command: RetryJobs) -> CommandRejected | None:
+    if job.removed:
+        return CommandRejected("job_removed", f"the files of job {job.id} were removed, so it cannot run again")
     if job.cancelled and not command.cancelled:
         return CommandRejected("job_cancelled", f"job {job.id} was cancelled: nothing of it runs again; submit it anew")
     wrong = rerun_problem(state, job) if command.cancelled and was_cancelled(job) else None

@@ -118,7 +118,7 @@ def cancel_jobs(state: ClusterState, command: CancelJobs) -> Steps[Applied | Com
 
 def forget_jobs(state: ClusterState, command: ForgetJobs) -> Steps[Applied | CommandRejected]:
     """Drops those of the jobs that have ended, and whose results no job needs. Answers Applied(these jobs)."""
-    needed = (yield from needed_jobs(state)) if command.jobs else set()
+    needed = (yield from needed_jobs(state)) if command.jobs else {}
     dropped = []
     for job_id in command.jobs:
         job = state.jobs.get(job_id)

@@ -59,6 +59,7 @@ def job_view(state: ClusterState, job: Job) -> JobView:
         exit_code=job.exit_code,
         reason=_job_reason(state, job),
         open=job.open,
+        removed=job.removed,
         command=command_of(spec),
         submitted_by=job.submitted_by,
         checkpoint=_checkpoint_view(state, job, job.first),

@@ -188,6 +188,9 @@ def watch(state: ClusterState, job: Job, number: int, at: float) -> Steps[None]:
         if source.job not in state.jobs:
             yield from cancel_group(state, job, number, depends_on(source, "whose job is no longer kept"), at)
             return
+        if state.jobs[source.job].removed:
+            yield from cancel_group(state, job, number, depends_on(source, "whose result was removed"), at)
+            return
         if outcome is None:
             job.sources.missing.setdefault(number, {})[place] = None
             state.dependents.results.add(state.jobs[source.job], source.task, Waiter(job.id, number, place))
@@ -303,22 +306,22 @@ def awaited_results(job: Job) -> str:
 # ---------------------------------------------------------------- forgetting
 
 
-def needed_jobs(state: ClusterState) -> Steps[set[int]]:
+def needed_jobs(state: ClusterState) -> Steps[dict[int, int]]:
     """Returns the jobs that must not be forgotten: unfinished jobs get their results, or could lose a result that
-    would have to be computed from theirs."""
+    would have to be computed from theirs. Each comes with one such unfinished job."""
     readers: list[Job] = []
     for jobs in batches(list(state.jobs.values())):
         readers += [job for job in jobs if job.finished_at is None]
         yield
-    needed: set[int] = set()
+    needed: dict[int, int] = {}
     while readers:
         job = readers.pop()
         read = jobs_read_by(job.spec)
         for groups in batches(job.sources.groups if job.sources else ()):
             read |= source_jobs(groups)
             yield
-        for source in filter(None, map(state.jobs.get, read - needed)):
-            needed.add(source.id)
+        for source in filter(None, map(state.jobs.get, read.difference(needed))):
+            needed[source.id] = needed[job.id] if job.is_final else job.id
             if source.is_final and not source.spec.durable:
                 readers.append(source)
         yield

@@ -78,12 +78,25 @@ def blobs_of_code(state: ClusterState) -> set[str]:
 
 def blobs_of_job(job: Job) -> Iterator[str]:
     """Yields the digests of the blobs that a job names; empty ones among them."""
+    if job.removed:
+        yield from printed_blobs_of_job(job)
+        return
     yield from blobs_of_spec(job.spec)
     for _, _, payload in job.chunks:
         yield payload.digest
     yield from job.done.blobs()
     if job.resumption is not None:
         yield from job.resumption.blobs()
+    yield from _printed_by_past_attempts(job)
+
+
+def printed_blobs_of_job(job: Job) -> Iterator[str]:
+    """Yields the part of `blobs_of_job` that holds the ends of what its tasks have printed."""
+    yield from job.done.printed_blobs()
+    yield from _printed_by_past_attempts(job)
+
+
+def _printed_by_past_attempts(job: Job) -> Iterator[str]:
     for history in list(job.histories.values()):  # a copy: the caller may let others run meanwhile
         yield from (past.tail.digest if past.tail is not None else "" for past in history.attempts)
 

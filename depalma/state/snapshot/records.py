@@ -61,6 +61,7 @@ class JobRecord(Struct, array_like=True, gc=False):
     sources: JobSources | None = None
     revision: int = 0
     earlier_requests: tuple[Alternative, ...] = ()
+    removed: bool = False
 
 
 class HostRecord(Struct, array_like=True, gc=False):
@@ -151,6 +152,7 @@ def job_record(
         job.sources,
         job.revision,
         job.earlier_requests,
+        job.removed,
     )
 
 
@@ -175,7 +177,7 @@ def job_of(record: JobRecord, seen: dict[Payload, Payload]) -> Job:
     job.masks, job.cancel_reason = bytearray(record.masks), record.cancel_reason
     job.asleep, job.suspension, job.added = record.asleep, record.suspension, record.added or NOTHING_ADDED
     job.resumption = record.resumption
-    job.sources = record.sources
+    job.sources, job.removed = record.sources, record.removed
     job.revision, job.earlier_requests = record.revision, record.earlier_requests
     if job.memory_step or job.revision:
         job.request = job.request_at(job.memory_step)

@@ -36,7 +36,10 @@ class JobMakers:
         return c.CancelJobs(self.request(), jobs, self.bench.now, "ann")
 
     def forget(self) -> c.AnyCommand:
-        return c.ForgetJobs(tuple(self.job_id() for _ in range(self.rng.randint(0, 2))), self.bench.now)
+        jobs = tuple(self.job_id() for _ in range(self.rng.randint(0, 2)))
+        if self.rng.random() < 0.3:
+            return c.RemoveJobs(self.request(), jobs, self.bench.now)
+        return c.ForgetJobs(jobs, self.bench.now)
 
     def after(self) -> tuple[Dependency, ...]:
         rng = self.rng

@@ -11,7 +11,7 @@ const unfinished = (job) => !FINAL.includes(job.state);
 export const JOB_CONTROL = {
   retry: {
     about: "Tasks that failed, timed out or were lost run again. Those that succeeded are kept.",
-    fits: (job) => (job.tasks.failed + job.tasks.lost > 0 || job.state === "cancelled") && !job.archived,
+    fits: (job) => (job.tasks.failed + job.tasks.lost > 0 || job.state === "cancelled") && !job.archived && !job.removed,
   },
   hold: {
     about: "No more tasks start until you release the job. Running tasks go on.",

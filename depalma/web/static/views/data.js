@@ -1,4 +1,4 @@
-// Data sets, and the hosts that have them.
+// Data sets with the hosts that have them, and what each user stores.
 
 import { call } from "../core/api.js";
 import { count, NOTHING, number, size } from "../core/format.js";
@@ -7,7 +7,9 @@ import { useView } from "../core/live.js";
 import { path } from "../core/router.js";
 import { ctl } from "../core/text.js";
 import { ActionButton } from "../parts/actions.js";
-import { Card, hostLink, loaded, Page, when } from "../parts/layout.js";
+import { removeJob } from "../parts/job-removal.js";
+import { Card, hostLink, jobLink, loaded, Page, when } from "../parts/layout.js";
+import { Meter } from "../parts/state.js";
 import { PagedTable } from "../parts/table.js";
 
 const NAMED_HOSTS = 4;
@@ -15,7 +17,7 @@ const NAMED_HOSTS = 4;
 const remove = ({ name }) => ({
   title: `Remove the data set ${name}`,
   verb: "Remove",
-  about: "Jobs and schedules keep their versions. The disk space is freed when they are gone too.",
+  about: "Jobs and schedules keep their versions. The disk space is freed as soon as none of them has it.",
   danger: true,
   command: () => ctl("data", "rm", name),
   run: () => call("DELETE", path`/v1/data/${name}`),
@@ -27,7 +29,53 @@ function hostsOf({ hosts }) {
   return hosts.map((name, position) => [position ? ", " : "", hostLink(name)]);
 }
 
+const userName = ({ user }) => user || "the shared token";
+const sizeIfAny = (bytes) => (bytes ? size(bytes) : NOTHING);
+
+function stored({ stored_bytes: used, quota_bytes: most }) {
+  if (most == null) return size(used);
+  return html`<${Meter} value=${used} of=${most} tone=${used >= most ? "warn" : "busy"}>${size(used)} of ${size(most)}<//>`;
+}
+
+function byUser({ users = [] }) {
+  const columns = [
+    { title: "User", cell: (row) => html`<b>${userName(row)}</b>` },
+    { title: "Stored", class: "fill named", cell: stored },
+    { title: "In no backup", class: "figure named", cell: (row) => sizeIfAny(row.on_hosts_bytes) },
+    { title: "Left on hosts", class: "figure named", cell: (row) => sizeIfAny(row.left_bytes) },
+    { title: "Homes", class: "figure named", cell: (row) => sizeIfAny(row.home_bytes) },
+  ];
+  return html`
+    <${PagedTable} label="Disk space by user" name="users" stacked columns=${columns} rows=${users} empty="Nothing is stored." />
+  `;
+}
+
+function Largest({ users = [], me }) {
+  const rows = users.flatMap(({ user, largest }) => largest.map((item) => ({ ...item, user })));
+  if (!rows.length) return null;
+  rows.sort((one, other) => other.size_bytes - one.size_bytes);
+  const button = (item) => {
+    if (!me.owns(item) || item.is_active || item.kind === "schedule") return null;
+    const action = item.kind === "job" ? removeJob(Number(item.id)) : remove({ name: item.id });
+    return html`<${ActionButton} action=${action}>Free<//>`;
+  };
+  const howToFree = ({ command, is_active }) => html`<span><code>${command}</code>${is_active && ", once it has ended"}</span>`;
+  const columns = [
+    { title: "What", cell: ({ kind, id }) => html`<span>${kind} ${kind === "job" ? jobLink(id) : html`<b>${id}</b>`}</span>` },
+    { title: "Size", class: "figure", cell: (item) => size(item.size_bytes) },
+    { title: "User", class: "muted", cell: userName },
+    { title: "To free it", class: "fill", cell: howToFree },
+    me.submits && { title: "Actions", cell: button },
+  ];
+  return html`
+    <${Card} title="Largest of each user">
+      <${PagedTable} label="Largest of each user" name="largest" stacked columns=${columns} rows=${rows} />
+    <//>
+  `;
+}
+
 export default function DataSets({ me }) {
+  const storage = useView("/v1/storage");
   const columns = [
     { title: "Name", cell: (data) => html`<b>${data.name}</b>` },
     { title: "Version", class: "figure named", cell: (data) => number(data.version) },
@@ -48,6 +96,8 @@ export default function DataSets({ me }) {
   return html`
     <${Page} title="Data sets" about="Stored directories, which tasks read with --data NAME." command="depalmactl data ls">
       <${Card}>${loaded(useView("/v1/data"), show)}<//>
+      <${Card} title="Disk space by user" command="depalmactl usage --users">${loaded(storage, byUser)}<//>
+      <${Largest} users=${storage.data?.users} me=${me} />
     <//>
   `;
 }

@@ -8,6 +8,7 @@ import { ctl } from "../core/text.js";
 import { ActionButton } from "../parts/actions.js";
 import { Chart, runningTotal } from "../parts/chart.js";
 import { Sweep, TaskCurves } from "../parts/curves.js";
+import { removeJob } from "../parts/job-removal.js";
 import { controlJobs, editJob, JOB_CONTROL, retryJobs } from "../parts/job-actions.js";
 import { jobTitle, reasonOf } from "../parts/job-columns.js";
 import { Asked, Details, Vitals } from "../parts/job-facts.js";
@@ -182,10 +183,12 @@ function Actions({ job, me }) {
   const held = job.state === "held" || Boolean(map?.states.held);
   const verbs = Object.keys(JOB_CONTROL).filter((verb) => me.mayControl(job) && JOB_CONTROL[verb].fits({ ...job, held }));
   const control = (verb) => (verb === "retry" ? retryJobs([job.id], { job }) : controlJobs(verb, [job.id]));
+  const hasFiles = me.owns(job) && !job.archived && !job.removed;
   return [
     me.mayControl(job) && !FINAL.includes(job.state) && html`<${ActionButton} action=${editJob(job)}>Edit<//>`,
-    me.owns(job) && job.asked && !job.archived && html`<${ActionButton} action=${submitLike(job)}>Run again<//>`,
+    hasFiles && job.asked && html`<${ActionButton} action=${submitLike(job)}>Run again<//>`,
     verbs.map((verb) => html`<${ActionButton} key=${verb} action=${control(verb)}>${capital(verb)}<//>`),
+    hasFiles && FINAL.includes(job.state) && html`<${ActionButton} action=${removeJob(job.id)} />`,
   ];
 }
 
@@ -206,6 +209,7 @@ function Body({ job, query, me }) {
         This job is from the archive: its output and results are no longer kept.
       <//>
     `}
+    ${job.removed && html`<${Notice} tone="idle" icon="record">Its files, results and checkpoints were removed.<//>`}
     <${Vitals} job=${job} />
     <${Ports} job=${job} />
     ${(job.after?.length > 0 || job.dependents?.length > 0) && html`<${JobGraph} job=${job} />`}

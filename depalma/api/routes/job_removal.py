@@ -1,0 +1,69 @@
+"""/v1/jobs/remove: frees the files, results and checkpoints of ended jobs."""
+
+from __future__ import annotations
+
+from aiohttp import web
+from msgspec import Struct
+
+from depalma.api.context import Api, now
+from depalma.api.permissions import refusal
+from depalma.api.problems import Problem, bad_field
+from depalma.api.request_parsing import BodyDecoder, idempotency_key
+from depalma.api.route import Mode, Permission, Route
+from depalma.api.routes.job_listing import MAX_PAGE
+from depalma.event_loop import in_slices
+from depalma.model.storage import JobsRemoved
+from depalma.state.commands import RemoveJobs
+from depalma.state.handlers.job_removal import removal_problem
+from depalma.state.steps import listed
+
+
+class JobsToRemove(Struct, frozen=True, forbid_unknown_fields=True):
+    jobs: tuple[int, ...]
+    by: str = ""
+    dry_run: bool = False  #: only say what would be freed
+
+
+_WANTED = BodyDecoder(JobsToRemove)
+
+
+async def remove(api: Api, request: web.Request) -> web.StreamResponse:
+    """Removes what all named jobs have stored, or nothing if one of them is refused."""
+    wanted: JobsToRemove = await api.parsed(request, _WANTED)
+    blobs, jobs = api.services.blobs, await _removable_jobs(api, wanted.jobs)
+    left = (await blobs.copies.file_sizes()).left_bytes
+    own, shared = await blobs.referenced.split_by_sharing(set(jobs))
+    freed_bytes = sum(await in_slices(listed(map(blobs.ledger.size, own)))) + sum(left.get(job, 0) for job in jobs)
+    shared_bytes = sum(await in_slices(listed(map(blobs.ledger.size, shared))))
+    if wanted.dry_run or not jobs:
+        removed = tuple(job.id for job in map(api.state.jobs.get, jobs) if job and not job.removed)
+    else:
+        applied = await api.execute(RemoveJobs(idempotency_key(request), jobs, now(), wanted.by))
+        assert isinstance(applied.value, tuple | list)
+        removed = tuple(applied.value)
+        await blobs.freeing.free_now()
+        await blobs.copies.remove_left_files(blobs.referenced.removed_jobs())
+    return api.reply(request, JobsRemoved(removed, freed_bytes, shared_bytes))
+
+
+async def _removable_jobs(api: Api, named: tuple[int, ...]) -> tuple[int, ...]:
+    """Returns the jobs without the archived ones, whose blobs are gone already. Errors: Problem."""
+    if not 0 < len(named) <= MAX_PAGE:
+        raise bad_field("jobs", f"{len(named)} ids", f"1 to {MAX_PAGE} in one request")
+    await api.features.require(RemoveJobs.since)
+    await api.services.barrier()
+    state = api.state
+    jobs = tuple(job for job in dict.fromkeys(named) if job in state.jobs or not 0 < job < state.next_job)
+    for job in filter(None, map(state.jobs.get, jobs)):
+        # Unlike a cancellation, this cannot be undone, so the setting `others` does not extend it to other users.
+        if not api.caller.owns(job):
+            raise refusal(f"job {job.id} is not yours, so you may not remove it; ask its user or an administrator")
+    if wrong := await in_slices(removal_problem(state, jobs)):
+        raise Problem(wrong.code, wrong.message)
+    return jobs
+
+
+ROUTES = (
+    Route("POST", "/v1/jobs/remove", Permission.ENTER, remove, Mode.WRITE,
+          "Free the files, results and checkpoints of ended jobs", body=_WANTED, returns=JobsRemoved),
+)  # fmt: skip

@@ -1,0 +1,53 @@
+"""`rm`: frees what ended jobs have stored."""
+
+from __future__ import annotations
+
+import sys
+
+import click
+
+from depalma.client.login import login_name
+from depalma.ctl import ids
+from depalma.ctl.command import command
+from depalma.ctl.commands.cancel import Targets
+from depalma.ctl.render.output import show_ids, show_value
+from depalma.ctl.render.text_format import listed, size
+from depalma.ctl.session import CliSession
+
+_PATH = "/v1/jobs/remove"
+
+
+@command("rm", examples=("depalmactl rm 42", "depalmactl rm 40-45 last", "depalmactl rm -y 1-500 -o json"))
+@click.option("-y", "--yes", is_flag=True, help="Do not ask at a terminal.")
+@click.argument("jobs", nargs=-1, required=True, type=Targets(), metavar="JOB…")
+@click.pass_obj
+def rm(session: CliSession, jobs: tuple[list[ids.Target], ...], yes: bool) -> None:
+    """Free the files, results and checkpoints of ended jobs.
+
+    Their inputs go too, so they cannot be retried or copied. Their records and what they printed stay. If any job has
+    not ended, or an unfinished job needs it, nothing is removed. `usage --users` lists the largest jobs.
+    """
+    targets = [target for argument in jobs for target in argument]
+    if any(index is not None for _, index in targets):
+        raise click.UsageError("rm removes whole jobs, not single tasks")
+    numbers = list(dict.fromkeys(ids.job_id(session, name) for name, _ in targets))
+    if not yes and sys.stdin.isatty():
+        planned = session.post(_PATH, {"jobs": numbers, "dry_run": True})
+        if planned["removed"]:
+            question = f"Delete {_contents_of(planned['removed'])}, to free {size(planned['freed_bytes'])}?"
+            click.confirm(question, abort=True, err=True)
+    done = session.post(_PATH, {"jobs": numbers, "by": login_name()})
+    if session.structured:
+        show_value(session, done, [], key="removed")
+        return
+    show_ids(session, done["removed"])
+    if done["removed"]:
+        session.narrate(f"removed {_contents_of(done['removed'])}, which frees {size(done['freed_bytes'])}")
+    if done["shared_bytes"]:
+        session.narrate(f"{size(done['shared_bytes'])} stay, because other jobs or data sets have them too")
+    if others := sorted(set(numbers).difference(done["removed"])):
+        session.narrate(f"already removed or archived: {listed(others, limit=20)}")
+
+
+def _contents_of(jobs: list[int]) -> str:
+    return f"the files, results and checkpoints of job{'s' if len(jobs) > 1 else ''} {listed(jobs, limit=10)}"

@@ -1,0 +1,36 @@
+// The action that frees what an ended job has stored. Its dialog first says how much that is.
+
+import { post } from "../core/api.js";
+import { size } from "../core/format.js";
+import { html, useEffect, useState } from "../core/html.js";
+import { ctl } from "../core/text.js";
+import { Problem } from "./layout.js";
+
+const PATH = "/v1/jobs/remove";
+
+function Forecast({ id }) {
+  const [{ planned, error }, setAnswer] = useState({});
+  useEffect(() => {
+    post(PATH, { jobs: [id], dry_run: true }).then(
+      (planned) => setAnswer({ planned }),
+      (error) => setAnswer({ error }),
+    );
+  }, [id]);
+  if (error) return html`<${Problem} error=${error} />`;
+  if (!planned) return html`<p>Measuring…</p>`;
+  const shared = planned.shared_bytes ? ` ${size(planned.shared_bytes)} stay for other jobs or data sets.` : "";
+  return html`<p>This frees ${size(planned.freed_bytes)}.${shared}</p>`;
+}
+
+export const removeJob = (id) => ({
+  title: `Remove the files of job ${id}`,
+  verb: "Remove files",
+  about: "Its inputs, files, results and checkpoints are deleted, so it cannot run again. Its record and its logs stay.",
+  danger: true,
+  lead: () => html`<${Forecast} id=${id} />`,
+  command: () => ctl("rm", [id]),
+  async run() {
+    const { freed_bytes } = await post(PATH, { jobs: [id] });
+    return { message: `The files of job ${id} were removed, which frees ${size(freed_bytes)}.` };
+  },
+});
