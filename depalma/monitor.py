@@ -29,15 +29,14 @@ from typing import Any, NoReturn
 if __name__ == "__main__":  # started isolated (-I -S): the package is found beside this file
     sys.path.insert(0, os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 
+from depalma.agent.monitor import messages as msg
 from depalma.agent.monitor import namespaces, process_tree, sandbox
 from depalma.agent.monitor.alarm import Alarm
 from depalma.agent.monitor.cgroups import GROUPS, ControlGroups
 from depalma.agent.monitor.channel import MonitorChannel
 from depalma.agent.monitor.fork_exec import ChildMessages
 from depalma.agent.monitor.processes import AGENT_DIED, COALESCE_S, SANDBOX_ENDS_S, Monitor, boottime, say
-from depalma.agent.monitor.spawner import (
-    fork_helper,
-)
+from depalma.agent.monitor.spawner import fork_helper
 from depalma.agent.monitor.takeover import Dismissed, TakeoverSocket
 
 __all__ = ["Monitor", "boottime", "main"]
@@ -76,7 +75,7 @@ class EventLoop:
         if self._alarm.fd in ready:
             self._alarm.silence()
         if monitor.channel.sock.fileno() in ready:
-            monitor.handle_all(monitor.channel.receive())
+            monitor.handle_all(list(map(msg.decode_to_monitor, monitor.channel.receive())))
         if self._wakeup in ready:
             os.read(self._wakeup, 4096)
             monitor.reap()
@@ -85,7 +84,7 @@ class EventLoop:
     def serve(self) -> None:
         """Runs until the agent is gone, or has asked for an orderly end."""
         monitor, channel = self._monitor, self._monitor.channel
-        channel.queue(("ready", {**monitor.groups.facts(), "people": monitor.sandbox_method}))
+        monitor.tell(msg.Ready({**monitor.groups.facts(), "people": monitor.sandbox_method}))
         self._poller.register(channel.sock, select.POLLIN)
         waits_for_room = False
         with contextlib.suppress(EOFError):

@@ -40,11 +40,12 @@ from depalma.agent.files.staging import StagingDirectory
 from depalma.agent.files.task_data import TaskData
 from depalma.agent.files.user_files import UserFiles
 from depalma.agent.gpus.meter import GpuMeter
-from depalma.agent.gpus.watch import GPU_TREES, GpuWatch
+from depalma.agent.gpus.watch import GpuWatch
 from depalma.agent.host import owner_activity
 from depalma.agent.host.certificate import keeping
 from depalma.agent.host.credentials import HostCredentials
-from depalma.agent.host.health_checks import HEALTH_TREES, HealthChecks
+from depalma.agent.host.hanging_tasks import HangingTasks
+from depalma.agent.host.health_checks import HealthChecks
 from depalma.agent.host.host_facts import describe_limits, facts, python_version
 from depalma.agent.host.identity import hardware_id, host_key, identity_of, incarnations_of
 from depalma.agent.host.load_meter import LoadMeter
@@ -53,14 +54,15 @@ from depalma.agent.idle_tasks import IdleTasks
 from depalma.agent.inheritance import AgentNotes, Inheritance, claim_directory
 from depalma.agent.leader_finder import LeaderFinder, headers_of
 from depalma.agent.leader_queries import LeaderQueries
+from depalma.agent.monitor import messages as msg
 from depalma.agent.monitor import process_tree
 from depalma.agent.monitor.death_notice import TELL_S
-from depalma.agent.monitor.messages import ProcessExit
 from depalma.agent.pace import TickPace, meter_period_s, until_wakeup_s
-from depalma.agent.progress.tracker import PROGRESS_TREES, ProgressTracker
+from depalma.agent.progress.tracker import ProgressTracker
 from depalma.agent.projects.environments import ProjectEnvironments
 from depalma.agent.rendezvous import Rendezvous
 from depalma.agent.runner import Runner
+from depalma.agent.sampler import Sampler
 from depalma.agent.sandboxes.account_risks import keys_in_reach
 from depalma.agent.sandboxes.homes import Homes
 from depalma.agent.sandboxes.layout import Sandboxes
@@ -68,7 +70,7 @@ from depalma.agent.sandboxes.monitor_router import MonitorRouter
 from depalma.agent.session import LeaderSession
 from depalma.agent.slow_links import RoamingConnector
 from depalma.agent.streams import Streams
-from depalma.agent.task_access import TREES_REQUEST, TaskAccessServer
+from depalma.agent.task_access import TaskAccessServer
 from depalma.config import ClusterConfig, HostConfig, secrets_folder
 from depalma.files import pause_file
 from depalma.model import AttemptRef
@@ -78,6 +80,7 @@ from depalma.model.protocol import (
     AskCurves,
     AskLeases,
     AskMember,
+    AskProcesses,
     CheckpointAnswer,
     MastersChanged,
     Question,
@@ -190,12 +193,13 @@ class Agent:
             self._root,
             self._host.name,
             self._link,
-            lambda event: self.deliver(self._progress.with_values(event)),
+            self._from_runner,
             settings.output_limit_bytes,
             settings.max_blob_bytes,
             users_only=settings.run_as == "person",
             inheritance=self._inheritance,
         )
+        self._sampler = Sampler(self._core, self._runner)
         self._output_retention = OutputRetention(
             self._runner.output, settings.output_keep_days, settings.output_keep_bytes, settings.output_keep_tag_days
         )
@@ -212,6 +216,7 @@ class Agent:
         gpus = GpuMeter()
         self._facts = msgspec.structs.replace(self._facts, finds_cards=gpus.has_driver)
         self._health = HealthChecks(self._root, self._host.name, self._settings, gpus.problem, self._tell_health)
+        self._hanging = HangingTasks(self._sampler, self._settings.health_interval_s)
         self._meter = LoadMeter(str(self._root), lambda: self._link.pid, gpus)
 
     def _make_leader_session(self) -> None:
@@ -237,7 +242,7 @@ class Agent:
             incarnations=self._incarnations,
             election_s=election_s,
         )
-        self._session.health = self._health.report
+        self._session.health = lambda: self._health.report(self._hanging.found)
 
     def _make_data_transfer(self) -> None:
         """Makes the parts that fetch code and inputs for tasks, and upload their results."""
@@ -276,18 +281,19 @@ class Agent:
 
     def _make_request_handlers(self) -> None:
         """Makes the parts that respond to the leader's queries, exec sessions, tasks and the host's owner."""
-        core, runner, session = self._core, self._runner, self._session
-        self._progress = ProgressTracker(core, runner, session.send)
-        self._gpus = GpuWatch(self._meter.gpus, core, runner, self._progress, self.deliver, session.send)
+        core, runner, session, sampler = self._core, self._runner, self._session, self._sampler
+        self._progress = ProgressTracker(core, runner, sampler, session.send)
+        self._gpus = GpuWatch(self._meter.gpus, sampler, self._progress, self.deliver, session.send)
         self._leader_queries = LeaderQueries(self._host.name, runner, self._link, core, self._meter, session.send)
         self._exec_sessions = ExecSessions(runner, self._link, core, session.send_bulk)
         self._streams = Streams(core, self._exec_sessions, self._http, self._trust, self._spawn)
         self._idle_tasks = IdleTasks(core, self._progress, self._meter, self.deliver)
-        self._task_access = TaskAccessServer(runner, core, self._finder.ordered, self._trust)
+        self._task_access = TaskAccessServer(sampler, core, self._finder.ordered, self._trust)
         self._committer = Committer(core, runner, self._staging, self._blobs, session.send)
         self._rendezvous = Rendezvous(core, lambda: (self._host.host, session.address), session.send, self.deliver)
         self._task_requests = TaskRequests(core, self._committer, self._task_access, self.deliver)
         self._owner_watch = OwnerWatch(self._root, self.deliver, session.send)
+        sampler.listeners = (self._idle_tasks, self._progress, self._gpus, self._hanging, runner.scratch_meter)
 
     async def _start_local_parts(self) -> None:
         """Starts the monitor, and finds out what the agent must know before it first connects to the leader."""
@@ -309,7 +315,7 @@ class Agent:
             self._output_retention.watch(lambda: self._staging.kept_bytes),
             *certificate_loops,
             credentials.watch(),
-            self._task_access.serve(),
+            self._task_access.serve(self._runner.socket_name),
             self._task_requests.serve(self._runner.socket_name),
             self._tick_forever(),
             self._clean_up_forever(),
@@ -320,11 +326,8 @@ class Agent:
             self._code_reconciler.watch(),
             self._environments.watch(),
             self._owner_watch.watch(),
-            self._progress.watch(),
-            self._idle_tasks.watch(),
-            self._gpus.watch(),
-            self._health.watch(self._reserve, self._make_room, lambda: self._link.send(("trees", HEALTH_TREES))),
-            self._runner.scratch_meter.watch(),
+            self._health.watch(self._reserve, self._make_room),
+            *(self._sampler.watch(listener, self._spawn) for listener in self._sampler.listeners),
         )
         for loop in loops:
             self._spawn(loop)
@@ -343,7 +346,7 @@ class Agent:
         self._tell_identity()
 
     def _revoked(self, reason: str) -> None:
-        self._link.send(("identity", {"patience_s": 0.0}))  # no master would listen to the monitor
+        self._link.send(msg.Identity({"patience_s": 0.0}))  # no master would listen to the monitor
         self._leave(ev.Leave(reason))
 
     def _make_code_reconciler(self) -> CodeReconciler:
@@ -402,11 +405,11 @@ class Agent:
         """Has the monitor end everything and tell the masters, and waits for that as long as it is worth it."""
         orderly = self._exit_code == 0
         if orderly:
-            self._link.send(("identity", {"patience_s": self._patience_s()}))
+            self._link.send(msg.Identity({"patience_s": self._patience_s()}))
             self.deliver(ev.Ending())
         else:
             self._link.kill_tree()  # the monitor may be stopped, and the lease over
-        self._link.send(("stop", "stopped" if orderly else "the agent left", STOP_GRACE_S if orderly else 0.0))
+        self._link.send(msg.Stop("stopped" if orderly else "the agent left", STOP_GRACE_S if orderly else 0.0))
         self._link.flush()
         if not await asyncio.to_thread(self._link.wait, 15.0):
             log.warning("the monitor (process %d) still tries to reach a master", self._link.pid)
@@ -454,7 +457,6 @@ class Agent:
         self._link.take_over(self._root, self._lock, self._settings.output_limit_bytes, inheritance)
         owner_activity.inherited_monitors.add(inheritance.monitor_pid)
         self._owner_watch.welcomed(inheritance.notes.welcome)
-        self._progress.feature_level = inheritance.notes.welcome.feature_level
         # Not by `deliver`: the runner has to know the attempts before it can carry out an action on them.
         actions = self._core.handle(inheritance.event(), boottime())
         self._runner.take_over(inheritance, self._core.attempts)
@@ -479,7 +481,7 @@ class Agent:
         if self._trust is not None:
             who["authority"] = self._trust.pem
         self._link.send(
-            ("identity", {**who, "masters": self._finder.ordered(), "reports": str(self._root / "reports")})
+            msg.Identity({**who, "masters": self._finder.ordered(), "reports": str(self._root / "reports")})
         )
         self._link.flush()
 
@@ -522,13 +524,17 @@ class Agent:
         self._pace.look()
         self._link.flush()
 
+    def _from_runner(self, event: ev.AnyEvent) -> None:
+        self._sampler.tell_ends(event)
+        self.deliver(event)
+
     def _action_table(self) -> dict[type, Callable[[Any], object]]:
         return {
             ev.Launch: lambda a: self._runner.launch(a.executor, a.slot, self._output_retention.noted(a.attempts)),
             ev.StopCommand: lambda a: self._runner.stop_command(a.attempt, a.grace_s),
-            ev.Signal: lambda a: self._runner.tell_monitor("signal_task", a.attempt, a.name),
+            ev.Signal: lambda a: self._runner.tell_monitor(a.attempt, lambda key: msg.SignalTask(key, a.name)),
             ev.PrintWarning: self._print_warning,
-            ev.LetSave: lambda a: self._runner.tell_monitor("let_save", a.attempt, None),
+            ev.LetSave: lambda a: self._runner.tell_monitor(a.attempt, lambda key: msg.LetSave(key, None)),
             ev.StartWorker: lambda a: self._runner.start_worker(
                 a.worker, a.key, self._code_reconciler.sync.directory.digest(a.key.code_index), a.limits
             ),
@@ -537,7 +543,7 @@ class Agent:
             ev.StopWorker: lambda a: self._runner.stop_worker(a.worker, a.grace_s),
             ev.Suspend: lambda a: self._runner.suspend(a.executor, a.reason),
             ev.Resume: lambda a: self._runner.suspend(a.executor, a.reason, resume=True),
-            ev.Lower: lambda a: self._link.send(("lower", a.lowered)),
+            ev.Lower: lambda a: self._link.send(msg.Lower(a.lowered)),
             ev.EndForkServers: lambda a: self._runner.fork_servers.end(a.indices),
             ev.Prepare: self._prepare,
             ev.Upload: lambda a: self._uploads.update({a.attempt: self._spawn(self._upload(a))}),
@@ -548,7 +554,7 @@ class Agent:
             ev.RequestLeases: lambda a: self._session.send(AskLeases(a.leases)),
             ev.ConfirmWorkersEnded: lambda a: self._session.send(WorkersEnded(a.workers)),
             ev.Keep: lambda a: self._runner.keep(a.command),
-            ev.Release: lambda a: self._link.send(("release", a.attempt)),
+            ev.Release: lambda a: self._link.send(msg.Release(a.attempt)),
             ev.ApplyCode: lambda a: self._spawn(self._code_reconciler.apply(a.entries, again=a.again)),
             ev.ResetCode: lambda a: self._reset_code(),
             ev.Reconnect: self._reconnect,
@@ -571,7 +577,7 @@ class Agent:
             self._session.report(action.reports)
 
     def _tell_unwritten(self, records: list[bytes]) -> None:
-        self._link.send(("identity", {"unwritten": records}))
+        self._link.send(msg.Identity({"unwritten": records}))
 
     def _tell_health(self) -> None:
         if self._core.connected:
@@ -639,7 +645,7 @@ class Agent:
             self._exit_code = EXIT_CUT_OFF
             self._exit.set()
             return
-        self._link.send(("kill_all", 0))
+        self._link.send(msg.KillAll(0))
         self._link.kill_tree()
         self._spawn(self._rejoin())
 
@@ -658,50 +664,44 @@ class Agent:
         self._link.kill_orphans()
         owner_activity.inherited_monitors.clear()
         self._start_monitor()
+        self._sampler.ask_monitor()
         self._host_commands.forget_all()
         self.deliver(ev.LeaseLost("the monitor died"))
         self._all_dead.set()
 
-    def _from_monitor(self, messages: list[tuple[Any, ...]]) -> None:
+    def _from_monitor(self, messages: list[msg.FromMonitor]) -> None:
         for message in messages:
             match message:
-                case ("exits", ends):
-                    ended = [ProcessExit(*fields) for fields in ends]
+                case msg.Exits(ended):
                     self._runner.exits(ended)
                     self._host_commands.exits(ended)
                     self._exec_sessions.exits(ended)
-                case ("ready", found):
+                case msg.Ready(found):
                     method = "accounts" if self._settings.run_as == "person" else found["people"]
                     isolation = Isolation(method, os.getuid() == 0, self._keys).text()
                     self._facts = msgspec.structs.replace(self._facts, limits=f"{describe_limits(found)}, {isolation}")
                     self._monitor_ready.set()
-                case ("expired", late_s):
+                case msg.Expired(late_s):
                     self.deliver(ev.LeaseLost(f"the monitor saw the lease end {late_s:.2f} s ago"))
-                case ("lost", why):
+                case msg.SandboxLost(why):
                     self.deliver(ev.LeaseLost(why))
-                case ("all_dead", _):
+                case msg.AllDead(_):
                     self._all_dead.set()
-                case ("pong", number):
+                case msg.Pong(number):
                     self._unanswered_pings = 0
                     self._leader_queries.confirm(number)
-                case ("recalled", executor, keys):
+                case msg.Recalled(executor, keys):
                     self._runner.recalled(executor, keys)
-                case ("trees", number, trees) if number == TREES_REQUEST:
-                    self._task_access.take_trees(trees)
-                case ("trees", number, trees) if number == HEALTH_TREES:
-                    self._spawn(self._health.take_trees(self._runner.tasks_of(trees), self._core.attempts))
-                case ("trees", number, trees) if number == PROGRESS_TREES:
-                    self._spawn(self._progress.take_trees(trees))
-                case ("trees", number, trees) if number == GPU_TREES:
-                    self._gpus.take_trees(trees)
-                case ("trees", number, trees):
-                    self._spawn(self._leader_queries.answer_processes(number, trees))
+                case msg.ProcessList():
+                    self._sampler.take_answer(message)
 
     # ------------------------------------------------------------ the leader
 
     def _receive(self, url: str, frame: ToAgent) -> None:
         if isinstance(frame, AskCurves):
             self._session.send_bulk(self._progress.answer(frame))
+        elif isinstance(frame, AskProcesses):
+            self._spawn(self._leader_queries.answer_processes(frame, self._sampler))
         elif isinstance(frame, Question):
             self._leader_queries.ask(frame)
         elif isinstance(frame, ToExecSession):
@@ -721,13 +721,13 @@ class Agent:
             if isinstance(frame, Welcome):
                 self._code_reconciler.welcomed(frame.takes_problems)
                 self._owner_watch.welcomed(frame)
-                self._gpus.welcomed(frame)
+                for listener in self._sampler.listeners:
+                    listener.welcomed(frame)
                 self._environments.welcomed(frame)
-                self._progress.feature_level = frame.feature_level
                 self._blob_link.welcomed(url, self._core.incarnation, frame.feature_level)
                 self._meter.period_s = meter_period_s(frame.heartbeat_s)
                 notes = AgentNotes(self._runner.socket_name, frame)
-                self._link.send(("identity", {"notes": msgspec.msgpack.encode(notes)}))
+                self._link.send(msg.Identity({"notes": msgspec.msgpack.encode(notes)}))
                 self._tell_identity()
 
     # ------------------------------------------------------------ time
@@ -740,7 +740,7 @@ class Agent:
             log.error("the monitor does not answer: it is killed")
             self._unanswered_pings = 0
             self._link.kill()
-        self._link.send(("ping", 0))  # pings that confirm an answer have another number
+        self._link.send(msg.Ping(0))  # pings that confirm an answer have another number
         self._link.flush()
 
     async def _tick_forever(self) -> None:
@@ -766,7 +766,7 @@ class Agent:
             await asyncio.to_thread(self._clean_up)
             if self._trust is not None and self._trust.pem != told_pem:
                 told_pem = self._trust.pem
-                self._link.send(("identity", {"authority": told_pem}))
+                self._link.send(msg.Identity({"authority": told_pem}))
 
     def _clean_up(self) -> None:
         empty_directory(self._root / "trash")

@@ -26,6 +26,7 @@ from depalma.agent.files.agent_directory import UNTRUSTED
 from depalma.agent.files.project_source import start_directory
 from depalma.agent.host import owner_activity
 from depalma.agent.host.host_facts import printable
+from depalma.agent.monitor import messages as msg
 from depalma.agent.monitor.messages import EXEC_REFUSED, EXEC_TASK_ENDED, ExecRequest, ProcessExit
 from depalma.agent.monitor_link import MonitorLink
 from depalma.agent.runner import Runner
@@ -376,7 +377,7 @@ class ExecSessions:
         request = ExecRequest(
             session.key, task_key, words, attempt.job.key, variables, cwd, session.streams.terminal, isolated
         )
-        self._link.send(("exec", *request), *session.streams.far_ends)
+        self._link.send(request, *session.streams.far_ends)
         self._by_key[session.key] = self._by_number[session.number] = session
 
     def _process_of(self, ref: AttemptRef) -> tuple[int, str, str] | None:
@@ -432,13 +433,13 @@ class ExecSessions:
     # ------------------------------------------------------------ ends
 
     def _signal(self, session: ExecSession, number: int) -> None:
-        self._link.send(("signal", session.key, number))
+        self._link.send(msg.SignalSession(session.key, number))
 
     def _end(self, session: ExecSession) -> None:
         """Ends a session whose user is gone."""
         self._by_number.pop(session.number, None)
         session.close()
-        self._link.send(("kill", session.key, _GRACE_S))
+        self._link.send(msg.Kill(session.key, _GRACE_S))
 
     def look(self) -> None:
         """Ends the sessions of attempts that have ended, and without a leader those that have no stream."""
@@ -450,7 +451,7 @@ class ExecSessions:
                 self._end(session)
             elif (attempt is None or attempt.state != "sent") and not session.end_reason:
                 session.end_reason = _task_ended(session.ref)
-                self._link.send(("kill", session.key, 0.0))
+                self._link.send(msg.Kill(session.key, 0.0))
         self._link.flush()
 
     def exits(self, ended: list[ProcessExit]) -> None:

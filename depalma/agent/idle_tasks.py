@@ -5,14 +5,13 @@ Output does not count as use: a clock in a forgotten terminal would hold a GPU f
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from depalma.agent.attempt_listener import AttemptListener, Running
 from depalma.agent.core import events as ev
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.host.load_meter import LoadMeter
-from depalma.agent.pace import until_wakeup_s
 from depalma.agent.progress.tracker import ProgressTracker
 from depalma.model import AttemptRef
 from depalma.monitor import boottime
@@ -30,15 +29,11 @@ class _Idleness:
     ends_s: float | None = None  #: once it was warned
 
 
-class IdleTasks:
+class IdleTasks(AttemptListener):
     """Times how long each running attempt with an idle limit has been idle."""
 
     def __init__(
-        self,
-        core: AgentCore,
-        progress: ProgressTracker,
-        meter: LoadMeter,
-        deliver: Callable[[ev.AnyEvent], None],
+        self, core: AgentCore, progress: ProgressTracker, meter: LoadMeter, deliver: Callable[[ev.AnyEvent], None]
     ) -> None:
         self._core = core
         self._progress = progress
@@ -46,22 +41,21 @@ class IdleTasks:
         self._deliver = deliver
         self._idle: dict[AttemptRef, _Idleness] = {}
 
-    async def watch(self) -> None:
-        """Runs until cancelled."""
-        while True:
-            await asyncio.sleep(until_wakeup_s())
-            now, before = boottime(), self._idle
-            # An executor without weight has lent its slot to the nested jobs that its task waits for.
-            executors = [each for each in self._core.executors.by_id.values() if each.weight and not each.suspended]
-            limited = [each.queue[0] for each in executors if each.queue and _has_limit(each.queue[0])]
-            idle = [each for each in limited if not (each.was_used or each.is_being_ended or self._works(each))]
-            self._idle = {each.ref: before.get(each.ref) or _Idleness(now) for each in idle}
-            for attempt in limited:
-                attempt.was_used = False
-                if attempt.ref not in self._idle and not attempt.is_being_ended:
-                    self._deliver(ev.WarnUser(attempt.ref, _TOPIC, ""))
-            for attempt in idle:
-                self._warn_or_end(attempt, self._idle[attempt.ref], now)
+    async def sampled(self, running: list[Running]) -> None:
+        """Warns and ends what has been idle for too long."""
+        now, before = boottime(), self._idle
+        # An executor without weight has lent its slot to the nested jobs that its task waits for.
+        limited = [
+            each for each, executor, _ in running if _has_limit(each) and executor.weight and not executor.suspended
+        ]
+        idle = [each for each in limited if not (each.was_used or each.is_being_ended or self._works(each))]
+        self._idle = {each.ref: before.get(each.ref) or _Idleness(now) for each in idle}
+        for attempt in limited:
+            attempt.was_used = False
+            if attempt.ref not in self._idle and not attempt.is_being_ended:
+                self._deliver(ev.WarnUser(attempt.ref, _TOPIC, ""))
+        for attempt in idle:
+            self._warn_or_end(attempt, self._idle[attempt.ref], now)
 
     def _works(self, attempt: ev.LocalAttempt) -> bool:
         cpus = self._progress.cpus_of(attempt.ref)
@@ -79,7 +73,7 @@ class IdleTasks:
             text = f"this task is idle, and ends in {_spoken(lead_s)} unless it is used (--idle)"
             self._deliver(ev.WarnUser(attempt.ref, _TOPIC, text))
         elif idleness.ends_s is not None and now >= idleness.ends_s:
-            self._deliver(ev.IdleTooLong(attempt.ref, f"it was idle for {_spoken(limit_s)}"))
+            self._deliver(ev.LimitReached(attempt.ref, "cancelled", f"it was idle for {_spoken(limit_s)}"))
 
 
 def _has_limit(attempt: ev.LocalAttempt) -> bool:

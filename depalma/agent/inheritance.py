@@ -14,6 +14,7 @@ from msgspec import Struct
 from depalma.agent.core.events import KeptCommand, TookOver
 from depalma.agent.core.kept_commands import on_distinct_slots
 from depalma.agent.files.agent_directory import DirectoryInUse, lock_directory
+from depalma.agent.monitor import messages as msg
 from depalma.agent.monitor import takeover
 from depalma.agent.monitor.channel import Message, MonitorChannel
 from depalma.agent.monitor.deadlines import Deadlines
@@ -43,7 +44,7 @@ class Inheritance:
     """What a new agent gets from the monitor of the last one."""
 
     channel: MonitorChannel
-    unhandled: list[Message]  #: what the monitor has said since
+    unhandled: list[msg.FromMonitor]  #: what the monitor has said since
     monitor_pid: int
     deadlines: Deadlines
     notes: AgentNotes
@@ -95,4 +96,5 @@ def _receive(channel: MonitorChannel, end_s: float) -> tuple[int, Inheritance]:
     placed = on_distinct_slots([each.command for each in commands])
     commands = [each._replace(command=command) for each, command in zip(commands, placed, strict=True)]
     notes = msgspec.msgpack.decode(notes, type=AgentNotes)
-    return lock_fd, Inheritance(channel, messages, monitor_pid, Deadlines(*deadlines), notes, commands, sandboxes)
+    unhandled = list(map(msg.decode_from_monitor, messages))
+    return lock_fd, Inheritance(channel, unhandled, monitor_pid, Deadlines(*deadlines), notes, commands, sandboxes)

@@ -17,9 +17,11 @@ from depalma.agent.files.saved_output import SavedOutput
 from depalma.agent.gpus.watch import with_gpu_use
 from depalma.agent.host.host_facts import ProcessTable
 from depalma.agent.host.load_meter import LoadMeter
+from depalma.agent.monitor import messages as msg
 from depalma.agent.monitor.output_limit import beginning_bytes
 from depalma.agent.monitor_link import MonitorLink
 from depalma.agent.runner import Runner
+from depalma.agent.sampler import Sampler
 from depalma.model.protocol import (
     Answer,
     AskInstalled,
@@ -55,19 +57,14 @@ class LeaderQueries:
         self._meter = meter
         self._send = send
         self._processes = ProcessTable(host)
-        self._asked: dict[int, int | None] = {}  #: requests for processes, and the job that each is about
         self._unsure: dict[int, tuple[AskOutput, Output]] = {}  #: by the ping whose answer makes it certain
         self._pings = 0
         # Threads of the loop's own pool may all be busy with large files.
         self._thread = ThreadPoolExecutor(1, "ps")
 
-    def ask(self, frame: AskProcesses | AskLoadHistory | AskInstalled | AskOutput) -> None:
-        """Takes a question. Only the monitor knows the processes of tasks."""
-        if isinstance(frame, AskProcesses):
-            self._asked[frame.request] = frame.job
-            self._link.send(("trees", frame.request))
-            self._link.flush()
-        elif isinstance(frame, AskLoadHistory):
+    def ask(self, frame: AskLoadHistory | AskInstalled | AskOutput) -> None:
+        """Takes a question."""
+        if isinstance(frame, AskLoadHistory):
             self._send(LoadHistoryAnswer(frame.request, self._meter.history(frame.last_s)))
         elif isinstance(frame, AskInstalled):
             loop, environments = asyncio.get_running_loop(), self._runner.root / "code" / "envs"
@@ -80,17 +77,18 @@ class LeaderQueries:
         else:
             self._answer_output(frame)
 
-    async def answer_processes(self, request: int, trees: list[tuple[int, list[int]]]) -> None:
-        """Answers a question for processes with what the monitor has told: process ids, by its keys."""
-        job = self._asked.pop(request, None)
-        tasks = self._runner.tasks_of(trees)
-        if job is not None:
-            tasks = [(task, pids) for task, pids in tasks if task.startswith(f"{job}.")]
+    async def answer_processes(self, ask: AskProcesses, sampler: Sampler) -> None:
+        """Answers a question for processes. Only the monitor knows those of tasks."""
+        try:
+            found = await sampler.processes()
+        except TimeoutError:
+            return  # The leader has stopped waiting.
+        tasks = [(f"{job}.{task}", pids.all) for (job, task, _), pids in found.items() if ask.job in (None, job)]
         views = await asyncio.get_running_loop().run_in_executor(self._thread, self._processes.look, tasks)
         views = [with_gpu_use(view, self._meter.gpus.readings) for view in views]
         suspended = self._core.suspended_tasks()
         told = [msgspec.structs.replace(view, suspended=suspended.get(view.task, "")) for view in views]
-        self._send(Processes(request, tuple(told)))
+        self._send(Processes(ask.request, tuple(told)))
 
     def _answer_output(self, ask: AskOutput) -> None:
         """Reads output. A running attempt writes into the file of its slot or worker, which the next task gets at once.
@@ -102,7 +100,7 @@ class LeaderQueries:
         def of_command(answer: Output) -> None:
             self._pings += 1
             self._unsure[self._pings] = ask, answer
-            self._link.send(("ping", self._pings))
+            self._link.send(msg.Ping(self._pings))
             self._link.flush()
 
         def of_worker(answer: Output) -> None:
@@ -115,7 +113,7 @@ class LeaderQueries:
         elif worker is not None:
             self._read(ask, runner.spool_of(worker), of_worker, running=True)
         else:
-            self._send_kept(ask)
+            self._send_saved(ask)
 
     def confirm(self, ping: int) -> None:
         """Takes the answer to a ping: the monitor has told all ends that there were before it."""
@@ -127,9 +125,9 @@ class LeaderQueries:
         if still_runs:
             self._send(answer)
         else:
-            self._send_kept(ask)
+            self._send_saved(ask)
 
-    def _send_kept(self, ask: AskOutput) -> None:
+    def _send_saved(self, ask: AskOutput) -> None:
         output = self._runner.output
 
         def send(answer: Output) -> None:

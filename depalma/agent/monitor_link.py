@@ -16,8 +16,9 @@ from pathlib import Path
 import depalma.monitor
 from depalma.agent.files.agent_directory import sign_lock
 from depalma.agent.inheritance import Inheritance
+from depalma.agent.monitor import messages as msg
 from depalma.agent.monitor import process_tree
-from depalma.agent.monitor.channel import Message, MonitorChannel
+from depalma.agent.monitor.channel import MonitorChannel
 from depalma.agent.monitor.deadlines import Deadlines
 from depalma.agent.watchdog_link import WatchdogLink
 from depalma.monitor import boottime
@@ -28,13 +29,13 @@ log = logging.getLogger(__name__)
 #: That is far within the margin after which the work runs elsewhere, also if clocks differ (`model/lease.py`).
 _WATCHDOG_SHARE, _WATCHDOG_S = 0.03, 0.3
 
+OnMessages = Callable[[list[msg.FromMonitor]], None]
+
 
 class MonitorConnection:
     """The channel to a monitor, in the event loop. `on_end` is called when the other end is gone."""
 
-    def __init__(
-        self, channel: MonitorChannel | None, on_messages: Callable[[list[Message]], None], on_end: Callable[[], None]
-    ) -> None:
+    def __init__(self, channel: MonitorChannel | None, on_messages: OnMessages, on_end: Callable[[], None]) -> None:
         self._on_messages = on_messages
         self._on_end = on_end
         self._channel = channel
@@ -47,10 +48,10 @@ class MonitorConnection:
         """Whether messages can still be sent."""
         return self._channel is not None
 
-    def send(self, message: Message, *fds: int) -> None:
+    def send(self, message: msg.ToMonitor, *fds: int) -> None:
         """Queues a message. Descriptors are closed here in any case."""
         if self._channel is not None:
-            self._channel.queue(message, *fds)
+            self._channel.queue(msg.encode(message), *fds)
             return
         for fd in fds:
             if fd >= 0:
@@ -77,7 +78,7 @@ class MonitorConnection:
         if self._channel is None:
             return False
         try:
-            messages = self._channel.receive()
+            messages = list(map(msg.decode_from_monitor, self._channel.receive()))
         except (EOFError, OSError, ValueError):
             self._on_end()
             return False
@@ -104,7 +105,7 @@ class MonitorConnection:
 class MonitorLink:
     """One monitor process. `on_messages` gets its messages, `on_death` is called once when it is gone."""
 
-    def __init__(self, on_messages: Callable[[list[Message]], None], on_death: Callable[[], None]) -> None:
+    def __init__(self, on_messages: OnMessages, on_death: Callable[[], None]) -> None:
         self._on_messages = on_messages
         self._on_death = on_death
         self._process: subprocess.Popen[bytes] | None = None
@@ -151,14 +152,14 @@ class MonitorLink:
         assert self._watchdog is not None
         self._monitor = self._watchdog.monitor = _identity(pid)
         self._connection = MonitorConnection(channel, self._received, self._died)
-        self._connection.send(("watchdog", output_limit_bytes), os.dup(self._watchdog.confirmations))
+        self._connection.send(msg.UseWatchdog(output_limit_bytes), os.dup(self._watchdog.confirmations))
 
     @property
     def pid(self) -> int:
         """Returns the monitor's process id, 0 if there is none."""
         return self._monitor[0]
 
-    def send(self, message: Message, *fds: int) -> None:
+    def send(self, message: msg.ToMonitor, *fds: int) -> None:
         """Queues a message; `flush` sends it. Descriptors are closed here in any case."""
         self._connection.send(message, *fds)
 
@@ -167,7 +168,7 @@ class MonitorLink:
         if self._connection.is_open:  # or the watchdog would wait for the monitor to confirm what that never got
             deadlines = Deadlines(until_s, longest_s, by_key or {}, boottime())
             self._tell_watchdog(deadlines)
-            self.send(("lease", *deadlines))
+            self.send(deadlines)
 
     def _tell_watchdog(self, deadlines: Deadlines) -> None:
         """The watchdog acts a little later than the monitor."""
@@ -179,8 +180,8 @@ class MonitorLink:
         """Sends what is queued; what does not fit follows when there is room."""
         self._connection.flush()
 
-    def _received(self, messages: list[Message]) -> None:
-        if any(message[0] == "all_dead" for message in messages) and self._watchdog is not None:
+    def _received(self, messages: list[msg.FromMonitor]) -> None:
+        if any(isinstance(message, msg.AllDead) for message in messages) and self._watchdog is not None:
             self._watchdog.hold(0.0)
         self._on_messages(messages)
 

@@ -36,15 +36,16 @@ from depalma.agent.files.scratch_meter import ScratchDirectories, ScratchMeter
 from depalma.agent.files.staging import name_of as name_of_attempt
 from depalma.agent.host.host_facts import printable
 from depalma.agent.inheritance import Inheritance
+from depalma.agent.monitor import messages as msg
 from depalma.agent.monitor.channel import Message
 from depalma.agent.monitor.messages import ProcessExit, SpawnRequest
 from depalma.agent.monitor.process_tree import OWNER
 from depalma.agent.monitor.spawner import FORK_SERVER
 from depalma.agent.monitor.task_limits import encode
-from depalma.agent.monitor_link import MonitorLink
 from depalma.agent.ports import TaskPorts
 from depalma.agent.projects.runtime import ProjectRuntime
 from depalma.agent.sandboxes.layout import inherited_variables
+from depalma.agent.sandboxes.monitor_router import MonitorRouter
 from depalma.agent.sandboxes.task_directories import TaskDirectories, TaskDirectory
 from depalma.agent.terminals.commands import with_keeper
 from depalma.agent.workers import forkserver
@@ -106,7 +107,7 @@ class Runner:
         self,
         root: Path,
         host: str,
-        link: MonitorLink,
+        link: MonitorRouter,
         emit: Callable[[AnyEvent], None],
         output_limit_bytes: int,
         result_limit_bytes: int,
@@ -166,13 +167,13 @@ class Runner:
         passed_on = inherited_variables() if user else os.environ
         inherited = {name: value for name, value in passed_on.items() if name not in _SECRET}
         whole = {**inherited, **variables, OWNER: str(self.root), "DEPALMA_HOST": self.host}
-        self.link.send(("environment", number, {os.fsencode(name): os.fsencode(whole[name]) for name in whole}))
+        self.link.send(msg.Environment(number, {os.fsencode(name): os.fsencode(whole[name]) for name in whole}))
         self._known_environments[number] = None
         if len(self._known_environments) > _KNOWN_ENVIRONMENTS:
             used = {command.attempt.job.key for command in self.commands.values()} | {number, *_OF_WORKERS}
             for old in [job for job in self._known_environments if job not in used][: _KNOWN_ENVIRONMENTS // 2]:
                 del self._known_environments[old]
-                self.link.send(("environment", old, None))
+                self.link.send(msg.Environment(old, None))
 
     def staging_paths(self, attempt: LocalAttempt, place: TaskDirectory) -> tuple[str, str]:
         """Returns the directory of an attempt's inputs, if any, and where its scratch directory goes unless it is
@@ -256,13 +257,15 @@ class Runner:
                 user=user,
                 report_file=f"{directory.path}/spool/{report_file_name(attempt.ref)}",
             )
-            self.link.send(("spawn", *request))
+            self.link.send(request)
 
     def keep(self, command: KeptCommand) -> None:
         """Has the monitor keep a command for the next agent."""
         running = self.commands.get(command.ref)
         if running is not None:
-            self.link.send(("keep", running.key, (command.ref, running.job_slot, msgspec.msgpack.encode(command))))
+            self.link.send(
+                msg.LetOutlive(running.key, (command.ref, running.job_slot, msgspec.msgpack.encode(command)))
+            )
 
     def take_over(self, inheritance: Inheritance, attempts: Mapping[AttemptRef, LocalAttempt]) -> None:
         """Takes the commands of an earlier agent, as far as the core has made `attempts` of them."""
@@ -329,7 +332,7 @@ class Runner:
     def stop_command(self, ref: AttemptRef, grace_s: float) -> None:
         """Sends SIGTERM to a command and all that it started, and SIGKILL after the grace time."""
         if ref in self.commands:
-            self.link.send(("kill", self.commands[ref].key, grace_s))
+            self.link.send(msg.Kill(self.commands[ref].key, grace_s))
 
     def _command_ended(self, ref: AttemptRef, end: ProcessExit) -> Report | None:
         command = self.commands.pop(ref, None)
@@ -392,7 +395,7 @@ class Runner:
         try:
             self.directories.prepare(worker_key.proven_user)
         except OSError as error:
-            self.link.send(("spawn", *SpawnRequest(handle.key, [], _WORKERS, {}, "", ("", ""), refusal=str(error))))
+            self.link.send(SpawnRequest(handle.key, [], _WORKERS, {}, "", ("", ""), refusal=str(error)))
         else:
             handle.spool_stem = str(self.spool_of(handle))
             if limits is None:
@@ -448,7 +451,7 @@ class Runner:
         request = SpawnRequest(
             key, words, number, extra, "", files, slot, limits, has_descriptor=True, user=worker_key.proven_user
         )
-        self.link.send(("spawn", *request), fd)
+        self.link.send(request, fd)
 
     def send_tasks(self, number: int, attempts: tuple[LocalAttempt, ...]) -> None:
         """Hands attempts to a worker; those that do not fit are recalled at once."""
@@ -502,7 +505,7 @@ class Runner:
         """Takes back what has not started on an executor."""
         for slot, queue in self.queues.items():
             if queue.executor == number:
-                self.link.send(("recall", number, slot))
+                self.link.send(msg.Recall(number, slot))
                 return
         handle = self.workers.get(number)
         self.emit(Recalled(number, handle.recall() if handle is not None else ()))
@@ -512,7 +515,7 @@ class Runner:
         handle = self.workers.get(number)
         if handle is not None:
             handle.stopped = True
-            self.link.send(("kill", handle.key, grace_s))
+            self.link.send(msg.Kill(handle.key, grace_s))
 
     def suspend(self, number: int | None, reason: str, *, resume: bool = False) -> None:
         """Suspends what runs on an executor, or (None) everything, for a reason; or takes the reason back."""
@@ -523,7 +526,7 @@ class Runner:
             (handle.suspended.discard if resume else handle.suspended.add)(reason)
             keys.append(handle.key)
         for key in [None] if number is None else keys:
-            self.link.send(("resume" if resume else "suspend", key, reason))
+            self.link.send((msg.Resume if resume else msg.Suspend)(key, reason))
 
     def _readable(self, handle: WorkerHandle) -> None:
         now = time.monotonic()
@@ -681,30 +684,27 @@ class Runner:
         reached, _ = self._scratch_directories().get(attempt.ref, ("", ""))
         return reached
 
-    def tell_monitor(self, name: str, ref: AttemptRef, value: object) -> None:
+    def tell_monitor(self, ref: AttemptRef, about_key: Callable[[int], msg.ToMonitor]) -> None:
         """Sends a message about the process of an attempt, if it runs."""
         process = self.commands.get(ref) or self.worker_of(ref)
         if process is not None:
-            self.link.send((name, process.key, value))
+            self.link.send(about_key(process.key))
 
     def print_warning(self, ref: AttemptRef, text: str) -> None:
         """Adds a line to the standard error of a running attempt, wherever that goes."""
         if ref in self.commands:
-            self.link.send(("remark", self.commands[ref].key, text))
+            self.link.send(msg.PrintWarning(self.commands[ref].key, text))
         elif (worker := self.worker_of(ref)) is not None:
             self.read_answers(worker)  # The worker may have gone on to another task.
             if self.worker_of(ref) is worker:
                 worker.add_to_stderr(f"depalma: {text}\n".encode())
 
-    def tasks_of(self, trees: list[tuple[int, list[int]]]) -> list[tuple[str, list[int]]]:
-        """Returns the process ids by task, from the monitor's answer."""
-        found = []
-        for key, pids in trees:
-            owner = self._by_key.get(key)
-            ref = next(iter(owner.sent), None) if isinstance(owner, WorkerHandle) else owner
-            if ref is not None and not isinstance(ref, ForkServerClient):
-                found.append((f"{ref[0]}.{ref[1]}", pids))
-        return found
+    def attempt_of(self, key: int) -> AttemptRef | None:
+        """Returns the attempt that runs under a key of the monitor, if any does."""
+        owner = self._by_key.get(key)
+        if isinstance(owner, WorkerHandle):
+            return next(iter(owner.sent), None)
+        return None if isinstance(owner, ForkServerClient) else owner
 
     def cut_output(self) -> None:
         """Shortens the output of running attempts that is over the limit."""

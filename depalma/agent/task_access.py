@@ -17,37 +17,33 @@ from collections.abc import Callable
 import msgspec
 
 from depalma.agent.core.agent_core import AgentCore
-from depalma.agent.runner import Runner
+from depalma.agent.sampler import Sampler
+from depalma.model import AttemptRef
 from depalma.model.nesting import CLUSTER_VARIABLES
 from depalma.model.task_access import TaskAccess
 from depalma.security.trust import Trust
 
 log = logging.getLogger(__name__)
 
-#: The number of our question for process trees; those of the leader are positive.
-TREES_REQUEST = -1
 _CREDENTIALS = struct.Struct("3i")
 _AT_ONCE = 64
-_MONITOR_S = 30.0
-
-Trees = list[tuple[int, list[int]]]
 
 
 class TaskAccessServer:
-    """Answers at `runner.socket_name`."""
+    """Answers at the socket that tasks find in their environment."""
 
-    def __init__(self, runner: Runner, core: AgentCore, masters: Callable[[], list[str]], trust: Trust | None) -> None:
-        self._runner = runner
+    def __init__(
+        self, sampler: Sampler, core: AgentCore, masters: Callable[[], list[str]], trust: Trust | None
+    ) -> None:
+        self._sampler = sampler
         self._core = core
         self._masters = masters
         self._trust = trust
-        self._trees: asyncio.Future[Trees] | None = None
-        self._one_question = asyncio.Lock()
 
-    async def serve(self) -> None:
+    async def serve(self, socket_name: str) -> None:
         """Runs until cancelled. Those who ask at the same time share one question to the monitor."""
         with socket.socket(socket.AF_UNIX) as listener:
-            listener.bind(f"\0{self._runner.socket_name}")
+            listener.bind(f"\0{socket_name}")
             listener.listen(socket.SOMAXCONN)
             listener.setblocking(False)
             while True:
@@ -57,11 +53,6 @@ class TaskAccessServer:
                     log.warning("a task could not be told how to reach the cluster: %r", error)
                     await asyncio.sleep(0.1)
 
-    def take_trees(self, trees: Trees) -> None:
-        """Takes the monitor's answer."""
-        if self._trees is not None and not self._trees.done():
-            self._trees.set_result(trees)
-
     async def _answer_next(self, listener: socket.socket) -> None:
         with contextlib.ExitStack() as stack:
             peers = [stack.enter_context((await asyncio.get_running_loop().sock_accept(listener))[0])]
@@ -70,25 +61,16 @@ class TaskAccessServer:
                     peers.append(stack.enter_context(listener.accept()[0]))
             ca = self._trust.pem if self._trust is not None else ""
             inherited = {name: os.environ[name] for name in CLUSTER_VARIABLES if name in os.environ}
-            tasks = await self.tasks_by_process()
+            attempts = await self.attempts_by_process()
             for peer in peers:
-                job_id, _, _ = tasks.get(peer_pid(peer), "0").partition(".")
-                if job := self._core.jobs.get(int(job_id)):
+                if (ref := attempts.get(peer_pid(peer))) and (job := self._core.jobs.get(ref[0])):
                     access = TaskAccess(tuple(self._masters()), job.template.token, ca, inherited)
                     with contextlib.suppress(ConnectionError):
                         peer.send(msgspec.json.encode(access), socket.MSG_DONTWAIT)
 
-    async def tasks_by_process(self) -> dict[int, str]:
-        """Returns the task, such as `42.7`, of each process. Errors: TimeoutError."""
-        runner = self._runner
-        async with asyncio.timeout(_MONITOR_S), self._one_question:
-            self._trees = asyncio.get_running_loop().create_future()
-            runner.link.send(("trees", TREES_REQUEST))
-            runner.link.flush()
-            trees = await self._trees
-        for worker in list(runner.workers.values()):
-            runner.read_answers(worker)  # it may have gone on to a task of another job
-        return {pid: task for task, pids in runner.tasks_of(trees) for pid in pids}
+    async def attempts_by_process(self) -> dict[int, AttemptRef]:
+        """Returns the attempt that each process belongs to. Errors: TimeoutError."""
+        return {pid: ref for ref, pids in (await self._sampler.processes()).items() for pid in pids.all}
 
 
 def peer_pid(peer: socket.socket) -> int:

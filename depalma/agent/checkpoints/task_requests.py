@@ -51,8 +51,7 @@ class TaskRequests:
         attempt = self._core.attempts.get(request.attempt)
         if isinstance(request, WarningRequest) and attempt is not None and attempt.polls and not attempt.should_stop:
             return AgentAnswer()  # nearly all requests; they change nothing, so it does not matter who asks
-        job, task, _ = request.attempt
-        if attempt is None or (await self._access.tasks_by_process()).get(pid) != f"{job}.{task}":
+        if attempt is None or (await self._access.attempts_by_process()).get(pid) != attempt.ref:
             return AgentAnswer("this process is not part of a running task")
         if isinstance(request, CommitRequest):
             return AgentAnswer(await self._committer.on_request(request.attempt, request.asked_ns))

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from msgspec import Struct
 
+from depalma.agent.monitor import messages as msg
 from depalma.agent.monitor.messages import LEASE_OVER, ProcessExit, SpawnRequest
 from depalma.agent.monitor.process_tree import OWNER
 from depalma.agent.monitor_link import MonitorLink
@@ -64,7 +65,7 @@ class HostCommands:
         words = [os.fsencode(word) for word in argv]
         ended: asyncio.Future[ProcessExit] = asyncio.get_running_loop().create_future()
         self._waiting[key] = ended
-        self._link.send(("spawn", *SpawnRequest(key, words, environment, extra, str(cwd), files, user=user)))
+        self._link.send(SpawnRequest(key, words, environment, extra, str(cwd), files, user=user))
         self._link.flush()
         late = False
         try:
@@ -87,7 +88,7 @@ class HostCommands:
         return HostCommandResult(code, end.error or (f"exit code {code}" if code else ""), tail(log))
 
     def _kill(self, key: int) -> None:
-        self._link.send(("kill", key, _GRACE_S))
+        self._link.send(msg.Kill(key, _GRACE_S))
         self._link.flush()
 
     def _tell_environment(self, user: str) -> int:
@@ -97,7 +98,7 @@ class HostCommands:
         whole = {**inherited, OWNER: str(self._root), "DEPALMA_HOST": self._host}
         encoded = {os.fsencode(name): os.fsencode(value) for name, value in whole.items()}
         number = _ENVIRONMENT_OF_USERS if user else _ENVIRONMENT
-        self._link.send(("environment", number, encoded))
+        self._link.send(msg.Environment(number, encoded))
         return number
 
     def exits(self, ended: list[ProcessExit]) -> None:

@@ -16,9 +16,10 @@ from typing import Any
 import msgspec
 
 from depalma.agent.core import events as ev
-from depalma.agent.core import kept_commands, outcomes, warnings
+from depalma.agent.core import kept_commands, outcomes, owner_steps, warnings
 from depalma.agent.core.events import AnyAction, AnyEvent, LocalAttempt, LocalJob
 from depalma.agent.core.leases import AgentLeases
+from depalma.agent.core.owner_steps import OWNER
 from depalma.agent.core.slot_executors import SlotExecutor, SlotExecutors, learn_duration
 from depalma.agent.core.worker_key import WorkerKey
 from depalma.agent.monitor.messages import LEASE_OVER
@@ -26,7 +27,7 @@ from depalma.model import AttemptRef, HostFacts, Payload, Report, faults
 from depalma.model.digests import is_chunked, is_digest
 from depalma.model.environments import ENVIRONMENT_NEED, environment_key
 from depalma.model.faults import Fault
-from depalma.model.features import LEVEL_0_1, Capability
+from depalma.model.features import LEVEL_0_1
 from depalma.model.jobs import has_staged_files
 from depalma.model.output_tail import not_kept
 from depalma.model.protocol import (
@@ -62,12 +63,10 @@ STALLED_AFTER_S = 0.1
 START_WITHIN_S = 60.0
 #: After so many workers of one key have died before they were ready, one of its tasks fails.
 START_FAILURES = 3
-#: Up to this age, a call of a kept worker runs again elsewhere instead of being suspended for the owner.
-YOUNG_CALL_S = 60.0
 #: Between SIGTERM and SIGKILL for what ends with its agent.
 STOP_GRACE_S = 2.0
-#: Why an executor is suspended: by the owner of the machine, or with the job of its task.
-OWNER, JOB = "owner", "job"
+#: Besides `OWNER`, the reason for which an executor is suspended: the job of its task is.
+JOB = "job"
 JOB_SUSPENDED = "its job is suspended"
 #: Why an attempt went back that had waited for too long.
 NO_SLOT = "no slot became free"
@@ -131,13 +130,12 @@ class AgentCore:
             ev.LeaseLost: self._on_lease_lost,
             ev.Rejoined: self._on_rejoined,
             ev.Polled: self._on_polled,
-            ev.GpuLimitReached: self._on_gpu_limit,
+            ev.LimitReached: self._on_limit_reached,
             SendSignal: self._on_send_signal,
             ev.Stopping: self._on_stopping,
             ev.TookOver: self._on_took_over,
             LeasesGranted: self._on_leases_granted,
             ev.Ending: self._on_ending,
-            ev.IdleTooLong: self._on_idle_too_long,
             ev.WarnUser: self._on_warn_user,
             ev.Tick: self._on_tick,
             Welcome: self._on_welcome,
@@ -422,11 +420,6 @@ class AgentCore:
                 self.ready_reports.append(Report(*ref, outcome=frame.outcome, error=frame.reason))
         self._finish_event(now)
 
-    def _on_idle_too_long(self, event: ev.IdleTooLong, now: float) -> None:
-        if event.ref in self.attempts:
-            self._end(self.attempts[event.ref], "cancelled", event.reason)
-        self._finish_event(now)
-
     def _on_forget(self, frame: Forget, now: float) -> None:
         if self._is_stale(frame.term):
             return
@@ -674,10 +667,10 @@ class AgentCore:
                 attempt.notice = msgspec.structs.replace(attempt.notice, heard=True)
             self._keep(self.executors.by_id[attempt.executor])
 
-    def _on_gpu_limit(self, event: ev.GpuLimitReached, now: float) -> None:
+    def _on_limit_reached(self, event: ev.LimitReached, now: float) -> None:
         attempt = self.attempts.get(event.attempt)
         if attempt is not None and self.is_running(attempt) and not attempt.is_being_ended:
-            self._evict(attempt, "failed", event.reason, warnings.lead_time_s(attempt) if event.warn else 0.0, now)
+            self._evict(attempt, event.outcome, event.reason, warnings.lead_time_s(attempt) if event.warn else 0.0, now)
 
     def _on_warn_user(self, event: ev.WarnUser, now: float) -> None:
         attempt, text = self.attempts.get(event.attempt), _as_warning(event.text)
@@ -843,7 +836,7 @@ class AgentCore:
         directory = report.directory if report.directory is not None and report.directory.is_due else None
         if not (result.digest or outputs or due or directory or attempt.commits_at_exit):
             self._drop(attempt)
-            self.ready_reports.append(self._with_warnings(attempt, report))
+            self.ready_reports.append(outcomes.with_notes(attempt, report, self.feature_level))
             return
         attempt.state = "uploading"
         self.uploading[attempt.ref] = report
@@ -858,21 +851,16 @@ class AgentCore:
         if not (result.digest or outputs or commit_decides):
             # Its outcome is certain: if this agent dies now, its monitor reports it, and only the output is lost.
             tail = _OUTPUT_LOST if due else report.tail
-            provisional = msgspec.structs.replace(self._with_warnings(attempt, report), tail=tail)
+            provisional = msgspec.structs.replace(outcomes.with_notes(attempt, report, self.feature_level), tail=tail)
             self.provisional[attempt.ref] = provisional
             self._actions.append(ev.KeepReports((provisional,), send=False))
-
-    def _with_warnings(self, attempt: LocalAttempt, report: Report) -> Report:
-        if attempt.warnings and self.feature_level >= Capability.TASK_WARNINGS:
-            return msgspec.structs.replace(report, warnings=tuple(attempt.warnings.values()))
-        return report
 
     def _on_uploaded(self, event: ev.Uploaded, now: float) -> None:
         attempt = self.attempts.get(event.attempt)
         if attempt is not None and attempt.state == "uploading":
-            report = self.uploading.pop(event.attempt)
+            report = outcomes.after_upload(attempt, self.uploading.pop(event.attempt), event)
             self.provisional.pop(event.attempt, None)
-            self.ready_reports.append(self._with_warnings(attempt, outcomes.after_upload(attempt, report, event)))
+            self.ready_reports.append(outcomes.with_notes(attempt, report, self.feature_level))
             self._drop(attempt)
             self._finish_event(now)
 
@@ -897,36 +885,15 @@ class AgentCore:
                 self._end(attempt, "returned", self._closed)
             self._replace(self.executors.kept.values())
         if event.suspend and not before.suspend:
-            self._move_young_calls(now)
-        if event.lower != before.lower:
-            self._actions.append(ev.Lower(event.lower))
-        if event.suspend != before.suspend:
-            for executor in self.executors.by_id.values():
-                (executor.suspend if event.suspend else executor.resume)(OWNER, now)
-            self._actions.append((ev.Suspend if event.suspend else ev.Resume)(None, OWNER))
+            for call in owner_steps.calls_to_move(self.executors, now):
+                self._end(call, "moved", self._closed)
+        self._actions += owner_steps.lower_and_suspend(before, event, self.executors, now)
         self._end_for_owner(now)
         self._finish_event(now)
 
-    def _move_young_calls(self, now: float) -> None:
-        """Ends the calls of kept workers that have just begun. A stopped process would keep the memory of its GPU."""
-        for worker in self.executors.kept.values():
-            for call in worker.queue if now - worker.head_since_s < YOUNG_CALL_S else ():
-                if call.job.spec.restartable and not call.job.spec.checkpoint and not call.is_being_ended:
-                    self._end(call, "moved", self._closed)
-
     def _end_for_owner(self, now: float) -> None:
-        """Ends what has been in the owner's way for long enough. What may not run elsewhere stays suspended."""
-        owner = self.owner
-        if not (owner.end or owner.frees_gpus):
-            return
-        for attempt in list(self.attempts.values()):
-            may_move = attempt.job.spec.restartable or owner.end_all
-            is_due = owner.end or warnings.can_free_gpu(attempt)
-            if attempt.state == "sent" and not attempt.forced_outcome and may_move and is_due:
-                # The owner's policy says how long all of it may take, whatever the job asks for.
-                lead_s = min(warnings.lead_time_s(attempt), owner.grace_s)
-                attempt.grace_s = owner.grace_s - lead_s
-                self._evict(attempt, "moved", self._closed, lead_s, now)
+        for attempt, lead_s in owner_steps.evictions(self.owner, self.attempts.values()):
+            self._evict(attempt, "moved", self._closed, lead_s, now)
 
     # ------------------------------------------------------------ time
 

@@ -108,8 +108,6 @@ class WorkerEnded(Event, frozen=True):
     tail: OutputTail | None = None  #: the end of the output of the task that it ran
     error_code: str = ""  #: see `ProcessExit`
     directory: DirectoryReport | None = None
-    values: dict[AttemptRef, LastValues] = {}  #: what its tasks had reported
-    gpu_uses: dict[AttemptRef, GpuUse | None] = {}
 
 
 class Prepared(Event, frozen=True):
@@ -239,23 +237,17 @@ class OwnerChanged(Event, frozen=True):
     frees_gpus: bool = False  #: tasks with a GPU and a checkpoint end now: suspended, they would keep its memory
 
 
-class GpuLimitReached(Event, frozen=True):
-    """An attempt is to fail for what it does with its GPU."""
+class LimitReached(Event, frozen=True):
+    """A feature wants a running attempt ended, for example because the attempt is idle."""
 
     attempt: AttemptRef
+    outcome: str
     reason: str
     warn: bool = False  #: it may save its work first
 
 
 class Ending(Event, frozen=True):
     """What still runs is about to be killed, because the agent was told to stop."""
-
-
-class IdleTooLong(Event, frozen=True):
-    """A running attempt has reached its idle limit."""
-
-    ref: AttemptRef
-    reason: str
 
 
 class WarnUser(Event, frozen=True):
@@ -279,7 +271,6 @@ AnyEvent = (
     | Disconnected
     | HeartbeatSent
     | AttemptsEnded
-    | IdleTooLong
     | WarnUser
     | Uploaded
     | FilesStored
@@ -296,7 +287,7 @@ AnyEvent = (
     | LeaseLost
     | Rejoined
     | Polled
-    | GpuLimitReached
+    | LimitReached
     | SendSignal
     | Stopping
     | TookOver
@@ -371,27 +362,9 @@ class LocalAttempt:
     """An attempt that is on this host and has not been reported."""
 
     __slots__ = (
-        "announced",
-        "argument",
-        "asked_lease_s",
-        "assigned_s",
-        "commits_at_exit",
-        "deciding_exits",
-        "executor",
-        "forced_outcome",
-        "grace_s",
-        "job",
-        "kept",
-        "missing_needs",
-        "notice",
-        "polls",
-        "ports",
-        "reason",
-        "ref",
-        "state",
-        "warnings",
-        "was_used",
-        "worker_key",
+        "announced", "argument", "asked_lease_s", "assigned_s", "commits_at_exit", "deciding_exits", "executor",
+        "forced_outcome", "gpu_use", "grace_s", "job", "kept", "last_values", "missing_needs", "notice", "polls",
+        "ports", "reason", "ref", "state", "warnings", "was_used", "worker_key",
     )  # fmt: skip
 
     def __init__(self, ref: AttemptRef, job: LocalJob, argument: Assignment, assigned_s: float) -> None:
@@ -418,6 +391,8 @@ class LocalAttempt:
         self.polls = False  #: it has asked `should_stop()`
         self.notice: Notice | None = None
         self.warnings: dict[str, str] = {}  #: for its user, by topic
+        self.last_values: LastValues = ()  #: what it has reported, once it has ended
+        self.gpu_use: GpuUse | None = None  #: once it has ended
         self.deciding_exits: tuple[tuple[str, int], ...] | bool = ()  #: see `ProcessExit`; the runner sets them
         self.commits_at_exit = False  #: it has exited, and left a checkpoint
 

@@ -10,6 +10,7 @@ from depalma.agent.core.events import LocalAttempt
 from depalma.agent.monitor.messages import LEASE_OVER, STUCK
 from depalma.model import Report, cards, faults
 from depalma.model.faults import Fault
+from depalma.model.features import Capability
 from depalma.model.jobs import ERROR_CODES
 
 LEASE_EXPIRED = "its host heard no leader for longer than the task may go on without one"
@@ -76,9 +77,7 @@ def died_with_worker(attempt: LocalAttempt, event: ev.WorkerEnded, age_s: float)
         fault=_FAULTS.get(event.error_code),
         started_at=event.at - age_s,
         finished_at=event.at,
-        values=event.values.get(attempt.ref, ()),
         error_code=_forced_code(attempt) or (event.error_code if event.error_code in ERROR_CODES else ""),
-        gpu=event.gpu_uses.get(attempt.ref),
     )
 
 
@@ -98,4 +97,13 @@ def after_upload(attempt: LocalAttempt, report: Report, event: ev.Uploaded) -> R
         report = msgspec.structs.replace(report, tail=event.tail)
     if event.directory is not None:
         report = msgspec.structs.replace(report, directory=event.directory)
+    return report
+
+
+def with_notes(attempt: LocalAttempt, report: Report, feature_level: int) -> Report:
+    """Returns a report with what features have noted on its attempt, as far as all masters would store that."""
+    if (attempt.last_values or attempt.gpu_use) and feature_level >= Capability.PROGRESS:
+        report = msgspec.structs.replace(report, values=attempt.last_values, gpu=attempt.gpu_use)
+    if attempt.warnings and feature_level >= Capability.TASK_WARNINGS:
+        report = msgspec.structs.replace(report, warnings=tuple(attempt.warnings.values()))
     return report

@@ -46,11 +46,6 @@ def is_near_time_limit(attempt: LocalAttempt, age_s: float) -> bool:
     return lead_s > 0 and age_s >= attempt.job.spec.timeout_s - lead_s
 
 
-def can_free_gpu(attempt: LocalAttempt) -> bool:
-    """Returns whether an attempt has a GPU, and can go on elsewhere from a checkpoint."""
-    return bool(attempt.argument.gpus and attempt.job.spec.checkpoint and attempt.job.spec.restartable)
-
-
 def _may_stop_early(attempt: LocalAttempt) -> bool:
     """Returns whether a task is written to leave its work unfinished when it is warned, by returning or with 0."""
     return attempt.polls or bool(attempt.job.spec.checkpoint or attempt.job.spec.resume_on_timeout)

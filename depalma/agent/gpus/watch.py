@@ -7,47 +7,42 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
+from depalma.agent.attempt_listener import AttemptListener, Running
 from depalma.agent.core import events as ev
-from depalma.agent.core.agent_core import AgentCore
-from depalma.agent.core.slot_executors import SlotExecutor
 from depalma.agent.gpus.meter import PERIOD_S, GpuMeter
 from depalma.agent.gpus.readings import CardReading
 from depalma.agent.gpus.variables import held_parts
-from depalma.agent.pace import until_wakeup_s
 from depalma.agent.progress.tracker import ProgressTracker
-from depalma.agent.runner import Runner
-from depalma.model import ProcessView
+from depalma.agent.sampler import Sampler
+from depalma.model import AttemptRef, ProcessView
 from depalma.model.cards import Card, CardUse
 from depalma.model.features import Capability
 from depalma.model.gpu_fractions import WHOLE
 from depalma.model.protocol import CardList, FromAgent, Welcome
 from depalma.monitor import boottime
 
-#: The number of our question for process trees; see `task_access.TREES_REQUEST`.
-GPU_TREES = -4
 _FIRST_READING_S = 3.0
 
 
-class GpuWatch:
+class GpuWatch(AttemptListener):
     """Watches for one agent. `deliver` takes events for the core, `send` frames for the leader."""
 
     def __init__(
         self,
         meter: GpuMeter,
-        core: AgentCore,
-        runner: Runner,
+        sampler: Sampler,
         progress: ProgressTracker,
         deliver: Callable[[ev.AnyEvent], None],
         send: Callable[[FromAgent], None],
     ) -> None:
         self._meter = meter
-        self._core = core
-        self._runner = runner
+        self._sampler = sampler
         self._progress = progress
         self._deliver = deliver
         self._send = send
         self._leader_listens = False
         self._told: tuple[Card, ...] | None = None
+        self._readings: dict[str, CardReading] = {}  #: as of the last sample
         self._attributed_s = boottime()
 
     async def await_first_reading(self) -> None:
@@ -66,38 +61,25 @@ class GpuWatch:
             self._told = cards
             self._send(CardList(cards))
 
-    async def watch(self) -> None:
-        """Runs until cancelled, if there is a driver."""
-        seen: dict[str, CardReading] = {}
-        while self._meter.has_driver:
-            await asyncio.sleep(until_wakeup_s())
-            self._tell_cards()
-            self._meter.is_in_use = bool(self._holders())
-            before, seen = seen, self._meter.readings
-            if not self._meter.is_in_use:
-                self._attributed_s = boottime()
-            elif seen is not before:
-                self._runner.link.send(("trees", GPU_TREES))
-                self._runner.link.flush()
+    async def sampled(self, running: list[Running]) -> None:
+        """Attributes a new reading of the cards, if there is one."""
+        self._tell_cards()
+        self._meter.is_in_use = any(each.attempt.argument.cards for each in running)
+        before, self._readings = self._readings, self._meter.readings
+        if not self._meter.is_in_use:
+            self._attributed_s = boottime()
+        elif self._readings is not before:
+            self._attribute({ref: set(pids.all) for ref, pids in (await self._sampler.processes()).items()})
 
-    def _holders(self) -> list[SlotExecutor]:
-        executors = self._core.executors.by_id.values()
-        return [each for each in executors if each.ready and each.queue and each.queue[0].argument.cards]
-
-    def take_trees(self, trees: list[tuple[int, list[int]]]) -> None:
-        """Attributes the newest readings by the processes that the monitor has named."""
-        pids: dict[str, set[int]] = {}
-        for task, tree in self._runner.tasks_of(trees):
-            pids.setdefault(task, set()).update(tree)
+    def _attribute(self, pids: dict[AttemptRef, set[int]]) -> None:
         of_tasks = {pid for own in pids.values() for pid in own}
         now = boottime()
         # Time in which the driver was silent, or the machine asleep, was not seen to be idle.
         span_s, self._attributed_s = min(now - self._attributed_s, PERIOD_S), now
         events: list[ev.AnyEvent] = []
-        for executor in self._holders():
-            attempt, running_s = executor.queue[0], now - executor.head_since_s
+        for attempt, executor, running_s in (each for each in self._sampler.running() if each.attempt.argument.cards):
             spec, cards = attempt.job.spec, attempt.argument.cards
-            own, parts = pids.get(f"{attempt.ref[0]}.{attempt.ref[1]}", set()), held_parts(attempt.argument, spec)
+            own, parts = pids.get(attempt.ref, set()), held_parts(attempt.argument, spec)
             record = self._progress.gpu_record(attempt, running_s)
             uses = [self._use(card, own, of_tasks, shares=parts < WHOLE) for card in cards]
             # Of a worker's short calls, the one that is seen stands for all since the last reading.
@@ -106,9 +88,9 @@ class GpuWatch:
             if spec.idle_gpu_s and not attempt.should_stop:
                 events.append(ev.WarnUser(attempt.ref, "idle GPU", record.warning(spec.idle_gpu_s)))
             if reason := record.excess(cards[0], parts):
-                events.append(ev.GpuLimitReached(attempt.ref, reason))
+                events.append(ev.LimitReached(attempt.ref, "failed", reason))
             elif reason := record.idleness(spec.idle_gpu_s):
-                events.append(ev.GpuLimitReached(attempt.ref, reason, warn=True))
+                events.append(ev.LimitReached(attempt.ref, "failed", reason, warn=True))
         for event in events:
             self._deliver(event)
 

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import os
 from collections.abc import Mapping, Sequence
 
+from depalma.agent.attempt_listener import AttemptListener, Running
 from depalma.agent.monitor import process_tree
+from depalma.agent.sampler import Sampler
 from depalma.model import AttemptRef
 
 #: Looks in a row at which a task has not moved.
@@ -15,13 +18,22 @@ _STILL_LOOKS = 2
 _YOUNG_LOOKS = 3
 
 
-class HangingTasks:
+class HangingTasks(AttemptListener):
     """Compares the processes of young attempts from look to look."""
 
-    def __init__(self) -> None:
+    def __init__(self, sampler: Sampler, interval_s: float) -> None:
+        self.found: tuple[AttemptRef, ...] = ()
+        self._sampler = sampler
+        self._interval_s = interval_s
         self._seen: dict[AttemptRef, tuple[int, int, int | None]] = {}  #: looks with and without a move, switches
 
-    def look(self, tasks: Mapping[AttemptRef, Sequence[int]]) -> tuple[AttemptRef, ...]:
+    async def sampled(self, running: list[Running]) -> None:
+        """Looks once in each interval of the health checks."""
+        tasks = {ref: pids.own for ref, pids in (await self._sampler.processes()).items()} if running else {}
+        self.found = await asyncio.to_thread(self._look, tasks) if tasks else ()
+        await asyncio.sleep(self._interval_s - 1)  # The next sample comes within a second.
+
+    def _look(self, tasks: Mapping[AttemptRef, Sequence[int]]) -> tuple[AttemptRef, ...]:
         """Takes the processes of all attempts that run; returns those that hang (blocks)."""
         before, self._seen = self._seen, {}
         for ref, pids in tasks.items():

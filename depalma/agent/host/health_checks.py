@@ -10,12 +10,11 @@ import os
 import shlex
 import sys
 import time
-from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from collections.abc import Awaitable, Callable, Coroutine
 from pathlib import Path
 
 from depalma.agent.files.disk_space import Ballast, shortage, write_problem
 from depalma.agent.host.check_program import CheckProgram
-from depalma.agent.host.hanging_tasks import HangingTasks
 from depalma.agent.host.host_facts import printable
 from depalma.agent.monitor.mounts import MayHang, Mounts
 from depalma.agent.monitor.process_tree import OWNER
@@ -25,8 +24,6 @@ from depalma.model.health import HealthReport, HostProblem
 
 log = logging.getLogger(__name__)
 
-#: The number with which the monitor is asked for the processes of tasks.
-HEALTH_TREES = -2
 #: Times the least free space: below the first, files are removed; above the second, a full disk is one no more.
 _CLEAN_MARGIN, _RECOVER_MARGIN = 2.0, 1.5
 _WRITING = "disk", ""
@@ -61,8 +58,6 @@ class HealthChecks:
         self._gpu_problem = gpu_problem
         self._on_change = on_change
         self._problems: dict[tuple[str, str], str] = {}  #: by check, and what it looked at
-        self._hanging_tasks = HangingTasks()
-        self._hanging: tuple[AttemptRef, ...] = ()
         self._mounts = Mounts()
         self._wake = asyncio.Event()
         commands = {("script", "settings.health"): settings.health} if settings.health else {}
@@ -74,13 +69,13 @@ class HealthChecks:
         self._task_failed = {key: asyncio.Event() for key in commands}
         self._answered = {key: asyncio.Event() for key in commands}
 
-    def report(self) -> HealthReport:
+    def report(self, hanging: tuple[AttemptRef, ...]) -> HealthReport:
         """Returns what the leader is to know. Each heartbeat asks, so the disk is watched without a timer."""
         with contextlib.suppress(OSError):
             if self._problems or self._gpu_problem() or self._is_short():
                 self._wake.set()
         problems = tuple(HostProblem(check, text) for (check, _), text in self._problems.items())
-        return HealthReport(time.time(), problems, self._hanging)
+        return HealthReport(time.time(), problems, hanging)
 
     async def start(self, spawn: Callable[[Coroutine[None, None, None]], object]) -> None:
         """Starts the programs, and waits a moment for their first answers: a bad host gets no first task either."""
@@ -95,13 +90,8 @@ class HealthChecks:
             event.set()
         self._look(writes=True)
 
-    async def watch(
-        self,
-        reserve: Ballast,
-        make_room: Callable[[Callable[[], bool]], Awaitable[None]],
-        ask_trees: Callable[[], None],
-    ) -> None:
-        """Checks for ever. `make_room` removes files while its argument is true; `ask_trees` leads to `take_trees`."""
+    async def watch(self, reserve: Ballast, make_room: Callable[[Callable[[], bool]], Awaitable[None]]) -> None:
+        """Checks for ever. `make_room` removes files while its argument is true."""
         due_s = clean_s = 0.0
         while True:
             await asyncio.sleep(_LOOK_S)
@@ -121,13 +111,6 @@ class HealthChecks:
             self._look(writes=now >= due_s)
             if now >= due_s:
                 due_s = now + self._interval_s
-                ask_trees()
-
-    async def take_trees(self, trees: list[tuple[str, list[int]]], attempts: Iterable[AttemptRef]) -> None:
-        """Looks for attempts that hang, by the processes of each task."""
-        pids = dict(reversed(trees))  # later ones are exec sessions
-        tasks = {ref: pids[name] for ref in attempts if (name := f"{ref[0]}.{ref[1]}") in pids}
-        self._hanging = await asyncio.to_thread(self._hanging_tasks.look, tasks) if tasks else ()
 
     def _is_short(self) -> bool:
         if _WRITING in self._problems and (problem := write_problem(self._root)):

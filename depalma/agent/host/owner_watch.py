@@ -13,14 +13,14 @@ from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 import msgspec
 
-from depalma.agent.core.agent_core import OWNER
 from depalma.agent.core.events import OwnerChanged
 from depalma.agent.core.owner_rules import OwnerReading, OwnerRules
+from depalma.agent.core.owner_steps import OWNER
 from depalma.agent.host import file_watch, owner_activity
+from depalma.agent.monitor import messages as msg
 from depalma.agent.pace import rest, until_wakeup_s
 from depalma.files.pause_file import FILE, PauseFile
 from depalma.model.owner_policy import HostPause, OwnerPolicy
@@ -69,10 +69,10 @@ class OwnerWatch:
         self._pause_by_leader = frame.pause
         self._wake.set()
 
-    def monitor_messages(self) -> list[tuple[Any, ...]]:
+    def monitor_messages(self) -> list[msg.ToMonitor]:
         """Returns the messages that a new monitor needs."""
-        lower: list[tuple[Any, ...]] = [("lower", True)] if self._state.lower else []
-        return lower + ([("suspend", None, OWNER)] if self._state.suspend else [])
+        lower: list[msg.ToMonitor] = [msg.Lower(True)] if self._state.lower else []
+        return lower + ([msg.Suspend(None, OWNER)] if self._state.suspend else [])
 
     async def watch(self) -> None:
         """Watches for ever."""

@@ -1,13 +1,15 @@
 """The messages between an agent and its monitor. Standard library only.
 
-A message is a tuple of its name and its arguments. The handlers are in `Monitor` (processes.py), and in the other
-direction in `Agent._from_monitor`. Messages cross the socket as `marshal` data, which takes plain tuples only: the
-values below are unpacked into it, `("spawn", *SpawnRequest(...))`, and made again from it.
+On the wire a message is a plain tuple of its name and its fields, as `marshal` data. After an upgrade or a rollback an
+agent talks to a monitor of another release, so names and fields must stay as they are (see `takeover.VERSION`).
 """
+# ruff: noqa: UP014  # The small messages read best as a table.
 
 from __future__ import annotations
 
 from typing import Any, NamedTuple
+
+from depalma.agent.monitor.deadlines import Deadlines
 
 
 class SpawnRequest(NamedTuple):
@@ -61,6 +63,67 @@ class ProcessExit(NamedTuple):
     deciding_exits: tuple[tuple[str, int], ...] | bool = ()
 
 
+#: Makes a worker that a fork server has started known under a key. `start` tells it from a later process with its id.
+Adopt = NamedTuple("Adopt", [("key", int), ("pid", int), ("start", int)])
+Kill = NamedTuple("Kill", [("key", int), ("grace_s", float)])
+SignalSession = NamedTuple("SignalSession", [("key", int), ("number", int)])
+SignalTask = NamedTuple("SignalTask", [("key", int), ("name", str)])
+#: Lets a task that is about to be evicted run, even while it is suspended.
+LetSave = NamedTuple("LetSave", [("key", int), ("unused", None)])
+PrintWarning = NamedTuple("PrintWarning", [("key", int), ("text", str)])
+#: Lets a command outlive its agent, until `Release`. The notes are for the next agent, and begin with the attempt.
+LetOutlive = NamedTuple("LetOutlive", [("key", int), ("notes", tuple[Any, ...])])
+Release = NamedTuple("Release", [("attempt", tuple[int, int, int])])
+#: Without a key, these two are about all processes.
+Suspend = NamedTuple("Suspend", [("key", int | None), ("reason", str)])
+Resume = NamedTuple("Resume", [("key", int | None), ("reason", str)])
+Lower = NamedTuple("Lower", [("lowered", bool)])
+#: Defines an environment for later requests, or without variables forgets it.
+Environment = NamedTuple("Environment", [("number", int), ("variables", dict[bytes, bytes] | None)])
+#: Adds to what the monitor needs when its agent is gone (`death_notice.py`).
+Identity = NamedTuple("Identity", [("facts", dict[str, Any])])
+#: Comes with the file in which the agent's watchdog looks for confirmations.
+UseWatchdog = NamedTuple("UseWatchdog", [("output_limit_bytes", int)])
+#: Comes with the channel to the monitor in a sandbox, or without a key with that to the monitor outside.
+Link = NamedTuple("Link", [("key", int | None)])
+Stop = NamedTuple("Stop", [("reason", str), ("grace_s", float)])
+
+# Questions, each followed by its answer.
+Recall = NamedTuple("Recall", [("executor", int), ("slot", int)])
+Recalled = NamedTuple("Recalled", [("executor", int), ("keys", list[int])])
+KillAll = NamedTuple("KillAll", [("number", int)])
+AllDead = NamedTuple("AllDead", [("number", int)])
+Ping = NamedTuple("Ping", [("number", int)])
+Pong = NamedTuple("Pong", [("number", int)])
+ListProcesses = NamedTuple("ListProcesses", [("number", int)])
+#: An exec session is listed after its task, under the key of that task.
+ProcessList = NamedTuple("ProcessList", [("number", int), ("pids_by_key", list[tuple[int, list[int]]])])
+
+# What a monitor says unasked. `SandboxLost` comes from the router of sandboxes.
+Ready = NamedTuple("Ready", [("facts", dict[str, Any])])
+Exits = NamedTuple("Exits", [("ends", list[ProcessExit])])
+Expired = NamedTuple("Expired", [("late_s", float)])
+SandboxLost = NamedTuple("SandboxLost", [("reason", str)])
+
+ToProcess = Kill | SignalSession | SignalTask | LetSave | PrintWarning | LetOutlive
+Setting = Deadlines | Environment | Identity | UseWatchdog | Link | Lower
+Question = Recall | KillAll | Ping | ListProcesses
+ToMonitor = SpawnRequest | ExecRequest | Adopt | ToProcess | Suspend | Resume | Release | Stop | Setting | Question
+FromMonitor = Recalled | AllDead | Pong | ProcessList | Ready | Exits | Expired | SandboxLost
+
+_TO_MONITOR: dict[str, type[ToMonitor]] = {
+    "spawn": SpawnRequest, "exec": ExecRequest, "lease": Deadlines, "adopt": Adopt, "recall": Recall, "kill": Kill,
+    "signal": SignalSession, "signal_task": SignalTask, "let_save": LetSave, "remark": PrintWarning,
+    "keep": LetOutlive, "suspend": Suspend, "resume": Resume, "lower": Lower, "watchdog": UseWatchdog, "link": Link,
+    "release": Release, "environment": Environment, "identity": Identity, "kill_all": KillAll, "ping": Ping,
+    "stop": Stop, "trees": ListProcesses,
+}  # fmt: skip
+_FROM_MONITOR: dict[str, type[FromMonitor]] = {
+    "ready": Ready, "exits": Exits, "recalled": Recalled, "expired": Expired, "all_dead": AllDead, "pong": Pong,
+    "trees": ProcessList,
+}  # fmt: skip
+_NAMES = {kind: name for name, kind in (*_TO_MONITOR.items(), *_FROM_MONITOR.items())}
+
 #: In place of a path: the terminal comes with the message, as the three standard streams.
 SENT_TERMINAL = "sent"
 #: Codes of ends that are none of the process's own: it was not let into the task, or the task has ended.
@@ -72,3 +135,20 @@ LEASE_OVER = "lease_over"
 #: The target of the warning of a task with a checkpoint, as in `savers:USR1`. The signal goes where it would without a
 #: target, also under a monitor of 0.4, and the task lasts until those that handle the signal have ended.
 SAVERS = "savers"
+
+
+def encode(message: ToMonitor | FromMonitor) -> tuple[Any, ...]:
+    """Returns a message as it is on the wire, where tuples have no classes."""
+    fields = (list(map(tuple, message.ends)),) if isinstance(message, Exits) else message
+    return _NAMES[type(message)], *fields
+
+
+def decode_to_monitor(wire: tuple[Any, ...]) -> ToMonitor:
+    """Returns a message of the agent."""
+    return _TO_MONITOR[wire[0]](*wire[1:])
+
+
+def decode_from_monitor(wire: tuple[Any, ...]) -> FromMonitor:
+    """Returns a message of a monitor."""
+    kind = _FROM_MONITOR[wire[0]]
+    return Exits([ProcessExit(*fields) for fields in wire[1]]) if kind is Exits else kind(*wire[1:])

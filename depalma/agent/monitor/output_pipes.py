@@ -201,7 +201,7 @@ def relay(_: ChildMessages, descriptors: list[int]) -> NoReturn:
         poller.poll()
         copier.copy()
         with contextlib.suppress(BlockingIOError):
-            message, fds, _, _ = socket.recv_fds(sock, select.PIPE_BUF, 3)
+            message, fds = socket.recv_fds(sock, select.PIPE_BUF, 3)[:2]
             if fds:
                 pipes.append(copier.add(OutputPipe(*fds, is_stderr=message == _STDERR)))
             elif message:

@@ -16,6 +16,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from depalma.agent.monitor import messages as msg
 from depalma.agent.monitor import output_pipes, process_tree, sandbox, task_signals
 from depalma.agent.monitor.cgroups import ControlGroups, TaskGroup
 from depalma.agent.monitor.channel import MonitorChannel
@@ -115,49 +116,51 @@ class Monitor:
         #: Main processes that have ended while others of their task use its grace time. As long as one is not reaped,
         #: its task counts as running for leases and limits, and no stranger can get the number of its process group.
         self._unreaped: set[int] = set()
-        self._exits: list[tuple[Any, ...]] = []  #: of `ProcessExit`; to be told
+        self._exits: list[ProcessExit] = []  #: to be told
         self._exits_since_s = 0.0
         self._tell_now = True  #: the agent waits for what there is to tell
         self._lifelines_due = False
         self._next_sweep_s = self._next_look_s = self._next_leaves_s = 0.0
-        self._handlers: dict[str, Callable[..., None]] = {
-            "spawn": self._spawn,
-            "exec": self._exec,
-            "adopt": self._adopt,
-            "recall": self._recall,
-            "kill": self._kill,
-            "signal": self._signal,
-            "signal_task": self._signal_task,
-            "let_save": self._let_save,
-            "remark": self._remark,
-            "suspend": self._suspend,
-            "resume": self._resume,
-            "lower": self.suspender.lower,
-            "lease": self._lease,
-            "watchdog": self._watchdog,
-            "link": self._link,
-            "keep": self._keep,
-            "release": self._release,
-            "environment": self._environment,
-            "identity": self.identity.update,
-            "kill_all": self._kill_all,
-            "trees": self._trees,
-            "ping": self._ping,
-            "stop": self._stop,
-        }
 
-    def handle(self, message: tuple[Any, ...]) -> None:
+    def handle(self, message: msg.ToMonitor) -> None:
         """Does what a message of the agent asks for."""
-        self._handlers[message[0]](*message[1:])
+        match message:
+            case SpawnRequest():
+                self._spawn(message)
+            case ExecRequest():
+                self._exec(message)
+            case msg.Adopt(key, pid, start):
+                self._adopt(key, pid, start)
+            case msg.Suspend() if message.key is None or message.key in self.by_key:
+                self.suspender.suspend(message.key, message.reason)
+            case msg.Resume():
+                self.suspender.resume(message.key, message.reason, self.by_key.values())
+                for slot in self.queues.keys() - self.running.keys():
+                    self._start_next(slot)
+            case msg.Release(attempt):
+                for key in [key for key in self._kept_exits if self.kept[key][0] == attempt]:
+                    del self.kept[key], self._kept_exits[key]
+            case msg.Stop(reason, grace_s):
+                self._stop(reason, grace_s)
+            case _ if isinstance(message, msg.ToProcess) and message.key in self.by_key:
+                self._act_on(self.by_key[message.key], message)
+            case _ if isinstance(message, msg.Setting):
+                self._set(message)
+            case _ if isinstance(message, msg.Question):
+                self._answer(message)
 
-    def handle_all(self, messages: list[tuple[Any, ...]]) -> None:
+    def tell(self, message: msg.FromMonitor) -> None:
+        """Queues a message for the agent."""
+        self.channel.queue(msg.encode(message))
+
+    def handle_all(self, messages: list[msg.ToMonitor]) -> None:
         """Handles messages that came together. Hundreds of starts may take longer than what is left of the lease.
 
         So renewals go first, and its end is told before a refused start is, which would count as the task's failure.
         """
-        end = next((place for place, message in enumerate(messages) if message[0] == "kill_all"), len(messages))
-        for message in sorted(messages[:end], key=lambda message: message[0] != "lease") + messages[end:]:
-            if message[0] != "lease":
+        end = next((place for place, message in enumerate(messages) if type(message) is msg.KillAll), len(messages))
+        for message in sorted(messages[:end], key=lambda message: type(message) is not Deadlines) + messages[end:]:
+            if type(message) is not Deadlines:
                 self._expire_if_due()
             self.handle(message)
 
@@ -173,7 +176,7 @@ class Monitor:
 
     def _queue_exits(self) -> None:
         if self._exits:
-            self.channel.queue(("exits", self._exits))
+            self.tell(msg.Exits(self._exits))
             self._exits = []
         self._tell_now = False
 
@@ -182,7 +185,7 @@ class Monitor:
             self._kept_exits[ended.key] = ended
         if not self._exits:
             self._exits_since_s = time.monotonic()
-        self._exits.append(tuple(ended))
+        self._exits.append(ended)
 
     def wait_s(self) -> float:
         """Returns how long the loop may sleep."""
@@ -240,8 +243,7 @@ class Monitor:
 
     # ------------------------------------------------------------ commands, workers, and what else the agent starts
 
-    def _spawn(self, *fields: Any) -> None:
-        request = SpawnRequest(*fields)
+    def _spawn(self, request: SpawnRequest) -> None:
         slot = request.slot
         if slot in self.running or (slot >= 0 and self.suspender.suspends_all):
             self.queues.setdefault(slot, deque()).append(request)
@@ -304,12 +306,6 @@ class Monitor:
         if slot not in self.running:
             self._tell_now = True
 
-    def _recall(self, executor: int, slot: int) -> None:
-        """Takes back the commands of a slot that have not started; the ends of the others are told before."""
-        keys = [request.key for request in self.queues.pop(slot, ())]
-        self._queue_exits()
-        self.channel.queue(("recalled", executor, keys))
-
     def _adopt(self, key: int, pid: int, start: int) -> None:
         """Takes a worker that a fork server started: it is a child of the monitor, whose key was not known so far."""
         worker = SpawnedProcess(key, -1, ("", ""))
@@ -336,9 +332,8 @@ class Monitor:
     # session, so that nothing of it counts as the task's. When the main process of the task has ended it is killed,
     # and the end of the task is told once nothing of it is left either.
 
-    def _exec(self, *fields: Any) -> None:
+    def _exec(self, request: ExecRequest) -> None:
         """Starts a process inside a task. How it ends, or that it does not start, is told as for tasks."""
-        request = ExecRequest(*fields)
         fds = [self.channel.received_fds.popleft() for _ in range(3 if request.terminal in ("", SENT_TERMINAL) else 0)]
         process = SpawnedProcess(request.key, -1, ("", ""))
         process.exec_task = request.task
@@ -376,12 +371,6 @@ class Monitor:
             process.kill()
         return bool(left)
 
-    def _signal(self, key: int, number: int) -> None:
-        """Sends a user's signal to what he runs."""
-        process = self.by_key.get(key)
-        if process is not None and process.exec_task is not None and number != signal.SIGKILL:
-            process.signal(number)
-
     # ------------------------------------------------------------ other messages
 
     def _kill(self, key: int, grace_s: float) -> None:
@@ -397,82 +386,70 @@ class Monitor:
         else:
             process.kill()
 
-    def _signal_task(self, key: int, name: str) -> None:
-        if key in self.by_key and self.by_key[key].status is None:
-            self._attribute_orphans()
-            task_signals.send(self.by_key[key], name)
+    def _act_on(self, process: SpawnedProcess, message: msg.ToProcess) -> None:
+        match message:
+            case msg.Kill(key, grace_s):
+                self._kill(key, grace_s)
+            case msg.SignalSession(_, number) if process.exec_task is not None and number != signal.SIGKILL:
+                process.signal(number)
+            case msg.SignalTask(_, name) if process.status is None:
+                self._attribute_orphans()
+                task_signals.send(process, name)
+            case msg.PrintWarning(_, text):
+                relay_socket = process.relay.lifeline if process.relay is not None else -1
+                output_pipes.add_to_stderr(f"depalma: {text}\n".encode(), process.pipes, relay_socket)
+            case msg.LetSave():
+                process.is_saving = True
+                # No SIGCONT for what runs: with a second signal right behind it, the warning may go to another thread,
+                # and a Python program whose main thread waits would not run its handler.
+                self.suspender.resume_unsuspended(self.by_key.values())
+            case msg.LetOutlive(key, notes):
+                self.kept[key] = notes
 
-    def _remark(self, key: int, line: str) -> None:
-        if (command := self.by_key.get(key)) is not None:
-            relay_socket = command.relay.lifeline if command.relay is not None else -1
-            output_pipes.add_to_stderr(f"depalma: {line}\n".encode(), command.pipes, relay_socket)
+    def _set(self, setting: msg.Setting) -> None:
+        match setting:
+            case Deadlines():
+                # Only `tick` checks whether the deadlines have passed, since newer ones may be in the next message.
+                self.deadlines, self.due_s, self._lifelines_due = setting, setting.until_s, True
+            case msg.Environment(number, variables) if variables is not None:
+                self.spawner.environments[number] = variables
+            case msg.Environment(number):
+                self.spawner.environments.pop(number, None)
+            case msg.Identity(facts):
+                self.identity.update(facts)
+            case msg.Lower(lowered):
+                self.suspender.lower(lowered)
+            case msg.UseWatchdog(output_limit_bytes):
+                if self._watchdog_fd >= 0:
+                    os.close(self._watchdog_fd)
+                self._watchdog_fd = self.channel.received_fds.popleft()
+                self._confirmed.write(self._watchdog_fd)
+                self.slot_directories.output_limit_bytes = output_limit_bytes
+            case msg.Link(key):
+                fd = self.channel.received_fds.popleft()
+                if key is None:
+                    self.outside = MonitorChannel(socket.socket(fileno=fd))
+                elif key in self.by_key:
+                    self.sandbox_links[key] = SandboxLink(fd)
+                else:
+                    os.close(fd)
 
-    def _let_save(self, key: int, _: None) -> None:
-        if key in self.by_key:
-            self.by_key[key].is_saving = True
-            # No SIGCONT for what runs: with a second signal right behind it, the warning may go to another thread,
-            # and a Python program whose main thread waits would not run its handler.
-            self.suspender.resume_unsuspended(self.by_key.values())
-
-    def _suspend(self, key: int | None, reason: str) -> None:
-        if key is None or key in self.by_key:
-            self.suspender.suspend(key, reason)
-
-    def _resume(self, key: int | None, reason: str) -> None:
-        self.suspender.resume(key, reason, self.by_key.values())
-        for slot in self.queues.keys() - self.running.keys():
-            self._start_next(slot)
-
-    def _lease(self, *fields: Any) -> None:
-        self.deadlines = Deadlines(*fields)  # `tick` sees whether they have passed: newer ones may be behind these
-        self.due_s = self.deadlines.until_s
-        self._lifelines_due = True
-
-    def _watchdog(self, output_limit_bytes: int) -> None:
-        """Takes the file in which an agent's watchdog looks for confirmations, and that agent's limit of output."""
-        if self._watchdog_fd >= 0:
-            os.close(self._watchdog_fd)
-        self._watchdog_fd = self.channel.received_fds.popleft()
-        self._confirmed.write(self._watchdog_fd)
-        self.slot_directories.output_limit_bytes = output_limit_bytes
-
-    def _link(self, key: int | None) -> None:
-        """Takes the channel to the monitor in a sandbox; without a key, that to the monitor outside."""
-        fd = self.channel.received_fds.popleft()
-        if key is None:
-            self.outside = MonitorChannel(socket.socket(fileno=fd))
-        elif key in self.by_key:
-            self.sandbox_links[key] = SandboxLink(fd)
-        else:
-            os.close(fd)
-
-    def _keep(self, key: int, notes: tuple[Any, ...]) -> None:
-        if key in self.by_key:
-            self.kept[key] = notes
-
-    def _release(self, attempt: tuple[int, int, int]) -> None:
-        for key in [key for key in self._kept_exits if self.kept[key][0] == attempt]:
-            del self.kept[key], self._kept_exits[key]
-
-    def _environment(self, number: int, variables: dict[bytes, bytes] | None) -> None:
-        if variables is None:
-            self.spawner.environments.pop(number, None)
-        else:
-            self.spawner.environments[number] = variables
-
-    def _kill_all(self, number: int) -> None:
-        self._lease()
-        self.kill_everything()
-        self.channel.queue(("all_dead", number))
-
-    def _trees(self, number: int) -> None:
-        self.sweep()  # what has lost its parent since the last look
-        trees = [(process.exec_task or process.key, process.pids()) for process in self.by_key.values()]
-        self.channel.queue(("trees", number, trees))
-
-    def _ping(self, number: int) -> None:
-        self._queue_exits()  # the answer means that all ends before it were told: see agent/leader_queries.py
-        self.channel.queue(("pong", number))
+    def _answer(self, question: msg.Question) -> None:
+        match question:
+            case msg.Recall(executor, slot):
+                self._queue_exits()  # The agent takes all other commands of the slot but the last for ended.
+                self.tell(msg.Recalled(executor, [request.key for request in self.queues.pop(slot, ())]))
+            case msg.KillAll(number):
+                self._set(Deadlines())
+                self.kill_everything()
+                self.tell(msg.AllDead(number))
+            case msg.ListProcesses(number):
+                self.sweep()  # A process may have lost its parent since the last look.
+                pids = [(process.exec_task or process.key, process.pids()) for process in self.by_key.values()]
+                self.tell(msg.ProcessList(number, pids))
+            case msg.Ping(number):
+                self._queue_exits()  # The answer means that all earlier ends were told (agent/leader_queries.py).
+                self.tell(msg.Pong(number))
 
     def _stop(self, reason: str, grace_s: float) -> None:
         self.stopping = reason
@@ -664,8 +641,8 @@ class Monitor:
             self._expire_some(now)
             return
         late_s, count = now - self.deadlines.last_s, len(self.by_key)
-        self._lease()
-        self.channel.queue(("expired", late_s))
+        self._set(Deadlines())
+        self.tell(msg.Expired(late_s))
         if count or self.unattributed or self.kept:
             self.kill_everything()
             say(f"lease over ({late_s:.2f} s ago): killed {count} process trees")
@@ -771,7 +748,7 @@ class Monitor:
             channel.queue(("kept", 0, self.kept))
             for key, link in self.sandbox_links.items():
                 channel.queue(("kept", key, link.kept), link.connect_agent())
-        self._exits = [tuple(ended) for ended in self._kept_exits.values()]
+        self._exits = list(self._kept_exits.values())
         self._tell_now = True
 
 

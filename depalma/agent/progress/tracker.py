@@ -17,30 +17,27 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from depalma.agent.attempt_listener import AttemptListener, Running
 from depalma.agent.core import events as ev
 from depalma.agent.core.agent_core import ANNOUNCE_AFTER_S, AgentCore
 from depalma.agent.gpus.use import GpuRecord
 from depalma.agent.monitor.task_limits import cpu_time_of, resident_bytes_of
-from depalma.agent.pace import until_wakeup_s
 from depalma.agent.progress import files
 from depalma.agent.progress.record import AttemptRecord
 from depalma.agent.runner import Runner
-from depalma.model import AttemptRef, Report
-from depalma.model.cards import GpuUse
-from depalma.model.features import LEVEL_0_1, Capability
+from depalma.agent.sampler import AttemptPids, Sampler
+from depalma.model import AttemptRef
+from depalma.model.features import Capability
 from depalma.model.in_task import REPORT_SUFFIX, report_file_name
-from depalma.model.progress import AttemptCurves, LastValues, TaskSample, thinned
-from depalma.model.protocol import AskCurves, CurvesAnswer, FromAgent, Samples
+from depalma.model.progress import AttemptCurves, TaskSample, thinned
+from depalma.model.protocol import AskCurves, CurvesAnswer, FromAgent, Samples, Welcome
 from depalma.monitor import boottime
 
-#: The number of our question for process trees; see `task_access.TREES_REQUEST`.
-PROGRESS_TREES = -3
 #: CPU and memory are measured this often at first, and less often once all attempts have run for a minute.
 _MEASURE_S, _CALM_MEASURE_S, _CALM_AFTER_S = 2, 5, 60.0
 _SAVE_S = 30.0
 #: The share of a CPU that reading lines may take.
 _READ_SHARE = 0.1
-_NO_VALUES: LastValues = ()
 
 
 @dataclass(slots=True)
@@ -56,50 +53,44 @@ class _Followed:
     measured_s: float | None = None
 
 
-class ProgressTracker:
+class ProgressTracker(AttemptListener):
     """The records of this host's attempts."""
 
-    def __init__(self, core: AgentCore, runner: Runner, send: Callable[[FromAgent], None]) -> None:
-        self.feature_level = LEVEL_0_1  #: of the cluster; older masters know neither samples nor values
+    def __init__(self, core: AgentCore, runner: Runner, sampler: Sampler, send: Callable[[FromAgent], None]) -> None:
         self._core = core
         self._runner = runner
+        self._sampler = sampler
         self._send = send
         self._followed: dict[AttemptRef, _Followed] = {}
         self._has_news = False
+        self._next_measuring_s = 0.0
+        self._warnings: dict[AttemptRef, tuple[str, ...]] = {}  #: as of the last sample
 
     # ------------------------------------------------------------ while attempts run
 
-    async def watch(self) -> None:
-        """Runs until cancelled."""
-        next_measuring_s = 0.0
-        while True:
-            await asyncio.sleep(until_wakeup_s())
-            running = self._running_times()
-            for ref in self._followed.keys() - self._core.attempts.keys():
-                self._finish(ref)  # it was killed without a report
-            cost_s = 0.0
-            for ref, running_s in running.items():
-                cost_s += self._read(ref, running_s)
-                await asyncio.sleep(0)
-            if self._has_news and self.feature_level >= Capability.PROGRESS:
-                self._has_news = False
-                self._send(Samples(tuple(self._samples())))
-            if self._followed and running and boottime() >= next_measuring_s:
-                period_s = _CALM_MEASURE_S if min(running.values()) > _CALM_AFTER_S else _MEASURE_S
-                next_measuring_s = boottime() + period_s - 0.5
-                self._runner.link.send(("trees", PROGRESS_TREES))
-                self._runner.link.flush()
-            if cost_s > _READ_SHARE:
-                await asyncio.sleep(cost_s / _READ_SHARE)
+    def welcomed(self, welcome: Welcome) -> None:
+        """Has the warnings sent again."""
+        self._warnings = {}
 
-    def _running_times(self) -> dict[AttemptRef, float]:
-        """Returns how long each attempt has run, not counting suspensions. Very young ones are left out."""
-        now, times = boottime(), {}
-        for executor in self._core.executors.by_id.values():
-            if executor.queue and executor.ready and now - executor.head_since_s >= ANNOUNCE_AFTER_S:
-                until_s = executor.suspended_since_s if executor.suspended else now
-                times[executor.queue[0].ref] = until_s - executor.head_since_s
-        return times
+    async def sampled(self, running: list[Running]) -> None:
+        """Reads new lines, tells the leader what has changed, and measures if that is due."""
+        for ref in self._followed.keys() - self._core.attempts.keys():
+            self._finish(ref)  # The attempt was killed without a report.
+        running = [each for each in running if each.running_s >= ANNOUNCE_AFTER_S or each.executor.suspended]
+        cost_s = 0.0
+        for attempt, _, running_s in running:
+            cost_s += self._read(attempt.ref, running_s)
+            await asyncio.sleep(0)
+        warnings = {ref: tuple(each.warnings.values()) for ref, each in self._core.attempts.items() if each.warnings}
+        if (self._has_news or warnings != self._warnings) and self._core.feature_level >= Capability.PROGRESS:
+            self._has_news, self._warnings = False, warnings
+            self._send(Samples(tuple(self._samples())))
+        if running and boottime() >= self._next_measuring_s:
+            is_calm = all(each.running_s > _CALM_AFTER_S for each in running)
+            self._next_measuring_s = boottime() + (_CALM_MEASURE_S if is_calm else _MEASURE_S) - 0.5
+            await self._measure()
+        if cost_s > _READ_SHARE:
+            await asyncio.sleep(cost_s / _READ_SHARE)
 
     def _follow(self, attempt: ev.LocalAttempt, running_s: float) -> _Followed:
         if attempt.ref not in self._followed:
@@ -144,14 +135,8 @@ class ProgressTracker:
             followed.saved_at, followed.saved_bytes, followed.saved_gpu_peak = now, record.read_bytes, gpu_peak
         return time.thread_time() - began_s
 
-    async def take_trees(self, trees: list[tuple[int, list[int]]]) -> None:
-        """Measures the processes that the monitor has named."""
-        refs = {f"{ref[0]}.{ref[1]}": ref for ref in self._followed}
-        pids: dict[AttemptRef, list[int]] = {}
-        for task, tree in self._runner.tasks_of(trees):
-            if task in refs:
-                pids.setdefault(refs[task], []).extend(tree)
-        measured = await asyncio.to_thread(_measure, pids)
+    async def _measure(self) -> None:
+        measured = await asyncio.to_thread(_uses, await self._sampler.processes())
         for ref in measured.keys() & self._followed.keys():
             followed, use = self._followed[ref], measured[ref]
             series, now = followed.record.series, time.time()
@@ -175,14 +160,14 @@ class ProgressTracker:
 
     def _samples(self) -> Iterable[TaskSample]:
         now = time.time()
-        for ref, running_s in self._running_times().items():
-            if ref not in self._followed:
-                continue
+        followed = {each.attempt.ref: each for each in self._sampler.running() if each.attempt.ref in self._followed}
+        for ref in self._warnings.keys() - followed.keys():  # These wait for their inputs, or for their upload.
+            yield TaskSample(*ref, now, warnings=self._warnings[ref])
+        for ref, (_, _, running_s) in followed.items():
             record, since = self._followed[ref].record, now - running_s
             total_s = record.total_s()
             ends_at = None if total_s is None else round(since + max(total_s, running_s))
-            warnings = tuple(self._core.attempts[ref].warnings.values())
-            sample = TaskSample(*ref, since, record.last_values, ends_at, warnings=warnings)
+            sample = TaskSample(*ref, since, record.last_values, ends_at, warnings=self._warnings.get(ref, ()))
             if record.series.cpus:
                 sample = replace(
                     sample, cpus=record.series.cpus[-1][1], memory_bytes=int(record.series.memory_bytes[-1][1])
@@ -201,46 +186,19 @@ class ProgressTracker:
 
     # ------------------------------------------------------------ when they end
 
-    def with_values(self, event: ev.AnyEvent) -> ev.AnyEvent:
-        """Returns an event of the runner, with the last values of the attempts whose end it tells."""
-        if isinstance(event, ev.AttemptsEnded):
-            return replace(event, reports=self._completed(event.reports))
-        if isinstance(event, ev.WorkerEnded) and event.worker in self._core.executors.by_id:
-            refs = {attempt.ref for attempt in self._core.executors.by_id[event.worker].queue} - set(event.unread)
-            gpu_uses = {ref: self._gpu_use(ref) for ref in refs}
-            return replace(event, gpu_uses=gpu_uses, values={ref: self._last_values(ref, 0.0) for ref in refs})
-        return event
-
-    def _completed(self, reports: tuple[Report, ...]) -> tuple[Report, ...]:
-        completed = []
+    def ended(self, attempts: dict[ev.LocalAttempt, float]) -> None:
+        """Notes on each attempt what it has reported last, and what it has used of its GPUs."""
         names_by_user: dict[str, set[str]] = {}  # one listing for a batch: most short tasks have reported nothing
-        for report in reports:
-            ref = report.job, report.task, report.attempt
-            attempt, values = self._core.attempts.get(ref), _NO_VALUES
-            gpu = self._gpu_use(ref) if attempt is not None and attempt.argument.cards else None
-            if attempt is not None:
-                user = attempt.job.template.proven_user
-                if user not in names_by_user:
-                    names_by_user[user] = _lines_files_in(self._spool_of(user))
-                names = names_by_user[user]
-                if ref in self._followed or attempt.kept or (names and report_file_name(ref) in names):
-                    values = self._last_values(ref, (report.finished_at or 0.0) - (report.started_at or 0.0))
-            completed.append(replace(report, values=values, gpu=gpu) if values or gpu else report)
-        return tuple(completed)
-
-    def _gpu_use(self, ref: AttemptRef) -> GpuUse | None:
-        attempt = self._core.attempts.get(ref)
-        if attempt is None or not (ref in self._followed or attempt.kept):
-            return None
-        record = self._follow(attempt, 0.0).record.gpu
-        return record.total() if record is not None else None
-
-    def _last_values(self, ref: AttemptRef, running_s: float) -> LastValues:
-        self._read(ref, running_s)
-        if ref not in self._followed:
-            return _NO_VALUES
-        record = self._finish(ref)
-        return record.last_values if self.feature_level >= Capability.PROGRESS else _NO_VALUES
+        for attempt, running_s in attempts.items():
+            ref, user = attempt.ref, attempt.job.template.proven_user
+            if user not in names_by_user:
+                names_by_user[user] = _lines_files_in(self._spool_of(user))
+            names = names_by_user[user]
+            if ref in self._followed or attempt.kept or (names and report_file_name(ref) in names):
+                self._read(ref, running_s)
+            if ref in self._followed:
+                record = self._finish(ref)
+                attempt.last_values, attempt.gpu_use = record.last_values, record.gpu.total() if record.gpu else None
 
     def _finish(self, ref: AttemptRef) -> AttemptRecord:
         followed = self._followed.pop(ref)
@@ -265,8 +223,8 @@ class _Use(NamedTuple):
     memory_bytes: int
 
 
-def _measure(pids: dict[AttemptRef, list[int]]) -> dict[AttemptRef, _Use]:
+def _uses(processes: dict[AttemptRef, AttemptPids]) -> dict[AttemptRef, _Use]:
     return {
-        ref: _Use(boottime(), sum(map(cpu_time_of, tree)), sum(map(resident_bytes_of, tree)))
-        for ref, tree in pids.items()
+        ref: _Use(boottime(), sum(map(cpu_time_of, pids.all)), sum(map(resident_bytes_of, pids.all)))
+        for ref, pids in processes.items()
     }

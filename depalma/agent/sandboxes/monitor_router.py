@@ -22,10 +22,12 @@ from pathlib import Path
 from typing import Any
 
 from depalma.agent.inheritance import Inheritance
+from depalma.agent.monitor import messages as msg
 from depalma.agent.monitor import process_tree
-from depalma.agent.monitor.channel import Message, MonitorChannel
+from depalma.agent.monitor.channel import MonitorChannel
+from depalma.agent.monitor.deadlines import Deadlines
 from depalma.agent.monitor.messages import LEASE_OVER, SENT_TERMINAL, ExecRequest, ProcessExit, SpawnRequest
-from depalma.agent.monitor_link import MonitorConnection, MonitorLink
+from depalma.agent.monitor_link import MonitorConnection, MonitorLink, OnMessages
 from depalma.agent.sandboxes.layout import Sandboxes
 from depalma.monitor import boottime
 
@@ -35,8 +37,6 @@ log = logging.getLogger(__name__)
 _FIRST_KEY = -(1 << 40)
 #: In the agent's pings, of which there is one a second.
 _SILENT_PINGS, _IDLE_PINGS = 30, 300
-_KEY, _SLOT, _USER = (1 + SpawnRequest._fields.index(name) for name in ("key", "slot", "user"))
-_ERROR = ProcessExit._fields.index("error")
 _CANNOT_START = 126 << 8
 
 
@@ -62,29 +62,27 @@ class _Slot:
     def __init__(self) -> None:
         self.user = ""
         self.sent = 0
-        self.held: deque[Message] = deque()
+        self.held: deque[SpawnRequest] = deque()
 
 
 class MonitorRouter(MonitorLink):
     """A `MonitorLink` that starts the processes of a user in her sandbox."""
 
-    def __init__(
-        self, sandboxes: Sandboxes, on_messages: Callable[[list[Message]], None], on_death: Callable[[], None]
-    ) -> None:
+    def __init__(self, sandboxes: Sandboxes, on_messages: OnMessages, on_death: Callable[[], None]) -> None:
         super().__init__(partial(self._receive, None), on_death)
         self._sandboxes = sandboxes
         self._deliver = on_messages
         self._keys = itertools.count(_FIRST_KEY, -1)
         self._by_name: dict[str, _Sandbox] = {}
         self._by_key: dict[int, _Sandbox] = {}  #: by its own key, and by those of its processes
-        self._environments: dict[int, Message] = {}
-        self._standing: set[Message] = set()  #: what holds for all processes, and so for a new sandbox
-        self._lease: Message = ("lease", math.inf)
+        self._environments: dict[int, msg.Environment] = {}
+        self._standing: set[msg.Suspend | msg.Lower] = set()  #: what holds for all processes, and so for a new sandbox
+        self._lease = Deadlines(math.inf)
         self._slots: dict[int, _Slot] = {}
         self._slot_of: dict[int, _Slot] = {}  #: by the keys of commands that were sent
         self._recalled: dict[int, list[int]] = {}  #: held commands, by the executor whose recall is not answered yet
-        #: Questions to all, by name and number of the answer: the agent's number, and who has answered what.
-        self._answers: dict[tuple[str, int], tuple[int, dict[_Sandbox | None, Any]]] = {}
+        #: Questions to all monitors, by the number under which they were passed on, and who has answered what.
+        self._answers: dict[int, tuple[msg.Ping | msg.ListProcesses, dict[_Sandbox | None, Any]]] = {}
 
     def has_sandbox(self, user: str) -> bool:
         """Returns whether a user's sandbox runs."""
@@ -108,95 +106,91 @@ class MonitorRouter(MonitorLink):
 
     # ------------------------------------------------------------ to the monitors
 
-    def send(self, message: Message, *fds: int) -> None:
+    def send(self, message: msg.ToMonitor, *fds: int) -> None:
         """Queues a message for the monitors that it concerns."""
-        if message[0] == "spawn" and message[_SLOT] >= 0:
-            slot = self._slots.get(message[_SLOT]) or self._slots.setdefault(message[_SLOT], _Slot())
-            slot.held.append(message)
-            self._send_held(slot)
-            return
         match message:
-            case ("spawn", *_):
+            case SpawnRequest() if message.slot >= 0:
+                slot = self._slots.get(message.slot) or self._slots.setdefault(message.slot, _Slot())
+                slot.held.append(message)
+                self._send_held(slot)
+            case SpawnRequest():
                 self._spawn(message, *fds)
-            case ("adopt", key, pid, start, user):
-                self._send_to(self._place(key, user), ("adopt", key, pid, start))
-            case ("exec", _, task, *_) if task in self._by_key:
-                self._exec(ExecRequest(*message[1:]), fds)
-            case (
-                "kill" | "signal" | "signal_task" | "let_save" | "remark" | "suspend" | "resume" | "keep",
-                int(key),
-                _,
-            ):
-                self._send_to(self._by_key.get(key), message)
-            case ("recall", executor, number) if number in self._slots:
+            case ExecRequest() if message.task in self._by_key:
+                self._exec(message, fds)
+            case _ if isinstance(message, msg.ToProcess | msg.Suspend | msg.Resume) and message.key is not None:
+                self._send_to(self._by_key.get(message.key), message)
+            case msg.Recall(executor, number) if number in self._slots:
                 self._recall(executor, number)
-            case ("ping" | "trees" as name, number) if self._by_name and message != ("ping", 0):
-                self._ask_all(name, number)
+            case msg.Ping() | msg.ListProcesses() if self._by_name and message.number:  # Ping 0 is the routine one.
+                self._ask_all(message)
             case _:
                 super().send(message, *fds)
                 self._tell_sandboxes(message)
 
-    def _ask_all(self, name: str, number: int) -> None:
-        asked = [None, *(sandbox for sandbox in self._by_name.values() if sandbox.keys)]
-        own_number = next(self._keys)  # the agent may use one number for several questions
-        self._answers["pong" if name == "ping" else name, own_number] = number, dict.fromkeys(asked)
-        for sandbox in asked:
-            self._send_to(sandbox, (name, own_number))
+    def adopt(self, message: msg.Adopt, user: str) -> None:
+        """Gives a forked worker to the monitor of its user."""
+        self._send_to(self._place(message.key, user), message)
 
-    def _tell_sandboxes(self, message: Message) -> None:
+    def _ask_all(self, question: msg.Ping | msg.ListProcesses) -> None:
+        asked = [None, *(sandbox for sandbox in self._by_name.values() if sandbox.keys)]
+        number = next(self._keys)  # The agent numbers the two kinds of questions separately.
+        self._answers[number] = question, dict.fromkeys(asked)
+        for sandbox in asked:
+            self._send_to(sandbox, question._replace(number=number))
+
+    def _tell_sandboxes(self, message: msg.ToMonitor) -> None:
         sandboxes = list(self._by_name.values())
         match message:
-            case ("environment", number, None):
+            case msg.Environment(number, None):
                 self._environments.pop(number, None)
                 for sandbox in sandboxes:
                     sandbox.environments.discard(number)
-            case ("environment", number, _):
+            case msg.Environment(number, _):
                 self._environments[number] = message  # only the sandbox that needs it gets it
                 return
-            case ("suspend", None, _) | ("lower", True):
+            case msg.Suspend(None, _) | msg.Lower(True):
                 self._standing.add(message)
-            case ("resume", None, reason):
-                self._standing.discard(("suspend", None, reason))
-            case ("lower", False):
-                self._standing.discard(("lower", True))
-            case ("lease", until_s, longest_s, by_key, issued_s):
+            case msg.Resume(None, reason):
+                self._standing.discard(msg.Suspend(None, reason))
+            case msg.Lower(False):
+                self._standing.discard(msg.Lower(True))
+            case Deadlines():
                 # The last deadline is held outside, where no task reaches. Those before it have to be kept inside.
-                message = ("lease", until_s, math.inf, by_key, issued_s) if longest_s else ("lease", math.inf)
+                message = message._replace(longest_s=math.inf) if message.longest_s else Deadlines(math.inf)
                 if message == self._lease:
                     return
                 self._lease = message
-            case ("release", _):
+            case msg.Release(_):
                 pass
-            case ("ping", 0):
+            case msg.Ping(0):
                 for sandbox in sandboxes:
                     self._check(sandbox)
-            case ("stop", *_):
+            case msg.Stop():
                 for slot in self._slots.values():
                     slot.held.clear()
-            case ("kill_all", _):
+            case msg.KillAll(_):
                 self._forget_all()
             case _:
                 return
         for sandbox in self._by_name.values():
             sandbox.connection.send(message)
 
-    def _send_to(self, sandbox: _Sandbox | None, message: Message, *fds: int) -> None:
+    def _send_to(self, sandbox: _Sandbox | None, message: msg.ToMonitor, *fds: int) -> None:
         if sandbox is None:
             super().send(message, *fds)
         else:
             sandbox.connection.send(message, *fds)
 
     def _send_held(self, slot: _Slot) -> None:
-        while slot.held and (not slot.sent or slot.held[0][_USER] == slot.user):
+        while slot.held and (not slot.sent or slot.held[0].user == slot.user):
             message = slot.held.popleft()
-            slot.user = message[_USER]
+            slot.user = message.user
             slot.sent += 1
-            self._slot_of[message[_KEY]] = slot
+            self._slot_of[message.key] = slot
             self._spawn(message)
 
-    def _spawn(self, message: Message, *fds: int) -> None:
-        _, key, _, environment = message[:4]
-        self._send_to(self._place(key, message[_USER], environment), message, *fds)
+    def _spawn(self, message: SpawnRequest, *fds: int) -> None:
+        self._send_to(self._place(message.key, message.user, message.environment), message, *fds)
 
     def _exec(self, request: ExecRequest, fds: tuple[int, ...]) -> None:
         if request.terminal:  # a sandbox has other terminals
@@ -206,16 +200,16 @@ class MonitorRouter(MonitorLink):
             for fd in fds:
                 os.fchmod(fd, 0o666)  # or another account could not open /dev/stdout; a pipe has no other name
         sandbox = self._place(request.key, self._by_key[request.task].name, request.environment)
-        self._send_to(sandbox, ("exec", *request), *fds)
+        self._send_to(sandbox, request, *fds)
 
     def _recall(self, executor: int, number: int) -> None:
         slot = self._slots[number]
-        self._recalled.setdefault(executor, []).extend(message[_KEY] for message in slot.held)
+        self._recalled.setdefault(executor, []).extend(message.key for message in slot.held)
         slot.held.clear()
         sandbox = self._by_name.get(slot.user) if slot.sent else None
         if sandbox is not None:
             sandbox.recalls.append(executor)
-        self._send_to(sandbox, ("recall", executor, number))
+        self._send_to(sandbox, msg.Recall(executor, number))
 
     def flush(self) -> None:
         """Sends what is queued."""
@@ -241,10 +235,10 @@ class MonitorRouter(MonitorLink):
         sandbox = _Sandbox(user, next(self._keys))
         near, far = socket.socketpair()
         self._add(sandbox, near)
-        super().send(("spawn", *self._sandboxes.request(sandbox.key, user)), far.detach())
+        super().send(self._sandboxes.request(sandbox.key, user), far.detach())
         outside, inside = socket.socketpair()
-        super().send(("link", sandbox.key), outside.detach())
-        sandbox.connection.send(("link", None), inside.detach())
+        super().send(msg.Link(sandbox.key), outside.detach())
+        sandbox.connection.send(msg.Link(None), inside.detach())
         for message in (self._lease, *self._standing):
             sandbox.connection.send(message)
         return sandbox
@@ -256,7 +250,7 @@ class MonitorRouter(MonitorLink):
 
     def _check(self, sandbox: _Sandbox) -> None:
         sandbox.silent_pings += 1
-        if boottime() < self._lease[1]:  # during an outage it may keep a command whose files wait for their upload
+        if boottime() < self._lease.until_s:  # during an outage it may keep a command whose files wait for their upload
             sandbox.idle_pings += not sandbox.keys
         if sandbox.silent_pings == _SILENT_PINGS:
             log.error("the monitor of %s does not answer: it is killed", sandbox.user)
@@ -267,7 +261,7 @@ class MonitorRouter(MonitorLink):
 
     def _kill(self, sandbox: _Sandbox) -> None:
         sandbox.connection.close()
-        super().send(("kill", sandbox.key, 0.0))
+        super().send(msg.Kill(sandbox.key, 0.0))
         super().flush()
 
     def _ended(self, sandbox: _Sandbox, end: ProcessExit) -> None:
@@ -277,7 +271,7 @@ class MonitorRouter(MonitorLink):
             return
         if sandbox.ready and end.status and sandbox.keys:
             # Nobody vouches that its tasks are dead, so none is reported: that would let it run again.
-            self._deliver([("lost", f"the sandbox of {sandbox.user} was killed")])
+            self._deliver([msg.SandboxLost(f"the sandbox of {sandbox.user} was killed")])
             return
         if self._by_name.get(sandbox.name) is sandbox:
             del self._by_name[sandbox.name]
@@ -288,9 +282,11 @@ class MonitorRouter(MonitorLink):
             log.warning("%s", error)
         now = time.time()
         code = LEASE_OVER if end.error_code == LEASE_OVER else ""
-        owed: list[Message] = [("exits", [ProcessExit(key, status, now, now, error, code) for key in sandbox.keys])]
-        owed += [("recalled", executor, []) for executor in sandbox.recalls]
-        owed += [(*question, []) for question, (_, answers) in self._answers.items() if sandbox in answers]
+        owed: list[msg.FromMonitor] = [
+            msg.Exits([ProcessExit(key, status, now, now, error, code) for key in sandbox.keys])
+        ]
+        owed += [msg.Recalled(executor, []) for executor in sandbox.recalls]
+        owed += [msg.ProcessList(number, []) for number, (_, answers) in self._answers.items() if sandbox in answers]
         self._receive(sandbox, owed)
 
     def _forget_all(self) -> None:
@@ -302,8 +298,8 @@ class MonitorRouter(MonitorLink):
         for _, answers in self._answers.values():
             for gone in answers.keys() - {None}:
                 del answers[gone]
-        for name, number in [question for question, (_, answers) in self._answers.items() if answers[None] is not None]:
-            self._collect(None, name, number, [])
+        for number in [number for number, (_, answers) in self._answers.items() if answers[None] is not None]:
+            self._collect(None, number, [])
 
     def close(self) -> None:
         """Closes all channels."""
@@ -312,18 +308,18 @@ class MonitorRouter(MonitorLink):
 
     # ------------------------------------------------------------ from the monitors
 
-    def _receive(self, sandbox: _Sandbox | None, messages: list[Message]) -> None:
+    def _receive(self, sandbox: _Sandbox | None, messages: list[msg.FromMonitor]) -> None:
         for message in messages:
             match message:
-                case ("exits", ends):
+                case msg.Exits(ends):
                     self._exits(sandbox, ends)
-                case ("recalled", executor, keys):
+                case msg.Recalled(executor, keys):
                     if sandbox is not None:
                         sandbox.recalls.remove(executor)
                     self._release(sandbox, keys)
-                    self._deliver([("recalled", executor, keys + self._recalled.pop(executor, []))])
-                case ("pong" | "trees" as name, number, *answer) if (name, number) in self._answers:
-                    self._collect(sandbox, name, number, answer[0] if answer else [])
+                    self._deliver([msg.Recalled(executor, keys + self._recalled.pop(executor, []))])
+                case msg.Pong(number) | msg.ProcessList(number) if number in self._answers:
+                    self._collect(sandbox, number, message.pids_by_key if isinstance(message, msg.ProcessList) else [])
                 case _ if sandbox is not None:
                     sandbox.ready, sandbox.silent_pings = True, 0
                 case _:
@@ -331,14 +327,14 @@ class MonitorRouter(MonitorLink):
         if self._by_name or sandbox is not None:
             asyncio.get_running_loop().call_soon(self.flush)
 
-    def _exits(self, sandbox: _Sandbox | None, ends: list[tuple[Any, ...]]) -> None:
+    def _exits(self, sandbox: _Sandbox | None, ends: list[ProcessExit]) -> None:
         if sandbox is not None:
-            ends = [_explained(end) if end[_ERROR] else end for end in ends if end[0] in sandbox.keys]
-        self._release(sandbox, [end[0] for end in ends])
-        self._deliver([("exits", ends)])
+            ends = [_explained(end) for end in ends if end.key in sandbox.keys]
+        self._release(sandbox, [end.key for end in ends])
+        self._deliver([msg.Exits(ends)])
         for end in ends:
-            if end[0] <= _FIRST_KEY and end[0] in self._by_key:
-                self._ended(self._by_key[end[0]], ProcessExit(*end))
+            if end.key <= _FIRST_KEY and end.key in self._by_key:
+                self._ended(self._by_key[end.key], end)
 
     def _release(self, sandbox: _Sandbox | None, keys: list[int]) -> None:
         """Forgets processes, and sends the commands that waited for them."""
@@ -350,24 +346,23 @@ class MonitorRouter(MonitorLink):
                 slot.sent -= 1
                 self._send_held(slot)
 
-    def _collect(self, sandbox: _Sandbox | None, name: str, number: int, answer: list[Any]) -> None:
-        asked_as, answers = self._answers[name, number]
+    def _collect(self, sandbox: _Sandbox | None, number: int, answer: list[Any]) -> None:
+        asked, answers = self._answers[number]
         answers[sandbox] = answer
         if None in answers.values():
             return
-        del self._answers[name, number]
-        trees = answers.pop(None)
-        below = dict(trees)
+        del self._answers[number]
+        found = answers.pop(None)
+        below = dict(found)
         for one, its in answers.items():
             assert one is not None
             outer = _outer_pids(below[one.key][0]) if one.key in below else {}
-            trees += [(key, [outer[pid] for pid in pids if pid in outer]) for key, pids in its if key in one.keys]
-        self._deliver([(name, asked_as, trees) if name == "trees" else (name, asked_as)])
+            found += [(key, [outer[pid] for pid in pids if pid in outer]) for key, pids in its if key in one.keys]
+        self._deliver([msg.Pong(asked.number) if isinstance(asked, msg.Ping) else msg.ProcessList(asked.number, found)])
 
 
-def _explained(fields: tuple[Any, ...]) -> ProcessExit:
+def _explained(end: ProcessExit) -> ProcessExit:
     """Adds a likely cause to the end of a process that could not start because of a path."""
-    end = ProcessExit(*fields)
     if end.status == _CANNOT_START and end.error.startswith(("working directory", "/")):
         return end._replace(error=f"{end.error} (the agent's home is hidden, except settings.shared_folders)")
     return end

@@ -17,7 +17,8 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from depalma.agent.core.worker_key import WorkerKey
-from depalma.agent.monitor_link import MonitorLink
+from depalma.agent.monitor import messages as msg
+from depalma.agent.sandboxes.monitor_router import MonitorRouter
 from depalma.agent.workers.worker_handle import WorkerHandle
 
 log = logging.getLogger(__name__)
@@ -75,7 +76,7 @@ class ForkServerClients:
 
     def __init__(
         self,
-        link: MonitorLink,
+        link: MonitorRouter,
         start: Callable[[ForkServerClient], None],
         spawn: Callable[[WorkerHandle], None],
         on_heavy: Callable[[WorkerKey, list[str]], None],
@@ -118,9 +119,9 @@ class ForkServerClients:
     def _repeat(self, handle: WorkerHandle) -> None:
         """Tells the monitor, which did not know the worker so far, what it is to do with it."""
         for reason in sorted(handle.suspended):
-            self._link.send(("suspend", handle.key, reason))
+            self._link.send(msg.Suspend(handle.key, reason))
         if handle.stopped:
-            self._link.send(("kill", handle.key, 0.0))
+            self._link.send(msg.Kill(handle.key, 0.0))
 
     def _ask(self, server: ForkServerClient, handle: WorkerHandle) -> bool:
         if server.postponed is not None:
@@ -139,7 +140,7 @@ class ForkServerClients:
     def _give_up(self, server: ForkServerClient, number: int) -> None:
         if number in server.asked and self._by_key.get(server.worker_key) is server:
             log.warning("a worker of code index %d could not be forked in time", server.worker_key.code_index)
-            self._link.send(("kill", server.key, 0.0))
+            self._link.send(msg.Kill(server.key, 0.0))
             self._link.flush()
 
     def _open(self, key: WorkerKey) -> None:
@@ -155,7 +156,7 @@ class ForkServerClients:
         server.retired = True
         self._imports_of(key).own.pop(key.code_index, None)
         self._ending.append(server)
-        self._link.send(("kill", server.key, 0.0))
+        self._link.send(msg.Kill(server.key, 0.0))
 
     def learn(self, key: WorkerKey, libraries: Iterable[str], own: Iterable[str]) -> None:
         """Notes what a worker had to import."""
@@ -207,7 +208,7 @@ class ForkServerClients:
             message = _message(server, data)
             if message is None:
                 log.warning("the process that workers are forked from sent what is no answer: it is killed")
-                self._link.send(("kill", server.key, 0.0))
+                self._link.send(msg.Kill(server.key, 0.0))
                 self._link.flush()
             elif message[0] == "ready":
                 server.ready = True
@@ -222,8 +223,7 @@ class ForkServerClients:
             else:
                 _, number, pid, start = message
                 handle = server.asked.pop(number)
-                user = (server.worker_key.proven_user,) if server.worker_key.proven_user else ()
-                self._link.send(("adopt", handle.key, pid, start, *user))
+                self._link.adopt(msg.Adopt(handle.key, pid, start), server.worker_key.proven_user)
                 self._repeat(handle)
                 self._link.flush()
 

@@ -29,7 +29,7 @@ class Host:
         self.pings: list[int] = []
         self.told: list[Any] = []
         self.live = {REF}
-        link: Any = SimpleNamespace(send=lambda order: self.pings.append(order[1]), flush=lambda: None)
+        link: Any = SimpleNamespace(send=lambda order: self.pings.append(order.number), flush=lambda: None)
         runner: Any = self
         meter: Any = None
         core: Any = SimpleNamespace(attempts=self.live)

@@ -13,6 +13,7 @@ import pytest
 
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.core.events import AttemptsEnded, Connected, Launch, Recalled, SendTasks, StartWorker, WorkerReady
+from depalma.agent.monitor.messages import ToMonitor, encode
 from depalma.agent.runner import Runner
 from depalma.model import AttemptRef, JobSpec, Report
 from depalma.model.protocol import Assign, Assignment, JobTemplate, Welcome
@@ -39,8 +40,8 @@ class Agent:
         self(Connected(self.now))
         self(Welcome(1, "m1", 10.0, 1.0, ("http://m1",)))
 
-    def send(self, message: tuple[Any, ...], fd: int = -1) -> None:
-        self.told.append(message)
+    def send(self, message: ToMonitor, fd: int = -1) -> None:
+        self.told.append(encode(message))
 
     def flush(self) -> None:
         pass

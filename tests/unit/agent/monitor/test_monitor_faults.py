@@ -138,14 +138,15 @@ STALLS = """
 import os, socket
 from depalma.agent.monitor.cgroups import ControlGroups
 from depalma.agent.monitor.channel import MonitorChannel
+from depalma.agent.monitor.deadlines import Deadlines
 from depalma.agent.monitor.messages import SpawnRequest
 from depalma.monitor import Monitor, boottime
 
 os.environ["DEPALMA_NO_CGROUPS"] = "1"
 near, far = socket.socketpair()
 monitor = Monitor(MonitorChannel(near), ".", 1000, ControlGroups())
-monitor.handle(("lease", boottime() - 1))  # it was valid when the monitor last looked
-monitor.handle(("spawn", *SpawnRequest(1, [b"true"], 1, {}, "", ("", ""), 0)))
+monitor.handle(Deadlines(boottime() - 1))  # it was valid when the monitor last looked
+monitor.handle(SpawnRequest(1, [b"true"], 1, {}, "", ("", ""), 0))
 monitor.flush()
 print(MonitorChannel(far).receive()[0][0])
 """

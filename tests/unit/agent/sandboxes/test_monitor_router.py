@@ -13,7 +13,7 @@ import pytest
 
 from depalma import config
 from depalma.agent.files.agent_directory import lock_directory
-from depalma.agent.monitor.messages import ProcessExit, SpawnRequest
+from depalma.agent.monitor.messages import ProcessExit, SpawnRequest, decode_to_monitor, encode
 from depalma.agent.sandboxes import monitor_router
 from depalma.agent.sandboxes.layout import Sandboxes
 from depalma.agent.sandboxes.monitor_router import MonitorRouter
@@ -27,10 +27,10 @@ class Agent:
         self.heard: list[Any] = []
         self.directories = TaskDirectories(root)
         sandboxes = Sandboxes(root, config.parse("masters: [{id: m1, host: m1, dir: /nowhere}]"), root / "cluster.yaml")
-        self.router = MonitorRouter(sandboxes, self.heard.extend, lambda: None)
+        self.router = MonitorRouter(sandboxes, lambda heard: self.heard.extend(map(encode, heard)), lambda: None)
 
     def say(self, *message: Any) -> None:
-        self.router.send(message)
+        self.router.send(decode_to_monitor(message))
         self.router.flush()
 
     def spawn(self, key: int, user: str, *argv: str) -> None:
