@@ -456,7 +456,11 @@ class BlobService:
                 return {peer: self._peer_blobs(peer) for peer in self._fresh(digest)}
             if not self.leads:
                 raise UnknownBlob(digest)
-        return {link.host: link for link in await self.hosts.find(digest)}
+        try:
+            return {link.host: link for link in await self.hosts.find(digest)}
+        except UnknownBlob as error:
+            jobs = self.referenced.jobs(digest)
+            raise UnknownBlob(digest, f"data of job {jobs[0].id}: {error}" if jobs else str(error)) from None
 
     async def read_chunked(self, digest: str, read: Callable[[Holder], Awaitable[T]]) -> T:
         """Reads from this master's copy, or relays from another machine. Errors: UnknownBlob, BadBlob."""

@@ -97,7 +97,7 @@ def test_logs_why_and_doctor_tell_the_truth(lab: LabWithDisks, client: Client) -
     for words in (("why", running.id), ("host", "ls"), ("doctor",)):
         assert re.search(advice, ctl(lab, *words))
 
-    ctl(lab, "host", "lost", "h1", "--yes")
+    ctl(lab, "host", "lost", "h1")
     lab.wait_ready()
     assert ctl(lab, "logs", short.id) == "answer 42\n"
     assert re.search(r"\n30000\n.*only the last 65536 of 168894 bytes.*power cut", ctl(lab, "logs", long.id))
@@ -129,7 +129,7 @@ def test_a_restored_cluster_waits_for_its_hosts(lab: LabWithDisks, client: Clien
     (lab.directory / "images").mkdir()
     (lab.directory / "images/all").write_bytes(os.urandom(3 * MIB))
     ctl(lab, "data", "add", "images", lab.directory / "images")
-    readers = client.command(["wc", "-c", "images/all"], data=["images"], count=8, retries=3, hold=True)
+    readers = client.command(["wc", "-c", "images/all"], data=["images"], array=range(8), retries=3, hold=True)
     ctl(lab, "snapshot", "save", lab.directory / "saved")
 
     lab.cut_power()

@@ -39,6 +39,31 @@ def test_a_job_that_is_too_large_is_told_so_and_runs_once_it_is_changed(client, 
     assert client.submit_like(job, cpus=1).wait(60).logs() == "1 kept\n"
 
 
+def test_a_call_whose_data_is_gone_fails_once_and_cannot_be_copied(cluster, client, wait_until):
+    def lose(data):
+        files = [file for file in cluster.directory.glob("m*/blobs/**/*") if file.is_file()]
+        copies = [file for file in files if data in file.read_bytes()]
+        for file in copies if len(copies) == len(cluster.masters) else ():
+            file.unlink()
+        return len(copies) == len(cluster.masters)
+
+    used, unused = os.urandom(300_000), os.urandom(300_000)
+    succeeded = client.map(len, [used]).wait(60)
+    cancelled = client.map(len, [unused], hold=True, retries=3)
+    cancelled.cancel()
+    for data in (used, unused):
+        wait_until(partial(lose, data))
+
+    client.retry(cancelled.id)
+    cancelled.release()
+
+    (task,) = client.job(cancelled.id).wait(60).tasks()
+    assert (task.state, task.attempt) == ("failed", 1)
+    assert task.error.startswith("the cluster has lost the code or data that the task was sent with")
+    with pytest.raises(depalma.Rejected, match="cannot be copied: the data that its calls were sent with was deleted"):
+        client.submit_like(succeeded)
+
+
 def test_a_schedule_whose_jobs_are_too_large_is_told_so(ctl):
     said = ctl("cron", "add", "large", "0 3 29 2 *", "--cpus", "64", "--", "true").stderr
     ctl("cron", "rm", "large")
