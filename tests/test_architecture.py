@@ -30,7 +30,7 @@ PURE = (
 #: Third-party package → where it may be imported (prefixes below depalma/).
 HOMES = {
     "pysyncobj": ("consensus/",),
-    "rich": ("ctl/",),
+    "rich": ("ctl/", "client/progress_bar.py"),
     "psutil": ("remote.py", "monitor.py", "agent/", "deploy/joined_agents.py", "integrations/dask_processes.py"),
     "click": ("ctl/",),
     "uvloop": ("master.py", "consensus/"),
@@ -84,7 +84,7 @@ CLOSED = {
 
 
 #: What runs beside the agent and must come up fast, and alone: nothing but the standard library and itself.
-ALONE = ("monitor.py", "agent/monitor/")
+ALONE = ("monitor.py", "agent/monitor/", "model/amounts.py")
 
 
 def name_of(path: Path) -> str:
@@ -204,7 +204,7 @@ def test_a_master_loads_nothing_of_the_client() -> None:
 
 
 def test_monitor_and_watchdog_load_the_standard_library_only() -> None:
-    allowed = ("depalma.agent.monitor.", "depalma.monitor", "depalma.security.trust.")
+    allowed = ("depalma.agent.monitor.", "depalma.monitor", "depalma.model.amounts.", "depalma.security.trust.")
     found = [
         f"depalma/{name_of(path)}:{line} imports {name}"
         for path in MODULES

@@ -20,7 +20,6 @@ from depalma.accounting import JobUse
 from depalma.client import (
     api_call,
     calls,
-    display,
     exec,
     functions,
     job_changes,
@@ -41,9 +40,8 @@ from depalma.client.futures import LoneFuture, PendingFutures
 from depalma.client.graphs import JobGraph, expect_notices, resolved, with_projects
 from depalma.client.http.transport import Exchange, Request, Response, SendTo, Wait
 from depalma.client.job import TaskOutcome
-from depalma.client.job_results import JobResults
 from depalma.client.methods.cluster import ClusterMethods, CodeVersion, add_code, packed_code
-from depalma.client.methods.data_sets import AsyncDataSetMethods
+from depalma.client.methods.data_sets import DataSetMethods
 from depalma.client.methods.hosts import HostMethods
 from depalma.client.methods.jobs import HasId, JobHandleMethods, JobMethods, add_schedule, ids_of
 from depalma.client.methods.scheduling_policy import SchedulingPolicyMethods
@@ -72,7 +70,7 @@ class AsyncClient(
     SchedulingPolicyMethods,
     UsersMethods,
     ValueMethods,
-    AsyncDataSetMethods,
+    DataSetMethods,
     WebhookMethods,
     AsyncCaller,
 ):
@@ -214,9 +212,8 @@ class AsyncClient(
     async def _with_project(self, prepared: specs.PreparedJob, *, in_loop: bool = False) -> specs.PreparedJob:
         if not self._core.projects.has_project(prepared):
             return prepared
-        return await _in_thread(
-            lambda: self._core.with_project(prepared, in_loop=in_loop)
-        )  # It reads files and runs uv.
+        # Preparing a project reads files and runs uv.
+        return await _in_thread(lambda: self._core.with_project(prepared, in_loop=in_loop))
 
     async def _start(self, prepared: specs.PreparedJob) -> AsyncJobHandle:
         await self._await_sources(prepared.pickles)
@@ -225,7 +222,7 @@ class AsyncClient(
         handle = AsyncJobHandle(self, submitted.id, count=prepared.count, first=prepared.spec.first_index)
         if prepared.spec.kind == "function":
             self._core.stream.notices.expect(submitted.id, prepared.echo)
-        handle._watch(session, submitted.master)
+        handle._watched(handle._ring, session, submitted.master)
         return handle
 
     async def _await_sources(self, pickles: Iterable[bytes], sent_before: PendingFutures | None = None) -> None:
@@ -366,6 +363,9 @@ class AsyncClient(
     async def _run(self, call: ApiCall[T]) -> T:
         return await api_call.run_async(call, self._call)
 
+    async def _run_in_thread(self, call: ApiCall[T]) -> T:
+        return await _in_thread(self._core.run, call)
+
     async def _call(self, request: Request) -> Response:
         if request.carry is not None:
             return await _in_thread(self._core.connections.call, request)
@@ -474,7 +474,7 @@ class AsyncTaskHandle(TaskOutcome):
         """Returns the directory with the files that the task was asked to keep. See `TaskHandle.outputs`."""
         from depalma.client.task_archives import fetch_outputs  # loads tarfile
 
-        return await _in_thread(self._client._core.run, fetch_outputs(self.id, folder))
+        return await self._client._run_in_thread(fetch_outputs(self.id, folder))
 
     async def _download(self) -> result_download.Downloaded:
         return await self._client._run(result_download.download(self.job_id, self._result))
@@ -499,17 +499,9 @@ class AsyncJobHandle(JobHandleMethods, AsyncCaller):
         while text := await self._run(follower.read_text()):
             yield text
 
-    async def checkpoint(self, directory: str | os.PathLike[str] | None = None, index: int | None = None) -> Path:
-        """Returns a directory with the newest checkpoint of a task. See `JobHandle.checkpoint`."""
-        from depalma.client.task_archives import fetch_checkpoint  # loads tarfile
-
-        if index is None:
-            index, _ = await self._run(self._indices())
-        return await _in_thread(self._core.run, fetch_checkpoint(f"{self.id}.{index}", directory))
-
     async def results(self, *, return_errors: bool = False) -> AsyncIterator[Any]:
         """Yields the values of all tasks in order of index. Errors: see `JobHandle.results`."""
-        results = self._watch()
+        results = self._watched(self._ring)
         index, count = await self._run(self._indices())
         end = None if count is None else index + count
         while end is None or index < end:
@@ -526,7 +518,7 @@ class AsyncJobHandle(JobHandleMethods, AsyncCaller):
 
     async def as_completed(self) -> AsyncIterator[AsyncTaskHandle]:
         """Yields the tasks as they end, failed ones too."""
-        results = self._watch()
+        results = self._watched(self._ring)
         position = 0
         while True:
             await self._until(lambda at=position: results.arrived(at))  # type: ignore[misc]
@@ -542,26 +534,13 @@ class AsyncJobHandle(JobHandleMethods, AsyncCaller):
         await _in_thread(lambda: self._core.stream.notices.catch_up(self.id))
         return view
 
-    async def view(self) -> JobView:
-        """Returns the job's state and attributes."""
-        return await self._run(self._latest_view())
-
-    def __repr__(self) -> str:
-        return f"<AsyncJobHandle {self.id}>"
-
-    def _repr_html_(self) -> str:
-        return display.job_html(self.id, display.glance(self._core.connections, calls.job_as_known(self.id)))
-
     # ------------------------------------------------------------ inside
 
     async def _run(self, call: ApiCall[T]) -> T:
         return await self._client._run(call)
 
-    def _watch(self, session: str = "", master: str = "") -> JobResults:
-        if self._results is None or self._results.process != os.getpid():
-            self._results = JobResults(self.id, notify=self._ring)
-            self._core.stream.watch(self.id, self._results, session, master)
-        return self._results
+    async def _run_in_thread(self, call: ApiCall[T]) -> T:
+        return await self._client._run_in_thread(call)
 
     def _ring(self) -> None:
         """Wakes the waiters; called by the thread of the stream."""

@@ -78,6 +78,10 @@ class api_method(Generic[P, T]):
         return partial(self.generator, client)
 
 
+class file_method(api_method[P, T]):
+    """Marks an `api_method` that reads or writes files between its requests, so `AsyncCaller` runs it in a thread."""
+
+
 class Caller:
     """Base of classes that wait for the answers."""
 
@@ -87,10 +91,10 @@ class Caller:
     def __init_subclass__(cls) -> None:
         super().__init_subclass__()
 
-        def method_of(generator: Callable[..., ApiCall[T]]) -> Callable[..., T]:
-            @wraps(generator)
+        def method_of(marked: api_method[..., T]) -> Callable[..., T]:
+            @wraps(marked.generator)
             def method(self: Caller, *args: Any, **kwargs: Any) -> T:
-                return self._run(generator(self, *args, **kwargs))
+                return self._run(marked.generator(self, *args, **kwargs))
 
             return method
 
@@ -103,24 +107,28 @@ class AsyncCaller:
     async def _run(self, call: ApiCall[T]) -> T:
         raise NotImplementedError
 
+    async def _run_in_thread(self, call: ApiCall[T]) -> T:
+        raise NotImplementedError
+
     def __init_subclass__(cls) -> None:
         super().__init_subclass__()
 
-        def method_of(generator: Callable[..., ApiCall[T]]) -> Callable[..., Coroutine[Any, Any, T]]:
-            @wraps(generator)
+        def method_of(marked: api_method[..., T]) -> Callable[..., Coroutine[Any, Any, T]]:
+            @wraps(marked.generator)
             async def method(self: AsyncCaller, *args: Any, **kwargs: Any) -> T:
-                return await self._run(generator(self, *args, **kwargs))
+                run = self._run_in_thread if isinstance(marked, file_method) else self._run
+                return await run(marked.generator(self, *args, **kwargs))
 
             return method
 
         _add_methods(cls, method_of)
 
 
-def _add_methods(cls: type, method_of: Callable[[Callable[..., Any]], Callable[..., Any]]) -> None:
+def _add_methods(cls: type, method_of: Callable[[api_method[..., Any]], Callable[..., Any]]) -> None:
     attributes = {name: value for base in reversed(cls.__mro__) for name, value in vars(base).items()}
     for name, value in attributes.items():
         if isinstance(value, api_method):
-            method = method_of(value.generator)
+            method = method_of(value)
             # From Python 3.14 on, `wraps` takes them as they were written, not as `api_method` has changed them.
             method.__annotations__ = value.generator.__annotations__
             setattr(cls, name, method)

@@ -9,7 +9,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, overload
 
-from depalma.client import calls, display
+from depalma.client import calls
 from depalma.client.api_call import ApiCall, Caller
 from depalma.client.core import core_of
 from depalma.client.futures import R
@@ -179,17 +179,6 @@ class JobHandle(JobHandleMethods, Caller, Generic[R]):
         self._core.stream.notices.catch_up(self.id)
         return self
 
-    def checkpoint(self, directory: str | os.PathLike[str] | None = None, index: int | None = None) -> Path:
-        """Returns a directory with the newest checkpoint of a task (default: the first), whatever its state is.
-
-        `directory` must be new or empty. Errors: Rejected (no_checkpoint), ArchiveError, FileExistsError.
-        """
-        from depalma.client.task_archives import fetch_checkpoint  # loads tarfile
-
-        if index is None:
-            index, _ = self._run(self._indices())
-        return self._run(fetch_checkpoint(f"{self.id}.{index}", directory))
-
     # ------------------------------------------------------------ what is known
 
     @property
@@ -201,10 +190,6 @@ class JobHandle(JobHandleMethods, Caller, Generic[R]):
     def exit_code(self) -> int | None:
         """Of a command job: 0 when all tasks succeeded, otherwise of the first that failed; None while it runs."""
         return self.view().exit_code
-
-    def view(self) -> JobView:
-        """Returns the job's state and attributes (asked for again unless it is over)."""
-        return self._run(self._latest_view())
 
     # ------------------------------------------------------------ inside
 
@@ -219,19 +204,6 @@ class JobHandle(JobHandleMethods, Caller, Generic[R]):
     def _await(self, results: JobResults, ready: Callable[[], bool], deadline: float | None) -> None:
         self._core.stream.follow_here(lambda: ready() or _left(deadline) == 0)
         results.wait(ready, _left(deadline))
-
-    def _watched(self) -> JobResults:
-        if self._results is None or self._results.process != os.getpid():
-            self._results = JobResults(self.id)
-            self._core.stream.watch(self.id, self._results)
-        return self._results
-
-    def __repr__(self) -> str:
-        return f"<JobHandle {self.id}>"
-
-    def _repr_html_(self) -> str:
-        final = self._view if self._view is not None and self._view.state in FINAL_STATES else None
-        return display.job_html(self.id, final or display.glance(self._core.connections, calls.job_as_known(self.id)))
 
 
 def _left(deadline: float | None) -> float | None:

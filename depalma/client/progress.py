@@ -3,22 +3,18 @@
 from __future__ import annotations
 
 import queue
-import shutil
-import sys
 import time
 from collections.abc import Iterable, Iterator
 from concurrent.futures import Future
 from typing import Any, NamedTuple
 
-from depalma.client import calls, display, lifetime
+from depalma.client import calls, display
 from depalma.client.job import JobHandle
+from depalma.client.progress_bar import ProgressBar
 from depalma.errors import DepalmaError, NoLeader
 from depalma.model import FINAL_STATES, TaskCounts
 
 PERIOD_S = 0.2
-#: Between two lines, where none can be written over.
-LOG_PERIOD_S = 10.0
-_BAR_WIDTH = 20
 
 
 class _Step(NamedTuple):
@@ -40,18 +36,18 @@ def progress(work: JobHandle | Future[Any] | Iterable[Future[Any]], timeout: flo
         title, steps = f"Job {work.id}", _steps_of_job(work)
     else:
         title, steps = "Calls", _steps_of_futures(_futures(work))
-    bar = _NotebookBar() if lifetime.is_notebook() else _TextBar()
     began = time.monotonic()
-    try:
+    with ProgressBar(stays=True) as bar:
         for step in steps:
             elapsed_s = time.monotonic() - began
-            bar.draw(title, step._replace(note=f"({elapsed_s:.0f} s) {step.note}".strip()))
+            note = f"({elapsed_s:.0f} s) {step.note}".strip()
+            done = display.ended(step.counts) / max(1, step.counts.total) if step.fraction is None else step.fraction
+            html = display.bar_html(title, step.counts, note, step.fraction)
+            bar.draw(title, done, f"{display.counts_text(step.counts)} {note}", html=html)
             if step.is_last:
                 return
             if timeout is not None and elapsed_s >= timeout:
                 raise TimeoutError(f"{display.counts_text(step.counts)} after {timeout:g} s")
-    finally:
-        bar.close()
 
 
 def _futures(work: object) -> set[Future[Any]]:
@@ -104,52 +100,3 @@ def _steps_of_futures(futures: set[Future[Any]]) -> Iterator[_Step]:
 
 def _counts(total: int, succeeded: int = 0, failed: int = 0, cancelled: int = 0) -> TaskCounts:
     return TaskCounts(total, total - succeeded - failed - cancelled, 0, succeeded, failed, cancelled, 0)
-
-
-def _line(title: str, step: _Step) -> str:
-    fraction = display.ended(step.counts) / max(1, step.counts.total) if step.fraction is None else step.fraction
-    filled = int(_BAR_WIDTH * fraction)
-    line = f"{title} [{'#' * filled:.<{_BAR_WIDTH}}] {display.counts_text(step.counts)} {step.note}"
-    return "".join(character if character.isprintable() else " " for character in line)
-
-
-class _NotebookBar:
-    """An output of the cell that is updated; it needs no widgets."""
-
-    def __init__(self) -> None:
-        self._output: Any = None
-
-    def draw(self, title: str, step: _Step) -> None:
-        data = {
-            "text/html": display.bar_html(title, step.counts, step.note, step.fraction),
-            "text/plain": _line(title, step),
-        }
-        if self._output is None:
-            self._output = sys.modules["IPython.display"].display(data, raw=True, display_id=True)
-        else:
-            self._output.update(data, raw=True)
-
-    def close(self) -> None:
-        """The last state stays in the notebook."""
-
-
-class _TextBar:
-    """A line on stderr."""
-
-    def __init__(self) -> None:
-        self._at_terminal = sys.stderr.isatty()
-        self._next_at = 0.0
-
-    def draw(self, title: str, step: _Step) -> None:
-        line = _line(title, step)
-        if self._at_terminal:
-            width = shutil.get_terminal_size().columns - 1
-            sys.stderr.write(f"\r{line[:width]:{width}}")
-        elif step.is_last or time.monotonic() >= self._next_at:
-            self._next_at = time.monotonic() + LOG_PERIOD_S
-            sys.stderr.write(f"{line}\n")
-        sys.stderr.flush()
-
-    def close(self) -> None:
-        if self._at_terminal:
-            sys.stderr.write("\n")

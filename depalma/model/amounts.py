@@ -1,18 +1,20 @@
-"""Amounts in the units in which users ask for them, for the sentences of the masters. [pure]"""
+"""Amounts in the units in which users ask for them. [pure]"""
 
 from __future__ import annotations
 
 _UNITS = ("KiB", "MiB", "GiB", "TiB", "PiB")
 
 
-def size_text(size_bytes: float) -> str:
-    """Returns a text such as `900 GiB` or `15.62 GiB`."""
-    amount, unit = size_bytes, "bytes"
+def size_text(size_bytes: float, *, short: bool = False) -> str:
+    """Returns a text such as `900 GiB` or `15.62 GiB`. The `short` form, for tables, is `15.6 GiB` or `2.0 GiB`."""
+    amount, unit = size_bytes, "B" if short else "bytes"
     for larger in _UNITS:
         if amount < 1024:
             break
         amount, unit = amount / 1024, larger
-    return f"{amount:.4g} {unit}"
+    if not short:
+        return f"{amount:.4g} {unit}"
+    return f"{amount:.0f} {unit}" if unit == "B" or amount >= 100 else f"{amount:.1f} {unit}"
 
 
 def counted(number: float, noun: str) -> str:

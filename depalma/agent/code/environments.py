@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-import importlib.util
 import os
 import platform
 import shutil
@@ -23,6 +22,7 @@ from depalma.agent.code.code_directory import CodeDirectory
 from depalma.agent.code.host_commands import HostCommands
 from depalma.agent.files.blob_transfer import BlobTransfer
 from depalma.errors import DepalmaError
+from depalma.files.package_files import PackageProblem, uv_program
 from depalma.model.code_tree import CodeEntry
 
 _COMPLETE = ".complete"
@@ -110,23 +110,15 @@ class Environments:
             file = self._root / f"{digest}.txt"
             await self._blobs.fetch(digest, file, _FETCH_FOR_S)
             files += ["-r", str(file)]
-        python = f"{path}/bin/python"
-        uv = _uv()
-        if uv:
-            steps = [
-                [uv, "venv", "--quiet", "--python", sys.executable, str(path)],
-                [uv, "pip", "install", "--compile-bytecode", "--python", python, *files],  # sandboxes cannot write
-            ]
-        elif importlib.util.find_spec("ensurepip") is None:  # Debian and Ubuntu without python3-venv
-            steps = [
-                [sys.executable, "-m", "venv", "--without-pip", str(path)],
-                [sys.executable, "-m", "pip", "--python", python, "install", "--no-input", *files],
-            ]
-        else:
-            steps = [
-                [sys.executable, "-m", "venv", str(path)],
-                [python, "-m", "pip", "install", "--no-input", "--disable-pip-version-check", *files],
-            ]
+        try:
+            uv = uv_program()
+        except PackageProblem as problem:
+            raise EnvironmentFailed(f"the requirements cannot be installed: {problem}") from None
+        steps = [
+            [uv, "venv", "--quiet", "--python", sys.executable, str(path)],
+            # Tasks in a sandbox cannot write bytecode, and would compile each module at each start.
+            [uv, "pip", "install", "--compile-bytecode", "--python", f"{path}/bin/python", *files],
+        ]
         log = self._directory.runs / f"{path.name}.log"
         for step in steps:
             done = await self._commands.run(step, log, cwd=self._root, variables={}, timeout_s=_INSTALL_FOR_S)
@@ -164,11 +156,6 @@ class Environments:
         if done.exit_code:
             raise CommandFailed(entry.index, done.reason, done.exit_code, done.output)
         return 0, done.output
-
-
-def _uv() -> str:
-    beside = Path(sys.executable).parent / "uv"
-    return str(beside) if beside.exists() else shutil.which("uv") or ""
 
 
 def _link_own_packages(environment: Path) -> None:

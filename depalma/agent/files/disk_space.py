@@ -8,7 +8,7 @@ import os
 from pathlib import Path
 
 from depalma.agent.files.agent_directory import remove_tree
-from depalma.agent.monitor.task_limits import human
+from depalma.model.amounts import size_text
 
 #: What a full, read-only or failing disk answers.
 DISK_ERRORS = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EROFS, errno.EIO})
@@ -22,7 +22,7 @@ def shortage(directory: Path | str, margin: float = 1.0) -> str:
     disk = os.statvfs(directory)
     free_bytes = disk.f_bavail * disk.f_frsize
     if free_bytes < margin * min(_LEAST_BYTES, disk.f_blocks * disk.f_frsize / _SMALL):
-        return f"the disk of {directory} is full ({human(free_bytes)} free)"
+        return f"the disk of {directory} is full ({size_text(free_bytes)} free)"
     if disk.f_favail < margin * min(_LEAST_INODES, disk.f_files / _SMALL):  # both are 0 where inodes have no limit
         return f"the disk of {directory} is full ({disk.f_favail} inodes free)"
     return ""

@@ -23,8 +23,8 @@ import msgspec
 from depalma.agent.core.events import LocalAttempt
 from depalma.agent.files import leftover_files
 from depalma.agent.files.agent_directory import OutputFiles, remove_tree
-from depalma.agent.monitor.task_limits import human
 from depalma.agent.pace import until_wakeup_s
+from depalma.model.amounts import size_text
 
 log = logging.getLogger(__name__)
 
@@ -208,7 +208,7 @@ class OutputRetention:
         for directory in sorted(directories):
             if too_much <= 0:
                 break
-            gone[int(directory.path.name)] = f"the host keeps {human(self._keep_bytes)} of output"
+            gone[int(directory.path.name)] = f"the host keeps {size_text(self._keep_bytes)} of output"
             for entry, status in sorted(_files(directory.path), key=lambda each: each[1].st_mtime):
                 too_much -= status.st_size
                 removed += _remove([entry])

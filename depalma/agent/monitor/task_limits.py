@@ -17,6 +17,7 @@ from typing import Any, NamedTuple
 
 from depalma.agent.monitor import mounts, process_tree
 from depalma.agent.monitor.cgroups import ControlGroups, TaskGroup
+from depalma.model.amounts import size_text
 
 #: Time between two checks of a task.
 LOOK_S = 0.1
@@ -55,21 +56,13 @@ class TaskLimits(NamedTuple):
     def exceeded(self, code: str) -> LimitExceeded:
         """Returns the reason for exceeding one of these limits."""
         words = {
-            "memory_limit": f"memory limit of {human(self.memory_bytes)}",
+            "memory_limit": f"memory limit of {size_text(self.memory_bytes)}",
             "cpu_time_limit": f"CPU time limit of {self.cpu_s:g} s",
             "process_limit": f"limit of {self.processes} processes",
-            "output_limit": f"output limit of {human(self.output_bytes)}",
-            "scratch_limit": f"scratch limit of {human(self.scratch_bytes)}",
+            "output_limit": f"output limit of {size_text(self.output_bytes)}",
+            "scratch_limit": f"scratch limit of {size_text(self.scratch_bytes)}",
         }
         return LimitExceeded(code, f"{words[code]} exceeded")
-
-
-def human(size_bytes: int) -> str:
-    """Returns `512 MiB`, `1.5 GiB`, `100 bytes`."""
-    for power, unit in ((4, "TiB"), (3, "GiB"), (2, "MiB"), (1, "KiB")):
-        if size_bytes >= 1024**power:
-            return f"{size_bytes / 1024**power:.4g} {unit}"
-    return f"{size_bytes} bytes"
 
 
 def rlimits(limits: TaskLimits, group: TaskGroup) -> list[tuple[int, tuple[int, int]]]:

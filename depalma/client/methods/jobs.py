@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import logging
+import os
 import warnings
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol, Unpack
 
 import msgspec
 
-from depalma.client import calls, job_changes, specs
-from depalma.client.api_call import ApiCall, api_method
+from depalma.client import calls, display, job_changes, specs
+from depalma.client.api_call import ApiCall, api_method, file_method
 from depalma.client.http.transport import MSGPACK, Request, segment
 from depalma.client.job_fields import bad_option, several, texts
 from depalma.client.job_results import JobResults
@@ -146,6 +148,23 @@ class JobHandleMethods:
     _view: JobView | None = None
 
     @api_method
+    def view(self) -> ApiCall[JobView]:
+        """Returns the job's state and attributes."""
+        return (yield from self._latest_view())
+
+    @file_method
+    def checkpoint(self, directory: str | os.PathLike[str] | None = None, index: int | None = None) -> ApiCall[Path]:
+        """Returns a directory with the newest checkpoint of a task (default: the first), whatever its state is.
+
+        `directory` must be new or empty. Errors: Rejected (no_checkpoint), ArchiveError, FileExistsError.
+        """
+        from depalma.client.task_archives import fetch_checkpoint  # loads tarfile
+
+        if index is None:
+            index, _ = yield from self._indices()
+        return (yield from fetch_checkpoint(f"{self.id}.{index}", directory))
+
+    @api_method
     def tasks(self, state: str | None = None) -> ApiCall[list[TaskView]]:
         """Returns its tasks, by index."""
         return (yield from calls.tasks(self.id, state))
@@ -251,6 +270,19 @@ class JobHandleMethods:
             return False
         self._results = self._view = None
         return True
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self.id}>"
+
+    def _repr_html_(self) -> str:
+        final = self._view if self._view is not None and self._view.state in FINAL_STATES else None
+        return display.job_html(self.id, final or display.glance(self._core.connections, calls.job_as_known(self.id)))
+
+    def _watched(self, notify: Callable[[], None] | None = None, session: str = "", master: str = "") -> JobResults:
+        if self._results is None or self._results.process != os.getpid():
+            self._results = JobResults(self.id, notify=notify)
+            self._core.stream.watch(self.id, self._results, session, master)
+        return self._results
 
     def _latest_view(self) -> ApiCall[JobView]:
         return (yield from calls.job(self.id))

@@ -6,11 +6,12 @@ import shlex
 import sys
 import time
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
 from depalma.client.login import login_name
+from depalma.client.progress_bar import ProgressBar
 from depalma.ctl import failures
 from depalma.ctl.command import PASS_THROUGH, SubGroup
 from depalma.ctl.commands.code_diff import code_diff
@@ -19,9 +20,6 @@ from depalma.ctl.render.output import Column, show_rows, show_value
 from depalma.ctl.render.text_format import ago, listed, moment, size
 from depalma.ctl.session import CliSession
 from depalma.files import whole_files
-
-if TYPE_CHECKING:
-    from depalma.ctl.render.progress import CodeProgress
 
 #: One blocking read; waiting goes on with another one.
 _SLICE_S = 5.0
@@ -207,27 +205,17 @@ def _added(session: CliSession, index: int, wait_s: float) -> dict[str, Any]:
 
 def _acknowledged(session: CliSession, index: int, wait_s: float) -> dict[str, Any]:
     deadline = time.monotonic() + wait_s
-    progress = _progress(session) if wait_s else None
-    try:
+    has_bar = wait_s > 0 and sys.stderr.isatty() and not (session.structured or session.quiet)
+    with ProgressBar(color=session.color, redirects=True) as bar:
         while True:
-            left_s = max(0.0, min(_SLICE_S if progress is None else _LOOK_S, deadline - time.monotonic()))
+            left_s = max(0.0, min(_LOOK_S if has_bar else _SLICE_S, deadline - time.monotonic()))
             view: dict[str, Any] = session.get(f"/v1/code/{index}", wait=f"{left_s:.3f}s", until="acknowledged")
-            if progress is not None:
-                progress(view)
             if set(view["missing"]) <= view["failed"].keys() or time.monotonic() >= deadline:
                 return view
-    finally:
-        if progress is not None:
-            progress.stop()
-
-
-def _progress(session: CliSession) -> CodeProgress | None:
-    """Returns a bar for a user who waits at a terminal."""
-    if session.structured or session.quiet or not sys.stderr.isatty():
-        return None
-    from depalma.ctl.render.progress import CodeProgress
-
-    return CodeProgress(color=session.color)
+            if has_bar:
+                done, total = len(view["acknowledged"]), len(view["acknowledged"]) + len(view["missing"])
+                title = f"code {index}, waiting for {listed(view['missing'], limit=3)}"
+                bar.draw(title, done / total, f"{done}/{total}")
 
 
 code.add_command(code_diff)

@@ -6,7 +6,7 @@ import sys
 import time
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from typing import Any, NoReturn
 
 import click
@@ -15,7 +15,7 @@ from depalma.ctl import failures, ids
 from depalma.ctl.command import command
 from depalma.ctl.interruptions import watching
 from depalma.ctl.option_values import DURATION
-from depalma.ctl.render.eta import EtaLines
+from depalma.ctl.render.eta import EtaLines, estimate, tasks_over
 from depalma.ctl.render.failed_tasks import failure_report, with_failure_groups
 from depalma.ctl.render.job_ending import FINAL, ending, exit_code
 from depalma.ctl.render.output import print_document, print_json
@@ -105,11 +105,16 @@ def watcher_for(
     if session.quiet or session.structured or not (may_draw and sys.stderr.isatty()):
         yield EtaLines() if eta else None
         return
-    from depalma.ctl.render.progress import JobProgress
+    from depalma.client.progress_bar import ProgressBar
 
-    progress = JobProgress(WaitingNotice(session).text, color=session.color)
-    try:
-        yield progress
-    finally:
-        with suppress(OSError):  # the terminal is closed
-            progress.stop()
+    def draw(view: Mapping[str, Any]) -> None:
+        tasks, job, ahead = view["tasks"], view["id"], estimate(view, time.time())
+        failed = f", {tasks['failed']} failed" if tasks["failed"] else ""
+        amount = f"{tasks_over(view)}/{tasks['total']} {ahead.text() if ahead else ''}".rstrip()
+        # The way back is shown all the time, because nobody reads a terminal after it is closed.
+        note = f"{waiting.text(view)}\njob {job} continues if you leave; to get back: depalmactl wait {job}".lstrip()
+        bar.draw(f"job {job} {view['state']}{failed}", ahead.fraction if ahead else 0, amount, note=note)
+
+    waiting = WaitingNotice(session)
+    with ProgressBar(color=session.color, redirects=True) as bar:
+        yield draw

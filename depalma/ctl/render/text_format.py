@@ -7,8 +7,9 @@ import time
 from collections.abc import Iterable, Mapping
 from typing import Any
 
+from depalma.model.amounts import size_text
+
 _CONTROL = r"[\x00-\x1f\x7f-\x9f\u2028\u2029\u202a-\u202e\u2066-\u2069]"
-_UNITS = ("B", "KiB", "MiB", "GiB", "TiB", "PiB")
 
 
 def clean(text: str) -> str:
@@ -61,14 +62,7 @@ def outage_text(outage: Mapping[str, Any], task: str) -> str:
 
 def size(size_bytes: float | None) -> str:
     """Returns `512 B`, `1.5 GiB`; `-` for None."""
-    if size_bytes is None:
-        return "-"
-    amount = float(size_bytes)
-    for unit in _UNITS:
-        if amount < 1024 or unit == _UNITS[-1]:
-            break
-        amount /= 1024
-    return f"{amount:.0f} {unit}" if unit == "B" or amount >= 100 else f"{amount:.1f} {unit}"
+    return "-" if size_bytes is None else size_text(size_bytes, short=True)
 
 
 def count(number: int, noun: str) -> str:
