@@ -41,7 +41,7 @@ from depalma.agent.files.task_data import TaskData
 from depalma.agent.files.user_files import UserFiles
 from depalma.agent.gpus.meter import GpuMeter
 from depalma.agent.gpus.watch import GpuWatch
-from depalma.agent.host import owner_activity
+from depalma.agent.host import allotment, owner_activity
 from depalma.agent.host.certificate import keeping
 from depalma.agent.host.credentials import HostCredentials
 from depalma.agent.host.hanging_tasks import HangingTasks
@@ -50,6 +50,7 @@ from depalma.agent.host.host_facts import describe_limits, facts, python_version
 from depalma.agent.host.identity import hardware_id, host_key, identity_of, incarnations_of
 from depalma.agent.host.load_meter import LoadMeter
 from depalma.agent.host.owner_watch import OwnerWatch
+from depalma.agent.host.sleep_inhibitor import keep_awake
 from depalma.agent.idle_tasks import IdleTasks
 from depalma.agent.inheritance import AgentNotes, Inheritance, claim_directory
 from depalma.agent.leader_finder import LeaderFinder, headers_of
@@ -128,7 +129,7 @@ class Agent:
         self._settings = config.settings
         self._host = host
         self._token = token
-        slots = host.slots or os.cpu_count() or 1
+        slots = host.slots or allotment.cpus()
         self._root = Path(host.dir or f"~/.local/state/depalma/agent-{host.name}").expanduser().absolute()
         self._facts = facts(slots, host.gpus, host.host)
         self._core = AgentCore(slots=slots, python=python_version(), incarnation=secrets.token_hex(8))
@@ -326,6 +327,7 @@ class Agent:
             self._code_reconciler.watch(),
             self._environments.watch(),
             self._owner_watch.watch(),
+            keep_awake(lambda: bool(self._core.attempts)),
             self._health.watch(self._reserve, self._make_room),
             *(self._sampler.watch(listener, self._spawn) for listener in self._sampler.listeners),
         )
