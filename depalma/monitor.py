@@ -5,7 +5,7 @@ What it guarantees:
 - It holds the deadline of the lease itself (CLOCK_BOOTTIME, so that sleep counts). When that passes, everything is
   killed, whether the agent is alive, stopped, swapped out or dead.
   Only tasks with a longer lease of their own go on, each until its own deadline.
-- When the agent dies, commands that it has asked to keep wait for the next agent, within their deadlines. Everything
+- When the agent dies, the commands that may outlive it wait for the next agent, within their deadlines. Everything
   else is killed, and the masters are told so.
 
 It is one small process with one thread, and imports the standard library only. `agent/monitor_link.py` starts it by
@@ -101,9 +101,9 @@ class EventLoop:
         self._poller.unregister(channel.sock)
 
     def settle(self) -> bool:
-        """Kills all but the kept commands of an agent that is gone. Returns whether any are left."""
+        """Kills all but the outliving commands of an agent that is gone. Returns whether any are left."""
         monitor = self._monitor
-        if monitor.stopping or not (monitor.kept or monitor.sandbox_links):
+        if monitor.stopping or not (monitor.outliving or monitor.sandbox_links):
             return False
         monitor.detach()
         patient_until_s = boottime() + SANDBOX_ENDS_S
@@ -113,12 +113,12 @@ class EventLoop:
 
     def _is_worth_waiting(self) -> bool:
         monitor, now = self._monitor, boottime()
-        return not monitor.stopping and any(monitor.deadlines.of(key) > now for key in monitor.all_kept())
+        return not monitor.stopping and any(monitor.deadlines.of(key) > now for key in monitor.all_outliving())
 
     def await_agent(self, root: str, lock_fd: int) -> bool:
-        """Waits for the next agent while a kept command is within its deadline. Returns whether one has come."""
+        """Waits for the next agent while an outliving command is within its deadline. Returns whether one has come."""
         monitor = self._monitor
-        attempts = [notes[0] for notes in monitor.all_kept().values()]
+        attempts = [notes[0] for notes in monitor.all_outliving().values()]
         try:
             with contextlib.closing(TakeoverSocket(root, lock_fd)) as listener:
                 say(f"the agent is gone; {len(attempts)} commands wait for the next one")
@@ -138,7 +138,7 @@ class EventLoop:
         """Does the same in a sandbox, where the monitor outside decides how long to wait."""
         monitor, outside = self._monitor, self._monitor.outside
         assert outside is not None
-        outside.queue(("kept", monitor.kept))
+        outside.queue(("kept", monitor.outliving))
         while not outside.receive():
             self._turn(_AGENT_LOOK_S if outside.flush() else _OUTPUT_REST_S)
         monitor.attach(socket.socket(fileno=outside.received_fds.popleft()))

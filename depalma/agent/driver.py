@@ -34,7 +34,7 @@ from depalma.agent.files.blob_link import BlobLink
 from depalma.agent.files.blob_transfer import BlobTransfer
 from depalma.agent.files.disk_space import Ballast, write_problem
 from depalma.agent.files.output_tails import OutputTails
-from depalma.agent.files.report_store import ReportKeeper
+from depalma.agent.files.report_store import ReportStore
 from depalma.agent.files.retention import OutputRetention
 from depalma.agent.files.staging import StagingDirectory
 from depalma.agent.files.task_data import TaskData
@@ -135,7 +135,7 @@ class Agent:
         self._core = AgentCore(slots=slots, python=python_version(), incarnation=secrets.token_hex(8))
         self._pace = TickPace(self._core)
         self._events: deque[ev.AnyEvent] = deque()
-        self._handling = True  #: events are only collected, at first until all parts exist
+        self._handling = True  #: while it is set, `deliver` only queues events; at first, until all parts exist
         self._tasks: set[asyncio.Task[Any]] = set()
         self._uploads: dict[AttemptRef, asyncio.Task[Any]] = {}
         self._exit = asyncio.Event()
@@ -186,7 +186,7 @@ class Agent:
     async def _make_task_execution(self) -> None:
         """Makes the parts that run tasks and keep their reports and output. None of them needs the network."""
         settings = self._settings
-        self._journal = ReportKeeper(ReportJournal(self._root / "reports"), self._reserve, self._tell_unwritten)
+        self._journal = ReportStore(ReportJournal(self._root / "reports"), self._reserve, self._tell_unwritten)
         self._keys = tuple(await asyncio.to_thread(keys_in_reach, self._config, self._file))
         sandboxes = Sandboxes(self._root, self._config, self._file)
         self._link = MonitorRouter(sandboxes, self._from_monitor, self._monitor_died)
@@ -404,25 +404,25 @@ class Agent:
         self._exit.set()
 
     async def _end_monitor(self) -> None:
-        """Has the monitor end everything and tell the masters, and waits for that as long as it is worth it."""
+        """Has the monitor end everything and tell the masters, and waits a limited time for that."""
         orderly = self._exit_code == 0
         if orderly:
             self._link.send(msg.Identity({"patience_s": self._patience_s()}))
             self.deliver(ev.Ending())
         else:
-            self._link.kill_tree()  # the monitor may be stopped, and the lease over
+            self._link.kill_descendants()  # The lease may be over, and a stopped monitor would kill nothing.
         self._link.send(msg.Stop("stopped" if orderly else "the agent left", STOP_GRACE_S if orderly else 0.0))
         self._link.flush()
         if not await asyncio.to_thread(self._link.wait, 15.0):
             log.warning("the monitor (process %d) still tries to reach a master", self._link.pid)
-            self._link.kill_tree()  # or it is stopped
+            self._link.kill_descendants()  # The monitor may also be stopped.
         self._link.end()
 
     async def _end(self) -> None:
         self._meter.stop()
         self._host_commands.forget_all()  # what is killed from now on has not failed
-        has_kept = any(attempt.kept is not None for attempt in self._core.attempts.values())
-        if self._exit_code == EXIT_HANDED_OVER or (self._exit_code == EXIT_FAULT and has_kept):
+        has_outliving = any(attempt.outliving is not None for attempt in self._core.attempts.values())
+        if self._exit_code == EXIT_HANDED_OVER or (self._exit_code == EXIT_FAULT and has_outliving):
             self._link.close()  # monitor and watchdog go on as after a crash
         else:
             await self._end_monitor()
@@ -459,7 +459,7 @@ class Agent:
         self._link.take_over(self._root, self._lock, self._settings.output_limit_bytes, inheritance)
         owner_activity.inherited_monitors.add(inheritance.monitor_pid)
         self._owner_watch.welcomed(inheritance.notes.welcome)
-        # Not by `deliver`: the runner has to know the attempts before it can carry out an action on them.
+        # `deliver` would carry out the actions at once, but the runner has to learn of the attempts first.
         actions = self._core.handle(inheritance.event(), boottime())
         self._runner.take_over(inheritance, self._core.attempts)
         for action in actions:
@@ -467,7 +467,7 @@ class Agent:
         self._tell_identity()
 
     async def _learn_limits(self) -> None:
-        """Waits until the monitor has told which control groups it can use: the first hello contains it."""
+        """Waits until the monitor has said which control groups it can use, because the first hello names them."""
         try:
             async with asyncio.timeout(_MONITOR_START_S):
                 await self._monitor_ready.wait()
@@ -555,7 +555,7 @@ class Agent:
             ev.RenewLease: lambda a: self._runner.renew(a.until_s, a.longer),
             ev.RequestLeases: lambda a: self._session.send(AskLeases(a.leases)),
             ev.ConfirmWorkersEnded: lambda a: self._session.send(WorkersEnded(a.workers)),
-            ev.Keep: lambda a: self._runner.keep(a.command),
+            ev.LetOutlive: lambda a: self._runner.let_outlive(a.command),
             ev.Release: lambda a: self._link.send(msg.Release(a.attempt)),
             ev.ApplyCode: lambda a: self._spawn(self._code_reconciler.apply(a.entries, again=a.again)),
             ev.ResetCode: lambda a: self._reset_code(),
@@ -612,7 +612,7 @@ class Agent:
     def _leave(self, action: ev.Leave) -> None:
         log.error("the cluster refuses this agent: %s", action.reason)
         self._exit_code = EXIT_REFUSED
-        self._session.allowed.clear()  # it does not connect again
+        self._session.allowed.clear()  # The session must not connect again.
         self._exit.set()
 
     async def _upload(self, action: ev.Upload) -> None:
@@ -648,7 +648,7 @@ class Agent:
             self._exit.set()
             return
         self._link.send(msg.KillAll(0))
-        self._link.kill_tree()
+        self._link.kill_descendants()
         self._spawn(self._rejoin())
 
     async def _rejoin(self) -> None:
@@ -756,7 +756,7 @@ class Agent:
                 self._runner.cut_output()
                 self._committer.upkeep(self._spawn)
                 self._check_monitor()
-                # Not at each commit: writing the file costs more than that saves.
+                # Rewriting the file at each commit would cost more than sending a few reports twice after a crash.
                 self._journal.committed((*self._core.pending.values(), *self._core.provisional.values()))
 
     async def _clean_up_forever(self) -> None:

@@ -79,10 +79,10 @@ class StandardStreams:
         self._number = 0
         self.far_ends: tuple[int, ...] = ()  #: for the process; the channel to the monitor closes them
         self.reading: dict[int, int] = {}  #: descriptor → stream
-        self._kept: list[int] = []
+        self._held_open: list[int] = []
         if tty:
             master, slave = os.openpty()
-            self._kept = [slave]  # while it is open here, what was written to it can be read
+            self._held_open = [slave]  # while it is open here, what was written to it can be read
             self._number = os.fstat(slave).st_rdev
             owner_activity.made.add(self._number)  # input there is not that of the owner of the machine
             self.terminal = os.ttyname(slave)
@@ -118,8 +118,8 @@ class StandardStreams:
         self.close_writing()
         for fd in list(self.reading):
             self.close_reading(fd)
-        while self._kept:
-            os.close(self._kept.pop())
+        while self._held_open:
+            os.close(self._held_open.pop())
             owner_activity.made.discard(self._number)
 
 

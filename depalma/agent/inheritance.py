@@ -1,4 +1,4 @@
-"""Claims the agent's directory, and with it the monitor that has kept the commands of the last agent, if any."""
+"""Claims the agent's directory, and with it the monitor whose commands have outlived the last agent, if any."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from typing import NamedTuple
 import msgspec
 from msgspec import Struct
 
-from depalma.agent.core.events import KeptCommand, TookOver
-from depalma.agent.core.kept_commands import on_distinct_slots
+from depalma.agent.core.events import OutlivingCommand, TookOver
+from depalma.agent.core.outliving_commands import on_distinct_slots
 from depalma.agent.files.agent_directory import DirectoryInUse, lock_directory
 from depalma.agent.monitor import messages as msg
 from depalma.agent.monitor import takeover
@@ -36,7 +36,7 @@ class InheritedCommand(NamedTuple):
     key: int
     sandbox: int  #: the key of its sandbox; 0 = it is in none
     job_slot: int
-    command: KeptCommand
+    command: OutlivingCommand
 
 
 @dataclass(frozen=True)
@@ -88,11 +88,13 @@ def _receive(channel: MonitorChannel, end_s: float) -> tuple[int, Inheritance]:
     commands = []
     sandboxes = {}
     while messages[0][0] == "kept":
-        _, sandbox, kept = messages.pop(0)
+        _, sandbox, outliving = messages.pop(0)
         if sandbox:
             sandboxes[sandbox] = channel.received_fds.popleft()
-        for key, (_, job_slot, record) in kept.items():
-            commands.append(InheritedCommand(key, sandbox, job_slot, msgspec.msgpack.decode(record, type=KeptCommand)))
+        for key, (_, job_slot, record) in outliving.items():
+            commands.append(
+                InheritedCommand(key, sandbox, job_slot, msgspec.msgpack.decode(record, type=OutlivingCommand))
+            )
     placed = on_distinct_slots([each.command for each in commands])
     commands = [each._replace(command=command) for each, command in zip(commands, placed, strict=True)]
     notes = msgspec.msgpack.decode(notes, type=AgentNotes)

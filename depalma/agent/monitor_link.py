@@ -165,7 +165,7 @@ class MonitorLink:
 
     def renew(self, until_s: float, longest_s: float = 0.0, by_key: dict[int, float] | None = None) -> None:
         """Tells until when tasks may live; see `Deadlines`."""
-        if self._connection.is_open:  # or the watchdog would wait for the monitor to confirm what that never got
+        if self._connection.is_open:  # The watchdog must not expect a confirmation of deadlines that were not sent.
             deadlines = Deadlines(until_s, longest_s, by_key or {}, boottime())
             self._tell_watchdog(deadlines)
             self.send(deadlines)
@@ -228,10 +228,10 @@ class MonitorLink:
         if self._process is None and self._root:
             process_tree.kill_strays(self._root)
 
-    def kill_tree(self) -> None:
+    def kill_descendants(self) -> None:
         """Kills everything that the monitor has started, without its help: it may be stopped."""
         for _ in range(3):
-            if not self._lives() or not process_tree.send_tree(self.pid, signal.SIGKILL):
+            if not self._lives() or not process_tree.send_to_descendants(self.pid, signal.SIGKILL):
                 return
 
     def kill(self) -> None:

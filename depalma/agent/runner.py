@@ -21,9 +21,9 @@ import msgspec
 from depalma.agent.core.events import (
     AnyEvent,
     AttemptsEnded,
-    KeptCommand,
     LocalAttempt,
     LocalJob,
+    OutlivingCommand,
     Recalled,
     WorkerEnded,
     WorkerReady,
@@ -47,7 +47,7 @@ from depalma.agent.projects.runtime import ProjectRuntime
 from depalma.agent.sandboxes.layout import inherited_variables
 from depalma.agent.sandboxes.monitor_router import MonitorRouter
 from depalma.agent.sandboxes.task_directories import TaskDirectories, TaskDirectory
-from depalma.agent.terminals.commands import with_keeper
+from depalma.agent.terminals.commands import on_terminal
 from depalma.agent.workers import forkserver
 from depalma.agent.workers import worker as worker_program
 from depalma.agent.workers.forkserver_client import ForkServerClient, ForkServerClients
@@ -72,7 +72,7 @@ from depalma.model.working_directory import KILLED_AT_END, DirectoryReport
 
 log = logging.getLogger(__name__)
 
-#: Environments that the monitor knows at most. Each is that of a job; the negative ones are those of workers.
+#: The monitor holds at most so many sets of variables: one for each job, and the two numbered below for workers.
 _KNOWN_ENVIRONMENTS = 256
 _WORKERS, _WORKERS_OF_USERS = _OF_WORKERS = -1, -3
 #: Variables that the agent may have inherited and no task may see.
@@ -139,7 +139,7 @@ class Runner:
         self._ports = TaskPorts()
         self._argument_files: dict[AttemptRef, str] = {}  #: arguments too large for a message
         self._known_environments: dict[int, None] = {}
-        self._tainted: deque[tuple[int, str]] = deque(maxlen=32)  #: what was logged last, and is not again
+        self._tainted: deque[tuple[int, str]] = deque(maxlen=32)  #: recent causes, so that each is logged once
         self._read_s = 0.0  #: when answers were read last
         self._unread: list[WorkerHandle] = []  #: workers whose answers are collected
         for name in ("blobs/out", "blobs/cache", "code/trees/0"):
@@ -182,7 +182,7 @@ class Runner:
         return directory if has_staged_files(spec) else "", f"{directory}.done"
 
     def code_dir(self, index: int) -> str:
-        """Returns the directory of the tree at a code index."""
+        """Returns the directory of the code tree at a code index."""
         return f"{self.root}/code/trees/{index}"
 
     def job_environment(self, job: LocalJob) -> dict[str, str]:
@@ -191,7 +191,7 @@ class Runner:
         They replace those of the job: whoever submits from within a task may pass on all of that task's environment.
         """
         variables = {
-            "PYTHONUNBUFFERED": "1",  # or what it prints comes at its end, and never if it is killed
+            "PYTHONUNBUFFERED": "1",  # Buffered output would come late, and be lost when the task is killed.
             **environment_of(job.spec),
             **self.project_runtime.variables(job.spec, job.template.proven_user),
             "DEPALMA_JOB_ID": str(job.id),
@@ -225,7 +225,7 @@ class Runner:
                 stdin = stdin_of(job.spec, directory.blob)
                 self.tell_environment(job, user)
                 self._ports.assign(attempt, self._handed_out())
-                argv = with_keeper(self._argv(attempt), attempt, directory.path, slot)
+                argv = on_terminal(self._argv(attempt), attempt, directory.path, slot)
             except (OSError, ValueError, RuntimeError) as error:
                 self._fail(attempt, f"the command cannot be started: {error}")
                 continue
@@ -259,8 +259,8 @@ class Runner:
             )
             self.link.send(request)
 
-    def keep(self, command: KeptCommand) -> None:
-        """Has the monitor keep a command for the next agent."""
+    def let_outlive(self, command: OutlivingCommand) -> None:
+        """Tells the monitor that a command is to go on if this agent ends."""
         running = self.commands.get(command.ref)
         if running is not None:
             self.link.send(
@@ -294,8 +294,8 @@ class Runner:
 
     def _command_environment(self, job: LocalJob) -> dict[str, str]:
         variables = self.job_environment(job)
-        variables["DEPALMA_PYTHON"] = sys.executable  # with it, scontrol and scancel work inside a Slurm script
-        for name in (MAIL_TYPE, MAIL_USER):  # or the jobs that it submits with its environment would send mail too
+        variables["DEPALMA_PYTHON"] = sys.executable  # scontrol and scancel inside a Slurm script need this.
+        for name in (MAIL_TYPE, MAIL_USER):  # Jobs that a task submits with its environment must not send mail.
             variables.pop(name, None)
         if job.code_index > 0:
             before = variables.get("PYTHONPATH", os.environ.get("PYTHONPATH", ""))
@@ -304,7 +304,7 @@ class Runner:
             if environment is not None and not python_of(job.spec, authenticated=bool(job.template.proven_user)):
                 path = variables.get("PATH") or os.environ.get("PATH", os.defpath)
                 variables = {**variables, "VIRTUAL_ENV": str(environment), "PATH": f"{environment}/bin:{path}"}
-        if job.spec.checkpoint:  # for `depalmactl checkpoint`; last, so that it hides none of the host's programs
+        if job.spec.checkpoint:  # The task needs `depalmactl checkpoint`, but the host's programs come first.
             path = variables.get("PATH") or os.environ.get("PATH", os.defpath)
             variables["PATH"] = f"{path}:{sysconfig.get_path('scripts')}"
         return variables
@@ -388,7 +388,7 @@ class Runner:
         handle = self.workers[number] = WorkerHandle(number, worker_key, code_digest)
         self.tell_environment(None, worker_key.proven_user)
         handle.key = self._new_key(handle)
-        # After a cut-off the numbers begin again.
+        # Workers are numbered anew after a cut-off, so an earlier one may have left files under this number.
         self.directories.of(worker_key.proven_user).collect_slot(f"w{number}")
         self.output.salvage(f"w{number}", None, self.root / "trash" / f"old.{handle.key}")
         asyncio.get_running_loop().add_reader(handle.near, self._readable, handle)
@@ -631,7 +631,7 @@ class Runner:
     def recalled(self, executor: int, keys: list[int]) -> None:
         """Takes the monitor's answer to a recall: it has not started these, and will not."""
         refs: list[AttemptRef] = []
-        for key in [key for key in keys if key in self._by_key]:  # else everything was forgotten meanwhile
+        for key in [key for key in keys if key in self._by_key]:  # A cut-off may have cleared the keys.
             ref = self._by_key.pop(key)
             assert not isinstance(ref, WorkerHandle | ForkServerClient)
             self.queues[self.commands.pop(ref).slot].refs.pop(ref)

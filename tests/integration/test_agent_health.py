@@ -15,7 +15,7 @@ import pytest
 
 from depalma.agent.files.agent_directory import ReportJournal
 from depalma.agent.files.disk_space import Ballast
-from depalma.agent.files.report_store import ReportKeeper
+from depalma.agent.files.report_store import ReportStore
 from depalma.agent.host.check_program import CheckProgram
 from depalma.agent.host.health_checks import directory_check
 from depalma.model import JobSpec, Report
@@ -44,13 +44,13 @@ def test_reports_take_the_reserve_then_wait_in_the_monitor_for_space(disk: Path)
     reserve, told = Ballast(disk), list[int]()
     reserve.fill()
     with contextlib.closing(ReportJournal(disk / "reports")) as journal:
-        keeper = ReportKeeper(journal, reserve, lambda records: told.append(len(records)))
+        store = ReportStore(journal, reserve, lambda records: told.append(len(records)))
         for report in (first, second):
             fill(disk)
-            keeper.keep((report,))
+            store.keep((report,))
         assert (journal.load(), told) == ([first], [1])
         (disk / "filler").unlink()
-        keeper.committed((second,))
+        store.committed((second,))
         assert (journal.load(), told) == ([first, second], [1, 0])
 
 

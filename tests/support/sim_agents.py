@@ -15,7 +15,7 @@ import msgspec
 
 from depalma.agent.core import events as ev
 from depalma.agent.core.agent_core import AgentCore
-from depalma.agent.core.kept_commands import on_distinct_slots
+from depalma.agent.core.outliving_commands import on_distinct_slots
 from depalma.model import AttemptRef, HostFacts, Load, Report, protocol
 from depalma.model.lease import CONFIRM_WITHIN_S
 from depalma.model.output_tail import OutputTail, not_kept
@@ -131,7 +131,7 @@ class SimAgent:
         self.core = self.hosts.make_core(slots=SLOTS, python="3.11", incarnation=self._incarnation())
         self.core.pending.update(self._journal)
         self._whole, self._unanswered_s = True, None
-        if self.processes.kept:
+        if self.processes.outliving:
             self._take_over()
         self._look(self._generation)
 
@@ -139,7 +139,7 @@ class SimAgent:
         processes = self.processes
         assert self._welcome is not None
         self.hosts.faults["commands taken over"] += 1
-        kept = on_distinct_slots(list(processes.kept.values()))
+        kept = on_distinct_slots(list(processes.outliving.values()))
         commands = tuple((command, processes.deadline_of(command.ref)) for command in kept)
         self._deliver(ev.TookOver(self._welcome, processes.lease_until, commands))
         self.tell(ev.AttemptsEnded(tuple(processes.kept_reports.values())))
@@ -205,9 +205,9 @@ class SimAgent:
             self._run_or_hold(event)
 
     def _incarnation(self) -> str:
-        for ref in self.processes.kept:
+        for ref in self.processes.outliving:
             self._inherited[ref] = self.incarnations_of(ref)
-        if self.processes.live.keys() - self.processes.kept.keys():
+        if self.processes.live.keys() - self.processes.outliving.keys():
             raise Violation(f"I3: {self.name} begins anew while it runs {list(self.processes.live)}")
         if self._incarnations:
             self._over.append(f"{self.name}-{self._incarnations}")
@@ -226,13 +226,13 @@ class SimAgent:
             connection.close()
 
     def _report_death(self, incarnation: str, why: str, tells: bool) -> None:
-        if why == "agent died" and self.processes.kept:
+        if why == "agent died" and self.processes.outliving:
             self.processes.detach()
         else:
             self.processes.kill_everything()
         reports = tuple(self._journal.values())
         if incarnation and tells:
-            self._tell_gone(incarnation, why, reports, frozenset(self.processes.kept), self.hosts.now + _TELL_S)
+            self._tell_gone(incarnation, why, reports, frozenset(self.processes.outliving), self.hosts.now + _TELL_S)
         self._start_later()
 
     def _start_later(self) -> None:
@@ -289,7 +289,7 @@ class SimAgent:
                 self._do(action)
         self._handling = False
 
-    def _do(self, action: ev.AnyAction) -> None:
+    def _do(self, action: ev.Action) -> None:
         monitor, processes = self.processes.monitor, self.processes
         match action:
             case ev.Launch():
@@ -326,7 +326,7 @@ class SimAgent:
             case ev.ConfirmWorkersEnded(workers):
                 self.hosts.faults["kept workers ended"] += 1
                 self._send(protocol.WorkersEnded(workers))
-            case ev.Keep(command):
+            case ev.LetOutlive(command):
                 monitor(partial(processes.keep, command))
             case ev.Release(ref):
                 monitor(partial(processes.release, ref))

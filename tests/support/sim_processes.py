@@ -82,8 +82,8 @@ class SimProcesses:
         self._random = random
         self._executions = executions
         self._tell = tell
-        self.kept: dict[AttemptRef, ev.KeptCommand] = {}  #: for the next agent
-        self.kept_reports: dict[AttemptRef, Report] = {}  #: of those that have ended
+        self.outliving: dict[AttemptRef, ev.OutlivingCommand] = {}  #: for the next agent
+        self.outliving_reports: dict[AttemptRef, Report] = {}  #: of those that have ended
         self.warned: set[AttemptRef] = set()  #: they have got their job's signal, and end soon
         self.lease_until = 0.0
         self._last_s = 0.0
@@ -128,24 +128,24 @@ class SimProcesses:
         """Returns until when a command or a worker may live."""
         return self._longer.get(process, self.lease_until)
 
-    def keep(self, command: ev.KeptCommand) -> None:
+    def let_outlive(self, command: ev.OutlivingCommand) -> None:
         """See Keep."""
         if command.ref in self.live:
-            self.kept[command.ref] = command
+            self.outliving[command.ref] = command
 
     def release(self, ref: AttemptRef) -> None:
         """See Release."""
-        if self.kept_reports.pop(ref, None):
-            del self.kept[ref]
+        if self.outliving_reports.pop(ref, None):
+            del self.outliving[ref]
 
     def detach(self) -> None:
-        """Kills all but the kept commands: the agent is gone."""
+        """Kills all but the outliving commands: the agent is gone."""
         self._slots.clear()
         for queue in self._queues.values():
             while len(queue) > 1:
                 queue.pop()
-        self._kill_some(lambda process: process not in self.kept)
-        self._suspended &= self.kept.keys()
+        self._kill_some(lambda process: process not in self.outliving)
+        self._suspended &= self.outliving.keys()
 
     def _kill_some(self, is_doomed: Callable[[int | AttemptRef], bool]) -> None:
         for worker, queue in list(self._workers.items()):
@@ -173,8 +173,8 @@ class SimProcesses:
         ):
             known.clear()
         self._missed.clear()
-        self.kept.clear()
-        self.kept_reports.clear()
+        self.outliving.clear()
+        self.outliving_reports.clear()
         self.lease_until = 0.0
 
     def _look(self) -> None:
@@ -239,8 +239,8 @@ class SimProcesses:
         if outcome == "failed" and attempt.job.spec.memory_max_bytes:
             error_code = error_code or "memory_limit"
         report = msgspec.structs.replace(self._report(attempt, outcome), error_code=error_code)
-        if attempt.ref in self.kept:
-            self.kept_reports[attempt.ref] = report
+        if attempt.ref in self.outliving:
+            self.outliving_reports[attempt.ref] = report
         self._tell(ev.AttemptsEnded((report,)))
         if queue:
             self._start_command(slot)

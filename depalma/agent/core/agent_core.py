@@ -16,8 +16,8 @@ from typing import Any
 import msgspec
 
 from depalma.agent.core import events as ev
-from depalma.agent.core import kept_commands, outcomes, owner_steps, warnings
-from depalma.agent.core.events import AnyAction, AnyEvent, LocalAttempt, LocalJob
+from depalma.agent.core import outcomes, outliving_commands, owner_steps, warnings
+from depalma.agent.core.events import Action, AnyEvent, LocalAttempt, LocalJob
 from depalma.agent.core.leases import AgentLeases
 from depalma.agent.core.owner_steps import OWNER
 from depalma.agent.core.slot_executors import SlotExecutor, SlotExecutors, learn_duration
@@ -49,7 +49,7 @@ from depalma.model.protocol import (
     Welcome,
 )
 
-#: Job templates that are kept without any attempt here: the leader sends each only once per connection.
+#: Job templates that are remembered without any attempt here: the leader sends each only once per connection.
 _IDLE_JOBS = 10_000
 #: Attempts that are remembered after their report was committed, so that a repeated order does not start them again.
 _REMEMBERED = 20_000
@@ -85,7 +85,7 @@ class AgentCore:
         self.executors = SlotExecutors(slots)
         self.jobs: dict[int, LocalJob] = {}
         self.attempts: dict[AttemptRef, LocalAttempt] = {}
-        self.needs: dict[str, list[LocalAttempt] | None] = {}  #: who waits for a blob or a tree; None = it is here
+        self.needs: dict[str, list[LocalAttempt] | None] = {}  #: who waits for a blob or a code tree; None = it is here
         self.uploading: dict[AttemptRef, Report] = {}
         self.provisional: dict[AttemptRef, Report] = {}  #: what is on disk for them, in case this agent dies first
         self.ready_reports: list[Report] = []  #: collected until the end of the event
@@ -95,15 +95,15 @@ class AgentCore:
         self.connected = False  #: a leader has accepted this agent
         self.leases = AgentLeases()
         self._hands_over = False
-        self._released: list[AttemptRef] = []  #: kept commands that have ended during this event
+        self._released: list[AttemptRef] = []  #: outliving commands that have ended during this event
         self.code_index = 0
         self.stopping = False
         self.owner = ev.OwnerChanged()
         self.suspended_jobs: frozenset[int] = frozenset()
         self._lending: frozenset[AttemptRef] = frozenset()  #: they wait for their own tasks, and take no slot
-        self._actions: list[AnyAction] = []
+        self._actions: list[Action] = []
         self._remembered: OrderedDict[AttemptRef, None] = OrderedDict()
-        self._trees: dict[int, str] = {0: ""}
+        self._code_digests: dict[int, str] = {0: ""}
         self._hello_s = 0.0
         self._heartbeats: dict[int, float] = {}  #: when each unanswered one was sent
         self._start_failures: dict[WorkerKey | None, int] = {}
@@ -151,9 +151,9 @@ class AgentCore:
             CodeLog: self._on_code_log,
         }
 
-    def handle(self, event: AnyEvent, now: float) -> list[AnyAction]:
+    def handle(self, event: AnyEvent, now: float) -> list[Action]:
         """Returns what is to be done, in this order. `now`: seconds of CLOCK_BOOTTIME, never earlier than before."""
-        self._actions = actions = list[AnyAction]()
+        self._actions = actions = list[Action]()
         if self.leases.due_s and now >= self.leases.due_s:
             self._expire(now)
         if self.incarnation or type(event) in (ev.Rejoined, ev.OwnerChanged, ev.Evicted):
@@ -245,9 +245,8 @@ class AgentCore:
         self.leases.host_s = frame.lease_s
         self.leases.rule = frame.survival
         self._renew(self._hello_s)
-        self.leases.due_s = (
-            self.leases.until_s
-        )  # a welcome that comes too late to renew anything must let nothing start
+        # A welcome that comes too late to renew the lease must let nothing start.
+        self.leases.due_s = self.leases.until_s
         if self.pending:
             self._actions.append(ev.SendReports(tuple(self.pending.values())))
         slots = frame.slots or self._own_slots
@@ -414,7 +413,7 @@ class AgentCore:
             elif attempt is not None:
                 self._end(attempt, frame.outcome, frame.reason)
             elif ref not in self.pending and ref not in self._remembered:
-                # It never came here. This is reported, and unless it may be assigned here again it will never start.
+                # The assignment has not arrived. If it still does, only a returned attempt may start.
                 if frame.outcome != "returned":
                     self._remember(ref)
                 self.ready_reports.append(Report(*ref, outcome=frame.outcome, error=frame.reason))
@@ -466,7 +465,7 @@ class AgentCore:
             self._ready(attempt)
 
     def _await_need(self, need: str, attempt: LocalAttempt) -> None:
-        """Makes an attempt wait until a blob or a tree is here."""
+        """Makes an attempt wait until a blob or a code tree is here."""
         if need not in self.needs:
             self.needs[need] = []
             self._actions.append(ev.Prepare(need))
@@ -477,7 +476,7 @@ class AgentCore:
 
     def _on_prepared(self, event: ev.Prepared, now: float) -> None:
         if event.need.startswith("tree:"):
-            self._trees[int(event.need[5:])] = event.digest
+            self._code_digests[int(event.need[5:])] = event.digest
         waiting = self.needs.get(event.need) or []
         self.needs[event.need] = None
         if event.need.startswith("stage:") or event.roster:
@@ -509,8 +508,10 @@ class AgentCore:
     def _ready(self, attempt: LocalAttempt) -> None:
         job = attempt.job
         expected = job.template.tree_digest
-        if expected and self._trees.get(job.code_index, expected) != expected:
-            text = f"the code at index {job.code_index} is that of another log ({self._trees[job.code_index][:12]})"
+        if expected and self._code_digests.get(job.code_index, expected) != expected:
+            text = (
+                f"the code at index {job.code_index} is that of another log ({self._code_digests[job.code_index][:12]})"
+            )
             self._report_unstarted(
                 attempt, "returned", f"{text}, expected {expected[:12]}", fault=Fault(faults.NOT_READY)
             )
@@ -526,7 +527,7 @@ class AgentCore:
         """Begins at code index 0 again: the code directory was filled from another cluster's log."""
         if self.code_index:
             self.code_index = 0
-            self._trees = {0: ""}
+            self._code_digests = {0: ""}
             self.needs = {need: who for need, who in self.needs.items() if who is not None or need[:5] != "tree:"}
             self._actions += [ev.ResetCode(), ev.Reconnect(reason)]
 
@@ -568,7 +569,7 @@ class AgentCore:
             return
         executor.recalling = False
         if event.full:
-            for attempt in executor.queue:  # as many as there is room for, until one has ended
+            for attempt in executor.queue:  # Until a task ends, no more are handed ahead than have fitted.
                 room = len(executor.queue) - len(event.attempts)
                 attempt.job.prefetch = max(1, min(attempt.job.prefetch, room))
         self._take_back(executor, event.attempts)
@@ -581,7 +582,7 @@ class AgentCore:
             if executor.is_worker:
                 self.executors.stop(executor, last.grace_s, self._actions)
             else:
-                self._keep(executor)
+                self._let_outlive(executor)
                 self._actions.append(ev.StopCommand(last.ref, last.grace_s))
         self._finish_event(now)
 
@@ -655,8 +656,8 @@ class AgentCore:
         heard_before = attempt.notice is not None and attempt.notice.heard
         attempt.notice = msgspec.structs.replace(notice, heard=heard_before or bool(signal))
         executor.outdated |= executor.is_worker  # after `LetSave`, its next task could not be suspended
-        self._keep(executor)  # first: the next agent must not take the exit that follows for a success
-        if signal and not heard_before:  # a second one could interrupt the saving
+        self._let_outlive(executor)  # The next agent must not take the exit that follows for a success.
+        if signal and not heard_before:  # A second signal could interrupt the saving.
             self._actions.append(ev.Signal(attempt.ref, signal))
 
     def _on_polled(self, event: ev.Polled, now: float) -> None:
@@ -665,7 +666,7 @@ class AgentCore:
             attempt.polls = True
             if attempt.notice is not None:
                 attempt.notice = msgspec.structs.replace(attempt.notice, heard=True)
-            self._keep(self.executors.by_id[attempt.executor])
+            self._let_outlive(self.executors.by_id[attempt.executor])
 
     def _on_limit_reached(self, event: ev.LimitReached, now: float) -> None:
         attempt = self.attempts.get(event.attempt)
@@ -713,14 +714,14 @@ class AgentCore:
             if fresh or outcome == "forget":
                 attempt.forced_outcome, attempt.reason = outcome, reason
             if fresh:
-                self._keep(executor)  # first: the next agent must not take this end for the command's own
+                self._let_outlive(executor)  # The next agent must not take this end for the command's own.
                 self._actions.append(ev.StopCommand(attempt.ref, attempt.grace_s))
 
     def _drop(self, attempt: LocalAttempt) -> None:
         """Forgets an attempt that no executor has any more."""
         del self.attempts[attempt.ref]
         attempt.job.attempt_count -= 1
-        if attempt.kept is not None:
+        if attempt.outliving is not None:
             self._released.append(attempt.ref)
 
     def _on_attempts_ended(self, event: ev.AttemptsEnded, now: float) -> None:
@@ -769,27 +770,27 @@ class AgentCore:
 
     @property
     def is_ready_to_hand_over(self) -> bool:
-        """Whether only kept commands are left, each with the lease that was asked for."""
+        """Whether only outliving commands are left, each with the lease that was asked for."""
         return all(
-            attempt.kept is not None and attempt.asked_lease_s <= self.leases.granted.get(ref, 0.0)
+            attempt.outliving is not None and attempt.asked_lease_s <= self.leases.granted.get(ref, 0.0)
             for ref, attempt in self.attempts.items()
         )
 
-    def _keep(self, executor: SlotExecutor) -> None:
+    def _let_outlive(self, executor: SlotExecutor) -> None:
         """Brings up to date what the monitor has of an executor's running command."""
         if not executor.queue or not self.leases.outlives_agent(executor.queue[0]):
             return
         attempt = executor.queue[0]
-        command = kept_commands.describe(executor, self.jobs[attempt.job.id].template)
-        if command != attempt.kept:
-            attempt.kept = command
-            self._actions.append(ev.Keep(command))
+        command = outliving_commands.describe(executor, self.jobs[attempt.job.id].template)
+        if command != attempt.outliving:
+            attempt.outliving = command
+            self._actions.append(ev.LetOutlive(command))
 
     def _on_files_stored(self, event: ev.FilesStored, now: float) -> None:
-        """Until now the next agent could have made the same upload."""
+        """Releases an outliving command, whose upload the next agent would have had to repeat until now."""
         attempt = self.attempts.get(event.attempt)
-        if attempt is not None and attempt.kept is not None:
-            attempt.kept = None
+        if attempt is not None and attempt.outliving is not None:
+            attempt.outliving = None
             self._actions.append(ev.Release(attempt.ref))
 
     def _on_took_over(self, event: ev.TookOver, now: float) -> None:
@@ -797,7 +798,7 @@ class AgentCore:
         self.leases.host_s, self.leases.rule = event.welcome.lease_s, event.welcome.survival
         self.leases.due_s = self.leases.until_s = event.lease_until_s
         for command, until_s in event.commands:
-            # If it has ended, the monitor tells that again. If not, the report is of when it was given back before.
+            # A report on disk is not needed: the monitor repeats an end, and any other report is of an earlier return.
             self.pending.pop(command.ref, None)
             self._adopt(command, now)
             if until_s > self.leases.until_s:
@@ -805,12 +806,12 @@ class AgentCore:
         # This agent finds out for itself whether the owner is there.
         self._actions += [ev.Resume(None, OWNER), ev.Lower(False)]
 
-    def _adopt(self, command: ev.KeptCommand, now: float) -> None:
+    def _adopt(self, command: ev.OutlivingCommand, now: float) -> None:
         self._learn_job(command.template)
-        executor = kept_commands.restore(command, self.jobs[command.template.job], self.executors, now)
+        executor = outliving_commands.restore(command, self.jobs[command.template.job], self.executors, now)
         attempt = self.attempts[command.ref] = executor.queue[0]
         executor.resume(OWNER, now)
-        kept_commands.postpone_time_limit(executor, now)
+        outliving_commands.postpone_time_limit(executor, now)
         if JOB in command.suspended:
             self.suspended_jobs |= {attempt.job.id}
             self._suspended_heads[executor.id] = attempt.ref
@@ -909,7 +910,7 @@ class AgentCore:
                 head.announced = True
                 started.append((*head.ref, age_s))
             if age_s >= ANNOUNCE_AFTER_S:
-                self._keep(executor)
+                self._let_outlive(executor)
             if head.notice is not None and now >= head.notice.end_s and not head.forced_outcome:
                 self._end(head, head.notice.outcome, head.notice.reason)
             if executor.suspended:
@@ -954,7 +955,7 @@ class AgentCore:
             self._suspend_heads(now)
         for executor in self.executors.lend_slots(self._lending) if self._lending else ():
             if len(executor.queue) > 1:
-                self._recall(executor)  # what was handed ahead may be what it waits for
+                self._recall(executor)  # The running task may wait for one that is queued behind it.
         if not self._closed:
             self.executors.dispatch(now, self._actions)
         if self.ready_reports:
@@ -977,14 +978,14 @@ class AgentCore:
             if before.get(number) != ref:  # each command is a process of its own
                 executors[number].suspend(JOB, now)
                 self._actions.append(ev.Suspend(number, JOB))
-                self._keep(executors[number])
+                self._let_outlive(executors[number])
                 if len(executors[number].queue) > 1:
                     self._recall(executors[number])  # what was handed ahead, of whatever job, must not wait for it
         for number in before.keys() - self._suspended_heads.keys():
             if number in executors:
                 executors[number].resume(JOB, now)
                 self._actions.append(ev.Resume(number, JOB))
-                self._keep(executors[number])
+                self._let_outlive(executors[number])
 
 
 def _as_warning(text: str) -> str:

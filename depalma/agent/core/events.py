@@ -120,7 +120,7 @@ class Prepared(Event, frozen=True):
 
 
 class Unprepared(Event, frozen=True):
-    """A blob or a tree could not be fetched. What waits for it goes back to the leader, or (`for_good`) fails."""
+    """A blob or a code tree could not be fetched. What waits for it is given back, or (`for_good`) fails."""
 
     need: str
     error: str
@@ -136,7 +136,7 @@ class Evicted(Event, frozen=True):
 
 
 class CodeReached(Event, frozen=True):
-    """The tree of `index`, the newest known here, is complete."""
+    """The code tree of `index`, the newest known here, is complete."""
 
     index: int
 
@@ -148,7 +148,7 @@ class CodeDiffers(Event, frozen=True):
 
 
 class CodeRepaired(Event, frozen=True):
-    """Changed files of these trees were restored: workers that may have read them are to be replaced."""
+    """Changed files of these code trees were restored: workers that may have read them are to be replaced."""
 
     indices: frozenset[int]
 
@@ -193,7 +193,7 @@ class Notice(Struct, frozen=True):
     heard: bool = False  #: it was sent its signal, or has asked since
 
 
-class KeptCommand(Struct, frozen=True):
+class OutlivingCommand(Struct, frozen=True):
     """What the next agent has to know of a running command. It may be of the next release: only add fields."""
 
     template: JobTemplate
@@ -217,11 +217,11 @@ class KeptCommand(Struct, frozen=True):
 
 
 class TookOver(Event, frozen=True):
-    """The monitor has kept these commands of the last agent, each with its deadline. It comes before any other work."""
+    """These commands have outlived the last agent, each with its deadline. This event comes before any other work."""
 
     welcome: Welcome  #: the last one that that agent got
     lease_until_s: float
-    commands: tuple[tuple[KeptCommand, float], ...]
+    commands: tuple[tuple[OutlivingCommand, float], ...]
 
 
 class OwnerChanged(Event, frozen=True):
@@ -266,47 +266,11 @@ class Tick(Event, frozen=True):
     """Some time has passed (about 0.1 s)."""
 
 
+#: The core also takes these frames of the leader as they are.
 AnyEvent = (
-    Connected
-    | Disconnected
-    | HeartbeatSent
-    | AttemptsEnded
-    | WarnUser
-    | Uploaded
-    | FilesStored
-    | Recalled
-    | WorkerReady
-    | WorkerEnded
-    | Prepared
-    | Unprepared
-    | Evicted
-    | CodeReached
-    | CodeDiffers
-    | CodeRepaired
-    | WorkersOutdated
-    | LeaseLost
-    | Rejoined
-    | Polled
-    | LimitReached
-    | SendSignal
-    | Stopping
-    | TookOver
-    | LeasesGranted
-    | EndWorkers
-    | OwnerChanged
-    | Ending
-    | Tick
-    | Welcome
-    | Refused
-    | HeartbeatAnswer
-    | Assign
-    | Kill
-    | Forget
-    | Suspended
-    | Waiting
-    | ReportsCommitted
-    | CodeLog
-)
+    Event | SendSignal | LeasesGranted | EndWorkers | Welcome | Refused | HeartbeatAnswer | Assign | Kill | Forget
+    | Suspended | Waiting | ReportsCommitted | CodeLog
+)  # fmt: skip
 
 
 class LocalJob:
@@ -326,7 +290,7 @@ class LocalJob:
         self.is_function = template.spec.kind == "function"
         self.code_index: int = max(0, template.code_index)
         self.worker_key = worker_key(self.spec, self.code_index, template.proven_user) if self.is_function else None
-        self.needs = needs  #: blobs and trees that every attempt waits for
+        self.needs = needs  #: blobs and code trees that every attempt waits for
         self.problem = problem  #: why this host cannot run it; empty = it can
         self.average_s = -1.0  #: how long its tasks take; negative = not known yet
         self.prefetch = 1  #: how many of them an executor may be given at once
@@ -363,8 +327,8 @@ class LocalAttempt:
 
     __slots__ = (
         "announced", "argument", "asked_lease_s", "assigned_s", "commits_at_exit", "deciding_exits", "executor",
-        "forced_outcome", "gpu_use", "grace_s", "job", "kept", "last_values", "missing_needs", "notice", "polls",
-        "ports", "reason", "ref", "state", "warnings", "was_used", "worker_key",
+        "forced_outcome", "gpu_use", "grace_s", "job", "last_values", "missing_needs", "notice", "outliving",
+        "polls", "ports", "reason", "ref", "state", "warnings", "was_used", "worker_key",
     )  # fmt: skip
 
     def __init__(self, ref: AttemptRef, job: LocalJob, argument: Assignment, assigned_s: float) -> None:
@@ -382,7 +346,7 @@ class LocalAttempt:
         self.executor = -1
         self.announced = False  #: it was reported as started
         self.asked_lease_s = 0.0  #: the lease of its own that it has, or that was asked for on this connection
-        self.kept: KeptCommand | None = None  #: what the monitor has of it for the next agent
+        self.outliving: OutlivingCommand | None = None  #: what the monitor has of it for the next agent
         self.forced_outcome = ""  #: it was told to end, and this is to be reported; `forget` = report nothing
         self.reason = ""  #: why
         self.grace_s: float = job.spec.grace_s  #: between SIGTERM and SIGKILL
@@ -514,7 +478,7 @@ class EndForkServers(Action, frozen=True):
 
 
 class Prepare(Action, frozen=True):
-    """Fetch a blob, build a tree or unpack inputs; answered by Prepared or Unprepared."""
+    """Fetch a blob, build a code tree or unpack inputs; answered by Prepared or Unprepared."""
 
     need: str
 
@@ -571,14 +535,14 @@ class RequestLeases(Action, frozen=True):
     leases: tuple[tuple[AttemptRef, float], ...]
 
 
-class Keep(Action, frozen=True):
-    """Have the monitor keep a command for the next agent, in case this one ends. Repeated when it has changed."""
+class LetOutlive(Action, frozen=True):
+    """Let a command go on if this agent ends. The action is repeated whenever the description has changed."""
 
-    command: KeptCommand
+    command: OutlivingCommand
 
 
 class Release(Action, frozen=True):
-    """Have the monitor forget a kept command: its end has been dealt with."""
+    """Have the monitor forget an outliving command: its end has been dealt with."""
 
     attempt: AttemptRef
 
@@ -609,35 +573,3 @@ class Leave(Action, frozen=True):
     """Kill everything and exit: this cluster does not want this agent."""
 
     reason: str
-
-
-AnyAction = (
-    Launch
-    | StopCommand
-    | Signal
-    | PrintWarning
-    | LetSave
-    | StartWorker
-    | SendTasks
-    | Recall
-    | StopWorker
-    | Suspend
-    | Resume
-    | Lower
-    | EndForkServers
-    | Prepare
-    | Upload
-    | KeepReports
-    | SendReports
-    | ReportStarted
-    | RenewLease
-    | RequestLeases
-    | ConfirmWorkersEnded
-    | Keep
-    | Release
-    | ApplyCode
-    | Reconnect
-    | ResetCode
-    | KillAll
-    | Leave
-)

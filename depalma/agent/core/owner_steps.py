@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from depalma.agent.core import warnings
-from depalma.agent.core.events import AnyAction, LocalAttempt, Lower, OwnerChanged, Resume, Suspend
+from depalma.agent.core.events import Action, LocalAttempt, Lower, OwnerChanged, Resume, Suspend
 from depalma.agent.core.slot_executors import SlotExecutors
 
 #: The reason for which executors are suspended while the owner uses the machine.
@@ -14,9 +14,9 @@ OWNER = "owner"
 YOUNG_CALL_S = 60.0
 
 
-def lower_and_suspend(old: OwnerChanged, new: OwnerChanged, executors: SlotExecutors, now: float) -> list[AnyAction]:
+def lower_and_suspend(old: OwnerChanged, new: OwnerChanged, executors: SlotExecutors, now: float) -> list[Action]:
     """Stops or restarts the clocks of the executors, and returns what is to be done to their processes."""
-    actions: list[AnyAction] = [Lower(new.lower)] if new.lower != old.lower else []
+    actions: list[Action] = [Lower(new.lower)] if new.lower != old.lower else []
     if new.suspend != old.suspend:
         for executor in executors.by_id.values():
             (executor.suspend if new.suspend else executor.resume)(OWNER, now)

@@ -15,7 +15,7 @@ from collections.abc import Container, Iterable, Iterator
 from itertools import chain, count, takewhile
 
 from depalma.agent.core.events import (
-    AnyAction,
+    Action,
     ConfirmWorkersEnded,
     Launch,
     LocalAttempt,
@@ -145,7 +145,7 @@ class SlotExecutors:
                 executor.weight = weight
         return fresh
 
-    def stop_spare_workers(self, actions: list[AnyAction]) -> None:
+    def stop_spare_workers(self, actions: list[Action]) -> None:
         """Ends the idle workers beyond two a slot, which nested tasks have needed."""
         for worker in self._idle[: -2 * self.slots]:
             self.stop(worker, 0.0, actions)
@@ -164,7 +164,7 @@ class SlotExecutors:
         queues = [*self._calls.values(), *(() if self.free_slots else (self.waiting,))]
         return [attempt for queue in queues for attempt in takewhile(lambda each: each.assigned_s < before_s, queue)]
 
-    def retire(self, names: Iterable[AttemptRef], actions: list[AnyAction]) -> None:
+    def retire(self, names: Iterable[AttemptRef], actions: list[Action]) -> None:
         """Ends kept workers for good, and confirms each when its process is gone."""
         for name in names:
             if name in self.kept:
@@ -173,7 +173,7 @@ class SlotExecutors:
             else:
                 actions.append(ConfirmWorkersEnded((name,)))
 
-    def dispatch(self, now: float, actions: list[AnyAction]) -> None:
+    def dispatch(self, now: float, actions: list[Action]) -> None:
         """Starts what can start."""
         if not (self.waiting or self._calls):
             return
@@ -192,7 +192,7 @@ class SlotExecutors:
             executor, batch = self.by_id[number], tuple(attempts)
             actions.append(SendTasks(number, batch) if executor.is_worker else Launch(number, executor.slot, batch))
 
-    def _feed_kept_workers(self, now: float, given: dict[int, list[LocalAttempt]], actions: list[AnyAction]) -> None:
+    def _feed_kept_workers(self, now: float, given: dict[int, list[LocalAttempt]], actions: list[Action]) -> None:
         """Hands calls to their kept workers, but not past an older attempt that waits for a slot."""
         for name, calls in list(self._calls.items()):
             while calls and not (self.waiting and self.waiting[0].assigned_s < calls[0].assigned_s):
@@ -204,7 +204,7 @@ class SlotExecutors:
                 del self._calls[name]
 
     def _kept_worker_for(
-        self, name: AttemptRef, call: LocalAttempt, now: float, actions: list[AnyAction]
+        self, name: AttemptRef, call: LocalAttempt, now: float, actions: list[Action]
     ) -> SlotExecutor | None:
         """Returns the process of a kept worker, with a slot, if it can take the call now."""
         worker, key = self.kept.get(name), call.worker_key
@@ -259,7 +259,7 @@ class SlotExecutors:
         executor.queue.append(attempt)
         given.setdefault(executor.id, []).append(attempt)
 
-    def _executor_for(self, key: WorkerKey | None, actions: list[AnyAction]) -> SlotExecutor:
+    def _executor_for(self, key: WorkerKey | None, actions: list[Action]) -> SlotExecutor:
         """Returns an idle executor for a key, or a new one, for which the worker that was idle longest makes room."""
         if key is None:
             return self._new_executor(None)
@@ -277,7 +277,7 @@ class SlotExecutors:
         self._next_id += 1
         return executor
 
-    def stop(self, worker: SlotExecutor, grace_s: float, actions: list[AnyAction]) -> None:
+    def stop(self, worker: SlotExecutor, grace_s: float, actions: list[Action]) -> None:
         """Ends a worker; until it is gone it gets nothing more."""
         if not worker.stopping:
             worker.stopping = True
@@ -309,7 +309,7 @@ class SlotExecutors:
         if attempts and not executor.queue:
             self._became_idle(executor)
 
-    def remove_worker(self, number: int, actions: list[AnyAction]) -> None:
+    def remove_worker(self, number: int, actions: list[Action]) -> None:
         """Forgets a worker that is gone and frees its slot."""
         worker = self.by_id.pop(number, None)
         if worker is not None:

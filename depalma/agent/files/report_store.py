@@ -15,7 +15,7 @@ from depalma.model import Report
 log = logging.getLogger(__name__)
 
 
-class ReportKeeper:
+class ReportStore:
     """Writes to the journal, if need be in the space of the reserve. `tell_monitor` takes all records that are not on
     disk even so: the monitor delivers them if the agent dies."""
 

@@ -174,7 +174,7 @@ class ControlGroups:
             ):
                 raise OSError
         except OSError:
-            _remove_tree(directory)
+            _remove_groups(directory)
             return ""
         _spare(f"{directory}/tasks")
         return directory
@@ -285,7 +285,7 @@ class ControlGroups:
             _write(f"{self._v2}/tasks/cgroup.procs", "0")
             for directory in _directories(self._v2):  # also those that workers and users' monitors had made
                 if os.path.basename(directory).startswith("k"):
-                    _remove_tree(directory)
+                    _remove_groups(directory)
 
     def close(self) -> None:
         """Leaves the groups and removes them."""
@@ -293,9 +293,9 @@ class ControlGroups:
             return
         if self._v2:
             _write(f"{self._bases['v2']}/cgroup.procs", "0") or _write(f"{self._v2}/outside/cgroup.procs", "0")
-            _remove_tree(self._v2)
+            _remove_groups(self._v2)
         for directory in self._v1.values():
-            _remove_tree(directory)
+            _remove_groups(directory)
         self._v2, self._v1 = "", {}
 
 
@@ -314,10 +314,10 @@ def _remove_stale(base: str) -> None:
             and number.isdigit()
             and not os.path.exists(f"/proc/{number}")
         ):
-            _remove_tree(directory)
+            _remove_groups(directory)
 
 
-def _remove_tree(directory: str) -> None:
+def _remove_groups(directory: str) -> None:
     for inner in _directories(directory):
         with contextlib.suppress(OSError):
             os.rmdir(inner)

@@ -39,7 +39,7 @@ class Confirmation(NamedTuple):
     next_s: float = 0.0
 
     def due_s(self, deadlines: Deadlines) -> float:
-        """Returns the first of these deadlines that the monitor is not known to have kept."""
+        """Returns the first of these deadlines that the monitor is not known to have enforced."""
         return self.next_s if self.issued_s == deadlines.issued_s else deadlines.until_s
 
     def write(self, fd: int) -> None:

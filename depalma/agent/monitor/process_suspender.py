@@ -1,6 +1,6 @@
 """Suspends and resumes the process trees of tasks, and lowers their priority. Standard library only.
 
-A tree is suspended as long as there is any reason for it, of its own or of the whole host: so the owner of the machine
+A process tree is suspended while there is any reason, its own or one of the whole host. So the owner of the machine
 and the user of the job do not undo what the other one wants. What was told to end is resumed, because it has to run for
 that. The lease is not affected: SIGKILL ends suspended processes like all others.
 
@@ -23,7 +23,7 @@ from depalma.agent.monitor.spawner import FORK_SERVER, SANDBOX, SpawnedProcess
 
 #: Time until the next look after one that found something running, and after one that did not.
 _SOON_S, _SETTLED_S = 0.1, 1.0
-#: Looks at one tree in a row: each finds what was forked before its parent stopped.
+#: Looks at one process tree in a row: each finds what was forked before its parent stopped.
 _ROUNDS = 20
 _LOWEST = 19
 #: Numbers of the system call `ioprio_set`, which the C library lacks; elsewhere the I/O priority stays as it is.
@@ -141,7 +141,7 @@ class ProcessSuspender:
         self._look_s = now + (_SOON_S if found_running or self._sessions else _SETTLED_S)
 
     def _stop(self, key: int, tops: list[int]) -> bool:
-        """Stops trees. Returns whether anything of them was running."""
+        """Stops process trees. Returns whether anything of them was running."""
         moved = False
         seen: set[int] = set()
         for _ in range(_ROUNDS):

@@ -261,7 +261,7 @@ def _send_if(is_meant: Callable[[ProcessStat], bool], pid: int, number: int) -> 
             os.close(handle)
 
 
-def send_tree(pid: int, number: int, without: Iterable[int] = ()) -> int:
+def send_to_descendants(pid: int, number: int, without: Iterable[int] = ()) -> int:
     """Signals everything below `pid` (not itself). Returns how many were signalled."""
     return sum(send(child, parent, number) for child, parent in descendants(pid, without))
 
@@ -276,7 +276,7 @@ def kill_descendants(on_reaped: set[int] | None = None) -> set[int]:
     own = os.getpid()
     patient_until_s = time.monotonic() + PATIENCE_S
     while True:
-        send_tree(own, signal.SIGKILL)
+        send_to_descendants(own, signal.SIGKILL)
         try:
             while (done := os.waitpid(-1, os.WNOHANG)[0]) != 0:
                 if on_reaped is not None:

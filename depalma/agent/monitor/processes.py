@@ -52,12 +52,11 @@ _LOOK_S = 0.2
 #: A little longer than between two pings of the agent, which wake this process anyway.
 _CALM_S = 1.1
 _KILL_AGAIN_S = 0.05
-#: /proc may show too few children while some of them end: it is read again, whether there is a reason or not.
+#: /proc may list too few children while some of them end, so the list is read again at this interval.
 _SWEEP_S = 1.0
-#: How long ends are collected that nobody waits for: with 2 ms, a command of 1 ms costs all processes half as much
-#: again.
+#: Ends that nobody waits for are collected for so long. With 2 ms, short commands took 50 % more processor time.
 COALESCE_S = 0.02
-#: A worker that a fork server started is adopted by then; what is older is none.
+#: The agent names a forked worker within this time. An older child of a fork server is taken for an orphan.
 _ADOPT_WITHIN_S = 5.0
 #: Children whose end is remembered in case the agent names them later.
 _REMEMBERED = 256
@@ -94,14 +93,12 @@ class Monitor:
         self.output = self.spawner.output
         self._children = process_tree.OwnChildren()
         self.deadlines = Deadlines()
-        self.due_s = 0.0  #: the first deadline that is not known to have been kept; 0 = there is none
-        self.kept: dict[
-            int, tuple[Any, ...]
-        ] = {}  #: by key, commands for the next agent: attempt, and the agent's notes
+        self.due_s = 0.0  #: the first deadline that is not known to have been enforced; 0 = there is none
+        self.outliving: dict[int, tuple[Any, ...]] = {}  #: by key, the notes of `LetOutlive`
         self.sandbox_links: dict[int, SandboxLink] = {}  #: by the key of the sandbox
         self.outside: MonitorChannel | None = None  #: in a sandbox: the other end of such a link
         self.has_agent = True
-        self._kept_exits: dict[int, ProcessExit] = {}  #: the agent may die before it has recorded them
+        self._outliving_exits: dict[int, ProcessExit] = {}  #: the agent may die before it has recorded them
         self._watchdog_fd = -1
         self._confirmed = Confirmation()
         self.by_pid: dict[int, SpawnedProcess] = {}
@@ -138,8 +135,8 @@ class Monitor:
                 for slot in self.queues.keys() - self.running.keys():
                     self._start_next(slot)
             case msg.Release(attempt):
-                for key in [key for key in self._kept_exits if self.kept[key][0] == attempt]:
-                    del self.kept[key], self._kept_exits[key]
+                for key in [key for key in self._outliving_exits if self.outliving[key][0] == attempt]:
+                    del self.outliving[key], self._outliving_exits[key]
             case msg.Stop(reason, grace_s):
                 self._stop(reason, grace_s)
             case _ if isinstance(message, msg.ToProcess) and message.key in self.by_key:
@@ -156,7 +153,7 @@ class Monitor:
     def handle_all(self, messages: list[msg.ToMonitor]) -> None:
         """Handles messages that came together. Hundreds of starts may take longer than what is left of the lease.
 
-        So renewals go first, and its end is told before a refused start is, which would count as the task's failure.
+        So renewals go first. The agent hears of an expiry before a refused start, which it would take for a failure.
         """
         end = next((place for place, message in enumerate(messages) if type(message) is msg.KillAll), len(messages))
         for message in sorted(messages[:end], key=lambda message: type(message) is not Deadlines) + messages[end:]:
@@ -181,8 +178,8 @@ class Monitor:
         self._tell_now = False
 
     def _tell_exit(self, ended: ProcessExit) -> None:
-        if ended.key in self.kept:
-            self._kept_exits[ended.key] = ended
+        if ended.key in self.outliving:
+            self._outliving_exits[ended.key] = ended
         if not self._exits:
             self._exits_since_s = time.monotonic()
         self._exits.append(ended)
@@ -319,7 +316,7 @@ class Monitor:
         worker.pid = pid
         self._forget_orphan(pid)
         self.look_after(worker)
-        self.due_s = self.deadlines.until_s  # it may have passed already
+        self.due_s = self.deadlines.until_s  # The lease may have ended before this worker was known.
 
     def _forget_orphan(self, pid: int) -> None:
         self.unattributed.pop(pid, None)
@@ -328,9 +325,8 @@ class Monitor:
 
     # ------------------------------------------------------------ exec: what users run inside a task
     #
-    # It has its task's lease. For the death of the agent and its own end it is like others, with its own marker and
-    # session, so that nothing of it counts as the task's. When the main process of the task has ended it is killed,
-    # and the end of the task is told once nothing of it is left either.
+    # An exec process has its task's lease, but a marker and a session of its own, so that its children do not count
+    # as the task's. It is killed when the task's main process ends, and only then is the end of the task told.
 
     def _exec(self, request: ExecRequest) -> None:
         """Starts a process inside a task. How it ends, or that it does not start, is told as for tasks."""
@@ -404,7 +400,7 @@ class Monitor:
                 # and a Python program whose main thread waits would not run its handler.
                 self.suspender.resume_unsuspended(self.by_key.values())
             case msg.LetOutlive(key, notes):
-                self.kept[key] = notes
+                self.outliving[key] = notes
 
     def _set(self, setting: msg.Setting) -> None:
         match setting:
@@ -464,8 +460,8 @@ class Monitor:
             told = [pid for command in commands for pid in (command.pid, *command.orphans)]
             # The monitors in sandboxes get this message too.
             told += [process.pid for process in self.by_key.values() if process.slot == SANDBOX]
-            process_tree.send_tree(os.getpid(), signal.SIGTERM, without=told)
-            process_tree.send_tree(os.getpid(), signal.SIGCONT)  # a stopped process cannot handle SIGTERM
+            process_tree.send_to_descendants(os.getpid(), signal.SIGTERM, without=told)
+            process_tree.send_to_descendants(os.getpid(), signal.SIGCONT)  # a stopped process cannot handle SIGTERM
             end = boottime() + grace_s
             while self.by_key and boottime() < min(end, self.due_s):
                 time.sleep(0.01)
@@ -509,7 +505,7 @@ class Monitor:
             os.killpg(pid, signal.SIGKILL)  # the zombie holds the number of its group: this can reach no one else
         peak_bytes = process.reap()
         if process.limit_watch is not None and process.status is not None:
-            self.output.copy()  # all of it counts towards its limit
+            self.output.copy()  # The last output counts towards the task's limit too.
             process.cause = process.cause or process.limit_watch.at_end(process.status, peak_bytes)
             process.limit_watch.group.kill()
 
@@ -539,7 +535,7 @@ class Monitor:
         for process in [process for process in reversed(self.by_key.values()) if process.status is not None]:
             process.orphans &= known
             for pid in process.orphans:
-                process_tree.send_tree(pid, signal.SIGKILL)
+                process_tree.send_to_descendants(pid, signal.SIGKILL)
                 process_tree.send(pid, own, signal.SIGKILL)
             if not process.orphans and not self._kill_exec_processes(process) and not self._end_relay(process):
                 self._finish(process)
@@ -583,7 +579,7 @@ class Monitor:
         candidates &= self.by_key.keys()
         may_have_expired = any(self.by_key[key].cause == _LEASE_OVER for key in candidates)
         if not candidates or may_have_expired or mark.startswith(marker(0)[:-1]):
-            process_tree.send_tree(pid, signal.SIGKILL)
+            process_tree.send_to_descendants(pid, signal.SIGKILL)
             process_tree.send(pid, os.getpid(), signal.SIGKILL)
 
     def _finish(self, process: SpawnedProcess) -> None:
@@ -596,7 +592,7 @@ class Monitor:
                 self.stopping = AGENT_DIED  # the process around it was killed: nobody vouches that its tasks are dead
         self.suspender.forget(process.key)
         lost_output = self._finish_output(process)
-        # Both are called in any case: its inputs may be there although it did not start.
+        # The slot is cleared even if the process did not start, since the inputs may be there already.
         problem, output_problem = process.start_failure(), self.slot_directories.finish(process)
         status = process.status or 0
         deciding_exits = process.save_watch.deciding_exits(status) if process.save_watch is not None else ()
@@ -643,7 +639,7 @@ class Monitor:
         late_s, count = now - self.deadlines.last_s, len(self.by_key)
         self._set(Deadlines())
         self.tell(msg.Expired(late_s))
-        if count or self.unattributed or self.kept:
+        if count or self.unattributed or self.outliving:
             self.kill_everything()
             say(f"lease over ({late_s:.2f} s ago): killed {count} process trees")
 
@@ -702,8 +698,8 @@ class Monitor:
         for known in (self.by_pid, self.by_key, self.unattributed, self.running, self.queues, self._exits):
             known.clear()
         self.suspender.forget()
-        self.kept.clear()
-        self._kept_exits.clear()
+        self.outliving.clear()
+        self._outliving_exits.clear()
         while self.sandbox_links:
             self.sandbox_links.popitem()[1].close()
 
@@ -715,29 +711,29 @@ class Monitor:
         self.channel.close()
         self.queues.clear()
         self.spawner.environments.clear()
-        self._kill_at_once(self._not_kept())
+        self._kill_at_once(self._ending_with_agent())
 
-    def _not_kept(self) -> list[SpawnedProcess]:
-        spared = self.kept.keys() | self.sandbox_links.keys()
+    def _ending_with_agent(self) -> list[SpawnedProcess]:
+        spared = self.outliving.keys() | self.sandbox_links.keys()
         return [process for process in self.by_key.values() if process.key not in spared and process.slot != HELPER]
 
     def is_settled(self, *, impatient: bool) -> bool:
-        """Returns whether only kept commands are left. `impatient`: sandboxes that have not said so are killed."""
-        settled = not self._not_kept()
+        """Returns whether only outliving commands are left. `impatient`: sandboxes that have not said so are killed."""
+        settled = not self._ending_with_agent()
         for key, link in self.sandbox_links.items():
             link.read()
-            if link.kept is None:
+            if link.outliving is None:
                 settled = False
                 if impatient:
                     self._kill(key, 0.0)
         return settled
 
-    def all_kept(self) -> dict[int, tuple[Any, ...]]:
-        """Returns the kept commands, with those in sandboxes."""
-        kept = dict(self.kept)
+    def all_outliving(self) -> dict[int, tuple[Any, ...]]:
+        """Returns the outliving commands, with those in sandboxes."""
+        outliving = dict(self.outliving)
         for link in self.sandbox_links.values():
-            kept.update(link.kept or {})
-        return kept
+            outliving.update(link.outliving or {})
+        return outliving
 
     def attach(self, sock: socket.socket, lock_fd: int = -1) -> None:
         """Goes on with a new agent. The monitor that has the lock tells it what it inherits (agent/inheritance.py)."""
@@ -745,10 +741,10 @@ class Monitor:
         channel = self.channel = MonitorChannel(sock)
         if lock_fd >= 0:
             channel.queue(("inherit", os.getpid(), tuple(self.deadlines), self.identity["notes"]), os.dup(lock_fd))
-            channel.queue(("kept", 0, self.kept))
+            channel.queue(("kept", 0, self.outliving))
             for key, link in self.sandbox_links.items():
-                channel.queue(("kept", key, link.kept), link.connect_agent())
-        self._exits = list(self._kept_exits.values())
+                channel.queue(("kept", key, link.outliving), link.connect_agent())
+        self._exits = list(self._outliving_exits.values())
         self._tell_now = True
 
 

@@ -1,7 +1,7 @@
 """The channels between the agent's monitor and the monitors in sandboxes. Standard library only.
 
 The agent talks to each monitor directly. These channels carry what has to work without it: a monitor in a sandbox
-confirms its deadlines, says which commands it keeps for the next agent, and gets the channel to that agent.
+confirms its deadlines, says which commands wait for the next agent, and gets the channel to that agent.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ class SandboxLink:
         self._confirmation = Confirmation()
         self._lateness = Lateness()
         #: by key, once its agent is gone and nothing else lives in the sandbox
-        self.kept: dict[int, tuple[Any, ...]] | None = None
+        self.outliving: dict[int, tuple[Any, ...]] | None = None
 
     def read(self) -> None:
         """Takes what the monitor inside has said."""
@@ -34,10 +34,10 @@ class SandboxLink:
                 if name == "confirmed":
                     self._confirmation = Confirmation(*value)
                 else:
-                    self.kept = value
+                    self.outliving = value
 
     def due_s(self, deadlines: Deadlines) -> float:
-        """Returns the first deadline that is not known to have been kept inside."""
+        """Returns the first deadline that is not known to have been enforced inside."""
         return self._confirmation.due_s(deadlines)
 
     def is_late(self, deadlines: Deadlines, now: float) -> bool:
@@ -47,7 +47,7 @@ class SandboxLink:
     def connect_agent(self) -> int:
         """Gives the monitor inside one end of a new channel, and returns the other."""
         near, far = socket.socketpair()
-        self.kept = None
+        self.outliving = None
         self._channel.queue(("agent",), far.detach())
         with contextlib.suppress(OSError):
             self._channel.flush()

@@ -1,4 +1,4 @@
-"""How a new agent reaches the monitor that has kept the commands of the last one. Standard library only.
+"""How a new agent reaches the monitor whose commands have outlived the last agent. Standard library only.
 
 While it has no agent, the monitor listens at a socket in the agent's directory. The new agent sends it one end of a new
 channel, and the open lock file: tasks in a sandbox may be able to reach the socket, but cannot open that file.

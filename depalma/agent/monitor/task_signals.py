@@ -13,7 +13,7 @@ from depalma.agent.monitor.spawner import SpawnedProcess
 #: Our `srun` sets this variable for the program that it starts.
 _STEP = "DEPALMA_STEP"
 #: A command on a terminal is the only child of this program.
-_KEEPER = b"/depalma/agent/terminals/keeper.py\0"
+_TERMINAL_SERVER = b"/depalma/agent/terminals/keeper.py\0"
 #: A signal to these processes would disturb a save. They end by themselves when their saver has ended.
 _SPARED = (Role.LAUNCHER, Role.READER, Role.DATA_WORKER)
 
@@ -45,7 +45,7 @@ def send(task: SpawnedProcess, named: str) -> None:
 
 def _recipients(task: SpawnedProcess, processes: list[TaskProcess], target: str) -> list[TaskProcess]:
     if target == "main":
-        if _KEEPER in process_tree.read(f"/proc/{task.pid}/cmdline"):
+        if _TERMINAL_SERVER in process_tree.read(f"/proc/{task.pid}/cmdline"):
             return [process for process in processes if process.stat.ppid == task.pid]
         return [process for process in processes if process.pid == task.pid]
     if target == "steps":

@@ -95,8 +95,8 @@ class ProgressTracker(AttemptListener):
     def _follow(self, attempt: ev.LocalAttempt, running_s: float) -> _Followed:
         if attempt.ref not in self._followed:
             now = time.time()
-            # Only a command that the monitor keeps can have been followed by an earlier agent.
-            saved = files.load(self._runner.output.root, attempt.ref) if attempt.kept else None
+            # Only a command that outlives its agent can have been followed by an earlier agent.
+            saved = files.load(self._runner.output.root, attempt.ref) if attempt.outliving else None
             lines_file = self._spool_of(attempt.job.template.proven_user) / report_file_name(attempt.ref)
             self._followed[attempt.ref] = _Followed(saved or AttemptRecord(now - running_s), lines_file, now)
         return self._followed[attempt.ref]
@@ -194,7 +194,7 @@ class ProgressTracker(AttemptListener):
             if user not in names_by_user:
                 names_by_user[user] = _lines_files_in(self._spool_of(user))
             names = names_by_user[user]
-            if ref in self._followed or attempt.kept or (names and report_file_name(ref) in names):
+            if ref in self._followed or attempt.outliving or (names and report_file_name(ref) in names):
                 self._read(ref, running_s)
             if ref in self._followed:
                 record = self._finish(ref)

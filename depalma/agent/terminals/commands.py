@@ -1,4 +1,4 @@
-"""The command lines of the keeper of a task's terminal, and of its viewers."""
+"""The command lines of the server of a task's terminal, and of its viewers."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import sys
 from depalma.agent.core.events import LocalAttempt
 
 
-def with_keeper(argv: list[bytes], attempt: LocalAttempt, directory: str, slot: int) -> list[bytes]:
+def on_terminal(argv: list[bytes], attempt: LocalAttempt, directory: str, slot: int) -> list[bytes]:
     """Returns what runs the command of a task on a terminal, if its job asks for one; on several hosts, the first."""
     spec = attempt.job.spec
     if not spec.terminal or (spec.hosts and attempt.ref[1] != spec.first_index):

@@ -5,6 +5,9 @@ viewer at a time (viewer.py) gets the scrollback and then all that follows; a sl
 a viewer the output goes to the task's log.
 
 An `attached` command starts when its first viewer comes, and is hung up when that one goes without detaching.
+
+This is the task's terminal server. The file cannot be renamed: a monitor of 0.4, which may go on under a newer agent,
+recognises the server by this path.
 """
 
 from __future__ import annotations
@@ -65,7 +68,7 @@ class Viewer:
         os.close(self.fd)
 
 
-class Keeper:
+class TerminalServer:
     """Copies between the command's terminal and that of its viewer."""
 
     def __init__(self, listener: socket.socket, *, needs_viewer: bool) -> None:
@@ -244,7 +247,7 @@ def main(path: str, mode: str, *argv: str) -> int:
         listener.bind(f"/proc/self/fd/{directory}/{os.path.basename(path)}")  # the path of a socket must be short
         os.chmod(path, 0o600)
         listener.listen()
-        return Keeper(listener, needs_viewer=mode == "attached").run(list(argv))
+        return TerminalServer(listener, needs_viewer=mode == "attached").run(list(argv))
 
 
 if __name__ == "__main__":

@@ -37,7 +37,7 @@ def running(rig_of: Any, spec: JobSpec, *, granted: bool = True) -> Any:
 def successor(rig_of: Any, rig: Any, *journal: Report) -> Any:
     new = rig_of(connect=False)
     new.core.pending.update(dict.fromkeys([LONG], *journal) if journal else {})
-    new(ev.TookOver(WELCOME, 110.0, ((rig.core.attempts[LONG].kept, 200.0),)), after_s=20.0)
+    new(ev.TookOver(WELCOME, 110.0, ((rig.core.attempts[LONG].outliving, 200.0),)), after_s=20.0)
     return new
 
 
@@ -58,7 +58,7 @@ def test_a_lease_counts_only_once_it_is_granted(rig_of: Any) -> None:
 def test_nothing_is_asked_for_or_kept_under_a_leader_of_an_older_release(rig_of: Any) -> None:
     rig = rig_of()
     rig.assign(LONG, spec=command())
-    rig.none(rig(ev.Tick(), after_s=1.0), ev.RequestLeases, ev.Keep)
+    rig.none(rig(ev.Tick(), after_s=1.0), ev.RequestLeases, ev.LetOutlive)
 
 
 def test_after_the_lease_no_assignment_of_the_old_connection_starts(rig_of: Any) -> None:

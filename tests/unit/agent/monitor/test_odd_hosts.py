@@ -33,7 +33,7 @@ KILL = """
 import os, subprocess
 from depalma.agent.monitor import process_tree
 child = subprocess.Popen(["cat"], stdin=subprocess.PIPE)
-assert process_tree.send_tree(os.getpid(), 9) == 1
+assert process_tree.send_to_descendants(os.getpid(), 9) == 1
 assert child.wait() == -9
 """
 LOWER = """

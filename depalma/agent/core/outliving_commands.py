@@ -7,7 +7,7 @@ from itertools import count
 from msgspec.structs import replace
 
 from depalma.agent.core import warnings
-from depalma.agent.core.events import KeptCommand, LocalAttempt, LocalJob
+from depalma.agent.core.events import LocalAttempt, LocalJob, OutlivingCommand
 from depalma.agent.core.slot_executors import SlotExecutor, SlotExecutors
 from depalma.model.protocol import JobTemplate
 
@@ -17,10 +17,10 @@ _ENDS_TOLD_S = 2.0
 _SPARE_SLOTS_FROM = 10_000_000
 
 
-def describe(executor: SlotExecutor, template: JobTemplate) -> KeptCommand:
+def describe(executor: SlotExecutor, template: JobTemplate) -> OutlivingCommand:
     """Returns what the next agent has to know of an executor's running command."""
     attempt = executor.queue[0]
-    return KeptCommand(
+    return OutlivingCommand(
         template=template,
         assignment=attempt.argument,
         slot=executor.slot,
@@ -37,11 +37,11 @@ def describe(executor: SlotExecutor, template: JobTemplate) -> KeptCommand:
     )
 
 
-def restore(command: KeptCommand, job: LocalJob, executors: SlotExecutors, now: float) -> SlotExecutor:
+def restore(command: OutlivingCommand, job: LocalJob, executors: SlotExecutors, now: float) -> SlotExecutor:
     """Returns a new executor on which the command runs as it was described."""
     attempt = LocalAttempt(command.ref, job.as_alternative(command.assignment.alternative), command.assignment, now)
     attempt.job.attempt_count += 1
-    attempt.kept, attempt.grace_s = command, command.grace_s
+    attempt.outliving, attempt.grace_s = command, command.grace_s
     attempt.forced_outcome, attempt.reason = command.forced_outcome, command.reason
     attempt.polls, attempt.notice = command.polls, command.notice
     attempt.ports, attempt.warnings = command.ports, dict(command.warnings)
@@ -52,7 +52,7 @@ def restore(command: KeptCommand, job: LocalJob, executors: SlotExecutors, now: 
     return executor
 
 
-def on_distinct_slots(commands: list[KeptCommand]) -> list[KeptCommand]:
+def on_distinct_slots(commands: list[OutlivingCommand]) -> list[OutlivingCommand]:
     """Moves commands to spare slots if a later one has got theirs: they have ended, and only their upload is left."""
     latest = {command.slot: command for command in sorted(commands, key=lambda command: command.since_s)}
     spare = count(max([_SPARE_SLOTS_FROM, *latest]) + 1)
