@@ -44,7 +44,7 @@ TIME_UNITS = ("s", "ms", "µs")
 
 def figure(value: float, unit: str) -> str:
     number = f"{value:,.0f}" if value >= 100 else f"{value:.3g}"
-    return f"{number} {unit}".strip()
+    return "once" if (number, unit) == ("1", "times") else f"{number} {unit}".strip()
 
 
 def others_cell(line: dict) -> str:

@@ -116,9 +116,9 @@ async def require_blob(digest: str, size_bytes: int, field: str, blobs: BlobServ
 
 
 def check_digest(digest: str, field: str) -> None:
-    """Errors: Problem bad_field if it is no SHA-256."""
+    """Errors: Problem bad_field if it is no digest of a blob."""
     if not is_digest(digest):
-        raise bad_field(field, digest, "a SHA-256 in 64 lower-case hexadecimal digits")
+        raise bad_field(field, digest, "a digest of 64 lower-case hexadecimal digits")
 
 
 def _check_payload(payload: Payload, field: str) -> None:

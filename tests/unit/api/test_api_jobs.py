@@ -102,7 +102,7 @@ async def test_what_was_seen_must_be_an_index(bench: Bench, seen: str) -> None:
         ({**COMMAND, "env": {"A=B": "c"}}, "env: 'A=...' given"),
         ({**COMMAND, "code_index": 7}, "code_index: 7 given"),
         ({**COMMAND, "arguments": {"inline": "AAAA"}}, "arguments: packed arguments are shorter than their header"),
-        ({**COMMAND, "arguments": {"digest": "xyz"}}, "arguments.digest: 'xyz' given; allowed: a SHA-256"),
+        ({**COMMAND, "arguments": {"digest": "xyz"}}, "arguments.digest: 'xyz' given; allowed: a digest"),
         ([], "body: expected `object`, got `array`"),
     ],
 )  # fmt: skip
