@@ -22,8 +22,8 @@ from pathlib import Path
 import msgspec
 
 from depalma.agent.files.agent_directory import remove_tree
-from depalma.agent.host.incarnations import boot_id
 from depalma.archive import MODULE_MEMBER, unpack
+from depalma.deploy.launch import boot_id
 from depalma.model.code_tree import CodeEntry, tree_at, tree_digest, tree_digests
 
 #: Path below the archive's directory, size, times of the last change of content and of anything, inode.

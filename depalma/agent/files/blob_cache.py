@@ -19,10 +19,10 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from depalma.agent.host.incarnations import boot_id
 from depalma.blobs.chunked_files import RESUMABLE_IF_FULL_S, ChunkedFiles, Reuse, budget_of, manifest_path
 from depalma.blobs.errors import NoRoom, UnknownBlob
 from depalma.blobs.read_leases import ReadLeases
+from depalma.deploy.launch import boot_id
 from depalma.files.durable import sync_to_disk
 from depalma.model.blob_protocol import Holding
 from depalma.model.digests import is_chunked, is_digest

@@ -26,6 +26,7 @@ from typing import BinaryIO
 from depalma.agent.files.agent_directory import move, opened_directory
 from depalma.agent.monitor.namespaces import call
 from depalma.agent.sandboxes.untrusted_files import open_regular
+from depalma.deploy.launch import boot_id
 from depalma.files.durable import replace_file
 from depalma.model.environments import FailureKind
 
@@ -73,7 +74,7 @@ class EnvironmentDirectory:
 
     def recover(self) -> dict[str, float]:
         """Removes what a crash may have damaged. Returns when each complete environment was last used."""
-        if self._unsynced.exists() and self._unsynced.read_text() != _boot_id():
+        if self._unsynced.exists() and self._unsynced.read_text().strip() != boot_id():
             self.clear()  # After a power cut any file of the shared cache may be empty.
             self._unsynced.unlink()
         for inputs in self.given.iterdir():
@@ -84,7 +85,7 @@ class EnvironmentDirectory:
         """Records on the disk that files are not safe from a power cut until `sync` (blocks)."""
         self.create()
         if not self._unsynced.exists():
-            replace_file(self._unsynced, _boot_id().encode())
+            replace_file(self._unsynced, f"{boot_id()}\n".encode())
 
     def sync(self) -> None:
         """Writes all files to the disk (blocks)."""
@@ -160,7 +161,3 @@ class EnvironmentDirectory:
             for directory in directories:
                 here = opened.enter_context(opened_directory(f"{here}/{directory}"))
             yield opened.enter_context(open_regular(f"{here}/{name}"))
-
-
-def _boot_id() -> str:
-    return Path("/proc/sys/kernel/random/boot_id").read_text()
