@@ -13,10 +13,12 @@ from depalma.client.display import log_warnings
 from depalma.client.http.transport import MSGPACK, Request
 from depalma.client.job_fields import as_changes, fields_of
 from depalma.client.login import login_name
+from depalma.client.old_masters import masters_lack, unknown_field
 from depalma.client.options import ChangeOptions
 from depalma.client.project.request import paths_from_top
 from depalma.errors import Rejected
 from depalma.model import JobView
+from depalma.model.features import Capability
 
 
 def changes_of(options: Mapping[str, Any]) -> dict[str, Any]:
@@ -29,10 +31,10 @@ def changes_of(options: Mapping[str, Any]) -> dict[str, Any]:
 
 def for_old_masters(body: Mapping[str, Any], error: Rejected) -> dict[str, Any]:
     """Returns a refused retry as masters before 0.4 take it. Errors: Rejected, if they cannot or are not the cause."""
-    if error.code != "bad_field" or "unknown field" not in str(error):
+    if error.code != "bad_field" or not unknown_field(str(error)):
         raise error
     if "changes" in body:
-        raise Rejected("the masters cannot change this: upgrade them to 0.4 or newer", code=calls.OLD_MASTERS) from None
+        raise masters_lack(Capability.JOB_CHANGES, "this change") from None
     return {name: value for name, value in body.items() if name != "cancelled"}
 
 

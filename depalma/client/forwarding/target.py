@@ -10,8 +10,10 @@ from depalma.client.api_call import ApiCall
 from depalma.client.exec import ask_tunnel
 from depalma.client.login import login_name
 from depalma.client.methods.users import UsersMethods
+from depalma.client.old_masters import masters_lack
 from depalma.errors import Rejected
 from depalma.model import FINAL_STATES, JobView, TaskView
+from depalma.model.features import Capability
 from depalma.model.nesting import JOB_USER
 from depalma.model.ports import port_number
 from depalma.model.views import ExecGranted
@@ -51,7 +53,7 @@ class Target(NamedTuple):
         """Returns the wanted port, or else all of the job. Errors: Rejected (unknown_port, and those of `find`)."""
         view = yield from self.find()
         if view.asked is None:
-            raise Rejected("ports need masters of Depalma 0.4 or later", code="old_masters")
+            raise masters_lack(Capability.STREAMS, "forwarding a port")
         names = view.asked.ports
         if wanted in names or port_number(wanted):
             return (wanted,)
