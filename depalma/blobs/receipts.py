@@ -26,11 +26,11 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 RECEIPTS_PATH = "/internal/blob-receipts"
-#: The latest ones are kept.
+#: Beyond this number the oldest receipts are forgotten.
 MOST_RECEIPTS = 5 * MOST_DIGESTS
 #: Stands for the uploader of what was sent to an earlier release, which did not record that.
 UNKNOWN_UPLOADER = "unknown"
-#: An upload that is older at the upgrade is not waiting for its job any more.
+#: At an upgrade, blobs older than this get no receipt, because they cannot still be waiting for their job.
 _BEFORE_UPGRADE_S = 86_400.0
 _PEERS_S = 5.0
 
@@ -42,8 +42,8 @@ class ReceiptRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     keep: bool = False
 
 
-def _receipt(holder: str, digest: str) -> str:
-    return hashlib.blake2b(f"{digest} {holder!a}".encode(), digest_size=16).hexdigest()
+def _receipt(uploader: str, digest: str) -> str:
+    return hashlib.blake2b(f"{digest} {uploader!a}".encode(), digest_size=16).hexdigest()
 
 
 class Receipts:
@@ -66,18 +66,18 @@ class Receipts:
         recent = sorted((at, path) for at, path in files if at > time.time() - _BEFORE_UPGRADE_S)
         return [_receipt(UNKNOWN_UPLOADER, path.parent.name + path.name) for _, path in recent]
 
-    def has(self, holder: str, digest: str) -> bool:
+    def has(self, uploader: str, digest: str) -> bool:
         """Returns whether this master has a receipt."""
-        return _receipt(holder, digest) in self._known
+        return _receipt(uploader, digest) in self._known
 
-    async def find(self, holders: Iterable[str], digest: str) -> bool:
-        """Returns whether this master or another has a receipt of any of the holders."""
-        request = ReceiptRequest([_receipt(holder, digest) for holder in holders])
+    async def find(self, uploaders: Iterable[str], digest: str) -> bool:
+        """Returns whether this master or another has a receipt of any of the uploaders."""
+        request = ReceiptRequest([_receipt(uploader, digest) for uploader in uploaders])
         return await self.answer(request) or any(await self._ask_majority(request))
 
-    async def issue(self, holder: str, digest: str) -> None:
+    async def issue(self, uploader: str, digest: str) -> None:
         """Records a receipt on a majority of masters, or on as many as answer."""
-        request = ReceiptRequest([_receipt(holder, digest)], keep=True)
+        request = ReceiptRequest([_receipt(uploader, digest)], keep=True)
         await asyncio.gather(self.answer(request), self._ask_majority(request))
 
     async def answer(self, request: ReceiptRequest) -> bool:
@@ -112,7 +112,7 @@ class Receipts:
             self._lines += len(receipts)
             if self._lines > 2 * MOST_RECEIPTS:
                 self._lines = len(self._known)
-                with contextlib.suppress(OSError):  # the longer file has them all too
+                with contextlib.suppress(OSError):  # The file that was not shortened has them all too.
                     await asyncio.to_thread(replace_file, self._file, "\n".join(self._known).encode())
 
     def _append(self, receipts: list[str]) -> None:

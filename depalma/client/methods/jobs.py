@@ -21,6 +21,7 @@ from depalma.client.options import ChangeOptions
 from depalma.client.task_output import OutputFollower, Search, read_text
 from depalma.model import FINAL_STATES, JobView, ScheduleView, TaskView
 from depalma.model.progress import JobCurves, Sweep, TaskProgress
+from depalma.model.storage import JobsRemoved
 
 if TYPE_CHECKING:
     from depalma.client.core import ClientCore
@@ -72,6 +73,16 @@ class JobMethods:
         """Cancels jobs; returns the ids of those that were not over. Errors: Rejected (unknown_job), nothing is
         cancelled."""
         return (yield from calls.cancel(ids_of(jobs)))
+
+    @api_method
+    def remove_jobs(self, *jobs: int | HasId, dry_run: bool = False) -> ApiCall[JobsRemoved]:
+        """Frees the inputs, files, results and checkpoints of ended jobs. Their records and their logs stay.
+
+        With `dry_run` it only says what it would free.
+        Errors: Rejected (unknown_job, not_finished, job_needed, not_authorised), and nothing is removed.
+        """
+        body = {"jobs": ids_of(jobs), "by": login_name(), "dry_run": dry_run}
+        return msgspec.convert((yield from calls.send("POST", "/v1/jobs/remove", body)), JobsRemoved)
 
     @api_method
     def cancel_tasks(self, *tasks: str) -> ApiCall[list[str]]:
