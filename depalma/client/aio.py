@@ -202,6 +202,7 @@ class AsyncClient(
         **options: Unpack[JobOptions],
     ) -> ScheduleView:
         """Submits a command job at each tick of `cron`, as `Client.add_schedule` does."""
+        options["name"] = options.get("name") or name
         prepared = await self._with_project(specs.command_job(argv, cwd=cwd, indices=array, options=options))
         return await self._run(add_schedule(name, cron, prepared, zone=zone, catch_up=catch_up, overlap=overlap))
 

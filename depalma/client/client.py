@@ -194,6 +194,7 @@ class Client(
         or `none`. `overlap`: `skip` leaves a tick out while the last job is not over. Errors: Rejected (name_taken,
         bad_field).
         """
+        options["name"] = options.get("name") or name
         prepared = self._core.with_project(specs.command_job(argv, cwd=cwd, indices=array, options=options))
         return self._run(add_schedule(name, cron, prepared, zone=zone, catch_up=catch_up, overlap=overlap))
 

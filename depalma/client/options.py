@@ -10,7 +10,7 @@ from typing import Any, TypedDict
 
 class ChangeOptions(TypedDict, total=False):
     """Options of every job that `set_jobs` and `retry` can change too. There, what is not given stays as it is, and 0
-    or an empty value lifts a limit."""
+    or an empty value lifts a limit. Times are in seconds. A size is a number of bytes, or a text such as `"2G"`."""
 
     cpus: float
     """CPUs for each task. Default: 1."""
@@ -46,7 +46,7 @@ class ChangeOptions(TypedDict, total=False):
 
 
 class JobOptions(ChangeOptions, total=False):
-    """Options of every kind of job. Times are in seconds. A size is a number of bytes, or a text such as `"2G"`."""
+    """Options of every kind of job: those of `ChangeOptions`, and these."""
 
     # Who and what
     name: str

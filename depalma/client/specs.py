@@ -35,6 +35,8 @@ def fields(options: Mapping[str, Any], also: Iterable[str] = (), **further: Any)
 
     `further` are options that are parameters of the caller. `also` names the caller's other keywords, for the error.
     """
+    if not options and not further:  # as in each `client.submit`
+        return new_job_fields({})
     if unknown := sorted(map(str, options.keys() - _JOB_KEYWORDS)):
         from difflib import get_close_matches
 
@@ -64,7 +66,7 @@ def _is_collected(path: str, values: Mapping[str, Any]) -> bool:
 def function_fields(options: Mapping[str, Any], also: Iterable[str] = ()) -> dict[str, Any]:
     """Does what `fields` does for `FunctionOptions`, and adds the levels of the caller's loggers."""
     of_any_job = dict(options)
-    own = {name: of_any_job.pop(name) for name in _OF_FUNCTIONS if name in options}
+    own = {name: of_any_job.pop(name) for name in options if name in _OF_FUNCTIONS}
     for name in ("durable", "echo", "keep_state"):
         if name in own and not isinstance(own[name], bool | None):
             raise bad_option(name, own[name], "True, False or None" if name == "echo" else "True or False")
@@ -171,6 +173,7 @@ def command_job(
         raise bad_option("argv", argv, "a list of the program and its arguments")
     options = rereadable(options)
     values = fields(options, ("arguments", "command"), cwd=cwd, array=indices)
+    values.setdefault("name", os.path.basename(words[0])[:200])
     items = None if arguments is None else _for_each_host(_encoded("arguments", arguments), values)
     if items is not None:
         values["count"] = len(items)

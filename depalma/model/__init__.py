@@ -21,7 +21,6 @@ if TYPE_CHECKING:
         MasterAddress,
     )
     from depalma.model.jobs import (
-        ERROR_CODES,
         FINAL_STATES,
         INLINE_LIMIT_BYTES,
         MAX_ALTERNATIVES,
@@ -31,12 +30,12 @@ if TYPE_CHECKING:
         Dependency,
         JobSpec,
         Payload,
-        Report,
         TaskState,
         slots_of,
     )
     from depalma.model.output_tail import OutputTail
     from depalma.model.owner_policy import OwnerPolicy
+    from depalma.model.reports import ERROR_CODES, Report
     from depalma.model.views import (
         AttemptView,
         CodeView,
@@ -59,7 +58,7 @@ __all__ = (
     "TaskState", "TaskView", "WebhookView", "slots_of",
 )  # fmt: skip
 
-_PARTS = ("jobs", "hosts", "views", "owner_policy", "output_tail")
+_PARTS = ("jobs", "reports", "hosts", "views", "owner_policy", "output_tail")
 
 
 def __getattr__(name: str) -> object:

@@ -27,7 +27,7 @@ _ChangeableFields: Any = defstruct(
 )
 
 
-class JobChanges(_ChangeableFields, frozen=True, omit_defaults=True, forbid_unknown_fields=True):  # type: ignore[misc]
+class JobChanges(_ChangeableFields, frozen=True, omit_defaults=True, forbid_unknown_fields=True):  # type: ignore[misc,call-arg]
     """New values for the changeable fields of a job's specification. What is not given stays as it is."""
 
     def needed_level(self) -> int:

@@ -1,4 +1,4 @@
-"""Specifications of jobs, and reports of attempts. [pure]
+"""Specifications of jobs, with the table of their options. [pure]
 
 User input is decoded with `forbid_unknown_fields`, so that a misspelt field is refused by name.
 """
@@ -6,20 +6,15 @@ User input is decoded with `forbid_unknown_fields`, so that a misspelt field is 
 # Annotations are not postponed here: as texts, the options would have to be compiled at each start of a program.
 from math import ceil
 from operator import attrgetter
-from typing import Annotated, Literal, get_type_hints
+from typing import Annotated, Literal, get_args
 
 from msgspec import Struct
 from msgspec.structs import asdict, force_setattr, replace
 
-from depalma.model.cards import GpuUse
-from depalma.model.faults import Fault
-from depalma.model.features import LEVEL_0_1, LEVEL_0_4
+from depalma.model.features import LEVEL_0_1, LEVEL_0_4, release_of_level
 from depalma.model.gpu_fractions import normal
 from depalma.model.options import Option, options_of
-from depalma.model.output_tail import OutputTail
-from depalma.model.progress import LastValues
 from depalma.model.sources import SourceGroup
-from depalma.model.working_directory import DirectoryReport
 
 #: Payloads and results up to this size are sent in the log; larger ones go beside it, as blobs.
 INLINE_LIMIT_BYTES = 4096
@@ -313,8 +308,7 @@ _PLAIN_JOB = JobSpec(kind="command")
 #: The table of options, by their keywords.
 OPTIONS = {option.keyword: option for option in options_of(_PLAIN_JOB)}
 # The class is public: `help()` and the tools that read its annotations are to find the plain types.
-JobSpec.__annotations__ = get_type_hints(JobSpec)
-FIELDS_OF_0_4 = {option.field for option in OPTIONS.values() if option.since == LEVEL_0_4}
+JobSpec.__annotations__ |= {one.field: get_args(JobSpec.__annotations__[one.field])[0] for one in OPTIONS.values()}
 #: For each later level, the newest first, a getter of the fields that the level brought.
 _FIELDS_BY_LEVEL = {
     level: attrgetter(*{option.field for option in OPTIONS.values() if option.since == level})
@@ -336,6 +330,12 @@ def spec_level(spec: JobSpec) -> int:
     if spec.alternatives and any(each.gpu_memory_bytes or each.gpu_model for each in spec.alternatives):
         return LEVEL_0_4
     return LEVEL_0_1
+
+
+def release_of_field(field: str) -> str:
+    """Returns the release that added a field to `JobSpec`; nothing if every release has the field, or none does."""
+    level = max((option.since for option in OPTIONS.values() if option.field == field), default=LEVEL_0_1)
+    return release_of_level(level) if level > LEVEL_0_1 else ""
 
 
 def wants_gpus(spec: JobSpec | Alternative) -> bool:
@@ -407,38 +407,3 @@ _SLOT_PARTS = 64
 def slots_of(cpus: float) -> float:
     """Returns how many slots a task that asks for `cpus` takes: the same number, rounded up to a 64th."""
     return max(1, ceil(cpus * _SLOT_PARTS)) / _SLOT_PARTS
-
-
-class Report(Struct, frozen=True, array_like=True, gc=False):
-    """How one attempt ended, from the agent that ran it."""
-
-    job: int
-    task: int
-    attempt: int
-    #: succeeded, failed, cancelled, timed_out, returned (never started; goes back to the queue), or moved (ended
-    #: because its host was to be free of work; runs elsewhere if it is restartable)
-    outcome: str
-    exit_code: int | None = None
-    signal: int | None = None
-    error: str = ""  #: one line for humans, or the remote traceback
-    result: Payload | None = None  #: function jobs: the pickled value, or the pickled exception when failed
-    started_at: float | None = None
-    finished_at: float | None = None
-    code_index: int = 0
-    code_digest: str = ""
-    error_code: str = ""  #: what ended it, for programs: one of ERROR_CODES, or empty
-    outputs: Payload | None = None  #: an archive of the files that it was asked for
-    tail: OutputTail | None = None  #: the end of what it wrote; None = it wrote nothing
-    usage: tuple[float, int] | None = None  #: processor seconds and peak resident bytes; None = not measured
-    directory: DirectoryReport | None = None
-    values: LastValues = ()  #: what it has reported last; since 0.4
-    gpu: GpuUse | None = None  #: since 0.4
-    warnings: tuple[str, ...] = ()  #: for its user; since 0.5
-    fault: Fault | None = None  #: what has stopped it, if its program has not; since 0.5
-
-
-#: `error_code` of a task: which of its limits ended it, or what of its files or peers could not be had.
-ERROR_CODES = (
-    "memory_limit", "cpu_time_limit", "process_limit", "output_limit", "scratch_limit", "time_limit",
-    "bad_inputs", "bad_outputs", "unreachable", "gpu_memory_limit", "gpu_idle",
-)  # fmt: skip

@@ -461,6 +461,15 @@ def test_a_command_that_fits_no_host_is_told_so_and_runs_when_a_what_if_is_appli
     expect(page.locator(".card", has=page.get_by_role("heading", name="Asked for"))).to_contain_text("200 MiB")
 
 
+def test_options_without_a_row_of_their_own_are_shown_by_their_kind(page: Page, lab: Lab) -> None:
+    options = {"survive_s": 7200, "scratch_bytes": 3 << 30, "restartable": False, "limits": {"db": 2}, "start_at": 1e9}
+    job = lab.call("POST", "/v1/jobs", {"kind": "command", "argv": ["true"], "prefer": ["disk=ssd"], **options})["id"]
+    visit(page, f"/jobs/{job}")
+    card = page.locator(".card", has=page.get_by_role("heading", name="Asked for"))
+    for text in (r"Outage limit\s*2 ?h", r"Disk limit\s*3(\.0)? GiB", r"Restartable\s*No", "db=2", "disk=ssd"):
+        expect(card).to_contain_text(re.compile(text))
+
+
 def test_a_script_is_submitted_from_a_file_and_run_again_with_changes(page: Page, lab: Lab) -> None:
     script = f"#!{sys.executable}\r\n#SBATCH -c 8\r\nimport os\r\nprint('größe', os.environ['DEPALMA_CPUS'])\r\n"
     button(page, "Submit a job").click()

@@ -60,6 +60,19 @@ def test_joblib_tasks_have_the_threads_asked_for(joblib, client):
     assert threads == ["3"]
 
 
+def test_an_inner_parallel_runs_in_the_project_of_the_outer_one(joblib, client, tmp_path, monkeypatch):
+    (tmp_path / "only_here").mkdir()
+    (tmp_path / "only_here" / "note").write_text("of the project")
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+
+    def outer():
+        return joblib.Parallel(n_jobs=2)([joblib.delayed(Path("note").read_text)()])
+
+    with joblib.parallel_config(backend="depalma", client=client, project="only_here", python=sys.executable):
+        assert joblib.Parallel()([joblib.delayed(outer)()]) == [["of the project"]]
+
+
 def test_joblib_runs_at_most_n_jobs_at_once(joblib, client, wait_until):
     with joblib.parallel_config(backend="depalma", cpus=0.25, name="bounded"):
         calls = joblib.Parallel(n_jobs=2, return_as="generator")([joblib.delayed(signal.pause)()] * 3)

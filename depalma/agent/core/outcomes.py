@@ -11,7 +11,7 @@ from depalma.agent.monitor.messages import LEASE_OVER, STUCK
 from depalma.model import Report, cards, faults
 from depalma.model.faults import Fault
 from depalma.model.features import Capability
-from depalma.model.jobs import ERROR_CODES
+from depalma.model.reports import ERROR_CODES
 
 LEASE_EXPIRED = "its host heard no leader for longer than the task may go on without one"
 #: What the error code of a process says about its host. Before the upload, only lost output gives `bad_outputs`.

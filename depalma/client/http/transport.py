@@ -427,22 +427,22 @@ def refusal(answer: Response) -> DepalmaError:
     if answer.status >= 500:
         return DepalmaError(f"the master failed: HTTP {answer.status}: {text}")
     code = str(problem.get("code") or ("not_authorised" if answer.status in (401, 403) else "rejected"))
-    if _is_too_new_for_leader(text):
+    if release := _release_needed(text):
         advice = "upgrade the leader and the other masters that `depalmactl master ls` shows as older"
-        return Rejected(f"this needs Depalma 0.4 or newer on all masters; {advice}", code="old_masters")
+        return Rejected(f"this needs Depalma {release} or newer on all masters; {advice}", code="old_masters")
     return Rejected(text, code=code)
 
 
-def _is_too_new_for_leader(detail: str) -> bool:
-    """Recognises how a leader before 0.4, which has no feature level, refuses the options and routes of 0.4."""
+def _release_needed(detail: str) -> str:
+    """Returns the release that brought the option or route which an older leader has refused; otherwise nothing."""
     if re.match(r"there is nothing at '/v1/(hosts/[^/]+/lost|jobs/[^/]+/(signal|requeue))'", detail):
-        return True
+        return "0.4"
     unknown = re.search(r"unknown field `(\w+)`", detail)
     if unknown is None:
-        return False
-    from depalma.model.jobs import FIELDS_OF_0_4  # most commands need no msgspec
+        return ""
+    from depalma.model.jobs import release_of_field  # Most commands need no msgspec.
 
-    return unknown[1] in FIELDS_OF_0_4
+    return release_of_field(unknown[1])
 
 
 def new_key() -> str:

@@ -14,7 +14,7 @@ from depalma.ctl.command import command
 from depalma.ctl.render.output import show_ids, show_value
 from depalma.ctl.render.text_format import clean, listed
 from depalma.ctl.session import CliSession
-from depalma.ctl.spec.flags import change_options, given_values
+from depalma.ctl.spec.flags import OPTION_GROUPS, change_options, given_values
 from depalma.errors import Rejected
 
 _JOBS = click.argument("jobs", nargs=-1, required=True, type=ids.JOBS, metavar="JOB…")
@@ -63,7 +63,9 @@ def resume(session: CliSession, jobs: tuple[list[str], ...]) -> None:
 
 
 @command(
-    "retry", examples=("depalmactl retry 42", "depalmactl retry 42 --memory 8G", "depalmactl retry 40-45 --timeout 4h")
+    "retry",
+    option_groups=OPTION_GROUPS,
+    examples=("depalmactl retry 42", "depalmactl retry 42 --memory 8G", "depalmactl retry 40-45 --timeout 4h"),
 )
 @change_options()
 @_JOBS
@@ -80,6 +82,7 @@ def retry(session: CliSession, /, jobs: tuple[list[str], ...], **options: Any) -
 
 @command(
     "set",
+    option_groups=OPTION_GROUPS,
     examples=(
         "depalmactl set 42 --timeout 48h",
         "depalmactl set 42 --memory 8G --cpus 4",

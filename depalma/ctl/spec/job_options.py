@@ -69,8 +69,9 @@ def build_spec(
 ) -> dict[str, Any]:
     """Returns the JSON of a command job, with only the options that were given. Errors: click.UsageError."""
     keywords = keywords_of(session, options)
+    spec: dict[str, Any] = {"kind": "command", "argv": list(argv), "name": default_name[:200]}
     try:
-        spec = {"kind": "command", "argv": list(argv), "name": default_name[:200]} | new_job_fields(keywords)
+        spec |= new_job_fields(keywords)
     except ValueError as error:
         keyword, _, problem = str(error).partition(": ")
         raise click.BadParameter(problem, param_hint=OPTIONS[keyword.partition(".")[0]].flags) from error

@@ -151,7 +151,7 @@ class Trip:
         assert self.option.is_used_by(self.expected)
         assert spec_level(self.expected) >= self.option.since
         if self.has("submit"):
-            self.check(self.lab.ctl("submit", *self.words, "--", "true"))
+            assert self.lab.newest(self.lab.ctl("submit", *self.words, "--", "true")) == self.expected
         if self.has("map"):
             self.check(self.lab.ctl("map", *self.words, "true", ":::", "a"), but=("argv", "arguments"))
 
@@ -191,6 +191,7 @@ class Trip:
             return
         self.client.add_schedule("a", "@daily", ["true"], **self.keywords)
         self.check(self.lab.tick("a"))
+        assert self.lab.newest().name == self.keywords.get("name", "a")
         if self.has("cron"):
             self.lab.ctl("cron", "add", "b", "@daily", *self.words, "--", "true")
             self.check(self.lab.tick("b"))

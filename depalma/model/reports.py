@@ -1,0 +1,47 @@
+"""What an agent reports when an attempt has ended. [pure]"""
+
+from __future__ import annotations
+
+from msgspec import Struct
+
+from depalma.model.cards import GpuUse
+from depalma.model.faults import Fault
+from depalma.model.jobs import Payload
+from depalma.model.output_tail import OutputTail
+from depalma.model.progress import LastValues
+from depalma.model.working_directory import DirectoryReport
+
+
+class Report(Struct, frozen=True, array_like=True, gc=False):
+    """How one attempt ended, from the agent that ran it."""
+
+    job: int
+    task: int
+    attempt: int
+    #: succeeded, failed, cancelled, timed_out, returned (never started; goes back to the queue), or moved (ended
+    #: because its host was to be free of work; runs elsewhere if it is restartable)
+    outcome: str
+    exit_code: int | None = None
+    signal: int | None = None
+    error: str = ""  #: one line for humans, or the remote traceback
+    result: Payload | None = None  #: function jobs: the pickled value, or the pickled exception when failed
+    started_at: float | None = None
+    finished_at: float | None = None
+    code_index: int = 0
+    code_digest: str = ""
+    error_code: str = ""  #: what ended it, for programs: one of ERROR_CODES, or empty
+    outputs: Payload | None = None  #: an archive of the files that it was asked for
+    tail: OutputTail | None = None  #: the end of what it wrote; None = it wrote nothing
+    usage: tuple[float, int] | None = None  #: processor seconds and peak resident bytes; None = not measured
+    directory: DirectoryReport | None = None
+    values: LastValues = ()  #: what it has reported last; since 0.4
+    gpu: GpuUse | None = None  #: since 0.4
+    warnings: tuple[str, ...] = ()  #: for its user; since 0.5
+    fault: Fault | None = None  #: what has stopped it, if its program has not; since 0.5
+
+
+#: `error_code` of a task: which of its limits ended it, or what of its files or peers could not be had.
+ERROR_CODES = (
+    "memory_limit", "cpu_time_limit", "process_limit", "output_limit", "scratch_limit", "time_limit",
+    "bad_inputs", "bad_outputs", "unreachable", "gpu_memory_limit", "gpu_idle",
+)  # fmt: skip
