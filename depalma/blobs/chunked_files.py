@@ -19,7 +19,6 @@ import shutil
 import time
 from collections import Counter
 from collections.abc import Callable, Container, Iterator
-from functools import lru_cache
 from pathlib import Path
 
 from depalma.blobs.errors import BadBlob, NoRoom, UnknownBlob, Unreachable
@@ -40,6 +39,7 @@ ARRIVAL_S = 10.0
 RESUMABLE_S, RESUMABLE_IF_FULL_S = 6 * 3600.0, 60.0
 #: So many blobs of the most similar size are searched for chunks. An index of all chunks would grow with the disk.
 _SIMILAR_BLOBS = 16
+_CACHED_MANIFESTS = 8
 #: A blob that was hashed this recently is passed on as it is. Receivers verify it in any case; a sender does so only to
 #: notice that its disk has damaged it.
 FRESH_S = 60.0
@@ -69,6 +69,12 @@ def verify_file(blob: Path, progress: Callable[[], None] = lambda: None) -> None
         raise BadBlob(f"the bytes of blob {manifest.digest} do not match its digest")
 
 
+def drop_from_page_cache(blob: Path) -> None:
+    """Lets the kernel reuse the memory that holds a synced file. This is only advice, and cannot fail."""
+    with contextlib.suppress(OSError), blob.open("rb") as file:
+        os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+
 class _Incoming:
     """A blob of which chunks are still to arrive."""
 
@@ -89,14 +95,14 @@ class ChunkedFiles:
         self._synced = synced
         self._on_change = on_change
         self.sizes: dict[str, int] = {}  #: of the complete blobs
-        self.part_sizes: dict[str, int] = {}  #: what the incomplete ones will have
+        self.part_sizes: dict[str, int] = {}  #: the final sizes of the incomplete blobs
         self._verified: dict[str, int] = {}  #: the time of each file's last change when it was found to be sound
         self._incoming: dict[str, _Incoming] = {}
         self._expected: Counter[str] = Counter()
         self._arrived = asyncio.Event()
         self._freeing: dict[asyncio.Future[None], int] = {}  #: the sizes of deleted files that still take space
         self._tasks = SharedTasks()
-        self._read_manifest = lru_cache(maxsize=8)(read_manifest)
+        self._manifests: dict[str, Manifest] = {}  #: those that were last read from disk, the oldest first
         self._load()
         #: What blobs leave free on the disk, for the tasks of a host or the log of a master.
         self.reserve_bytes = min(shutil.disk_usage(directory).total // 50, _RESERVE_BYTES)
@@ -282,8 +288,12 @@ class ChunkedFiles:
         await self._wait_for(digest, [])
         if digest in self._incoming:
             return self._incoming[digest].manifest
-        with self._reading(digest):
-            return await asyncio.to_thread(self._read_manifest, self.path(digest))
+        if (manifest := self._manifests.get(digest)) is None:
+            with self._reading(digest):
+                manifest = self._manifests[digest] = await asyncio.to_thread(read_manifest, self.path(digest))
+            if len(self._manifests) > _CACHED_MANIFESTS:
+                del self._manifests[next(iter(self._manifests))]
+        return manifest
 
     async def read(self, digest: str, numbers: list[int], *, always_verify: bool = False) -> bytes:
         """Returns chunks, and waits for those that are on their way. Errors: UnknownBlob, BadBlob."""

@@ -24,7 +24,7 @@ import msgspec
 
 from depalma import items
 from depalma.blobs.admission import Admission
-from depalma.blobs.chunked_files import budget_of
+from depalma.blobs.chunked_files import budget_of, drop_from_page_cache
 from depalma.blobs.errors import BadBlob, NoMajority, NoRoom, UnknownBlob, Unreachable
 from depalma.blobs.freeing import Freeing
 from depalma.blobs.host_copies import HostCopies
@@ -112,7 +112,7 @@ class BlobService:
         self._full_peers: set[str] = set()  #: those that had no room for the last blob
         self._trust = trust
         self.limit_bytes = limit_bytes
-        self._peer_copies: OrderedDict[str, dict[str, float]] = OrderedDict()  #: digest → peer → when it had one
+        self._peer_copies: OrderedDict[str, dict[str, float]] = OrderedDict()  #: digest → peer → when last confirmed
         self.set_peers(peers)
         self._headers = {"Authorization": f"Bearer {token}"}
         self._session: aiohttp.ClientSession | None = None
@@ -446,6 +446,9 @@ class BlobService:
         errors = await pull(self.store.chunked, digest, holders, begin)
         if not self.use(digest):
             raise UnknownBlob(digest, f"blob {digest} cannot be fetched: {'; '.join(map(str, errors.values()))}")
+        if receiver:
+            # Most copies that are made for durability are never read, and should not crowd out other cached files.
+            await asyncio.to_thread(drop_from_page_cache, self.path(digest))
 
     async def holders(self, digest: str) -> Mapping[str, Holder]:
         """Returns other machines that have a chunked blob, at least one. Errors: UnknownBlob, Unreachable."""

@@ -11,8 +11,8 @@ from collections import deque
 from depalma.model.manifests import BATCH_BYTES, Bytes
 
 _HUGE_PAGE_BYTES = 2 * 1024 * 1024
-#: Enough for two transfers at full speed.
-_MOST_SPARE_BUFFERS = 6
+#: Enough for four transfers at full speed.
+_MOST_SPARE_BUFFERS = 12
 #: The allocator itself uses smaller pieces of memory again.
 _REUSED_FROM_BYTES = 256 * 1024
 

@@ -280,8 +280,9 @@ def _manifest_of_file(path: Path, *, by_content: bool) -> Manifest:
     with path.open("rb") as file:
         if by_content:
             return manifest_of(file)
-        chunks = iter(partial(file.read, CHUNKED_FROM_BYTES), b"")
-        return Manifest.of((chunk_hash(chunk), len(chunk)) for chunk in chunks)
+        buffer = memoryview(bytearray(CHUNKED_FROM_BYTES))
+        sizes = iter(partial(file.readinto, buffer), 0)
+        return Manifest.of((chunk_hash(buffer[:size_bytes]), size_bytes) for size_bytes in sizes)
 
 
 def _sha256_of_file(path: Path) -> str:

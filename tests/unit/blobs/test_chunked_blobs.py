@@ -7,6 +7,7 @@ import contextlib
 import os
 import random
 from collections.abc import AsyncIterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -17,6 +18,8 @@ from depalma.blobs import backup
 from depalma.blobs.chunked_files import ChunkedFiles
 from depalma.blobs.errors import BadBlob, NoRoom, Unreachable
 from depalma.blobs.pulling import pull
+from depalma.client.http.connections import HttpConnection
+from depalma.model.blob_protocol import Admit
 from depalma.model.manifests import Manifest, chunk_hash, format_numbers, parse_numbers
 
 CHUNK_BYTES = 10
@@ -205,3 +208,25 @@ async def test_a_host_serves_only_the_blob_and_the_host_that_were_allowed(
     assert await reader.blobs_of(of_source).read(DIGEST, [1]) == DATA[10:20]
     with pytest.raises(BadBlob, match="has not allowed it"):
         await reader.blobs_of(of_source).read(DIGEST, [1])
+
+
+async def test_a_client_trusts_only_the_named_host_and_its_ticket_runs_out(
+    machines: list[ChunkedFiles], hosts: list[peers.Peers], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    holder, other = [await host.listen("h", "127.0.0.1") for host in hosts[:2]]
+    order = Admit(await store(machines[0]), "secret", is_for_writing=False)
+
+    def read(certificate: str) -> bytes:
+        with closing(HttpConnection.to_host(holder.url, certificate, timeout_s=30)) as connection:
+            connection.request(
+                "GET", f"/v1/blobs/{DIGEST}/chunks?numbers=1", headers={"Authorization": "Bearer secret"}
+            )
+            return connection.getresponse().read()
+
+    hosts[0].tickets.admit(order)
+    assert await asyncio.to_thread(read, holder.certificate) == DATA[10:20]
+    with pytest.raises(OSError, match="CERTIFICATE_VERIFY_FAILED"):
+        await asyncio.to_thread(read, other.certificate)
+    monkeypatch.setattr("depalma.agent.files.tickets.TICKET_S", 0.0)
+    hosts[0].tickets.admit(order)
+    assert b"has not allowed it" in await asyncio.to_thread(read, holder.certificate)

@@ -105,3 +105,18 @@ def test_what_would_be_read_as_another_request_is_not_sent(path: str, value: str
             connection.request("GET", path, b"", {"A": value})
 
     assert connection.sock is None
+
+
+def test_a_body_is_received_in_place_only_if_it_has_the_expected_size() -> None:
+    random = Random(3)
+    for _ in range(300):
+        method, data, _ = some_response(random)
+        body = HttpResponse(io.BytesIO(data), method).read()
+        response = HttpResponse(io.BufferedReader(Packets(data, random)), method)
+        target = memoryview(bytearray(max(0, len(body) + random.choice([-1, 0, 0, 1]))))
+        if len(target) == len(body):
+            response.read_into(target)
+            assert target == body
+        else:
+            with pytest.raises(BadResponse):
+                response.read_into(target)
