@@ -46,7 +46,7 @@ AttemptRef = tuple[int, int, int]
 
 
 class Payload(Struct, frozen=True, omit_defaults=True, gc=False, forbid_unknown_fields=True):
-    """Bytes, either here (`inline`) or in the blob store under their SHA-256 (`digest`)."""
+    """Bytes, either here (`inline`) or in the blob store under their `digest` (see manifests.py)."""
 
     inline: bytes = b""
     digest: str = ""
