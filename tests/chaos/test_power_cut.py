@@ -129,7 +129,7 @@ def test_a_restored_cluster_waits_for_its_hosts(lab: LabWithDisks, client: Clien
     (lab.directory / "images").mkdir()
     (lab.directory / "images/all").write_bytes(os.urandom(3 * MIB))
     ctl(lab, "data", "add", "images", lab.directory / "images")
-    readers = client.command(["wc", "-c", "images/all"], data=["images"], array=range(8), retries=3, hold=True)
+    readers = client.command(["wc", "-c", "images/all"], data=["images"], array=8, retries=3, hold=True)
     ctl(lab, "snapshot", "save", lab.directory / "saved")
 
     lab.cut_power()
@@ -159,6 +159,6 @@ def test_a_restored_cluster_waits_for_its_hosts(lab: LabWithDisks, client: Clien
     assert (last["attempt"], last["error_code"]) == (1, "bad_inputs")
     assert last["error"].startswith("the cluster has lost data set images; add the data set again")
     assert re.search("data set images.*the data is lost", ctl(lab, "doctor", code=1))
-    assert re.search("data set images.*the data is lost", ctl(lab, "submit", "--data", "images", "true", code=5))
-    refusal = ctl(lab, "result", job, "--checkpoint", "--output", lab.directory / "fetched", code=5)
+    assert re.search("data set images.*the data is lost", ctl(lab, "submit", "--data", "images", "true", code=3))
+    refusal = ctl(lab, "result", job, "--checkpoint", "--output", lab.directory / "fetched", code=3)
     assert re.search(f"job {job}.*the data is lost", refusal)

@@ -8,6 +8,7 @@ import pytest
 
 from depalma.model import HostFacts, Load, Payload
 from depalma.model.environments import FailureKind, Platform
+from depalma.model.features import CURRENT_LEVEL
 from depalma.model.jobs import Project
 from depalma.scheduler.installations import Failure, InstallationPlan, InstallationPlanner, Installer
 from depalma.scheduler.placement import HostOffer
@@ -62,6 +63,16 @@ def test_one_host_tries_first_and_then_as_many_as_the_tasks_need(lab: Lab) -> No
     assert lab.plan(has_waited=False).hosts == []
     assert [host for host, _ in lab.bench.dispatch()] == ["h1", "h1"]
     assert lab.plan().hosts == ["h2", "h3"]
+
+
+def test_a_rebooted_host_gets_no_task_before_it_has_listed_its_environments(lab: Lab) -> None:
+    lab.bench.ok(c.RaiseFeatureLevel(CURRENT_LEVEL, (), lab.bench.now))
+    lab.note("h1", ready=(KEY,))
+    lab.bench.ok(c.HostUp("h1", "rebooted", lab.bench.state.hosts["h1"].facts, lab.bench.now))
+    lab.submit()
+    assert lab.bench.dispatch() == []
+    lab.bench.ok(c.NoteEnvironments("h1", "rebooted", (KEY,), (), lab.bench.now))
+    assert [host for host, _ in lab.bench.dispatch()] == ["h1"]
 
 
 def test_the_environment_of_a_user_does_not_serve_the_shared_token_under_that_name(lab: Lab) -> None:
