@@ -77,9 +77,9 @@ class BlobUpkeep:
         here = set(await self._blobs.store.digests())
         referenced = await self.referenced.scan()
         self.referenced.forget_owners(referenced.union(here, self._blobs.hosts.digests()))
+        self._scan_s = time.monotonic() - scan_begin_s
         if self._blobs.leads:
             await self._blobs.ledger.refresh_if_cheap()
-        self._scan_s = time.monotonic() - scan_begin_s
         self._blobs.freeing.free_soon()  # A reader that was in the way may have finished.
         grace_s = self._grace_s + self._longest_outage_s() + self._blobs.uploads.longest_s()
         deleted = await self._collect(here - referenced, begin_s, grace_s)

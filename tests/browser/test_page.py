@@ -5,6 +5,7 @@ from __future__ import annotations
 import csv
 import io
 import itertools
+import os
 import random
 import re
 import shlex
@@ -360,6 +361,13 @@ def test_what_an_administrator_changes_is_done_and_recorded(page: Page, lab: Lab
     visit(page, "/data")
     assert act(page, button(row(page, "drafts"), "Remove")) == "depalmactl data rm drafts"
     expect(row(page, "drafts")).to_have_count(0)
+    expect(row(page, "depalmactl data rm textures")).to_have_count(1)
+    with lab.cluster.client() as client:
+        litter = client.command(["cat"], stdin=os.urandom(500_000), hold=True)
+        litter.cancel()
+    command = f"depalmactl rm {litter.id}"
+    assert act(page, button(row(page, command), "Free")) == command
+    expect(row(page, command)).to_have_count(0)
     visit(page, "/webhooks")
     act(page, button(page, "Add a webhook"), name="second", url=lab.url("m1") + "/second")
     for verb in ("Test", "Replay", "Remove"):
