@@ -11,7 +11,7 @@ from typing import Annotated, Literal, get_args
 from msgspec import Struct
 from msgspec.structs import asdict, force_setattr, replace
 
-from depalma.model.features import LEVEL_0_1, LEVEL_0_4, release_of_level
+from depalma.model.features import LEVEL_0_1, LEVEL_0_4
 from depalma.model.gpu_fractions import normal
 from depalma.model.options import Option, options_of
 from depalma.model.sources import SourceGroup
@@ -330,12 +330,6 @@ def spec_level(spec: JobSpec) -> int:
     if spec.alternatives and any(each.gpu_memory_bytes or each.gpu_model for each in spec.alternatives):
         return LEVEL_0_4
     return LEVEL_0_1
-
-
-def release_of_field(field: str) -> str:
-    """Returns the release that added a field to `JobSpec`; nothing if every release has the field, or none does."""
-    level = max((option.since for option in OPTIONS.values() if option.field == field), default=LEVEL_0_1)
-    return release_of_level(level) if level > LEVEL_0_1 else ""
 
 
 def wants_gpus(spec: JobSpec | Alternative) -> bool:

@@ -10,13 +10,13 @@ from __future__ import annotations
 import errno
 import json
 import os
-import re
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import quote, urlencode
 
 from depalma.client.credentials import expiry_warning, log_warning, logins
+from depalma.client.old_masters import lacking_capability, masters_lack
 from depalma.errors import DepalmaError, NoLeader, Rejected
 from depalma.model.credential_headers import LOGIN_HEADER
 
@@ -258,7 +258,7 @@ class Exchange:
         """What to send with the next attempt."""
         request = self.request
         headers = [("Accept", request.accept), (LOGIN_HEADER, self._endpoints.logins), *request.headers]
-        headers.append(("User-Agent", "depalma"))  # masters take a client without it for an old one
+        headers.append(("User-Agent", "depalma"))  # see Capability.USER_AGENT
         if request.content_type:
             headers.append(("Content-Type", request.content_type))
         if request.key:
@@ -427,22 +427,9 @@ def refusal(answer: Response) -> DepalmaError:
     if answer.status >= 500:
         return DepalmaError(f"the master failed: HTTP {answer.status}: {text}")
     code = str(problem.get("code") or ("not_authorised" if answer.status in (401, 403) else "rejected"))
-    if release := _release_needed(text):
-        advice = "upgrade the leader and the other masters that `depalmactl master ls` shows as older"
-        return Rejected(f"this needs Depalma {release} or newer on all masters; {advice}", code="old_masters")
+    if capability := lacking_capability(text):
+        return masters_lack(capability)
     return Rejected(text, code=code)
-
-
-def _release_needed(detail: str) -> str:
-    """Returns the release that brought the option or route which an older leader has refused; otherwise nothing."""
-    if re.match(r"there is nothing at '/v1/(hosts/[^/]+/lost|jobs/[^/]+/(signal|requeue))'", detail):
-        return "0.4"
-    unknown = re.search(r"unknown field `(\w+)`", detail)
-    if unknown is None:
-        return ""
-    from depalma.model.jobs import release_of_field  # Most commands need no msgspec.
-
-    return release_of_field(unknown[1])
 
 
 def new_key() -> str:
