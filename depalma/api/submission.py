@@ -20,6 +20,9 @@ from depalma.state.handlers.validation import spec_problem
 
 async def prepare_spec(spec: JobSpec, blobs: BlobService) -> JobSpec:
     """Returns the spec as it goes into the log. Errors: Problem bad_field, unknown_blob; NoMajority."""
+    if spec.sources and spec.hosts:
+        # The state refuses this too, but speaks of a gang, which the user has not asked for.
+        raise Problem("bad_field", "a job with `hosts` cannot take futures as arguments: pass their result() instead")
     if _is_ready(spec) and spec_problem(spec) is None:
         return spec
     arguments = spec.arguments
