@@ -11,6 +11,7 @@ import re
 from depalma.errors import Rejected
 from depalma.model.features import LEVEL_0_1, Capability, release_of_level
 
+#: The routes for POST that later releases have brought, below /v1/.
 _ROUTES = {
     "hosts/[^/]+/lost": Capability.ATTEMPT_LEASES,
     "jobs/[^/]+/(signal|requeue)": Capability.SIGNALS,
@@ -37,4 +38,7 @@ def lacking_capability(refusal: str) -> int | None:
         from depalma.model.jobs import OPTIONS  # Most commands start faster without msgspec.
 
         return next((one.since for one in OPTIONS.values() if one.field == field and one.since > LEVEL_0_1), None)
-    return next((_ROUTES[route] for route in _ROUTES if re.match(f"there is nothing at '/v1/{route}'", refusal)), None)
+    for route, capability in _ROUTES.items():
+        if re.match(f"(there is nothing at|POST given for) '/v1/{route}'", refusal):
+            return capability
+    return None

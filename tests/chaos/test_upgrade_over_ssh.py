@@ -14,8 +14,9 @@ from pathlib import Path
 import pytest
 
 from chaos.waiting import wait_until
+from depalma.model.features import CURRENT_LEVEL, level_of_release
 from tests.chaos.test_cluster_over_ssh import ROOT, Lab, actions, joined, lab, pids, states
-from tests.compat.releases import released
+from tests.compat.releases import LAST_RELEASE, released
 
 pytestmark = pytest.mark.timeout(900)
 MASTERS = {"m1": "a", "m2": "b", "m3": "c"}
@@ -119,23 +120,33 @@ def test_an_upgrade_goes_back_or_through_and_tasks_go_on(
         made.ctl("down")
 
 
-@pytest.mark.chaos_extra
-def test_an_upgrade_neither_waits_for_a_command_nor_ends_it(needs: Callable[..., None], tmp_path: Path) -> None:
+def test_an_upgrade_of_the_last_release_raises_the_level_and_neither_waits_for_a_command_nor_ends_it(
+    needs: Callable[..., None], tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
+) -> None:
     needs("sshd", "ssh", "ssh-keygen")
     (environments := tmp_path / "environments").mkdir()
     with lab("a", tmp_path, environments) as made:
         made.write({"m1": "a"}, {"h1": "a"})
+        made.environ["PYTHONPATH"] = str(released(LAST_RELEASE, tmp_path_factory).source)
         made.ctl("init")
         made.ctl("up", "--offline")
         (old,) = environments.glob("*/")
         with made.client() as client:
             gate = tmp_path / "gate"
-            job = client.command(["sh", "-c", f"echo a; until [ -e {gate} ]; do sleep 0.5; done; echo b"], survive_s=90)
+            job = client.command(
+                ["sh", "-c", f"echo a; until [ -e {gate} ]; do sleep 0.5; done; echo b"], survive_s=300
+            )
             wait_until(lambda: job.tasks("running"), within_s=60, what="the command runs")
 
             made.environ["PYTHONPATH"] = str(breakable_release(tmp_path / "new"))
+            (fault := made.ssh.home("a") / "break-depalma.remote").touch()
+            rows, said = made.ctl("up", "--offline", "--drain", "5", code=1)
+            assert actions(rows) == {"m1": "rolled back", "h1": "rolled back"}, said
+            assert client.get("/v1/masters")["feature_level"] == level_of_release(LAST_RELEASE)
+            fault.unlink()
             rows, said = made.ctl("up", "--offline", "--drain", "5")
 
+            wait_until(lambda: client.get("/v1/masters")["feature_level"] == CURRENT_LEVEL, within_s=60, what="a rise")
             assert not on_release(made, rows, old), said
             assert old.exists(), "the monitor still runs from it"
             gate.touch()

@@ -76,6 +76,8 @@ def test_the_level_of_the_last_release_rises_with_the_first_new_agent_and_comman
         everyday_work(cluster, client)
         assert feature_level(client) == old_level, "the masters could not go back any more"
         cluster.exchange("m1", old)
+        with pytest.raises(Rejected, match=r"needs Depalma 0\.5"):
+            client.remove_jobs(jobs[0])
         everyday_work(cluster, client)
         cluster.exchange("m1", today())
 
