@@ -105,7 +105,8 @@ def test_all_that_a_failed_task_wrote_comes_back(call: Call) -> None:
         "ln -s ../same link; echo x >\"$(printf 'a\\n\\377')\"; chmod 0 log d; exit 3"
     )
     said = call("run --retries 1 --input same --input changed --output log --output never", text, code=3).stderr
-    assert "changed, d/empty, d/large, link and 1 more" in said
+    assert "directory: log, " in said, "named files come first"
+    assert "changed, d/empty, d/large and 1 more" in said
     assert "link was not kept: a link to '../same'" in call("result last --output got").stderr
     expected = {"changed": b"2\n", "log": b"2\n", "d/empty": b"", "d/large": bytes(2500000), "a\n\udcff": b"x\n"}
     assert files("got") == expected
