@@ -20,12 +20,11 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import cache, partial
 from operator import methodcaller
-from statistics import median
 from typing import Any, NamedTuple
 
+from cost import Cost, cost_of, median_cost, print_costs
 from local_ray import local_ray
-from python_peers import SLOTS, enter_environment, timed
-from rows import print_row
+from python_peers import SLOTS, enter_environment
 
 ARRAY_BYTES = 16_000_000
 RESULT_BYTES = 200_000_000
@@ -38,6 +37,7 @@ class System(NamedTuple):
 
     submit: Callable[..., Any]
     get: Callable[[Any], Any] = methodcaller("result")
+    daemons: tuple[int, ...] = ()  #: the ids of its processes that may not descend from this one
 
 
 def make(size_bytes: int, start: int) -> Any:
@@ -79,8 +79,8 @@ def single_calls(system: System) -> None:
     assert [system.get(future) for future in futures] == list(range(CALLS))
 
 
-def write_twice(files: int, size_bytes: int) -> float:
-    """Returns the time that the disk takes for two synced copies of so many files."""
+def write_twice(files: int, size_bytes: int) -> Cost:
+    """Returns the cost of two synced copies of so many files."""
     data = make(size_bytes, 0)
     with tempfile.TemporaryDirectory() as directory:
 
@@ -91,7 +91,7 @@ def write_twice(files: int, size_bytes: int) -> float:
                     file.flush()
                     os.fsync(file.fileno())
 
-        return timed(write)
+        return cost_of(write)
 
 
 @contextmanager
@@ -99,7 +99,8 @@ def on_depalma(hosts: int, *, durable: bool) -> Iterator[System]:
     from depalma import LocalCluster
 
     with LocalCluster(masters=3, agents=hosts, slots=SLOTS // hosts) as cluster, cluster.client() as client:
-        yield System(client.submit if durable else client.executor(durable=False).submit)
+        submit = client.submit if durable else client.executor(durable=False).submit
+        yield System(submit, daemons=tuple(entry.pid for entry in cluster.processes))
 
 
 @contextmanager
@@ -120,16 +121,19 @@ def on_dask() -> Iterator[System]:
 
 
 class Work(NamedTuple):
-    """One row of the table, or two if it has large results."""
+    """What is measured. Work with large results is measured both durable and not."""
 
     words: str
     run: Callable[[System], None]
-    disk_s: Callable[[], float] | None = None
+    large_results: int = 0
+    result_bytes: int = 0  #: of each
 
 
-def measure(system: System, works: list[Work], rounds: int) -> dict[Work, float]:
+def measure(system: System, works: list[Work], rounds: int) -> dict[Work, Cost]:
     tree(2 * SLOTS, system)  # starts the workers, and has them import numpy
-    return {work: median(timed(partial(work.run, system)) for _ in range(rounds)) for work in works}
+    return {
+        work: median_cost(cost_of(partial(work.run, system), system.daemons) for _ in range(rounds)) for work in works
+    }
 
 
 def main() -> None:
@@ -143,11 +147,12 @@ def main() -> None:
     by_name = {
         "calls": Work(f"{CALLS:,} × `client.submit`, until all results are there", single_calls),
         "chain": Work(f"a chain of {CHAIN} calls, by futures", chain),
-        "result": Work("one result of 200 MB", large_result, partial(write_twice, 1, RESULT_BYTES)),
+        "result": Work("one result of 200 MB", large_result, 1, RESULT_BYTES),
         "tree": Work(
             f"sum {options.arrays} arrays of 16 MB in a tree on {'two hosts' if options.hosts == 2 else 'one host'}",
             partial(tree, options.arrays),
-            partial(write_twice, 2 * options.arrays - 1, ARRAY_BYTES),
+            2 * options.arrays - 1,
+            ARRAY_BYTES,
         ),
     }
     works = [by_name[name] for name in options.only or by_name]
@@ -156,16 +161,17 @@ def main() -> None:
     with on_dask() as system:
         dask = measure(system, works, options.rounds)
     with on_depalma(options.hosts, durable=False) as system:
-        on_hosts = measure(system, [work for work in works if work.disk_s], options.rounds)
+        on_hosts = measure(system, [work for work in works if work.large_results], options.rounds)
     with on_depalma(options.hosts, durable=True) as system:
         durable = measure(system, works, options.rounds)
     for work in works:
         peers = {"Ray": ray[work], "Dask": dask[work]}
-        if work.disk_s is None:
-            print_row(work.words, "s", durable[work], peers)
+        if size_bytes := work.large_results * work.result_bytes:
+            disk = median_cost(write_twice(work.large_results, work.result_bytes) for _ in range(options.rounds))
+            print_costs(f"{work.words}, `durable=False`", size_bytes, on_hosts[work], peers)
+            print_costs(f"{work.words}, durable", size_bytes, durable[work], {"writing and syncing it twice": disk})
         else:
-            print_row(f"{work.words}, `durable=False`", "s", on_hosts[work], peers)
-            print_row(f"{work.words}, durable", "s", durable[work], {"writing and syncing it twice": work.disk_s()})
+            print_costs(work.words, 0, durable[work], peers)
 
 
 if __name__ == "__main__":

@@ -28,6 +28,7 @@ COMMANDS = (
     "shell_peers.py --tasks 2000 --rounds 1",
     "python_peers.py --only grid_search closure no_ops --rounds 1",
     "data_flow.py --rounds 3",
+    "transfers.py --megabytes 2000",
     "fan_out.py --megabytes 2000",
     "data_sets.py --gigabytes 10 --files 200000",
     "projects.py",

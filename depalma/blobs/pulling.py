@@ -20,8 +20,8 @@ if TYPE_CHECKING:
     from aiohttp.abc import AbstractStreamWriter
     from aiohttp.web import StreamResponse
 
-#: One batch is at the sender, one on the network, and one at the receiver.
-REQUESTS_AT_ONCE = 3
+#: With two requests under way, the link is busy while a batch is read, hashed or written.
+REQUESTS_AT_ONCE = 2
 #: A socket takes about this much at once. The rest of a larger write would be copied into the transport's buffer.
 _WRITE_BYTES = 256 * 1024
 _TIMEOUT = aiohttp.ClientTimeout(total=None, sock_connect=5.0, sock_read=ARRIVAL_S + 10.0)

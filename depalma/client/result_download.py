@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from depalma.client import calls
 from depalma.client.api_call import ApiCall
-from depalma.client.http.transport import BYTES, Request
+from depalma.client.http.transport import BYTES, Request, Response
 from depalma.errors import JobLost, Rejected
 from depalma.model import FINAL_STATES, Payload, TaskView
 from depalma.model.wire import TaskResult
@@ -38,13 +38,28 @@ def download(job: int, result: TaskResult, timeout_s: float | None = None) -> Ap
     return Downloaded(result, None)
 
 
+def bytes_of(task: str) -> ApiCall[bytes]:
+    """Returns the result of a finished task. Errors: Rejected (not_finished, no_result, result_gone, unknown_task)."""
+    return bytes((yield from calls.blob(_payload_in((yield _request_for_result(task))))))
+
+
+def _request_for_result(task: str) -> Request:
+    """The range applies only to a result that is a blob, which is then downloaded and verified by its digest."""
+    return Request("GET", f"/v1/tasks/{task}/result", accept=BYTES, headers=(("Range", "bytes=0-0"),))
+
+
+def _payload_in(answer: Response) -> Payload:
+    if "depalma-digest" in answer.headers:
+        return Payload(digest=answer.headers["depalma-digest"], size_bytes=int(answer.headers["depalma-size"]))
+    return Payload(inline=answer.body)
+
+
 def _computed_again(task: str, deadline: float | None) -> ApiCall[TaskResult]:
     """Asks for the result of a task until there is one. A leader that is asked for a lost one queues its task."""
     while True:
         view = yield from _when_final(task, deadline)
         try:
-            # The range holds only for a large result, which is then downloaded and verified by its digest.
-            answer = yield Request("GET", f"/v1/tasks/{task}/result", accept=BYTES, headers=(("Range", "bytes=0-0"),))
+            answer = yield _request_for_result(task)
         except Rejected as error:
             if error.code == "result_gone":
                 raise JobLost(str(error)) from None
@@ -53,12 +68,9 @@ def _computed_again(task: str, deadline: float | None) -> ApiCall[TaskResult]:
             if error.code not in ("not_finished", "no_result"):
                 raise
             continue
-        headers = answer.headers
-        if headers["depalma-state"] != view.state:  # Another attempt has ended between the two requests.
+        if answer.headers["depalma-state"] != view.state:  # Another attempt has ended between the two requests.
             continue
-        if "depalma-digest" in headers:
-            return _result_of(view, Payload(digest=headers["depalma-digest"], size_bytes=int(headers["depalma-size"])))
-        return _result_of(view, Payload(inline=answer.body))
+        return _result_of(view, _payload_in(answer))
 
 
 def _when_final(task: str, deadline: float | None) -> ApiCall[TaskView]:

@@ -12,7 +12,7 @@ from depalma.model.manifests import BATCH_BYTES, Bytes
 
 _HUGE_PAGE_BYTES = 2 * 1024 * 1024
 #: Enough for four transfers at full speed.
-_MOST_SPARE_BUFFERS = 12
+_MOST_SPARE_BUFFERS = 8
 #: The allocator itself uses smaller pieces of memory again.
 _REUSED_FROM_BYTES = 256 * 1024
 

@@ -6,6 +6,7 @@ The masters speak TLS and these clients lack the cluster's CA, so nothing here c
 from __future__ import annotations
 
 import json
+import os
 import urllib.request
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -55,6 +56,17 @@ def test_a_client_stays_with_the_proxy(nginx: Nginx, through: Any, wait_until: A
         for _ in range(3):
             client.get("/v1/groups")
     wait_until(lambda: nginx.access_log.read_text().count("GET /v1/groups") == 3)
+
+
+def test_large_values_go_through_the_proxy_both_ways(nginx: Nginx, through: Any, wait_until: Any) -> None:
+    data = os.urandom(9_000_000)
+    with through(nginx.documented) as client:
+        assert list(client.map(bytes.swapcase, [data], durable=False).results()) == [data.swapcase()]
+
+    def batches(method: str) -> int:
+        return sum(method in line and "/chunks?" in line for line in nginx.access_log.read_text().splitlines())
+
+    wait_until(lambda: min(batches("PUT"), batches("GET")) >= 3)
 
 
 def test_a_body_limit_is_named(nginx: Nginx, through: Any) -> None:

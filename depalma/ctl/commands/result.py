@@ -186,8 +186,10 @@ def _only_task(session: CliSession, job: int, index: int | None) -> str:
 
 def _fetch(session: CliSession, task: str) -> bytes:
     """Errors: Rejected with code not_finished, no_result, unknown_task."""
+    from depalma.client.result_download import bytes_of
+
     try:
-        return session.ask(f"/v1/tasks/{task}/result").body
+        return session.run(bytes_of(task))
     except Rejected as error:
         if error.code != "no_result":
             raise
