@@ -4,12 +4,12 @@ An archive is a gzipped tar of plain files and directories. A directory's member
 one member called `module`; a wheel's members are the files that it would install. Unpacking creates only new plain
 files below the target, or fails with ArchiveError and creates nothing.
 
-The files of tasks (files/task_files.py) are unpacked here too. They also keep their modes, safe links and aliases.
+The files of tasks (files/task_files.py) are unpacked here too. They may also have modes, times, safe links, hard links,
+holes, aliases, and any name that Linux allows.
 """
 
 from __future__ import annotations
 
-import contextlib
 import gzip
 import io
 import os
@@ -22,13 +22,14 @@ import unicodedata
 import zipfile
 import zlib
 from collections.abc import Iterable, Iterator
-from functools import partial
 from pathlib import Path
+from typing import cast
 
 from msgspec import Struct
 
 from depalma.errors import ConfigError, DepalmaError
-from depalma.files import links, whole_files
+from depalma.files import links, names, sparse, walker, whole_files
+from depalma.files.writer import Attributes, BadEntry, DirectoryWriter
 from depalma.model import saved_text
 from depalma.model.ignore_rules import IgnoreRules
 
@@ -36,12 +37,13 @@ MODULE_MEMBER = "module"
 IGNORE_FILE = ".depalmaignore"
 #: The extended header with a second path for a member at the top. Releases before 0.4 ignore it.
 ALIAS_HEADER = "DEPALMA.alias"
+#: The extended header of a hard link that is stored with its contents, so that releases before 0.5 make a copy.
+SAME_FILE_HEADER = "DEPALMA.same-file"
 #: In archives up to this size an alias is a copy, since programs such as gzip refuse links. Beyond it, a link.
 _COPIED_BYTES = 16 * 1024 * 1024
 _CHUNK_BYTES = 64 * 1024
 _HEADER_BYTES = 1024 * 1024
-_PATH_BYTES = 2048
-_FORBIDDEN_IN_NAMES = re.compile(r"[\x00-\x1f\x7f\\\ud800-\udfff]")
+_SECONDS = re.compile(r"(-?[0-9]{1,19})\.([0-9]{1,9})")
 #: Code comes first on the path of workers, which need these themselves.
 _TAKEN_MODULES = sys.stdlib_module_names | {"depalma", "cloudpickle", "msgspec"}
 
@@ -58,7 +60,7 @@ class Limits(Struct, frozen=True):
     ratio: int = 200  #: unpacked to packed, once `ratio_free_bytes` are unpacked
     ratio_free_bytes: int = 16 * 1024 * 1024
     depth: int = 40
-    plain: bool = True  #: no links or aliases, and only the modes 644 and 755, so that code is equal on all hosts
+    plain: bool = True  #: for code: only files and directories, with portable names and the modes 644 and 755
 
 
 DEFAULT_LIMITS = Limits()
@@ -174,7 +176,7 @@ def _wheel_members(wheel: zipfile.ZipFile, directory: Path) -> Iterator[tuple[st
 
 
 def check_names(members: Iterable[tuple[str, object]], depth: int) -> None:
-    """Refuses here, by name, what every host would refuse to unpack. Errors: ArchiveError."""
+    """Refuses here, by name, what every host would refuse to unpack as code. Errors: ArchiveError."""
     seen: dict[str, str] = {}
     for name, _ in members:
         if problem := name_problem(name, depth):
@@ -223,6 +225,8 @@ def unpack(source: bytes | Path, target: Path, limits: Limits = DEFAULT_LIMITS) 
             _unpack_into(_Inflater(packed, limits), building, limits)
         building.chmod(0o755)
         building.rename(target)
+    except BadEntry as error:
+        raise ArchiveError(str(error)) from error
     except (tarfile.TarError, zlib.error, ValueError, OverflowError, RecursionError, LookupError) as error:
         raise ArchiveError(f"not a sound archive: {error}") from error
     finally:
@@ -241,13 +245,11 @@ def files_in(source: bytes | Path, limits: Limits = DEFAULT_LIMITS) -> Iterator[
     try:
         packed = io.BytesIO(source) if isinstance(source, bytes) else open(source, "rb")  # noqa: SIM115
         reader = _Inflater(packed, limits)
-        with packed, tarfile.TarFile(fileobj=reader, mode="r") as tar:  # type: ignore[arg-type]
-            for count, member in enumerate(tar):
-                if problem := _member_problem(member, limits) or "too many members" * (count >= limits.members):
-                    raise ArchiveError(f"{member.name[:200]!r}: {problem}")
-                content = tar.extractfile(member) if member.isfile() else None
-                if content:
-                    yield member.name, member.size, _checked(iter(partial(content.read, _CHUNK_BYTES), b""))
+        with packed:
+            for member in _members(reader, limits):
+                if member.isfile():
+                    extents = _extents_of(member)
+                    yield member.name, sparse.end_of(extents), _checked(_with_zeros(reader, extents))
     except (tarfile.TarError, zlib.error, ValueError, OverflowError, RecursionError, LookupError) as error:
         raise ArchiveError(f"not a sound archive: {error}") from error
 
@@ -259,11 +261,17 @@ def _checked(chunks: Iterator[bytes]) -> Iterator[bytes]:
         raise ArchiveError(f"not a sound archive: {error}") from error
 
 
-def _unpack_into(reader: _Inflater, target: Path, limits: Limits) -> None:
-    seen: dict[str, bool] = {}  #: folded path → is a directory
-    link_texts: dict[str, str] = {}
-    aliases: dict[str, str] = {}
-    times: dict[str, float] = {}  #: only the members of a checkpoint have one
+def _with_zeros(reader: _Inflater, extents: sparse.Extents) -> Iterator[bytes]:
+    position = 0
+    for offset, length in extents:
+        for start in range(position, offset, _CHUNK_BYTES):
+            yield bytes(min(_CHUNK_BYTES, offset - start))
+        yield from reader.pieces(length)
+        position = offset + length
+
+
+def _members(reader: _Inflater, limits: Limits) -> Iterator[tarfile.TarInfo]:
+    """Yields each member after checking it, while the reader stands at the beginning of its data."""
     count = size_bytes = 0
     with tarfile.TarFile(fileobj=reader, mode="r") as tar:  # type: ignore[arg-type]
         while (member := tar.next()) is not None:
@@ -274,75 +282,107 @@ def _unpack_into(reader: _Inflater, target: Path, limits: Limits) -> None:
                 raise ArchiveError(f"more than {limits.members} members")
             if size_bytes > limits.size_bytes:
                 raise ArchiveError(f"unpacks to more than {limits.size_bytes} bytes")
-            problem = _member_problem(member, limits) or _clash(member, seen)
-            if problem:
+            if problem := _member_problem(member, limits):
                 raise ArchiveError(f"{member.name[:200]!r}: {problem}")
-            if member.issym():
-                link_texts[member.name] = member.linkname
-                continue
-            _write(tar, member, target / member.name, limits)
-            if member.mtime and not limits.plain:
-                times[member.name] = member.mtime
-            if ALIAS_HEADER in member.pax_headers and "/" not in member.name and not limits.plain:
-                aliases[member.name] = member.pax_headers[ALIAS_HEADER]
+            reader.seek(member.offset_data)
+            yield member
+
+
+def _unpack_into(reader: _Inflater, target: Path, limits: Limits) -> None:
+    writer = DirectoryWriter(target)
+    seen: dict[str, bool] = {}  #: whether each folded path is a directory
+    aliases: dict[str, str] = {}
+    size_bytes = 0
+    for member in _members(reader, limits):
+        size_bytes += member.size
+        if limits.plain:
+            if problem := _clash(member, seen):
+                raise ArchiveError(f"{member.name[:200]!r}: {problem}")
+        elif ALIAS_HEADER in member.pax_headers and "/" not in member.name and not member.issym():
+            aliases[member.name] = member.pax_headers[ALIAS_HEADER]
+        _write(reader, member, writer, limits)
     reader.finish()
-    with_links = {name.partition("/")[0] for name in link_texts}
+    writer.finish()
     for name, alias in sorted(aliases.items(), key=lambda pair: pair[1]):
-        # An alias gives way to any member, and is never put into a directory that is copied itself.
-        if (
-            name_problem(alias, limits.depth)
-            or alias.partition("/")[0] in aliases
-            or _clash(tarfile.TarInfo(alias), seen)
-        ):
-            continue
-        if size_bytes > _COPIED_BYTES or name in with_links:  # in a copy, links would lead elsewhere
-            link_texts[alias] = links.text_for(alias, name)
-        else:
-            _copy(target / name, target / alias)
-    for name, text in link_texts.items():  # last, so that nothing is written through a link
-        links.make(target, name, text)
-    for name, modified_at in times.items():  # a directory only once it is filled
-        os.utime(target / name, (modified_at, modified_at))
+        # An alias is never put into a directory that is copied itself.
+        if not names.path_problem(alias, limits.depth) and alias.partition("/")[0] not in aliases:
+            _add_alias(target, name, alias, may_copy=size_bytes <= _COPIED_BYTES)
 
 
-def _copy(source: Path, target: Path) -> None:
-    target.parent.mkdir(parents=True, exist_ok=True)
-    if source.is_dir():
-        shutil.copytree(source, target)
+def _write(reader: _Inflater, member: tarfile.TarInfo, writer: DirectoryWriter, limits: Limits) -> None:
+    if limits.plain:
+        attributes = Attributes(0o755 if member.isdir() or member.mode & 0o100 else 0o644)
     else:
-        shutil.copy(source, target)
+        attributes = Attributes(member.mode, _modified_ns(member))
+    if member.isdir():
+        writer.add_directory(member.name, attributes)
+    elif member.issym():
+        writer.add_link(member.name, member.linkname, attributes.modified_ns)
+    elif member.islnk():
+        writer.add_hard_link(member.name, member.linkname)
+    elif SAME_FILE_HEADER in member.pax_headers and not limits.plain:
+        writer.add_hard_link(member.name, member.pax_headers[SAME_FILE_HEADER])
+    else:
+        extents = _extents_of(member)
+        writer.add_file(member.name, attributes, extents, reader.pieces(sum(length for _, length in extents)))
+
+
+def _modified_ns(member: tarfile.TarInfo) -> int | None:
+    # `member.mtime` is a float, which has lost the nanoseconds.
+    if exact := _SECONDS.fullmatch(member.pax_headers.get("mtime", "")):
+        return int(exact[1] + exact[2].ljust(9, "0"))
+    return int(member.mtime * 10**9) or None
+
+
+def _extents_of(member: tarfile.TarInfo) -> sparse.Extents:
+    if member.sparse is None:
+        return sparse.whole(member.size)
+    return tuple(cast("list[tuple[int, int]]", member.sparse))
+
+
+def _add_alias(root: Path, name: str, alias: str, *, may_copy: bool) -> None:
+    """Gives an unpacked member a second path, unless another member is in the way."""
+    parents = []
+    for parent in names.parents_of(alias):
+        if os.path.lexists(root / parent):
+            parents.append(walker.look_at(parent, f"{root}/{parent}"))
+            if not parents[-1].is_directory:
+                return
+    if os.path.lexists(root / alias):
+        return
+    originals = [walker.look_at(alias, f"{root}/{name}")]
+    if may_copy and originals[0].is_directory:
+        originals += walker.walk(f"{root}/{name}", prefix=f"{alias}/")
+    writer = DirectoryWriter(root, resumes=True)
+    writer.add_copies(parents)  # They get their modes and times back in the end.
+    if may_copy and not any(found.link or found.problem for found in originals):  # A copied link would lead elsewhere.
+        writer.add_copies(originals)
+    else:
+        writer.add_link(alias, links.text_for(alias, name))
+    writer.finish()
 
 
 def _member_problem(member: tarfile.TarInfo, limits: Limits) -> str:
-    if member.issym() and not limits.plain:
-        if len(os.fsencode(member.linkname)) > _PATH_BYTES or links.target_of(member.name, member.linkname) is None:
-            return "a link that leads out of the directory"
-    elif member.type not in (tarfile.REGTYPE, tarfile.AREGTYPE, tarfile.DIRTYPE) or member.issparse():
+    is_link = member.issym() or member.islnk()
+    is_known = is_link or member.type in (tarfile.REGTYPE, tarfile.AREGTYPE, tarfile.DIRTYPE)
+    if not is_known or (limits.plain and (is_link or member.issparse())):
         return "neither a plain file nor a directory"
+    if member.issym() and links.target_of(member.name, member.linkname) is None:
+        return "a link that leads out of the directory"
     if member.mode & 0o7000:
         return "has a set-id or sticky bit"
     if member.size < 0:
         return "has a negative size"
-    return name_problem(member.name, limits.depth)
+    if member.issparse() and not sparse.are_in_order(_extents_of(member)):
+        return "has holes that are out of order"
+    return (name_problem if limits.plain else names.path_problem)(member.name, limits.depth)
 
 
 def name_problem(name: str, depth: int) -> str:
-    """Returns why a path is not allowed for a member; empty if it is."""
-    encoded = name.encode(errors="replace")
-    parts = encoded.split(b"/")
-    if name.startswith("/"):
-        return "an absolute path"
-    if b"" in parts or b"." in parts or b".." in parts:
-        return "a path with an empty part, '.' or '..'"
-    if len(parts) > depth:
-        return f"deeper than {depth} directories"
-    if max(map(len, parts)) > 255:
-        return "a name longer than 255 bytes"
-    if len(encoded) > _PATH_BYTES:
-        return f"a path longer than {_PATH_BYTES} bytes"
-    if _FORBIDDEN_IN_NAMES.search(name):
+    """Returns why a path is not allowed in an archive of code; empty if it is."""
+    if names.ODD_CHARACTER.search(name):
         return "a name with a control character, a backslash or bytes that are not UTF-8"
-    return ""
+    return names.path_problem(name, depth)
 
 
 def _clash(member: tarfile.TarInfo, seen: dict[str, bool]) -> str:
@@ -356,33 +396,6 @@ def _clash(member: tarfile.TarInfo, seen: dict[str, bool]) -> str:
             return "lies below a file"
     seen[folded] = member.isdir()
     return ""
-
-
-def _write(tar: tarfile.TarFile, member: tarfile.TarInfo, path: Path, limits: Limits) -> None:
-    if member.isdir():
-        path.mkdir(mode=0o755, parents=True)
-        if not limits.plain:
-            _set_mode(path, member.mode | 0o700)  # it has to be filled, and removed in the end
-        return
-    path.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
-    content = tar.extractfile(member)
-    mode = 0o755 if member.mode & 0o100 else 0o644
-    fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | getattr(os, "O_BINARY", 0), mode)  # follows no link
-    with os.fdopen(fd, "wb") as file:
-        left = member.size
-        while left and content is not None:
-            chunk = content.read(min(left, _CHUNK_BYTES))
-            if not chunk:
-                raise ArchiveError(f"{member.name!r}: cut short")
-            left -= len(chunk)
-            file.write(chunk)
-    if not limits.plain:
-        _set_mode(path, member.mode | 0o400)
-
-
-def _set_mode(path: Path, mode: int) -> None:
-    with contextlib.suppress(PermissionError):  # some file systems, such as FAT, have no modes
-        path.chmod(mode & 0o777)
 
 
 class _Inflater:
@@ -403,9 +416,8 @@ class _Inflater:
     def seek(self, position: int, whence: int = 0) -> int:
         if whence != 0 or position < self._position:
             raise ArchiveError("it cannot be read from start to end")
-        while self._position < position:
-            if not self.read(min(_CHUNK_BYTES, position - self._position)):
-                raise ArchiveError("cut short")
+        for _ in self.pieces(position - self._position):
+            pass
         return self._position
 
     def read(self, size: int) -> bytes:
@@ -418,6 +430,15 @@ class _Inflater:
         data, self._buffer = self._buffer[:size], self._buffer[size:]
         self._position += len(data)
         return data
+
+    def pieces(self, size_bytes: int) -> Iterator[bytes]:
+        """Yields exactly so many bytes."""
+        while size_bytes:
+            piece = self.read(min(size_bytes, _CHUNK_BYTES))
+            if not piece:
+                raise ArchiveError("cut short")
+            size_bytes -= len(piece)
+            yield piece
 
     def finish(self) -> None:
         """Reads to the end: only zeros may follow the last member, and nothing may follow the gzip."""

@@ -8,6 +8,7 @@ from depalma.archive import ArchiveError
 from depalma.client.api_call import ApiCall
 from depalma.client.calls import send, typed
 from depalma.client.http.transport import segment
+from depalma.client.task_archives import warn_of_left_out
 from depalma.client.transfer_bar import TransferBar
 from depalma.client.trees import download_tree, upload_packed
 from depalma.errors import Rejected
@@ -19,14 +20,17 @@ from depalma.model.data_sets import DataSetAdded, DataSetView
 def add(name: str, directory: Path, progress: bool | None) -> ApiCall[DataSetAdded]:
     """Stores a directory as the next version of a data set. Errors: ArchiveError, OSError, Rejected."""
     former = yield from _version_to_replace(name)
-    packer = TreePacker(directory)
+    cluster = yield from send("POST", "/v1/attachments", {"digests": []})
+    packer = TreePacker(directory, compact=cluster.get("compact_files", False))
+    left_out: dict[str, str] = {}
     with TransferBar("reading", progress) as bar:
-        for found in scan(directory):
+        for found in scan(directory, left_out=left_out):
             if found.link and links.target_of(found.name, found.link) is None:
                 raise ArchiveError(
                     f"{found.path}: the link leads to {found.link}, which is neither a file nor part of the data set"
                 )
             packer.add(found, bar)
+    warn_of_left_out("the data set", left_out)
     with TransferBar(f"sending {name}", progress) as bar:
         tree, sent_bytes = yield from upload_packed(packer, former.tree.digest if former else "", bar)
     body = {"name": name, "tree": {"digest": tree.digest}, "files": packer.files, "size_bytes": packer.size_bytes}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 import tempfile
 from collections.abc import Sequence
 from pathlib import Path
@@ -16,7 +17,7 @@ from depalma.client.api_call import ApiCall
 from depalma.client.http.transport import Request, segment
 from depalma.client.transfer_bar import TransferBar
 from depalma.errors import Rejected
-from depalma.files import task_files
+from depalma.files import names, task_files
 from depalma.model import Payload, TaskView
 from depalma.model.manifests import chunk_hash, is_chunked
 
@@ -32,16 +33,24 @@ class _Spool(tempfile.SpooledTemporaryFile[bytes]):
 
 def pack_inputs(entries: Sequence[str | os.PathLike[str]], progress: bool | None = None) -> IO[bytes]:
     """Returns the archive of input files. `progress`: see `TransferBar`. Errors: ArchiveError, OSError."""
-    members, packed = task_files.input_members(entries), _Spool(_IN_MEMORY_BYTES)
+    left_out: dict[str, str] = {}
+    members, packed = task_files.input_members(entries, left_out), _Spool(_IN_MEMORY_BYTES)
+    warn_of_left_out("the inputs", left_out)
     try:
         with TransferBar("packing inputs", progress) as bar:
-            task_files.write_archive(members, packed, progress=bar)
+            task_files.write_archive(members, packed, rereads_recent=True, progress=bar)
     except OSError as error:
         if error.filename:  # an input cannot be read
             raise
         advice = "set TMPDIR, or use a data set"
         raise ArchiveError(f"cannot pack them in {tempfile.gettempdir()}: {error.strerror}; {advice}") from error
     return packed
+
+
+def warn_of_left_out(of_what: str, reasons: dict[str, str]) -> None:
+    """Names on standard error the files that are not sent, if there are any."""
+    if reasons and sys.stderr is not None:
+        sys.stderr.write(f"depalma: {names.left_out_text(of_what, reasons)}\n")
 
 
 def upload_inputs(packed: IO[bytes], progress: bool | None = None) -> ApiCall[Payload]:

@@ -12,16 +12,19 @@ from depalma.client.api_call import ApiCall
 from depalma.client.blobs import Progress
 from depalma.errors import Rejected
 from depalma.files.merging import hidden_place_for, merge
-from depalma.files.tree_packing import BaseIsGone, Found, TreePacker
+from depalma.files.tree_packing import BaseIsGone, Purpose, TreePacker
 from depalma.files.tree_unpacking import UnpackedTree
 from depalma.files.trees import Tree
+from depalma.files.walker import Found
 from depalma.model import Payload
 from depalma.model.manifests import Chunk
 
 
-def upload_tree(root: Path, found: Iterable[Found], progress: Progress | None = None) -> ApiCall[Payload]:
-    """Stores files durably; equal files give an equal digest. Errors: ArchiveError, OSError, Rejected."""
-    packer = TreePacker(root)
+def upload_tree(
+    root: Path, found: Iterable[Found], purpose: Purpose, progress: Progress | None = None
+) -> ApiCall[Payload]:
+    """Stores files durably; unchanged files give the same digest. Errors: ArchiveError, OSError, Rejected."""
+    packer = TreePacker(root, purpose)
     for file in found:
         packer.add(file)
     tree, _ = yield from upload_packed(packer, "", progress)
@@ -92,6 +95,6 @@ def download_tree(tree: Payload, target: Path, progress: Progress | None = None)
     yield from fetch(range(len(manifest))[-1:])
     yield from fetch(unpacked.tree.index[:-1])
     yield from fetch(unpacked.make_files())
-    unpacked.finish(read_only=False)
+    unpacked.finish()
     merge(unpacked.directory, target.resolve())
     shutil.rmtree(partial)

@@ -38,11 +38,24 @@ class GzipBlocks:
         if len(self._block) >= BLOCK_BYTES:
             self.end_block()
 
+    def mark(self) -> Callable[[], None]:
+        """Returns a function that takes back everything that is written from now on."""
+        block, block_bytes = self._block, len(self._block)
+        offset, size_bytes, checksum = self._target.tell(), self._size_bytes, self._checksum
+
+        def take_back() -> None:
+            if self._size_bytes != size_bytes:
+                self._target.seek(offset)
+                self._target.truncate(offset)
+                self._block, self._size_bytes, self._checksum = block[:block_bytes], size_bytes, checksum
+
+        return take_back
+
     def end_block(self, flush: int = zlib.Z_SYNC_FLUSH) -> None:
         """Makes what follows independent of what was written so far."""
         block, self._block = self._block, bytearray()
         self._checksum = zlib.crc32(block, self._checksum)
-        deflate = zlib.compressobj(1 if self._compress and _shrinks(block) else 0, wbits=_RAW_DEFLATE)
+        deflate = zlib.compressobj(1 if self._shrinks(block) else 0, wbits=_RAW_DEFLATE)
         self._target.write(deflate.compress(block))
         self._target.write(deflate.flush(flush))
         if self._progress is not None:
@@ -53,8 +66,9 @@ class GzipBlocks:
         self.end_block(zlib.Z_FINISH)
         self._target.write(struct.pack("<II", self._checksum, self._size_bytes % 2**32))
 
-
-def _shrinks(block: bytearray) -> bool:
-    middle = len(block) // 2
-    sample = block[middle : middle + _SAMPLE_BYTES]
-    return len(zlib.compress(sample, 1)) < _WORTHWHILE_RATIO * len(sample)
+    def _shrinks(self, block: bytearray) -> bool:
+        middle = len(block) // 2
+        sample = block[middle : middle + _SAMPLE_BYTES]
+        if not self._compress:
+            return not any(sample)  # Runs of zeros are compressed in any case, because they arrive as holes.
+        return len(zlib.compress(sample, 1)) < _WORTHWHILE_RATIO * len(sample)

@@ -1,8 +1,8 @@
-"""Symbolic links among transferred files: only those that stay inside their tree are sent or made.
+"""Symbolic links among transferred files: which of them stay inside their directory, and how they are made.
 
-A link is safe if it first climbs no higher than the top of the tree, and then only descends. If no link lies below
-another, it climbs through real directories, and whatever it descends through is inside the tree again. So no chain of
-safe links leads out, which is not true of `a/../..`: there `a` may be a link itself.
+A link is safe if it first climbs no higher than the top of the directory, and then only descends. If no link lies below
+another, it climbs through real directories, and whatever it descends through is inside the directory again. So no chain
+of safe links leads out, which is not true of `a/../..`: there `a` may be a link itself.
 """
 
 from __future__ import annotations
@@ -10,31 +10,53 @@ from __future__ import annotations
 import os
 import re
 import shutil
+from collections.abc import Container
 from pathlib import Path
 
+_MAX_TEXT_BYTES = 4095
 
-def target_of(name: str, text: str, root: str = "") -> str | None:
-    """Returns the path in the tree that the link `name` with this text leads to; None if the link is not safe.
 
-    `root` is a regular expression for the absolute path that the tree had when the link was made.
+def target_of(name: str, text: str, root: str = "", directories: Container[str] = ()) -> str | None:
+    """Returns the path in the directory that the link `name` with this text leads to; None if the link is not safe.
+
+    A sender can tell more, and then has to send `safe_text`: `root` is a regular expression for the absolute path that
+    the directory had when the link was made, and `directories` are names that are known not to be links.
     """
+    if not text or "\0" in text or len(text.encode(errors="replace")) > _MAX_TEXT_BYTES:
+        return None
+    if os.name == "nt" and re.search(r"[\\:]", text):  # There a backslash separates too, and `C:` is another root.
+        return None
     target = name.split("/")[:-1]
     if text.startswith("/"):
         inside = re.match(f"(?:{root})(?:/|$)", text) if root else None
         if inside is None:
             return None
-        target, text = [], f"./{text[inside.end() :]}"
-    steps = [step for step in text.split("/") if step not in ("", ".")]
-    while target and steps[:1] == [".."]:
-        del target[-1], steps[0]
-    # On Windows a backslash separates too, and `C:` begins another root.
-    if not text or ".." in steps or re.search(r"[\0\\]|^\w:", text):
-        return None
-    return "/".join(target + steps)
+        target, text = [], text[inside.end() :]
+    has_descended = False
+    for step in text.split("/"):
+        if step == "..":
+            if not target or (has_descended and "/".join(target) not in directories):
+                return None
+            target.pop()
+        elif step not in ("", "."):
+            target.append(step)
+            has_descended = True
+    return "/".join(target)
+
+
+def destination_of(link: str) -> Path:
+    """Returns the absolute path that a link on this machine names. If that is a link again, it is not followed."""
+    written = Path(link).parent / os.readlink(link)
+    return Path(os.path.normpath(os.path.join(os.path.realpath(written.parent), written.name)))
+
+
+def safe_text(name: str, text: str, target: str) -> str:
+    """Returns the text of a link as it is if it leads safely to `target`, and otherwise a text that does."""
+    return text if target_of(name, text) == target else text_for(name, target)
 
 
 def text_for(name: str, target: str) -> str:
-    """Returns the text of a link `name` that leads to a path in the same tree."""
+    """Returns the text of a link `name` that leads to a path in the same directory."""
     climb, descend = name.split("/")[:-1], target.split("/") if target else []
     while climb and descend and climb[0] == descend[0]:
         del climb[0], descend[0]
@@ -48,10 +70,17 @@ def make(root: Path, name: str, text: str) -> None:
     if is_below_a_link or target_of(name, text) is None:
         raise OSError(f"the link {name!a} would lead out of the directory")
     path.parent.mkdir(parents=True, exist_ok=True)
+    create(str(root), name, text)
+
+
+def create(root: str, name: str, text: str) -> None:
+    """Makes a link whose directory exists and is not reached through another link. Errors: OSError."""
+    path = Path(root, name)
     try:
-        path.symlink_to(Path(text))
+        path.symlink_to(text.replace("/", os.sep))
     except OSError:
         # FAT has no links, and on Windows only administrators may make them.
-        if os.path.lexists(path) or not (path.parent / text).is_file():
+        original = Path(os.path.realpath(path.parent / text))
+        if os.path.lexists(path) or not original.is_relative_to(os.path.realpath(root)) or not original.is_file():
             raise
-        shutil.copyfile(path.parent / text, path)
+        shutil.copyfile(original, path)

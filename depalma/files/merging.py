@@ -25,13 +25,16 @@ def conflicts(source: Path, target: Path) -> Iterator[Path]:
         yield target
 
 
-def merge(source: Path, target: Path) -> None:
-    """Moves `source` to `target`. Directories are joined, and all else is replaced if it differs. Errors: OSError."""
+def merge(source: Path, target: Path, *, replaces_equal: bool = False) -> None:
+    """Moves `source` to `target`. Directories are joined, and all else is replaced. Errors: OSError.
+
+    A file with equal contents stays, with its mode and time, unless `replaces_equal` is set.
+    """
     if _is_directory(source) and _is_directory(target):
         for name in os.listdir(source):
-            merge(source / name, target / name)
+            merge(source / name, target / name, replaces_equal=replaces_equal)
         source.rmdir()
-    elif _are_equal(source, target):
+    elif not replaces_equal and _are_equal(source, target):
         source.unlink()
     else:
         if _is_directory(target):
@@ -47,5 +50,5 @@ def _is_directory(path: Path) -> bool:
 def _are_equal(one: Path, other: Path) -> bool:
     if one.is_symlink() or other.is_symlink():
         return one.is_symlink() and other.is_symlink() and one.readlink() == other.readlink()
-    filecmp.clear_cache()  # it goes by times, which are too coarse for files that were just unpacked
+    filecmp.clear_cache()  # The cache goes by size and time, which different files may have in common.
     return other.exists() and filecmp.cmp(one, other, shallow=False)

@@ -1,16 +1,16 @@
-"""Input and output files of tasks: archives like those of code (archive.py), of what a user names.
+"""Inputs, outputs and checkpoints: which files they consist of, and how these become an archive (docs/adr/0044).
 
-Whoever unpacks one trusts nothing in it: see `archive.unpack`. Files keep their modes. Links are sent as links, and
-only if they stay inside the tree, so that nothing from outside it is sent by mistake.
+Symbolic links are sent only if they stay among the files, so that nothing from outside is sent by mistake. A parameter
+`left_out` collects the names of what cannot be sent, each with the reason.
 """
 
 from __future__ import annotations
 
 import fnmatch
 import os
-import re
-import stat
 import tarfile
+import time
+import zlib
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path, PurePath
@@ -18,21 +18,19 @@ from typing import IO, NamedTuple
 
 from depalma import archive
 from depalma.archive import ArchiveError, Limits
-from depalma.files import links
+from depalma.files import links, names, walker
 from depalma.files.gzip_blocks import BLOCK_BYTES, GzipBlocks
+from depalma.files.sparse import FileData
+from depalma.files.walker import Found
 from depalma.model.names import normalised
 
 #: Only the disks limit the files of a task. The ratio is beyond what gzip can reach.
-LIMITS = Limits(size_bytes=1 << 60, members=1 << 40, ratio=2000, plain=False)
-#: Only a larger file is compared with the size of its disk.
-_UNSUSPICIOUS_BYTES = 4 * 1024**3
+LIMITS = Limits(size_bytes=1 << 60, members=1 << 40, ratio=2000, depth=names.MAX_DEPTH, plain=False)
+#: The input with the script of a job, which is always at the top of the scratch directory.
+SCRIPT_DIRECTORY = ".depalma"
+#: Writes through a memory map update the time of a file only after each write-back, which Linux does twice a minute.
+_RECENT_S = 60.0
 _WILDCARDS = frozenset("*?[")
-
-
-class Link(NamedTuple):
-    """A symbolic link."""
-
-    target: str  #: a path in the archive
 
 
 class Aliased(NamedTuple):
@@ -42,7 +40,7 @@ class Aliased(NamedTuple):
     alias: str
 
 
-Source = Path | Link | Aliased
+Source = Path | Found | Aliased
 #: A path in the archive, and what is there.
 Member = tuple[str, Source]
 
@@ -52,75 +50,113 @@ def write_archive(
     target: IO[bytes],
     within: str = "",
     *,
-    as_checkpoint: bool = False,
+    compress: bool = True,
+    compact: bool = False,
+    rereads_recent: bool = False,
+    left_out: dict[str, str] | None = None,
     progress: Callable[[int], object] | None = None,
 ) -> None:
-    """Writes an archive of files and directories. Equal members give equal bytes.
+    """Writes an archive to a seekable file. Equal members give equal bytes.
 
-    `within`: the real path of a directory that no member may leave by a link that is put on its way meanwhile.
-    `as_checkpoint`: times of change are kept, since programs resume from their newest file; and nothing is compressed,
-    since a task waits. `progress` is told how many bytes were read.
-    Errors: ArchiveError that names the file; OSError.
+    `within` and `compact` are for `walker.read_file`. With `rereads_recent`, a file that was modified lately is read
+    twice, to notice writes that do not show in its time. Without `left_out`, a file that keeps changing is an error.
+    `progress` is told how many bytes were read. Errors: ArchiveError that names the file; OSError.
     """
-    packed = GzipBlocks(target, progress, compress=not as_checkpoint)
+    packed = GzipBlocks(target, progress, compress=compress)
+    packer = _Packer(packed, within, compact=compact, rereads_recent=rereads_recent)
     for name, source in sorted(members):
-        problem = archive.name_problem(name, LIMITS.depth)
-        if problem:
+        if problem := names.path_problem(name):
             raise ArchiveError(f"{name[:200]!r}: {problem}")
-        _add(packed, name, source, within, with_time=as_checkpoint)
+        try:
+            packer.add(name, source)
+        except walker.Unreadable as error:
+            if left_out is None:
+                raise ArchiveError(f"{name!r} {error}") from error
+            left_out[name] = f"a file that {error}"
     packed.write(bytes(2 * tarfile.BLOCKSIZE))  # the end of a tar archive
     packed.finish()
 
 
-def _add(packed: GzipBlocks, name: str, source: Source, within: str, *, with_time: bool) -> None:
-    info = tarfile.TarInfo(name)
-    if isinstance(source, Aliased):
-        info.pax_headers = {archive.ALIAS_HEADER: source.alias}
-        source = source.path
-    if isinstance(source, Link):
-        info.type, info.linkname = tarfile.SYMTYPE, links.text_for(name, source.target)
-        packed.write(info.tobuf(tarfile.PAX_FORMAT))
-    elif os.name == "nt" and source.is_dir():  # which cannot be opened there
-        info.type, info.mode = tarfile.DIRTYPE, 0o755
-        packed.write(info.tobuf(tarfile.PAX_FORMAT))
-    else:
-        # Not blocking: a pipe that nobody writes must not hold up whoever packs. Windows has only the last of these.
-        flags = sum(getattr(os, flag, 0) for flag in ("O_NOFOLLOW", "O_NONBLOCK", "O_BINARY"))
-        fd = os.open(source, os.O_RDONLY | flags)
+class _Packer:
+    """Writes the members of one archive."""
+
+    def __init__(self, packed: GzipBlocks, within: str, *, compact: bool, rereads_recent: bool) -> None:
+        self._packed = packed
+        self._within = within
+        self._compact = compact
+        self._rereads_recent = rereads_recent
+        self._first_names: dict[tuple[int, ...], str] = {}  #: of the files that have several, by inode
+
+    def add(self, name: str, source: Source) -> None:
+        """Errors: Unreadable, after which the archive is as it was before; OSError."""
+        headers = {}
+        if isinstance(source, Aliased):
+            source, headers[archive.ALIAS_HEADER] = source
+        found = source if isinstance(source, Found) else walker.look_at(name, str(source))
+        if found.link or found.is_directory:
+            self._add_header(
+                name, found.status, headers, tarfile.SYMTYPE if found.link else tarfile.DIRTYPE, found.link
+            )
+            return
+        take_back = self._packed.mark()
+
+        def read(status: os.stat_result, data: FileData) -> os.stat_result:
+            take_back()  # what an earlier try has written
+            self._add_file(name, status, dict(headers), data)
+            return status
+
         try:
-            if within and not os.readlink(f"/proc/self/fd/{fd}").startswith(f"{within}/"):
-                raise ArchiveError(f"{name!r}: it is not in the scratch directory")
-            if with_time:
-                info.mtime = os.fstat(fd).st_mtime
-            _add_opened(packed, info, fd)
-        finally:
-            os.close(fd)
+            status = walker.read_file(found.path, read, compact=self._compact, within=self._within)
+        except walker.Unreadable:
+            take_back()
+            raise
+        if inode := walker.shared_inode(status):
+            self._first_names.setdefault(inode, name)
 
+    def _add_file(self, name: str, status: os.stat_result, headers: dict[str, str], data: FileData) -> None:
+        inode = walker.shared_inode(status)
+        if inode and (first_name := self._first_names.get(inode)):
+            if self._compact and data.size_bytes >= walker.COMPACT_FROM_BYTES:
+                self._add_header(name, status, headers, tarfile.LNKTYPE, first_name)
+                return
+            headers[archive.SAME_FILE_HEADER] = first_name
+        if data.skips_holes:  # This is version 0.1 of GNU tar's format for sparse files.
+            headers["GNU.sparse.size"] = str(status.st_size)
+            headers["GNU.sparse.numblocks"] = str(len(data.extents))
+            headers["GNU.sparse.map"] = ",".join(f"{offset},{length}" for offset, length in data.extents)
+        self._add_header(name, status, headers, tarfile.REGTYPE, size_bytes=data.size_bytes)
+        if data.size_bytes >= BLOCK_BYTES:
+            self._packed.end_block()  # so that the file has the same blocks wherever it is in an archive
+        self._add_contents(data, reads_twice=self._rereads_recent and status.st_mtime > time.time() - _RECENT_S)
 
-def _add_opened(packed: GzipBlocks, info: tarfile.TarInfo, fd: int) -> None:
-    status = os.fstat(fd)
-    info.mode = status.st_mode & (0o755 if os.name == "nt" else 0o777)  # Windows calls files writable by all
-    if stat.S_ISDIR(status.st_mode):
-        info.type = tarfile.DIRTYPE
-        packed.write(info.tobuf(tarfile.PAX_FORMAT))
-        return
-    if not stat.S_ISREG(status.st_mode):
-        raise ArchiveError(f"{info.name!r}: neither a file nor a directory")
-    if status.st_size > _UNSUSPICIOUS_BYTES and hasattr(os, "fstatvfs"):
-        disk = os.fstatvfs(fd)
-        if 0 < disk.f_blocks * disk.f_frsize < status.st_size:  # reading its holes could take days
-            raise ArchiveError(f"{info.name!r}: this sparse file is too large: it has more bytes than its whole disk")
-    info.size = left_bytes = status.st_size
-    packed.write(info.tobuf(tarfile.PAX_FORMAT))
-    if info.size >= BLOCK_BYTES:
-        packed.end_block()  # so that the file has the same blocks wherever it is in an archive
-    while left_bytes:
-        data = os.read(fd, min(left_bytes, BLOCK_BYTES))
-        if not data:
-            raise ArchiveError(f"{info.name!r}: it ends too early (did it change while it was read?)")
-        packed.write(data)
-        left_bytes -= len(data)
-    packed.write(bytes(-info.size % tarfile.BLOCKSIZE))
+    def _add_contents(self, data: FileData, *, reads_twice: bool) -> None:
+        size_bytes, checksums = 0, []
+        for piece in data.pieces():
+            self._packed.write(piece)
+            size_bytes += len(piece)
+            if reads_twice:
+                checksums.append(zlib.crc32(piece))
+        if size_bytes != data.size_bytes or (reads_twice and checksums != list(map(zlib.crc32, data.pieces()))):
+            raise walker.Changed
+        self._packed.write(bytes(-size_bytes % tarfile.BLOCKSIZE))
+
+    def _add_header(
+        self,
+        name: str,
+        status: os.stat_result,
+        headers: dict[str, str],
+        kind: bytes,
+        link: str = "",
+        size_bytes: int = 0,
+    ) -> None:
+        info = tarfile.TarInfo(name)
+        info.type, info.linkname, info.size, info.mode = kind, link, size_bytes, walker.mode_of(status)
+        # A job's script is written anew for each submission. Without times, equal scripts are stored only once.
+        if name.partition("/")[0] != SCRIPT_DIRECTORY:
+            seconds, nanoseconds = divmod(abs(status.st_mtime_ns), 10**9)
+            headers["mtime"] = f"{'-' if status.st_mtime_ns < 0 else ''}{seconds}.{nanoseconds:09}"
+        info.pax_headers = headers
+        self._packed.write(info.tobuf(tarfile.PAX_FORMAT))
 
 
 # ---------------------------------------------------------------- inputs
@@ -132,7 +168,7 @@ class _Input(NamedTuple):
     typed: str  #: the relative path by which it was given, if a task can have that too; else its name
 
 
-def input_members(entries: Sequence[str | os.PathLike[str]]) -> list[Member]:
+def input_members(entries: Sequence[str | os.PathLike[str]], left_out: dict[str, str] | None = None) -> list[Member]:
     """Returns what the entries name: `PATH`, or `PATH=NAME` to call it otherwise; a directory brings what is below it.
 
     `data/a.csv` is found as `a.csv` and as `data/a.csv`; only as the latter if another input is called `a.csv` too.
@@ -141,17 +177,23 @@ def input_members(entries: Sequence[str | os.PathLike[str]]) -> list[Member]:
     inputs = [_parse_input(os.fspath(entry)) for entry in entries]
     uses = Counter(one.name for one in inputs)
     inputs = [one._replace(name=one.typed) if uses[one.name] > 1 else one for one in inputs]
-    names = {one.path: one.name for one in inputs}
-    found: dict[str, Source] = {}
+    input_names = {one.path: one.name for one in inputs}
+    members: dict[str, Source] = {}
     for one in inputs:
-        for name, source in _below(one.name, one.path, names):
-            if name in found:
-                raise ArchiveError(f"{one.path}: {name!r} is given twice")
-            found[name] = source
+        top = walker.look_at(one.name, str(one.path))
+        below = walker.walk(top.path, prefix=f"{one.name}/") if top.is_directory else ()
+        for found in (top, *below):
+            if found.name in members:
+                raise ArchiveError(f"{one.path}: {found.name!r} is given twice")
+            if found.is_special and left_out is not None:
+                left_out[found.name] = found.problem
+            elif found.problem:
+                raise ArchiveError(f"{found.name[:200]!r} cannot be sent: {found.problem}")
+            else:
+                members[found.name] = _among_inputs(found, one, input_names) if found.link else found
         if one.typed != one.name:
-            found[one.name] = Aliased(one.path, one.typed)
-    archive.check_names(found.items(), LIMITS.depth)
-    return sorted(found.items())
+            members[one.name] = Aliased(one.path, one.typed)
+    return sorted(members.items())
 
 
 def _parse_input(text: str) -> _Input:
@@ -161,123 +203,139 @@ def _parse_input(text: str) -> _Input:
         path, name = Path(os.path.expanduser(before)), name.strip("/")
     if not path.exists():
         raise ArchiveError(f"{text}: no such file or directory")
+    if not (path.is_file() or path.is_dir()):
+        raise ArchiveError(f"{text}: neither a file nor a directory")
     if name:
         return _Input(path.resolve(), name, name)
     name = Path(os.path.abspath(path)).name  # of a link, its own name
-    is_below_here = not path.anchor and not archive.name_problem(path.as_posix(), LIMITS.depth)
+    is_below_here = not path.anchor and not names.path_problem(path.as_posix())
     return _Input(path.resolve(), name, path.as_posix() if is_below_here else name)
 
 
-def _below(name: str, path: Path, input_names: dict[Path, str]) -> Iterator[Member]:
-    if path.is_symlink():
-        yield name, _link_among_inputs(path, input_names)
-        return
-    yield name, path
-    if path.is_dir():
-        for inner in sorted(path.iterdir()):
-            yield from _below(f"{name}/{inner.name}", inner, input_names)
-
-
-def _link_among_inputs(link: Path, input_names: dict[Path, str]) -> Link:
-    written = link.parent / link.readlink()
-    # The last part is not resolved: a link to a link stays one.
-    target = Path(os.path.normpath(os.path.join(os.path.realpath(written.parent), written.name)))
+def _among_inputs(link: Found, within: _Input, input_names: dict[Path, str]) -> Found:
+    """Returns a link with a text that leads to the same file when the inputs have their new names."""
+    if links.target_of(link.name.removeprefix(f"{within.name}/"), link.link) is not None:
+        return link
+    target = links.destination_of(link.path)
     for root in (*reversed(target.parents), target):
         if root in input_names:
-            return Link(PurePath(input_names[root], target.relative_to(root)).as_posix())
-    raise ArchiveError(f"{link}: the link leads to {target}, which is not among the inputs; add it, or remove the link")
+            name = PurePath(input_names[root], target.relative_to(root)).as_posix()
+            return link._replace(link=links.safe_text(link.name, link.link, name))
+    raise ArchiveError(
+        f"{link.path}: the link leads to {target}, which is not among the inputs; add it, or remove the link"
+    )
 
 
-# ---------------------------------------------------------------- outputs
+# ---------------------------------------------------------------- outputs and checkpoints
 
 
-def output_members(directory: Path, globs: Sequence[str], former_path: str = "") -> list[Member]:
-    """Returns what below the directory matches the globs: `*` and `?` stay within a name, `**` is any depth, a
-    directory that matches brings what is below it.
+class Outputs:
+    """Selects members among the entries that a walk has found in a task's directory.
 
-    `former_path` is a regular expression for where the task had the directory, if it has been moved since: absolute
-    links begin with that. Links that lead out of the directory are left out.
-    Errors: ArchiveError: a name without wildcards that is not there or is such a link; a device that matches.
+    `former_path` is a regular expression for where the task had the directory: its absolute links begin with that.
+    `was_given` tells the entries that the task got and has not changed.
     """
-    outputs = _Outputs(directory, former_path or re.escape(str(directory)))
-    parts = [tuple(normalised(glob).split("/")) for glob in globs]
-    outputs.add(_matching(directory, (), parts))
-    names = set(map(normalised, outputs.found))
-    for glob in globs:
-        if _WILDCARDS & set(glob) or normalised(glob) in names:
-            continue
-        if os.path.islink(directory / glob):
-            raise ArchiveError(f"{glob!r} is a link that leads out of the scratch directory")
-        raise ArchiveError(
-            f"there is no {glob!r} in the scratch directory "
-            "(--output names files that the task writes there; --stdout saves what it prints)"
-        )
-    return sorted(outputs.found.items())
 
-
-def _matching(directory: Path, above: tuple[str, ...], globs: list[tuple[str, ...]]) -> Iterator[str]:
-    with os.scandir(directory) as scanned:
-        entries = list(scanned)
-    for entry in entries:
-        path = (*above, entry.name)
-        if path == (".depalma",):  # the job's script
-            continue
-        if any(_matches(path, glob) for glob in globs):
-            yield "/".join(path)
-        elif entry.is_dir(follow_symlinks=False) and len(path) < LIMITS.depth:
-            yield from _matching(Path(entry.path), path, globs)
-
-
-class _Outputs:
-    """Collects members of a directory, with what is below them and what their links lead to. It follows no link."""
-
-    def __init__(self, directory: Path, former_path: str) -> None:
-        self.found: dict[str, Source] = {}
-        self._directory = directory
+    def __init__(
+        self,
+        directory: str,
+        entries: Iterable[Found],
+        former_path: str,
+        was_given: Callable[[Found], bool] = lambda _: False,
+    ) -> None:
+        self.members: dict[str, Found] = {}
+        self.left_out: dict[str, str] = {}
+        self._entries = {found.name: found._replace(path=f"{directory}/{found.name}") for found in entries}
         self._former_path = former_path
+        self._was_given = was_given
+        self._children: dict[str, list[str]] = {"": []}  #: by directory
+        for name, found in self._entries.items():
+            self._children[name.rpartition("/")[0]].append(name)
+            if found.is_directory:
+                self._children[name] = []
 
-    def add(self, names: Iterable[str]) -> None:
-        waiting = deque(names)
-        asked_for = set(waiting)
-        while waiting:
-            name = waiting.popleft()
-            if name in self.found:
+    def add_all(self) -> None:
+        """Selects everything."""
+        self._add(self._children[""])
+
+    def add_matching(self, globs: Sequence[str]) -> None:
+        """Selects by globs: `*` and `?` stay within a name, `**` is any depth, and a directory brings its contents."""
+        self._add(list(self._matching("", [tuple(normalised(glob).split("/")) for glob in globs])))
+
+    def check_named(self, globs: Sequence[str]) -> None:
+        """Errors: ArchiveError, if a name without wildcards is not among the members, or was left out later."""
+        by_name = {normalised(name): found for name, found in self._entries.items()}
+        for glob in globs:
+            if _WILDCARDS & set(glob):
                 continue
-            if name.count("/") >= LIMITS.depth:
-                raise ArchiveError(f"{name[:200]!r}: deeper than {LIMITS.depth} directories")
-            path = self._directory / name
-            mode = path.lstat().st_mode
-            if stat.S_ISLNK(mode):
-                needed = self._add_link(name, is_asked_for=name in asked_for)
-                asked_for.update(needed)
-                waiting.extend(needed)
-            elif stat.S_ISREG(mode):
-                self.found[name] = path
-            elif stat.S_ISDIR(mode):
-                self.found[name] = path
-                waiting.extend(f"{name}/{inner}" for inner in os.listdir(path))
-            else:
-                raise ArchiveError(f"{name!r}: neither a file nor a directory")
+            found = self._entries.get(glob) or by_name.get(normalised(glob))
+            if found is None:
+                raise ArchiveError(
+                    f"there is no {glob!r} in the scratch directory "
+                    "(--output names files that the task writes there; --stdout saves what it prints)"
+                )
+            if found.name in self.left_out:
+                raise ArchiveError(f"{glob!r} is {self.left_out[found.name]}")
+            if found.name not in self.members and not found.is_directory:
+                raise ArchiveError(
+                    f"the task did not write {glob!r}: it is still the file of the project or the inputs"
+                )
 
-    def _add_link(self, name: str, *, is_asked_for: bool) -> list[str]:
-        """Adds a link if it is safe, and returns what has to come along so that it leads somewhere.
+    def _matching(self, directory: str, globs: list[tuple[str, ...]]) -> Iterator[str]:
+        for name in self._children.get(directory, ()):
+            if name == SCRIPT_DIRECTORY:
+                continue
+            if any(_matches(tuple(name.split("/")), glob) for glob in globs):
+                yield name
+            else:
+                yield from self._matching(name, globs)
+
+    def _add(self, matched: list[str]) -> None:
+        # Each name comes with whether a link needs it. If so, it is taken even if the task has not written it.
+        waiting = deque((name, False) for name in matched)
+        asked_for, seen = set(matched), set()
+        while waiting:
+            name, is_needed = step = waiting.popleft()
+            if step in seen:
+                continue
+            seen.add(step)
+            found = self._entries[name]
+            waiting.extend((child, is_needed) for child in self._children.get(name, ()))
+            if not is_needed and self._was_given(found):
+                continue
+            if found.problem:
+                self.left_out[name] = found.problem
+            elif not found.link:
+                self._take(found)
+            elif needed := self._add_link(found, is_asked_for=name in asked_for):
+                asked_for.add(needed)
+                waiting.append((needed, True))
+
+    def _take(self, found: Found) -> None:
+        """Adds a member, and the directories above it for the sake of their modes and times."""
+        self.members[found.name] = found
+        parent = found.name.rpartition("/")[0]
+        if parent and parent not in self.members:
+            self._take(self._entries[parent])
+
+    def _add_link(self, link: Found, *, is_asked_for: bool) -> str:
+        """Adds a link if it is safe. Returns what has to come along so that it leads somewhere; empty if nothing.
 
         A directory comes along only with a link that was asked for: any other may well lead to all of the inputs.
         """
-        target = links.target_of(name, os.readlink(self._directory / name), self._former_path)
+        target = links.target_of(link.name, link.link, self._former_path, self._children)
         if target is None:
-            return []
-        self.found[name] = Link(target)
-        reached = PurePath()
-        for part in target.split("/"):
-            reached /= part
-            if os.path.islink(self._directory / reached) or os.path.isfile(self._directory / reached):
-                return [str(reached)]
-        return [target] if is_asked_for and target and os.path.isdir(self._directory / target) else []
+            self.left_out[link.name] = "a link that leads out of the directory"
+            return ""
+        self._take(link._replace(link=links.safe_text(link.name, link.link, target)))
+        for reached in (*names.parents_of(target), target):
+            if reached not in self._children:
+                return reached if reached in self._entries else ""
+        return target if is_asked_for else ""
 
 
 def _matches(path: tuple[str, ...], glob: tuple[str, ...]) -> bool:
-    ends = {0}  #: how much of the path what was looked at of the glob can match
+    ends = {0}  #: the numbers of parts of the path that the glob so far can match
     for part in glob:
         if part == "**":
             ends = set(range(min(ends), len(path) + 1)) if ends else ends

@@ -14,17 +14,18 @@ import time
 import zlib
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from pathlib import Path
-from typing import NamedTuple
+from typing import IO, Literal, cast
 
 import msgspec
 from msgspec import Struct
+from msgspec.structs import replace
 
-from depalma.archive import ArchiveError, name_problem
-from depalma.files import chunking, links
+from depalma.archive import ArchiveError
+from depalma.files import chunking, links, names, walker
+from depalma.files.sparse import FileData
 from depalma.files.trees import (
-    LARGE_BYTES,
-    MAX_DEPTH,
     MAX_LAYERS,
     PACK_START,
     Contents,
@@ -33,12 +34,17 @@ from depalma.files.trees import (
     Tree,
     fingerprint_of,
 )
+from depalma.files.walker import Found
 from depalma.model.manifests import Bytes, Chunk, Manifest, chunk_hash
 
 _AVERAGE_LISTING = 128
-#: So many small files fit into one chunk, and so do as many of the longest names and links.
+#: This many small files fit into one chunk.
 _LONGEST_LISTING = 600
-_ENTRY_BYTES = 30  #: in a listing, besides the name
+#: Entries with very long names or with many holes end a listing earlier, so that it fits into one chunk too.
+_FULL_LISTING_BYTES = 1024 * 1024
+_ENTRY_BYTES = 45  #: in a listing, besides the name
+#: MessagePack has integers of 64 bits, which hold the times from 1678 to 2262.
+_LATEST_NS = 2**63 - 1
 #: Files up to this size are one chunk. Starting the chunker would take longer than hashing them.
 _UNCUT_BYTES = 256 * 1024
 #: A younger file could change again and keep its times, which some file systems count in steps of two seconds.
@@ -46,46 +52,34 @@ _SETTLED_NS = 2 * 10**9
 _CACHED_DIRECTORIES = 50
 _CHUNK = struct.Struct("<32sI")  #: hash and size
 
-
-class Found(NamedTuple):
-    """A file, a directory or a link."""
-
-    name: str  #: in the tree
-    status: os.stat_result
-    path: str  #: where to read it
-    link: str = ""  #: the text of a link
+#: Package files are stored without modes and times, so that every download of them gives the same tree.
+Purpose = Literal["data set", "snapshot", "packages"]
 
 
-def scan(root: Path, leaves_out: Callable[[str, bool], bool] | None = None) -> Iterator[Found]:
-    """Yields what is below a directory, except for sockets, pipes and devices. Errors: OSError.
+def scan(
+    root: Path, leaves_out: Callable[[str, bool], bool] | None = None, left_out: dict[str, str] | None = None
+) -> Iterator[Found]:
+    """Yields what a tree holds of a directory, and notes pipes, sockets and devices in `left_out`. Errors: OSError.
 
-    `leaves_out(name, is_directory)` is asked about a directory before anything in it. Links within the directory are
-    made relative. A link to a file elsewhere counts as that file, and other links stay as they are.
+    `leaves_out` is for `walker.walk`. Links within the directory are made relative. A link to a file elsewhere counts
+    as that file, and other links stay as they are.
     """
-    real_root = Path(os.path.realpath(root))
-    waiting = [""]
-    while waiting:
-        prefix = waiting.pop()
-        with os.scandir(real_root / prefix) as children:
-            for child in children:
-                name, is_directory = prefix + child.name, child.is_dir(follow_symlinks=False)
-                if leaves_out is not None and leaves_out(name, is_directory):
-                    continue
-                if is_directory:
-                    waiting.append(f"{name}/")
-                if child.is_symlink():
-                    yield _found_link(name, child.path, real_root)
-                elif is_directory or child.is_file():
-                    yield Found(name, child.stat(), child.path)
+    real_root = os.path.realpath(root)
+    for found in walker.walk(real_root, leaves_out):
+        if found.link and links.target_of(found.name, found.link) is None:
+            yield _resolved(found, real_root)
+        elif not found.is_special:
+            yield found
+        elif left_out is not None:
+            left_out[found.name] = found.problem
 
 
-def _found_link(name: str, path: str, root: Path) -> Found:
-    target = Path(os.path.realpath(path))
-    if target.is_relative_to(root):
-        return Found(name, os.lstat(path), path, links.text_for(name, "/".join(target.relative_to(root).parts)))
-    if os.path.isfile(target):
-        return Found(name, target.stat(), path)
-    return Found(name, os.lstat(path), path, os.readlink(path))
+def _resolved(link: Found, root: str) -> Found:
+    end = os.path.realpath(link.path)
+    for target in (links.destination_of(link.path), Path(end)):
+        if target.is_relative_to(root):
+            return link._replace(link=links.text_for(link.name, "/".join(target.relative_to(root).parts)))
+    return walker.look_at(link.name, end) if os.path.isfile(end) else link
 
 
 class _Hashed(Struct, frozen=True, array_like=True, gc=False):
@@ -105,17 +99,23 @@ class BaseIsGone(Exception):
 
 
 class TreePacker:
-    """Call `add` for each file, then `lay_out`, and `read` for the chunks to send. Errors: ArchiveError, OSError."""
+    """Call `add` for each file, then `lay_out`, and `read` for the chunks to send. Errors: ArchiveError, OSError.
 
-    def __init__(self, root: Path) -> None:
+    `compact`: whether all hosts can read the compact form (see `walker.COMPACT_FROM_BYTES`).
+    """
+
+    def __init__(self, root: Path, purpose: Purpose = "data set", *, compact: bool = False) -> None:
+        self._purpose = purpose
+        self._compact = compact
         self.files = 0
         self.size_bytes = 0  #: of the files
         self._root = os.path.realpath(root)
         self._settled_before_ns = time.time_ns() - _SETTLED_NS
-        self._cache_file = _cache_directory() / chunk_hash(os.fsencode(self._root)).hex()[:32]
+        self._cache_file = _cache_directory() / chunk_hash(os.fsencode(f"{purpose} {self._root}")).hex()[:32]
         self._cache = _load(self._cache_file)
         self._known = {hashed.entry.name: hashed for hashed in self._cache.files}
         self._hashed: dict[str, _Hashed] = {}
+        self._by_inode: dict[tuple[int, ...], _Hashed] = {}  #: the first name of each file that has several
         self._elsewhere: dict[str, str] = {}  #: the paths of files that are not below the root under their names
         self._large: list[Entry] = []
         self._large_starts = [0]  #: where each is in the blob, and where the last one ends
@@ -124,28 +124,104 @@ class TreePacker:
 
     def add(self, found: Found, progress: Callable[[int], object] = lambda _: None) -> None:
         """Adds a file, a directory or a link, in any order. `progress` is told the bytes of all files so far."""
-        name, status = found.name, found.status
-        stamp = hash((status.st_size, status.st_mtime_ns, status.st_ctime_ns, status.st_ino, status.st_mode))
-        hashed = self._known.pop(name, None)
-        if hashed is None or hashed.stamp != stamp:
-            is_settled = max(status.st_mtime_ns, status.st_ctime_ns) < self._settled_before_ns
-            hashed = _hash(found, stamp if is_settled else 0, lambda done: progress(self.size_bytes + done))
-        self._hashed[hashed.entry.name] = hashed
-        if found.path != f"{self._root}/{name}":
+        if problem := found.problem or names.path_problem(found.name):
+            raise ArchiveError(f"{found.name[:200]!r}: {problem}; change that or leave it out")
+        name = names.escaped(found.name)
+        if found.link or found.is_directory:
+            self._hashed[name] = _Hashed(self._entry(name, found.status, found.link))
+        else:
+            hashed = self._file(name, found, progress)
+            self._hashed[hashed.entry.name] = hashed
+            self.files += 1
+            self.size_bytes += found.status.st_size
+        if found.path != f"{self._root}/{found.name}":
             self._elsewhere[name] = found.path
-        self.files += hashed.entry.is_file
-        self.size_bytes += hashed.entry.size_bytes
         parent = name.rpartition("/")[0]
         while parent and parent not in self._hashed:
             self._hashed[parent] = _Hashed(Entry(parent, Kind.DIRECTORY))
             parent = parent.rpartition("/")[0]
+
+    def _entry(self, name: str, status: os.stat_result, link: str = "") -> Entry:
+        """Returns an entry without contents."""
+        if link:
+            entry = (
+                Entry(name, Kind.LINK, link=link)
+                if link.isprintable()
+                else Entry(name, Kind.LINK, odd_link=names.escaped(link))
+            )
+        elif stat.S_ISDIR(status.st_mode):
+            entry = Entry(name, Kind.DIRECTORY)
+        else:
+            entry = Entry(name, Kind.PROGRAM if status.st_mode & stat.S_IXUSR else Kind.FILE)
+        if self._purpose == "packages":
+            return entry
+        modified_ns = max(-_LATEST_NS, min(status.st_mtime_ns, _LATEST_NS))
+        return replace(entry, mode=walker.mode_of(status), modified_ns=modified_ns)
+
+    def _file(self, name: str, found: Found, progress: Callable[[int], object]) -> _Hashed:
+        """Reads a file, unless it is known from the cache or under another name."""
+        inode = walker.shared_inode(found.status)
+        if inode and (first := self._by_inode.get(inode)):
+            if self._compact and first.entry.size_bytes >= walker.COMPACT_FROM_BYTES:
+                return _Hashed(Entry(name, first.entry.kind, same_file=first.entry.name))
+            return _Hashed(replace(first.entry, name=name, same_file=first.entry.name), chunks=first.chunks)
+        hashed = self._known.pop(name, None)
+        if hashed is None or hashed.stamp != self._stamp(found.status):
+            try:
+                hashed = walker.read_file(found.path, partial(self._hash, name, progress), compact=self._compact)
+            except walker.Unreadable as error:
+                raise ArchiveError(f"{found.name!r} {error}") from error
+        if inode:
+            self._by_inode[inode] = hashed
+        return hashed
+
+    def _stamp(self, status: os.stat_result) -> int:
+        times = status.st_mtime_ns, status.st_ctime_ns
+        return hash((status.st_size, *times, status.st_ino, status.st_mode, self._compact))
+
+    def _hash(self, name: str, progress: Callable[[int], object], status: os.stat_result, data: FileData) -> _Hashed:
+        parts: Iterable[Bytes]
+        if data.size_bytes <= _UNCUT_BYTES:
+            parts = [data.read(data.size_bytes)]
+        else:
+            parts = chunking.cut(cast("IO[bytes]", data), data.size_bytes)
+        chunks, size_bytes = [], 0
+        for part in parts:
+            chunks.append((chunk_hash(part), len(part)))
+            size_bytes += len(part)
+            progress(self.size_bytes + size_bytes)
+        entry = replace(
+            self._entry(name, status),
+            size_bytes=size_bytes,
+            fingerprint=fingerprint_of(digest for digest, _ in chunks),
+            sparse_extents=data.extents if data.skips_holes else (),
+        )
+        is_settled = max(status.st_mtime_ns, status.st_ctime_ns) < self._settled_before_ns
+        packed_chunks = b"".join(_CHUNK.pack(*chunk) for chunk in chunks) if entry.is_large else b""
+        return _Hashed(entry, self._stamp(status) if is_settled else 0, packed_chunks)
+
+    def _date_directories(self) -> None:
+        """Gives each directory the time of its newest entry.
+
+        Its own time changes with every file that a snapshot ignores, and a changed snapshot needs new workers.
+        """
+        newest_ns: dict[str, int] = {}
+        for name in sorted(self._hashed, reverse=True):
+            entry, parent = self._hashed[name].entry, name.rpartition("/")[0]
+            if entry.kind == Kind.DIRECTORY:
+                entry = replace(entry, modified_ns=newest_ns.get(name))
+                self._hashed[name] = _Hashed(entry)
+            if entry.modified_ns is not None:
+                newest_ns[parent] = max(entry.modified_ns, newest_ns.get(parent, entry.modified_ns))
 
     def remembers(self, digest: str) -> bool:
         """Returns whether `lay_out` can build on this tree without reading its listings."""
         return digest == self._cache.digest
 
     def lay_out(self, base: Tree | None = None) -> Manifest:
-        """Returns the manifest. Without the former version as `base`, equal files give an equal one."""
+        """Returns the manifest. Without the former version as `base`, equal entries give an equal one."""
+        if self._purpose == "snapshot":
+            self._date_directories()
         files = [self._hashed[name] for name in sorted(self._hashed)]
         entries = [hashed.entry for hashed in files]
         self._large = [entry for entry in entries if entry.is_large]
@@ -154,7 +230,7 @@ class TreePacker:
             self._large_starts.append(self._large_starts[-1] + entry.size_bytes)
         layers: list[int] = []
         index: list[tuple[bytes, int]] = []
-        if base is not None:
+        if base is not None and base.contents.has_attributes:
             changes = self._changes_since(base)
             if not changes or _can_take_layer(base, changes, entries):
                 entries, layers = changes, list(base.layers)
@@ -162,7 +238,13 @@ class TreePacker:
         listings = list(_listings_of(entries))
         for listing in listings:
             index += self._add_listing(listing)
-        self._contents = msgspec.msgpack.encode(Contents("tree 1", [*layers, len(listings)] if listings else layers))
+        contents = Contents(
+            "tree 2" if any(hashed.entry.is_compact for hashed in files) else "tree 1",
+            [*layers, len(listings)] if listings else layers,
+            has_attributes=True,
+            is_snapshot=self._purpose == "snapshot",
+        )
+        self._contents = msgspec.msgpack.encode(contents)
         index.append((chunk_hash(self._contents), len(self._contents)))
 
         def chunks() -> Iterator[tuple[bytes, int]]:
@@ -229,49 +311,27 @@ class TreePacker:
         return bytes(pack)
 
     def _read_file(self, entry: Entry, offset: int, size_bytes: int) -> bytes:
-        with open(self._elsewhere.get(entry.name) or f"{self._root}/{entry.name}", "rb") as file:
-            file.seek(offset)
-            return file.read(size_bytes)
+        with open(self._elsewhere.get(entry.name) or f"{self._root}/{entry.path}", "rb", buffering=0) as file:
+            return FileData(file, entry.extents, offset).read(size_bytes)
 
     def _changed(self, entry: Entry) -> ArchiveError:
         # If the file has kept its times, the cache would make every further try fail too.
         with contextlib.suppress(OSError):
             self._cache_file.unlink()
-        return ArchiveError(f"{entry.name!r} changed while it was read; try again when nothing writes to it")
-
-
-def _hash(found: Found, stamp: int, progress: Callable[[int], object]) -> _Hashed:
-    problem = name_problem(found.name, MAX_DEPTH) or ("" if found.link.isprintable() else "a link to an odd name")
-    if problem:
-        raise ArchiveError(f"{found.name[:200]!r}: {problem}; rename it or leave it out")
-    if found.link:
-        return _Hashed(Entry(found.name, Kind.LINK, link=found.link))
-    if stat.S_ISDIR(found.status.st_mode):
-        return _Hashed(Entry(found.name, Kind.DIRECTORY))
-    expected_bytes = found.status.st_size
-    chunks, size_bytes = [], 0  # counted here, since a log file may have grown
-    with open(found.path, "rb") as file:
-        parts: Iterable[Bytes]
-        parts = [file.read(expected_bytes)] if expected_bytes <= _UNCUT_BYTES else chunking.cut(file, expected_bytes)
-        for part in parts:
-            chunks.append((chunk_hash(part), len(part)))
-            size_bytes += len(part)
-            progress(size_bytes)
-    kind = Kind.PROGRAM if found.status.st_mode & stat.S_IXUSR else Kind.FILE
-    entry = Entry(found.name, kind, size_bytes, fingerprint_of(name for name, _ in chunks))
-    if size_bytes < LARGE_BYTES:
-        return _Hashed(entry, stamp)
-    return _Hashed(entry, stamp, b"".join(_CHUNK.pack(*chunk) for chunk in chunks))
+        return ArchiveError(f"{entry.path!r} {walker.Changed()}")
 
 
 def _listings_of(entries: list[Entry]) -> Iterator[list[Entry]]:
     """Divides entries at places that their names decide, so that a new file changes only the listing that it joins."""
     listing: list[Entry] = []
+    size_bytes = 0
     for entry in entries:
         listing.append(entry)
-        if zlib.crc32(entry.name.encode()) % _AVERAGE_LISTING == 0 or len(listing) == _LONGEST_LISTING:
+        size_bytes += len(msgspec.msgpack.encode(entry))
+        is_full = len(listing) == _LONGEST_LISTING or size_bytes >= _FULL_LISTING_BYTES
+        if is_full or zlib.crc32(entry.name.encode()) % _AVERAGE_LISTING == 0:
             yield listing
-            listing = []
+            listing, size_bytes = [], 0
     if listing:
         yield listing
 
@@ -286,7 +346,7 @@ def _can_take_layer(base: Tree, changes: list[Entry], entries: list[Entry]) -> b
     return len(base.layers) < MAX_LAYERS and layered_bytes <= 1.5 * index_bytes(entries)
 
 
-# ---------------------------------------------------------------- the cache, which is never needed
+# ---------------------------------------------------------------- the cache, which only saves time
 
 
 def _cache_directory() -> Path:

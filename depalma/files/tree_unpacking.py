@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 from bisect import bisect_right
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from functools import cached_property, lru_cache
 from pathlib import Path
-from typing import IO, NamedTuple
+from typing import NamedTuple
 
 from depalma.archive import ArchiveError
+from depalma.files import names, sparse
+from depalma.files.sparse import FileData
 from depalma.files.trees import Entry, Kind, Member, Tree, fingerprint_of
+from depalma.files.walker import walk
+from depalma.files.writer import BadEntry, DirectoryWriter
 from depalma.model.manifests import Bytes, Chunk, Manifest, chunk_hash
 
 #: With layers, neighbouring files are in different packs.
@@ -19,6 +24,7 @@ _OPEN_PACKS = 16
 
 class _LargeFiles(NamedTuple):
     names: list[str]
+    extents: list[sparse.Extents]
     starts: list[int]  #: where each is in the blob
 
 
@@ -26,33 +32,52 @@ class UnpackedTree:
     """A directory, and a file with its index. Together they hold every chunk of a tree.
 
     It is filled in this order: the last chunk, the rest of `tree.index`, `make_files`, the chunks that this returns,
-    `finish`. Errors of all methods: ArchiveError, OSError.
+    `finish`. `read_only` has no effect on a snapshot. Errors of all methods: ArchiveError, OSError.
     """
 
-    def __init__(self, manifest: Manifest, directory: Path, index_file: Path) -> None:
+    def __init__(self, manifest: Manifest, directory: Path, index_file: Path, *, read_only: bool = False) -> None:
         self.manifest = manifest
         self.directory = directory
         self._index_file = index_file
+        self._read_only = read_only
+        self._resumes = directory.exists()
 
     @cached_property
     def tree(self) -> Tree:
         """The reader of its index."""
         return Tree(self.manifest, self._read_index)
 
+    @cached_property
+    def _writer(self) -> DirectoryWriter:
+        return DirectoryWriter(self.directory, read_only=self._is_read_only, resumes=self._resumes)
+
+    @property
+    def _is_read_only(self) -> bool:
+        return self._read_only and not self.tree.contents.is_snapshot
+
     def write(self, chunk: Chunk, data: Bytes) -> None:
         """Puts a chunk in its place."""
-        path, offset = self._place_of(chunk)
-        with _open_to_write(path, 0o600) as file:
+        offset = self._offset_in_index(chunk)
+        if offset is None:
+            self._writer.write_part(*self._place_in_file(chunk), bytes(data))
+            return
+        self._index_file.touch(0o600)
+        with self._index_file.open("r+b") as file:
             file.seek(offset)
             file.write(data)
 
     def read(self, chunk: Chunk) -> bytes | None:
         """Returns a chunk; None if it is missing or damaged."""
         try:
-            path, offset = self._place_of(chunk)
-            with open(path, "rb") as file:
-                file.seek(offset)
-                data = file.read(chunk.size_bytes)
+            offset = self._offset_in_index(chunk)
+            if offset is None:
+                name, extents, position = self._place_in_file(chunk)
+                with open(f"{self.directory}/{name}", "rb") as file:
+                    data = FileData(file, extents, position).read(chunk.size_bytes)
+            else:
+                with self._index_file.open("rb") as file:
+                    file.seek(offset)
+                    data = file.read(chunk.size_bytes)
         except OSError:
             return None
         return data if chunk_hash(data) == chunk.hash else None
@@ -61,47 +86,46 @@ class UnpackedTree:
         """Returns those of the chunks that are yet to be written."""
         return [number for number in numbers if self.read(self.manifest[number]) is None]
 
-    def make_files(self, link_equal: Callable[[Entry, str], bool] | None = None) -> list[int]:
-        """Makes the directories and files, and returns the chunks of the large ones, which stay as they are.
+    def make_files(self, find_equal: Callable[[Entry], str | None] = lambda _: None) -> list[int]:
+        """Makes the directories and files, and returns the chunks that the large files need.
 
-        `link_equal(entry, path)` is asked for each file, by name, and returns whether it has put an equal one there.
+        `find_equal` is asked for each file, in the order of names, and may return the path of an equal file to share.
         """
+        writer = self._writer
         self.directory.mkdir(exist_ok=True)
         pack_at = lru_cache(_OPEN_PACKS)(lambda number: self._read_index(self.manifest[number]))
         chunks: list[int] = []
-        for member in self.tree.members():
-            entry, path = member.entry, self._path_of(member.entry.name)
-            if entry.kind == Kind.DIRECTORY:
-                os.makedirs(path, exist_ok=True)
-            if not entry.is_file:
-                continue
-            # Also before linking: to know the fingerprint of somebody's file must not be enough to get it.
-            data = b"" if entry.is_large else _packed_file(member, pack_at(member.chunks.start))
-            if link_equal is not None and link_equal(entry, path):
-                continue
-            with _open_to_write(path, 0o777 if entry.kind == Kind.PROGRAM else 0o666) as file:
-                file.write(data)
-            if entry.is_large:
-                chunks += member.chunks
+        with _as_archive_error():
+            for member in self.tree.members():
+                entry = member.entry
+                if entry.kind == Kind.DIRECTORY:
+                    writer.add_directory(entry.path, entry.attributes)
+                elif entry.kind == Kind.LINK:
+                    writer.add_link(entry.path, entry.link_text, entry.modified_ns)
+                elif entry.same_file:
+                    writer.add_hard_link(entry.path, names.unescaped(entry.same_file))
+                else:
+                    # This is checked before sharing: knowing a fingerprint must not give access to another's file.
+                    data = b"" if entry.is_large else _packed_file(member, pack_at(member.chunks.start))
+                    equal = find_equal(entry)
+                    if equal and writer.share_file(entry.path, entry.attributes, sparse.end_of(entry.extents), equal):
+                        continue
+                    if entry.is_large:
+                        writer.begin_file(entry.path, entry.attributes, entry.extents)
+                        chunks += member.chunks
+                    else:
+                        writer.add_file(entry.path, entry.attributes, entry.extents, [data])
         return chunks
 
-    def finish(self, *, read_only: bool) -> None:
-        """Makes the links, now that nothing can be written through them any more, and sets the permissions."""
-        directories = [str(self.directory)]
-        for member in self.tree.members():
-            entry, path = member.entry, self._path_of(member.entry.name)
-            if entry.kind == Kind.DIRECTORY:
-                directories.append(path)
-            elif entry.kind == Kind.LINK and not os.path.islink(path):
-                os.symlink(entry.link, path)
-            elif entry.is_file and read_only:
-                os.chmod(path, 0o555 if entry.kind == Kind.PROGRAM else 0o444)
-        # Windows and macOS make one file of two names that differ in case.
-        if sum(len(os.listdir(path)) for path in directories) < sum(1 for _ in self.tree.members()):
+    def finish(self) -> None:
+        """Makes the links, and sets the remaining modes and times."""
+        with _as_archive_error():
+            self._writer.finish()
+        if self._is_read_only:
+            self.directory.chmod(0o555)
+        # Windows and macOS make one file of two names that differ in case. A writer that resumes cannot notice that.
+        if self._resumes and sum(1 for _ in walk(str(self.directory))) < sum(1 for _ in self.tree.members()):
             raise ArchiveError("some of the names differ only in case or accents, and this file system confuses them")
-        if read_only:
-            for path in directories:
-                os.chmod(path, 0o555)
 
     def is_complete(self) -> bool:
         """Reads everything, and returns whether it is what the manifest says."""
@@ -111,15 +135,18 @@ class UnpackedTree:
             return False
 
     def _has(self, member: Member) -> bool:
-        entry, path = member.entry, self._path_of(member.entry.name)
+        entry, path = member.entry, f"{self.directory}/{member.entry.path}"
         if entry.kind == Kind.DIRECTORY:
             return os.path.isdir(path)
         if entry.kind == Kind.LINK:
-            return os.readlink(path) == entry.link
+            return os.readlink(path) == entry.link_text
+        if entry.same_file:
+            return os.path.samefile(path, f"{self.directory}/{names.unescaped(entry.same_file)}")
         sizes = [self.manifest[number].size_bytes for number in member.chunks] if entry.is_large else [entry.size_bytes]
         with open(path, "rb") as file:
-            fingerprint = fingerprint_of(chunk_hash(file.read(size_bytes)) for size_bytes in sizes)
-            return fingerprint == entry.fingerprint and not file.read(1)
+            data = FileData(file, entry.extents)
+            fingerprint = fingerprint_of(chunk_hash(data.read(size_bytes)) for size_bytes in sizes)
+            return fingerprint == entry.fingerprint and file.seek(0, os.SEEK_END) == sparse.end_of(entry.extents)
 
     def _read_index(self, chunk: Chunk) -> bytes:
         data = self.read(chunk)
@@ -127,27 +154,25 @@ class UnpackedTree:
             raise OSError(f"{self._index_file} is damaged")
         return data
 
-    def _place_of(self, chunk: Chunk) -> tuple[str, int]:
-        """Returns a file and an offset. The index is kept back to front, since only its end tells where it begins."""
+    def _offset_in_index(self, chunk: Chunk) -> int | None:
+        """Returns None for a chunk of a large file. The index is written back to front, since its end arrives first."""
         bytes_after = self.manifest.size_bytes - chunk.offset - chunk.size_bytes
-        if not bytes_after or chunk.offset >= self.manifest[self.tree.index.start].offset:
-            return str(self._index_file), bytes_after
-        position = bisect_right(self._large.starts, chunk.offset) - 1
-        return self._path_of(self._large.names[position]), chunk.offset - self._large.starts[position]
+        return bytes_after if not bytes_after or chunk.offset >= self.manifest[self.tree.index.start].offset else None
+
+    def _place_in_file(self, chunk: Chunk) -> tuple[str, sparse.Extents, int]:
+        """Returns the name and the extents of a large file, and the position of a chunk in its contents."""
+        number = bisect_right(self._large.starts, chunk.offset) - 1
+        return self._large.names[number], self._large.extents[number], chunk.offset - self._large.starts[number]
 
     @cached_property
     def _large(self) -> _LargeFiles:
-        large = _LargeFiles([], [])
+        large = _LargeFiles([], [], [])
         for member in self.tree.members():
             if member.entry.is_large:
-                large.names.append(member.entry.name)
+                large.names.append(member.entry.path)
+                large.extents.append(member.entry.extents)
                 large.starts.append(self.manifest[member.chunks.start].offset)
         return large
-
-    def _path_of(self, name: str) -> str:
-        if os.name == "nt" and ":" in name:
-            raise ArchiveError(f"{name!r} is no name for a file on Windows")
-        return f"{self.directory}/{name}"
 
 
 def _packed_file(member: Member, pack: bytes) -> bytes:
@@ -157,6 +182,9 @@ def _packed_file(member: Member, pack: bytes) -> bytes:
     return data
 
 
-def _open_to_write(path: str, mode: int) -> IO[bytes]:
-    """Opens or creates a file, and keeps what an interrupted transfer has written to it."""
-    return open(os.open(path, os.O_WRONLY | os.O_CREAT | getattr(os, "O_BINARY", 0), mode), "wb")
+@contextlib.contextmanager
+def _as_archive_error() -> Iterator[None]:
+    try:
+        yield
+    except BadEntry as error:
+        raise ArchiveError(str(error)) from error

@@ -9,6 +9,7 @@ A listing has the entries of about a hundred files, and the pack after it has th
 Listings form layers, each sorted by name, and an entry replaces that of the same name in a lower layer. So a new
 version can keep all chunks of the last one, even if its changes are scattered over every pack.
 
+Fields are only added at the end of `Entry` and `Contents`, where release 0.4 ignores them.
 Whoever reads a tree trusts nothing in it.
 """
 
@@ -23,13 +24,14 @@ from typing import Annotated, Literal, NamedTuple
 import msgspec
 from msgspec import Meta, Struct
 
-from depalma.archive import ArchiveError, name_problem
+from depalma.archive import ArchiveError
+from depalma.files import names, sparse
+from depalma.files.writer import Attributes
 from depalma.model.manifests import Chunk, Manifest, chunk_hash
 
 #: Smaller files are packed, since a chunk of their own would cost more than 1 % of their size in each manifest.
 LARGE_BYTES = 4096
 MAX_LAYERS = 16
-MAX_DEPTH = 100
 #: Every pack begins with this, because a chunk cannot be empty.
 PACK_START = b"P"
 
@@ -46,14 +48,46 @@ class Kind(IntEnum):
     REMOVED = 4  #: hides the entry of a lower layer
 
 
-class Entry(Struct, frozen=True, array_like=True, gc=False):
+class Entry(Struct, frozen=True, array_like=True, omit_defaults=True, gc=False):
     """A path in a tree."""
 
-    name: str
+    name: str  #: see `names.escaped`; release 0.4 refuses every name that has an escape
     kind: Kind
-    size_bytes: _Count = 0
-    fingerprint: bytes = b""  #: of a file's contents; see `fingerprint_of`
+    size_bytes: _Count = 0  #: of the contents that are stored
+    fingerprint: bytes = b""  #: of these contents; see `fingerprint_of`
     link: str = ""  #: the text of a link
+    # Since 0.5.
+    mode: _Count | None = None
+    modified_ns: int | None = None
+    same_file: str = ""  #: of a hard link, the name of the file's first entry; a compact one has no contents
+    sparse_extents: sparse.Extents = ()  #: where the contents belong, if holes were omitted
+    odd_link: str = ""  #: instead of `link`, the escaped text of a link that is not printable
+
+    @property
+    def path(self) -> str:
+        """Its name as the file system has it."""
+        return names.unescaped(self.name)
+
+    @property
+    def link_text(self) -> str:
+        """The text of a link as the file system has it."""
+        return self.link or names.unescaped(self.odd_link)
+
+    @property
+    def extents(self) -> sparse.Extents:
+        """Where in the file its contents belong."""
+        return self.sparse_extents or sparse.whole(self.size_bytes)
+
+    @property
+    def attributes(self) -> Attributes:
+        """Its mode and time."""
+        usual_mode = 0o644 if self.kind == Kind.FILE else 0o755
+        return Attributes(usual_mode if self.mode is None else self.mode, self.modified_ns)
+
+    @property
+    def is_compact(self) -> bool:
+        """Whether it omits bytes of its file, which release 0.4 would not notice."""
+        return bool(self.sparse_extents or (self.same_file and not self.fingerprint))
 
     @property
     def is_file(self) -> bool:
@@ -74,8 +108,10 @@ class Entry(Struct, frozen=True, array_like=True, gc=False):
 class Contents(Struct, frozen=True, array_like=True):
     """The table of contents, which is the last chunk."""
 
-    format: Literal["tree 1"]
+    format: Literal["tree 1", "tree 2"]  #: the second if an entry is compact, so that release 0.4 refuses the tree
     layers: Annotated[list[_Count], Meta(max_length=MAX_LAYERS)]  #: the number of listings in each, the lowest first
+    has_attributes: bool = False  #: whether the fields that entries have since 0.5 are valid
+    is_snapshot: bool = False  #: tasks get only copies of it, so a host does not make it read-only
 
 
 class Member(NamedTuple):
@@ -99,9 +135,10 @@ class Tree:
         self.manifest = manifest
         self._read = read
         try:
-            self.layers = msgspec.msgpack.decode(read(manifest[len(manifest) - 1]), type=Contents).layers
+            self.contents = msgspec.msgpack.decode(read(manifest[len(manifest) - 1]), type=Contents)
         except (msgspec.MsgspecError, IndexError, UnicodeDecodeError) as error:
             raise ArchiveError(f"blob {manifest.digest[:12]} is not a stored directory") from error
+        self.layers = self.contents.layers
         #: The numbers of the chunks of the index.
         self.index = range(len(manifest) - 1 - 2 * sum(self.layers), len(manifest))
         if self.index.start < 0:
@@ -118,12 +155,9 @@ class Tree:
         next_chunk = 0
         for member in self._topmost():
             entry = member.entry
-            problem = name_problem(entry.name, MAX_DEPTH)
+            problem = _entry_problem(entry)
             if problem or entry.name.rpartition("/")[0] not in directories:
                 raise _damaged(f"{entry.name[:200]!r}: {problem or 'it lies in no directory'}")
-            is_bad_link = entry.kind == Kind.LINK and (not entry.link or "\0" in entry.link)
-            if is_bad_link or (entry.size_bytes and not entry.is_file):
-                raise _damaged(f"{entry.name!r} is neither a file, a directory nor a link")
             if entry.kind == Kind.DIRECTORY:
                 directories.add(entry.name)
             if entry.is_large:
@@ -165,6 +199,9 @@ class Tree:
                 entries = msgspec.msgpack.decode(self._read(self.manifest[number]), type=list[Entry])
             except (msgspec.MsgspecError, UnicodeDecodeError) as error:
                 raise _damaged(f"a listing cannot be read: {error}") from error
+            if not self.contents.has_attributes:
+                # A client of 0.4 may have added a layer, and so outdated the times and hard links of lower ones.
+                entries = [Entry(one.name, one.kind, one.size_bytes, one.fingerprint, one.link) for one in entries]
             pack, offset = range(number + 1, number + 2), len(PACK_START)
             if offset + sum(entry.packed_bytes for entry in entries) != self.manifest.size_of(pack):
                 raise _damaged("a listing does not match its pack")
@@ -173,6 +210,19 @@ class Tree:
                     raise _damaged(f"{entry.name[:200]!r} is out of order")
                 yield Member(entry, pack, offset)
                 last_name, offset = entry.name, offset + entry.packed_bytes
+
+
+def _entry_problem(entry: Entry) -> str:
+    path = entry.path
+    if names.escaped(path) != entry.name:  # Otherwise two entries could name one path.
+        return "its name is not escaped properly"
+    is_bad_link = entry.kind == Kind.LINK and (not entry.link_text or "\0" in entry.link_text)
+    if is_bad_link or (entry.size_bytes and not entry.is_file):
+        return "it is neither a file, a directory nor a link"
+    extents = entry.sparse_extents
+    if extents and (not sparse.are_in_order(extents) or sum(length for _, length in extents) != entry.size_bytes):
+        return "its holes do not match its contents"
+    return names.path_problem(path)
 
 
 def _name_of(member: Member) -> str:

@@ -207,6 +207,7 @@ class TaskMessages:
             job_outputs=job_outputs,
             revision=job.revision,
             earlier_requests=job.earlier_requests,
+            compact_checkpoints=bool(spec.checkpoint) and state.lowest_level() >= Capability.COMPACT_FILES,
         )
 
     def _live(self, session: AgentSession, ref: AttemptRef) -> Attempt | None:

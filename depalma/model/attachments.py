@@ -50,6 +50,7 @@ class AttachmentsMissing(Struct, frozen=True):
     everywhere: bool  #: no master or agent is known to be too old for attachments
     limit_bytes: int  #: of a plain blob
     chunked: bool = False  #: all masters and agents can read chunked blobs
+    compact_files: bool = False  #: all of them have `Capability.COMPACT_FILES`
 
 
 def header(of_items: Iterable[Attached]) -> bytes:

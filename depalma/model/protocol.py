@@ -329,6 +329,7 @@ class JobTemplate(Struct, frozen=True, array_like=True, gc=False):
     job_outputs: tuple[JobOutput, ...] = ()
     revision: int = 0  #: a template of a higher revision replaces the one that the agent has
     earlier_requests: tuple[Alternative, ...] = ()  #: see model/job_changes.py
+    compact_checkpoints: bool = False  #: every host could resume from one that uses `Capability.COMPACT_FILES`
 
 
 class Assign(Frame, frozen=True, tag="assign"):

@@ -156,6 +156,12 @@ class ClusterState:
         """Returns the newest tree: the entry of each name."""
         return tree_at(self.code, self.code_index)
 
+    def lowest_level(self) -> int:
+        """Returns the feature level that all masters and hosts have, also hosts that are down and may come back."""
+        return min(
+            [self.feature_level, *(host.feature_level for host in self.hosts.values() if host.facts is not None)]
+        )
+
     def tree_digest(self, index: int) -> str:
         """Returns the digest of the code at `index`. Errors: KeyError beyond the log."""
         digest = self._trees.get(index)

@@ -129,10 +129,8 @@ async def test_the_next_task_of_a_slot_sees_none_of_them(leader: FakeLeader, tmp
     [
         ("true", ("result.txt",), "there is no 'result.txt' in the scratch directory"),
         ("ln -s /etc/passwd stolen", ("stolen",), "'stolen' is a link that leads out"),
-        ("mkfifo pipe", ("*",), "'pipe': neither a file nor a directory"),
+        ("mkfifo pipe", ("pipe",), "'pipe' is a named pipe"),
         ("head -c 3000000 /dev/urandom >large", ("large",), "packed, the files have more than 2000000 bytes"),
-        ("touch \"$(printf 'a\\nb')\"", ("*",), "a name with a control character"),
-        ("touch \"$(printf 'a\\377')\"", ("*",), "bytes that are not UTF-8"),
     ],
 )
 async def test_outputs_that_cannot_be_kept_fail_the_task(

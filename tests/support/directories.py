@@ -5,6 +5,8 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
+from depalma.files import task_files, walker
+
 
 def write_files(root: Path, files: dict[str, bytes]) -> Path:
     """Writes files below a directory, and returns the directory."""
@@ -26,3 +28,11 @@ def contents_of(root: Path) -> dict[str, object]:
             else:
                 found[name] = None if path.is_dir() else (path.read_bytes(), bool(path.stat().st_mode & 0o100))
     return found
+
+
+def output_members(directory: Path, globs: list[str]) -> list[task_files.Member]:
+    """Returns what `--output` would select in a directory."""
+    outputs = task_files.Outputs(str(directory), walker.walk(str(directory)), str(directory))
+    outputs.add_matching(globs)
+    outputs.check_named(globs)
+    return sorted(outputs.members.items())

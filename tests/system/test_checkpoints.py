@@ -163,12 +163,9 @@ def test_an_interval_waits_until_the_writer_has_closed_its_file(client, wait_unt
 @pytest.mark.parametrize(
     ("damage", "cause"),
     [
-        ("truncate -s 8T ckpt/big", "free to pack it"),
         ("rm -r ckpt", "No such file"),
         ("rm ckpt/a", "is empty"),
-        ("touch ckpt/A", "rename one of them"),
         ("mv ckpt other; ln -s other ckpt", "cannot be opened"),
-        ("mkfifo ckpt/pipe", "neither a file nor a directory"),
         ("ln -s /dev/full ../../blobs/out/$DEPALMA_JOB_ID.0.1.checkpoint", "No space left"),
     ],
 )

@@ -18,6 +18,7 @@ from depalma.client import api_call, blobs, data_sets, task_archives, transfer_b
 from depalma.client.api_call import ApiCall
 from depalma.client.http.transport import Request, Response
 from depalma.errors import JobCancelled, JobFailed, Rejected
+from depalma.model.manifests import parse_numbers
 from tests.support.directories import contents_of, write_files
 from tests.system.calm import START_S, STEADY
 
@@ -190,6 +191,9 @@ def transfer(client: Client, call: ApiCall[Any], after_5_mib: Callable[[], objec
             faults.pop()()
         answer = client.request(request)
         moved_bytes += len(request.body) + len(answer.body)
+        if request.carry and request.method == "GET":  # These chunks are not in the response.
+            manifest = client._run(blobs.manifest(request.path.split("/")[3]))
+            moved_bytes += manifest.size_of(parse_numbers(request.path.partition("=")[2]))
         return answer
 
     api_call.run(call, send)
@@ -214,7 +218,7 @@ def test_interrupted_transfers_resume_and_show_their_progress(
 
     assert contents_of(tmp_path / "copy") == contents_of(tmp_path / "result/out") == contents_of(source)
     assert not list(tmp_path.glob(".*"))
-    assert "fetching resumed [################] 9.0 MiB of 9.0 MiB" in capsys.readouterr().err
+    assert "fetching resumed [####################] 9.0 MiB of 9.0 MiB" in capsys.readouterr().err
 
 
 def test_an_upload_outlives_the_leader(cluster: LocalCluster, client: Client, tmp_path: Path) -> None:

@@ -20,6 +20,7 @@ from depalma.errors import ConfigError
 from depalma.files import task_files, yaml_files
 from depalma.model import saved_text
 from depalma.security.joining import JoinString
+from tests.support.directories import output_members
 from tests.unit.ctl.test_ctl_script import lab
 
 ROOT = Path(__file__).parents[2]
@@ -185,7 +186,7 @@ def test_files_keep_their_names_or_are_named(tmp_path, monkeypatch):
     Path("helper.py").symlink_to("helper-2.py")
     assert archive.pack(Path("helper.py"))[0] == "helper.py"
     assert list(dict(task_files.input_members(["helper.py", "~$Liste.xlsx"]))) == ["helper.py", "~$Liste.xlsx"]
-    assert list(dict(task_files.output_members(tmp_path, ["grün"]))) == ["gru\u0308n"]
+    assert list(dict(output_members(tmp_path, ["grün"]))) == ["gru\u0308n"]
     with pytest.raises(archive.ArchiveError, match="would hide the module platform"):
         archive.pack(Path("platform.py"))
     for name, said in (("Helper.py", "Helper.py' and .*helper.py"), ("Icon\r", r"Icon\\r"), ("a\udcfc", "not UTF-8")):

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
 import io
+import mmap
 import os
 import random
 import stat
+import subprocess
 import tarfile
 from pathlib import Path
 
@@ -15,6 +18,9 @@ from depalma import archive
 from depalma.archive import ArchiveError
 from depalma.files import task_files
 from depalma.files.chunking import manifest_of
+from tests.support import random_directories
+from tests.support.directories import output_members
+from tests.support.random_directories import MIB, describe
 
 
 @pytest.fixture(autouse=True)
@@ -26,14 +32,14 @@ def project(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path / "project")
 
 
-def packed(members) -> bytes:
+def packed(members, **options) -> bytes:
     target = io.BytesIO()
-    task_files.write_archive(members, target)
+    task_files.write_archive(members, target, **options)
     return target.getvalue()
 
 
-def transferred(members) -> Path:
-    task_files.unpack(packed(members), Path("../arrived"))
+def transferred(members, **options) -> Path:
+    task_files.unpack(packed(members, **options), Path("../arrived"))
     return Path("../arrived")
 
 
@@ -92,7 +98,7 @@ def test_links_among_the_inputs_follow_their_new_names():
 def test_a_link_among_the_outputs_brings_what_it_leads_to():
     for name, target in {"best": "last/y.csv", "last": "a/deep", "loop": "loop", "dangling": "gone"}.items():
         Path(name).symlink_to(target)
-    members = task_files.output_members(Path.cwd(), ["best", "loop", "dangling"])
+    members = output_members(Path.cwd(), ["best", "loop", "dangling"])
     assert (transferred(members) / "best").read_text() == "a/deep/y.csv"
     assert [name for name, _, _ in archive.files_in(packed(members), task_files.LIMITS)] == ["a/deep/y.csv"]
 
@@ -104,12 +110,14 @@ def test_no_archive_of_links_and_second_names_leads_out_of_its_directory(tmp_pat
         return "/".join(chance.choices(parts, k=chance.randint(1, 3)))
 
     accepted = 0
-    for number in range(600):
+    for number in range(800):
         data = io.BytesIO()
         with tarfile.open(fileobj=data, mode="w:gz") as tar:
             for _ in range(chance.randint(1, 3)):
                 member = tarfile.TarInfo(path("a", "b"))
-                member.type = chance.choice([tarfile.SYMTYPE, tarfile.SYMTYPE, tarfile.DIRTYPE, tarfile.REGTYPE])
+                member.type = chance.choice(
+                    [tarfile.SYMTYPE, tarfile.SYMTYPE, tarfile.DIRTYPE, tarfile.REGTYPE, tarfile.LNKTYPE]
+                )
                 member.linkname = path("a", "b", "..", "..", ".", "")
                 if chance.random() < 0.3:
                     member.pax_headers = {archive.ALIAS_HEADER: path("a", "b", "c", "c", "..")}
@@ -122,7 +130,11 @@ def test_no_archive_of_links_and_second_names_leads_out_of_its_directory(tmp_pat
             continue
         accepted += 1
         assert os.listdir(target.parent) == ["files"]
-        assert all(Path(os.path.realpath(found)).is_relative_to(target) for found in target.rglob("*"))
+        for found in target.rglob("*"):
+            if not Path(os.path.realpath(found)).is_relative_to(target):
+                # `realpath` takes the loop `a -> a//b` for `/b`. The kernel does not.
+                with pytest.raises(OSError, match="Too many levels"):
+                    found.stat()
     assert accepted > 100
 
 
@@ -139,3 +151,79 @@ def test_an_unchanged_large_file_keeps_its_chunks_and_only_text_is_compressed(tm
     assert len(archives[1]) < 1.01 * len(weights)
     with tarfile.open(fileobj=io.BytesIO(archives[1])) as ordinary:
         assert ordinary.extractfile("weights").read() == weights
+
+
+@pytest.mark.parametrize("compact", [False, True])
+@pytest.mark.parametrize("seed", range(20, 23))
+def test_a_random_directory_comes_back(seed, compact):
+    random_directories.make("d", seed)
+    left_out = {}
+
+    transferred(task_files.input_members(["d"], left_out), compact=compact)
+
+    assert describe("../arrived/d") == describe("d")
+    assert sorted(left_out.values()) == ["a named pipe"] * 3 + ["a socket"] * 3
+
+
+def test_tar_and_the_page_read_a_compact_archive(tmp_path):
+    random_directories.make("d", 1)
+    data = packed(task_files.input_members(["d"], {}), compact=True)
+
+    subprocess.run(["tar", "xzf", "-"], input=data, cwd=tmp_path, check=True, capture_output=True)
+
+    unpacked = describe(f"{tmp_path}/d")
+    assert all(facts.get("contents") == unpacked[name].get("contents") for name, facts in describe("d").items())
+    for name, size_bytes, pieces in archive.files_in(data, task_files.LIMITS):
+        assert (size_bytes, b"".join(pieces)) == (os.path.getsize(name), Path(name).read_bytes())
+
+
+def test_the_second_name_of_an_input_has_its_times():
+    os.utime("a/deep/y.csv", (5, 5))
+    transferred(task_files.input_members(["a/deep"]))
+    assert describe("../arrived/a/deep") == describe("a/deep")
+
+
+def test_an_output_link_may_climb_out_of_a_real_directory_only():
+    for name, text in {"inner": "a/../b/x.csv", "top": ".", "outer": "top/../x"}.items():
+        Path(name).symlink_to(text)
+    assert files_below(transferred(output_members(Path.cwd(), ["*er"]))) == ["b/x.csv", "inner"]
+
+
+@pytest.mark.parametrize("through_map", [False, True])
+def test_a_file_that_changes_while_it_is_read_is_read_again_or_named(through_map):
+    Path("busy").write_bytes(bytes(3 * MIB))
+    members, left_out, steps = task_files.input_members(["b", "busy", "a=z"]), {}, iter(range(1, 3))
+    with open("busy", "r+b") as file, mmap.mmap(file.fileno(), 0) as mapped:
+        mapped[0] = mapped[-1] = 0  # Further writes to these pages do not change the time of the file.
+
+        def write(_read_bytes):
+            if step := next(steps, 0):
+                mapped[0] = mapped[-1] = step
+                if not through_map:
+                    os.utime("busy", (step, step))
+
+        options = {"progress": write, "rereads_recent": through_map}
+        assert (transferred(members, **options) / "busy").read_bytes() == mapped[:]
+
+        steps = iter(range(3, 255))
+        with pytest.raises(ArchiveError, match="'busy' changed while it was read"):
+            packed(members, **options)
+        rest = packed(members, left_out=left_out, **options)
+    assert [name for name, _, _ in archive.files_in(rest, task_files.LIMITS)] == ["b/x.csv", "z/deep/y.csv", "z/x.csv"]
+    assert list(left_out) == ["busy"]
+
+
+def test_random_extended_headers_give_no_other_error_and_reach_nothing_outside(tmp_path):
+    chance = random.Random(1)
+    keys = ["mtime", "size", "GNU.sparse.map", "GNU.sparse.size", archive.SAME_FILE_HEADER]
+    values = ["", "a", "nan", "1e999", "-1", "5", "0,5", "9,2,3,1", "0,9999", "-4,4", "9" * 30, "../project/b/x.csv"]
+    for number in range(300):
+        data = io.BytesIO()
+        with tarfile.open(fileobj=data, mode="w:gz") as tar:
+            for name in "ab":
+                member = tarfile.TarInfo(name)
+                member.size, member.pax_headers = 5, {chance.choice(keys): chance.choice(values)}
+                tar.addfile(member, io.BytesIO(b"12345"))
+        with contextlib.suppress(ArchiveError):
+            task_files.unpack(data.getvalue(), tmp_path / str(number))
+    assert os.stat("b/x.csv").st_nlink == 1

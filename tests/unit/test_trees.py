@@ -7,9 +7,11 @@ import os
 import random
 import shutil
 from pathlib import Path
+from typing import Any
 
 import msgspec
 import pytest
+from msgspec.structs import replace
 
 from depalma.archive import ArchiveError
 from depalma.files import tree_packing
@@ -17,7 +19,9 @@ from depalma.files.tree_packing import BaseIsGone, TreePacker, scan
 from depalma.files.tree_unpacking import UnpackedTree
 from depalma.files.trees import LARGE_BYTES, MAX_LAYERS, Contents, Entry, Kind, Tree, fingerprint_of
 from depalma.model.manifests import Manifest, chunk_hash
+from tests.support import random_directories
 from tests.support.directories import contents_of, write_files
+from tests.support.random_directories import describe
 
 
 @pytest.fixture(autouse=True)
@@ -25,8 +29,8 @@ def _own_cache(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
 
 
-def packer_of(directory: Path) -> TreePacker:
-    packer = TreePacker(directory)
+def packer_of(directory: Path, **options: Any) -> TreePacker:
+    packer = TreePacker(directory, **options)
     for found in scan(directory):
         packer.add(found)
     return packer
@@ -40,8 +44,8 @@ class Chunks(dict[bytes, bytes]):
     def tree(self, manifest: Manifest) -> Tree:
         return Tree(manifest, lambda chunk: self[chunk.hash])
 
-    def add(self, directory: Path, former: Manifest | None = None) -> Manifest:
-        packer = packer_of(directory)
+    def add(self, directory: Path, former: Manifest | None = None, **options: Any) -> Manifest:
+        packer = packer_of(directory, **options)
         manifest = packer.lay_out(self.tree(former) if former else None)
         new = {chunk.hash: packer.read(chunk) for chunk in manifest if chunk.hash not in self}
         self.sent_bytes = len(manifest.encoded) + sum(map(len, new.values()))
@@ -57,7 +61,7 @@ class Chunks(dict[bytes, bytes]):
         for numbers in (lambda: [len(manifest) - 1], lambda: unpacked.tree.index, unpacked.make_files):
             for number in numbers():
                 unpacked.write(manifest[number], self[manifest[number].hash])
-        unpacked.finish(read_only=False)
+        unpacked.finish()
         return unpacked
 
 
@@ -165,6 +169,42 @@ def test_links_are_made_relative_or_become_the_files_that_they_lead_to(tmp_path:
     assert contents_of(copy) == {"deep": None, "deep/a": (b"1", False), "inside": "deep/a", "outside": (b"2", False)}
 
 
+@pytest.mark.parametrize("compact", [False, True])
+@pytest.mark.parametrize("seed", range(10, 13))
+def test_a_random_directory_comes_back_also_when_unpacking_is_repeated(
+    tmp_path: Path, seed: int, compact: bool
+) -> None:
+    chunks = Chunks()
+    random_directories.make(f"{tmp_path}/source", seed)
+    manifest = chunks.add(tmp_path / "source", compact=compact)
+    for _ in range(2):
+        unpacked = chunks.unpack(manifest, tmp_path / "copy")
+
+        assert describe(f"{tmp_path}/copy") == describe(f"{tmp_path}/source")
+        assert unpacked.is_complete()
+        assert not unpacked.missing(range(len(manifest)))
+
+
+def test_a_resumed_download_overwrites_damage_where_zeros_belong(tmp_path: Path) -> None:
+    chunks = Chunks()
+    manifest = chunks.add(write_files(tmp_path / "source", {"a": bytes(10_000)}))
+
+    chunks.unpack(manifest, write_files(tmp_path / "copy", {"a": b"x" * 20_000}))
+
+    assert (tmp_path / "copy/a").read_bytes() == bytes(10_000)
+
+
+def test_a_snapshot_keeps_its_digest_when_only_the_time_of_a_directory_changes(tmp_path: Path) -> None:
+    chunks, source = Chunks(), write_files(tmp_path / "source", {"src/deep/a.py": b"1"})
+    first = chunks.add(source, purpose="snapshot")
+    os.utime(source / "src", (1, 1))
+
+    copy = chunks.unpack(first, tmp_path / "copy").directory
+
+    assert chunks.add(source, purpose="snapshot").digest == first.digest
+    assert (copy / "src").stat().st_mtime_ns == (source / "src/deep/a.py").stat().st_mtime_ns
+
+
 def file(name: str, size_bytes: int = 0) -> Entry:
     return Entry(name, Kind.FILE, size_bytes, fingerprint_of([chunk_hash(b"")]))
 
@@ -177,13 +217,19 @@ def file(name: str, size_bytes: int = 0) -> Entry:
         ([Entry("a", Kind.LINK, link="../escaped"), file("a")], "out of order"),
         ([Entry("a", Kind.LINK, link="\0")], "neither a file"),
         ([Entry("a", Kind.FILE, 0, b"of another file")], "'a' does not match its pack"),
+        ([file(r"\x2e\x2e\x2fescaped")], "not escaped properly"),
+        ([replace(file("a"), same_file="../copy.index")], "'..'"),
+        ([Entry("a", Kind.LINK, link=".."), replace(file("b"), same_file="a/copy.index")], "not a file of the"),
+        ([replace(file("a"), sparse_extents=((-1, 0),))], "holes do not match"),
         ([file("a", 5)], "a listing does not match its pack"),
         ([file("a", 1 << 50)], "does not match its chunks"),
     ],
 )
 def test_a_tree_with_bad_entries_is_refused(tmp_path: Path, entries: list[Entry], words: str) -> None:
     chunks = Chunks()
-    manifest = chunks.add_raw([msgspec.msgpack.encode(entries), b"P", msgspec.msgpack.encode(Contents("tree 1", [1]))])
+    manifest = chunks.add_raw(
+        [msgspec.msgpack.encode(entries), b"P", msgspec.msgpack.encode(Contents("tree 1", [1], has_attributes=True))]
+    )
 
     with pytest.raises(ArchiveError, match=words):
         chunks.unpack(manifest, tmp_path / "copy")

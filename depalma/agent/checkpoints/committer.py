@@ -21,6 +21,7 @@ from depalma.agent.files.staging import StagingDirectory, name_of
 from depalma.agent.host.host_facts import printable
 from depalma.agent.runner import Runner
 from depalma.errors import CheckpointFailed
+from depalma.files.names import left_out_text
 from depalma.model import AttemptRef
 from depalma.model.checkpoints import Checkpoint
 from depalma.model.protocol import CheckpointAnswer, CheckpointStored, FromAgent
@@ -193,7 +194,8 @@ class Committer:
             if not files and not all_commit:
                 raise CheckpointFailed(_EMPTY.format(directory.name))
             try:
-                await asyncio.to_thread(directory.pack, files, archive)
+                compact = attempt.job.template.compact_checkpoints
+                left_out = await asyncio.to_thread(directory.pack, files, archive, compact=compact)
                 if not at_exit and not self._runs(attempt):  # the scratch directory may be the next task's by now
                     raise CheckpointFailed("the task has ended")
                 blob = await self._blobs.adopt(archive)
@@ -208,6 +210,7 @@ class Committer:
                     archive.unlink()
             self._staging.note_committed(attempt.ref, directory.name, files)
             self._warn(attempt, "")
+            self._runner.emit(WarnUser(attempt.ref, "checkpoint files", left_out_text("the checkpoint", left_out)))
 
     async def _store(self, attempt: LocalAttempt, checkpoint: Checkpoint) -> None:
         refusals = 0

@@ -12,15 +12,16 @@ import re
 import shutil
 import signal
 import stat
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-from depalma.agent.files import leftover_files
+from depalma.agent.files import scratch_walk
 from depalma.agent.files.agent_directory import opened_directory
-from depalma.archive import ArchiveError, check_names
+from depalma.archive import ArchiveError
 from depalma.errors import CheckpointFailed
-from depalma.files import task_files
+from depalma.files import sparse, task_files
+from depalma.files.walker import Found
 
 
 class FileState(NamedTuple):
@@ -53,24 +54,23 @@ class CheckpointDirectory(NamedTuple):
     def check_closed(self) -> None:
         """Returns if no file is open for writing: a writer that only pauses has not finished."""
         with self._opened() as path:
-            for entry in leftover_files.entries(path, os.path.realpath(path)):
+            for entry in scratch_walk.files(path, os.path.realpath(path)):
                 if stat.S_ISREG(entry.status.st_mode) and _has_writer(entry.path):
                     raise NotReady(f"{entry.name!r} is still open for writing")
 
-    def pack(self, expected: Listing, target: Path) -> None:
-        """Writes an archive of exactly the files of a listing."""
-        size_bytes, free_bytes = sum(file.size_bytes for file in expected), shutil.disk_usage(target.parent).free
-        if size_bytes > free_bytes:  # filling the disk first would harm the other tasks
-            raise CheckpointFailed(
-                f"it has {size_bytes:,} bytes, and this host has only {free_bytes:,} free to pack it"
-            )
+    def pack(self, expected: Listing, target: Path, *, compact: bool) -> dict[str, str]:
+        """Writes an archive of exactly the files of a listing. Returns why the other entries were left out, by name."""
         as_the_task_sees_it = rf"/.*/scratch/\w+/{re.escape(self.name)}"
         with self._opened() as path:
             try:
-                members = task_files.output_members(Path(path), ["*"], as_the_task_sees_it)
-                check_names(members, task_files.LIMITS.depth)  # or it could be committed, and never be unpacked
-                with open(target, "wb") as file:
-                    task_files.write_archive(members, file, os.path.realpath(path), as_checkpoint=True)
+                files = task_files.Outputs(path, scratch_walk.readable(path), as_the_task_sees_it)
+                files.add_all()
+                _check_room(files.members.values(), target.parent)
+                with open(target, "wb") as file:  # It is not compressed, since the task waits.
+                    task_files.write_archive(
+                        files.members.items(), file, os.path.realpath(path), compress=False, compact=compact
+                    )
+                return files.left_out
             finally:
                 # Also after an error, which a file that was replaced meanwhile explains better.
                 if changed := _listing(path) ^ expected:
@@ -97,8 +97,17 @@ class CheckpointDirectory(NamedTuple):
 def _listing(path: str) -> Listing:
     return frozenset(
         FileState(entry.name, entry.status.st_size, entry.status.st_mtime_ns, entry.status.st_ino)
-        for entry in leftover_files.entries(path, os.path.realpath(path))
+        for entry in scratch_walk.readable(path)
+        if not entry.is_directory and not entry.problem
     )
+
+
+def _check_room(files: Iterable[Found], directory: Path) -> None:
+    """Fails early, since filling the disk first would harm the other tasks."""
+    size_bytes = sum({found.status.st_ino: sparse.allocated_bytes(found.status) for found in files}.values())
+    free_bytes = shutil.disk_usage(directory).free
+    if size_bytes > free_bytes:
+        raise CheckpointFailed(f"it has {size_bytes:,} bytes, and this host has only {free_bytes:,} free to pack it")
 
 
 def _has_writer(path: str) -> bool:

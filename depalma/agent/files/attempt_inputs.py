@@ -16,6 +16,7 @@ from depalma.agent.files.trees import FETCH_FOR_S, HostTrees
 from depalma.agent.host.host_facts import printable
 from depalma.archive import ArchiveError
 from depalma.errors import DepalmaError
+from depalma.model import AttemptRef
 from depalma.model.jobs import trees_of
 
 log = logging.getLogger(__name__)
@@ -38,7 +39,7 @@ class AttemptInputs:
         self._blobs = blobs
         self._staging = staging
         self._deliver = deliver
-        self.trees = HostTrees(root, blobs, self._uses_tree, self._on_tree_removed)
+        self.trees = HostTrees(root, blobs, self._attempts_with_tree, self._on_tree_removed)
 
     async def prepare(self, need: str) -> None:
         """Answers with Prepared or Unprepared."""
@@ -79,7 +80,9 @@ class AttemptInputs:
         for data in spec.data:
             with _errors_about(f"data set {data.name}"):
                 digest = data.tree.digest if data.tree else ""
-                files.data_sets[data.name] = await self.trees.have(digest, template.proven_user, f"data {data.name}")
+                files.data_sets[data.name] = await self.trees.have(
+                    digest, template.proven_user, f"data {data.name}", attempt.ref
+                )
         with contextlib.ExitStack() as pins:
 
             async def fetched(digest: str) -> Path:
@@ -99,9 +102,10 @@ class AttemptInputs:
                     archive = await fetched(attempt.argument.checkpoint) if attempt.argument.checkpoint else None
                     await asyncio.to_thread(self._staging.place_checkpoint, archive, attempt.ref, spec.checkpoint)
 
-    def _uses_tree(self, digest: str, user: str) -> bool:
+    def _attempts_with_tree(self, digest: str, user: str) -> set[AttemptRef]:
         jobs = {attempt.job for attempt in self._core.attempts.values() if attempt.job.template.proven_user == user}
-        return any(tree.digest == digest for job in jobs for tree in trees_of(job.spec))
+        with_tree = {job for job in jobs if any(tree.digest == digest for tree in trees_of(job.spec))}
+        return {ref for ref, attempt in self._core.attempts.items() if attempt.job in with_tree}
 
     def _on_tree_removed(self, digest: str, user: str) -> None:
         self._deliver(ev.Evicted(f"source:{user}:{digest}"))

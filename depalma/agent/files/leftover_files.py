@@ -20,51 +20,21 @@ from collections.abc import Callable, Collection, Iterator
 from functools import lru_cache
 from itertools import accumulate
 from pathlib import Path
-from typing import NamedTuple
 from urllib.parse import quote
 
 import msgspec
 
-from depalma.agent.files.agent_directory import opened_directory, read_slice, remove_tree
-from depalma.agent.monitor import mounts
+from depalma.agent.files import scratch_walk
+from depalma.agent.files.agent_directory import read_slice, remove_tree
 from depalma.files import links
+from depalma.files.walker import Found
 from depalma.model import AttemptRef
 from depalma.model.working_directory import LEFT_INDEX, UNNAMED_REMOVED, DirectoryReport, LeftoverFile
 
 ENDING = ".files"
 _OURS = (".depalma/exit", ".depalma/steps/")  #: the FIFO of ctl/interactive.py, and the state of srun
 _MOST_FILES = 100_000
-_DEPTH = 50
 _LISTED, _NAME_CHARACTERS = 5, 100
-
-
-class Entry(NamedTuple):
-    """A file, a link, or a directory that cannot be entered."""
-
-    name: str  #: below the scratch directory
-    path: str  #: leads there without any link, until the next entry is asked for
-    status: os.stat_result
-
-
-def entries(path: str, real_path: str, above: str = "", *, unlock: bool = False) -> Iterator[Entry]:
-    """Yields what is below a directory; follows no link. `unlock`: whatever its permissions. Errors: OSError."""
-    if above.count("/") > _DEPTH or mounts.begins_at(real_path):
-        raise OSError("too deep, or on a mount that may hang")
-    with opened_directory(path) as directory:
-        if unlock:
-            os.chmod(directory, 0o700)
-        for name in sorted(os.listdir(directory)):
-            if mounts.begins_at(f"{real_path}/{name}"):
-                continue
-            try:
-                entry = Entry(above + name, f"{directory}/{name}", os.lstat(f"{directory}/{name}"))
-            except FileNotFoundError:
-                continue
-            if stat.S_ISDIR(entry.status.st_mode):
-                with contextlib.suppress(OSError):
-                    yield from entries(entry.path, f"{real_path}/{name}", f"{entry.name}/", unlock=unlock)
-                    continue
-            yield entry
 
 
 def directory_of(output: Path, ref: AttemptRef) -> Path:
@@ -75,7 +45,7 @@ def directory_of(output: Path, ref: AttemptRef) -> Path:
 def keep(
     scratch: str,
     target: Path,
-    is_elsewhere: Callable[[Entry], bool],
+    is_elsewhere: Callable[[Found], bool],
     former_path: str = "",
     named: Collection[str] = (),
 ) -> DirectoryReport:
@@ -108,11 +78,11 @@ def keep(
     return DirectoryReport(False, disk_bytes, count, size_bytes, tuple(names))
 
 
-def _named_first(scratch: str, named: Collection[str]) -> Iterator[Entry]:
+def _named_first(scratch: str, named: Collection[str]) -> Iterator[Found]:
     """In this order the other files can be removed later without shifting the bytes under a user who is reading."""
     if named:
-        yield from (entry for entry in entries(scratch, scratch, unlock=True) if entry.name in named)
-    yield from (entry for entry in entries(scratch, scratch, unlock=True) if entry.name not in named)
+        yield from (entry for entry in scratch_walk.files(scratch, scratch, stat.S_IRWXU) if entry.name in named)
+    yield from (entry for entry in scratch_walk.files(scratch, scratch, stat.S_IRWXU) if entry.name not in named)
 
 
 def unnamed_bytes(directory: Path) -> int:
@@ -155,7 +125,7 @@ def _files_from(directory: Path, first: int) -> list[Path]:
     return [path for path in directory.iterdir() if path.name.isdecimal() and int(path.name) >= first]
 
 
-def _move(entry: Entry, target: Path, number: int, former_path: str) -> LeftoverFile:
+def _move(entry: Found, target: Path, number: int, former_path: str) -> LeftoverFile:
     name, mode, path = quote(os.fsencode(entry.name)), entry.status.st_mode, f"{target}/{number}"
     try:
         if not number:
@@ -167,9 +137,7 @@ def _move(entry: Entry, target: Path, number: int, former_path: str) -> Leftover
             # Clients before 0.4 know no `link`, and without a `problem` would write an empty file.
             return LeftoverFile(name, problem=f"a link to {text!a}", link=link)
         if not stat.S_ISREG(mode):
-            return LeftoverFile(
-                name, problem="a directory that cannot be entered" if stat.S_ISDIR(mode) else "no plain file"
-            )
+            return LeftoverFile(name, problem=entry.problem)
         os.rename(entry.path, path)
         if not mode & 0o400 and not os.path.islink(path):
             os.chmod(path, 0o600)
@@ -210,6 +178,6 @@ def _index(directory: Path) -> list[LeftoverFile]:
 def disk_bytes_of(path: str, real_path: str) -> int:
     """Returns the disk space of the files below a directory; 0 if it is gone."""
     try:
-        return sum(entry.status.st_blocks * 512 for entry in entries(path, real_path))
+        return sum(entry.status.st_blocks * 512 for entry in scratch_walk.files(path, real_path))
     except OSError:
         return 0

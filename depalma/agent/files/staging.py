@@ -2,6 +2,7 @@
 
 ```
 staged/JOB.TASK.ATTEMPT         its inputs, unpacked; becomes its scratch directory
+staged/JOB.TASK.ATTEMPT.given   JSON: the `_Version` of each input, also for an agent that takes the attempt over
 staged/JOB.TASK.ATTEMPT.done    its scratch directory after it has ended, unless it is empty
 staged/JOB.TASK.ATTEMPT.outputs the archive of its output files, until the store has taken it
 ```
@@ -10,10 +11,10 @@ staged/JOB.TASK.ATTEMPT.outputs the archive of its output files, until the store
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import re
 import tempfile
-import time
 from collections.abc import Container, Iterable
 from pathlib import Path
 from typing import NamedTuple
@@ -22,16 +23,37 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from depalma.agent.checkpoints.directory import FileState
-from depalma.agent.files import leftover_files
+from depalma.agent.files import leftover_files, scratch_walk
 from depalma.agent.files.agent_directory import remove_tree
 from depalma.agent.monitor import scratch_links
 from depalma.archive import ArchiveError
-from depalma.files import merging, task_files
+from depalma.files import merging, task_files, walker
+from depalma.files.task_files import SCRIPT_DIRECTORY
+from depalma.files.walker import Found
+from depalma.files.writer import copy_snapshot
 from depalma.model import AttemptRef
 from depalma.model.working_directory import DirectoryReport
 
-#: The input with the script of a job, which is always at the top of the scratch directory.
-_SCRIPT = ".depalma"
+#: The name, size, time of change and inode of a file. Writing or replacing the file changes one of them.
+_Version = tuple[str, int, int, int]
+
+
+class _Given(NamedTuple):
+    """What an attempt has started with, apart from its checkpoint."""
+
+    versions: set[_Version]
+    has_snapshot: bool
+
+    def includes(self, found: Found) -> bool:
+        """Returns whether an entry is unchanged, or is what Python has compiled from the snapshot."""
+        return _version(found) in self.versions or (self.has_snapshot and "__pycache__" in found.name.split("/"))
+
+
+class PackedOutputs(NamedTuple):
+    """The outputs of an attempt."""
+
+    archive: Path | None  #: None if nothing matches
+    left_out: dict[str, str]  #: the reasons, by name
 
 
 class OutputsOfJob(NamedTuple):
@@ -61,10 +83,9 @@ class StagingDirectory:
         #: A regular expression for where tasks have their scratch directories, in sandboxes and outside of them.
         tops = "|".join(map(re.escape, (str(root), os.path.realpath(root), scratch_links.TOP)))
         self._scratch = f"({tops})(/[^/]+/[^/]+/work)?/scratch/[^/]+"
-        self._elsewhere: dict[AttemptRef, set[tuple[str, int, int]]] = {}  #: `_version` of its inputs and outputs
-        self._committed: dict[AttemptRef, set[tuple[str, int, int]]] = {}  #: likewise, of its last checkpoint
-        self._outputs: dict[AttemptRef, set[tuple[str, int, int]]] = {}  #: likewise, of outputs not yet stored
-        self._with_source: set[AttemptRef] = set()
+        self._committed: dict[AttemptRef, set[_Version]] = {}  #: the files of the last checkpoint
+        self._packed: dict[AttemptRef, set[_Version]] = {}  #: outputs that the cluster does not have yet
+        self._stored: dict[AttemptRef, set[_Version]] = {}  #: outputs that it has
         self.kept_bytes = 0  #: of all files that attempts have left
         self._limit_bytes = limit_bytes
         if not in_use:  # by the commands of an earlier agent
@@ -79,16 +100,23 @@ class StagingDirectory:
             building = Path(name)
             _gather(files, building / "given", building / "next")
             if files.source is not None:
-                _copy_writable(str(files.source), f"{building}/scratch")
-                self._with_source.add(ref)
-            merging.merge(building / "given", building / "scratch")
+                copy_snapshot(str(files.source), walker.walk(str(files.source)), f"{building}/scratch")
+            merging.merge(building / "given", building / "scratch", replaces_equal=True)
             (building / "scratch").rename(target)
         target.chmod(0o700)
-        inputs, before = self._elsewhere.setdefault(ref, set()), time.time() - 1
-        for entry in leftover_files.entries(str(target), str(target)):
-            # Otherwise a change within the same tick of the clock would not show.
-            os.utime(entry.path, (before, before), follow_symlinks=False)
-            inputs.add(_version(entry.name, os.lstat(entry.path)))
+        # Unlike msgspec, `json` can hold names that are not UTF-8.
+        versions = list(map(_version, walker.walk(str(target))))
+        self._given_file(ref).write_text(json.dumps([versions, files.source is not None]))
+
+    def _given_file(self, ref: AttemptRef) -> Path:
+        return self._root / f"{name_of(ref)}.given"
+
+    def _given(self, ref: AttemptRef) -> _Given:
+        try:
+            versions, has_snapshot = json.loads(self._given_file(ref).read_bytes())
+        except (OSError, ValueError):  # The attempt has no inputs, or an agent of 0.4 has started it.
+            return _Given(set(), has_snapshot=False)
+        return _Given(set(map(tuple, versions)), has_snapshot)
 
     def place_checkpoint(self, archive: Path | None, ref: AttemptRef, name: str) -> None:
         """Makes the checkpoint directory, after the inputs. Errors: ArchiveError, OSError.
@@ -104,8 +132,8 @@ class StagingDirectory:
         if archive is not None:
             remove_tree(target)
             task_files.unpack(archive, target)
-            found = leftover_files.entries(str(target), str(target), f"{name}/")
-            self._committed[ref] = {_version(entry.name, entry.status) for entry in found}
+            entries = walker.walk(str(target), prefix=f"{name}/")
+            self._committed[ref] = {_version(found) for found in entries if not found.is_directory}
 
     def note_committed(self, ref: AttemptRef, name: str, files: Iterable[FileState]) -> None:
         """Notes the files of the last checkpoint, which need not be kept as leftover files."""
@@ -119,32 +147,43 @@ class StagingDirectory:
         """Returns the scratch directory of an attempt that has ended."""
         return self._root / f"{name_of(ref)}.done"
 
-    def pack_outputs(self, ref: AttemptRef, globs: tuple[str, ...], *, any_size: bool = True) -> Path | None:
-        """Returns a new archive of an attempt's outputs; None if nothing matches. Errors: ArchiveError, OSError.
+    def pack_outputs(self, ref: AttemptRef, globs: tuple[str, ...], *, any_size: bool = True) -> PackedOutputs:
+        """Makes an archive of an attempt's outputs. Errors: ArchiveError, OSError.
 
         `any_size` is False while the cluster has machines of releases before 0.4, which know only small blobs.
         """
         directory = self.ended(ref)
         directory.mkdir(mode=0o700, exist_ok=True)  # if it wrote nothing; missing outputs are reported below
-        members = task_files.output_members(directory, globs, self._scratch)
+        outputs = self._outputs(ref, globs)
+        outputs.check_named(globs)
+        members, left_out = outputs.members, outputs.left_out
         if not members:
-            return None
+            return PackedOutputs(None, left_out)
         # Here `sweep` removes it if it is not taken.
         archive = self._root / f"{name_of(ref)}.outputs"
         try:
             with open(archive, "wb") as file:
-                task_files.write_archive(members, file, os.path.realpath(directory))
+                task_files.write_archive(members.items(), file, os.path.realpath(directory), left_out=left_out)
+            outputs.check_named(globs)  # again, for a file that did not stop changing
             if not any_size and archive.stat().st_size > self._limit_bytes:
                 raise ArchiveError(f"packed, the files have more than {self._limit_bytes} bytes (max_blob_bytes)")
         except BaseException:
             archive.unlink(missing_ok=True)  # at once, since the disk may be full
             raise
-        self._outputs[ref] = {_version(name, os.lstat(directory / name)) for name, _ in members}
-        return archive
+        self._packed[ref] = {_version(found) for name, found in members.items() if name not in left_out}
+        return PackedOutputs(archive, left_out)
+
+    def _outputs(self, ref: AttemptRef, globs: tuple[str, ...]) -> task_files.Outputs:
+        directory = str(self.ended(ref))
+        outputs = task_files.Outputs(
+            directory, scratch_walk.readable(directory), self._scratch, self._given(ref).includes
+        )
+        outputs.add_matching(globs)
+        return outputs
 
     def note_outputs_stored(self, ref: AttemptRef) -> None:
         """Notes that the cluster has that archive. Otherwise its files are kept here, as leftover files."""
-        self._elsewhere.setdefault(ref, set()).update(self._outputs.pop(ref, ()))
+        self._stored[ref] = self._packed.pop(ref, set())
 
     def keep_rest(self, ref: AttemptRef, known: DirectoryReport, globs: tuple[str, ...] = ()) -> DirectoryReport:
         """Keeps the files of an ended attempt that are neither stored nor inputs. `globs` name its outputs."""
@@ -152,27 +191,25 @@ class StagingDirectory:
         return replace(found, in_submit_dir=known.in_submit_dir, disk_bytes=max(known.disk_bytes, found.disk_bytes))
 
     def _named_files(self, ref: AttemptRef, globs: tuple[str, ...]) -> set[str]:
-        names: set[str] = set()
-        for glob in globs:
-            with contextlib.suppress(ArchiveError, OSError):  # A task that was cut short has not written them all.
-                names.update(name for name, _ in task_files.output_members(self.ended(ref), [glob], self._scratch))
-        return names
+        try:
+            return set(self._outputs(ref, globs).members) if globs else set()
+        except OSError:  # The task has left no directory.
+            return set()
 
     def _clear(self, ref: AttemptRef, named: set[str]) -> DirectoryReport:
         directory = self.ended(ref)
         committed = {version for version in self._committed.pop(ref, ()) if version[0] not in named}
-        elsewhere = self._elsewhere.pop(ref, set()) | committed
+        elsewhere = self._stored.pop(ref, set()) | committed
         target = leftover_files.directory_of(self._output, ref)
-        has_source = ref in self._with_source
-        self._with_source.discard(ref)
+        given = self._given(ref)
 
-        def is_unwanted(entry: leftover_files.Entry) -> bool:
-            is_compiled_source = has_source and "__pycache__" in entry.name.split("/")
-            return is_compiled_source or _version(entry.name, entry.status) in elsewhere
+        def is_unwanted(entry: Found) -> bool:
+            return given.includes(entry) or _version(entry) in elsewhere
 
         found = leftover_files.keep(str(directory), target, is_unwanted, self._scratch, named)
         self.kept_bytes += found.files_bytes
         _remove(directory)
+        _remove(self._given_file(ref))
         return found
 
     def sweep(self, live: Container[AttemptRef]) -> None:
@@ -180,18 +217,16 @@ class StagingDirectory:
 
         Other names are of inputs that another thread is unpacking: they get their name when they are complete.
         """
-        for ref in [*self._elsewhere, *self._committed, *self._outputs, *self._with_source]:
-            if ref not in live:
-                self._elsewhere.pop(ref, None)
-                self._committed.pop(ref, None)
-                self._outputs.pop(ref, None)
-                self._with_source.discard(ref)
+        for versions in (self._committed, self._packed, self._stored):
+            for ref in list(versions):
+                if ref not in live:
+                    versions.pop(ref, None)
         try:
             directories = list(self._root.iterdir())
         except OSError:  # a failed disk, which the health checks report
             return
         for directory in directories:
-            words = directory.name.removesuffix(".done").removesuffix(".outputs").split(".")
+            words = directory.name.removesuffix(".done").removesuffix(".outputs").removesuffix(".given").split(".")
             if len(words) != 3 or not all(word.isdecimal() for word in words):
                 continue
             if (int(words[0]), int(words[1]), int(words[2])) not in live:
@@ -208,8 +243,8 @@ def _gather(files: InputFiles, top: Path, spare: Path) -> None:
         start.mkdir(parents=True)
     else:
         task_files.unpack(files.inputs, start)
-        if files.start_in and os.path.lexists(start / _SCRIPT):
-            (start / _SCRIPT).rename(top / _SCRIPT)
+        if files.start_in and os.path.lexists(start / SCRIPT_DIRECTORY):
+            (start / SCRIPT_DIRECTORY).rename(top / SCRIPT_DIRECTORY)
     for job, archive, directory in files.job_outputs:
         task_files.unpack(archive, spare / directory)
         in_the_way = next(merging.conflicts(spare, start), None)
@@ -223,37 +258,20 @@ def _gather(files: InputFiles, top: Path, spare: Path) -> None:
         (start / name).symlink_to(tree)
 
 
-def _copy_writable(source: str, target: str) -> None:
-    os.mkdir(target)
-    with os.scandir(source) as children:
-        for child in children:
-            copy = f"{target}/{child.name}"
-            if child.is_symlink():
-                os.symlink(os.readlink(child), copy)
-            elif child.is_dir():
-                _copy_writable(child.path, copy)
-            else:
-                status = child.stat()
-                with (
-                    open(child, "rb", buffering=0) as reading,
-                    open(os.open(copy, os.O_WRONLY | os.O_CREAT, status.st_mode | 0o200), "wb", buffering=0) as writing,
-                ):
-                    while os.sendfile(writing.fileno(), reading.fileno(), None, status.st_size):
-                        pass
-
-
 def _remove(directory: Path) -> None:
     remove_tree(directory)
     with contextlib.suppress(OSError):  # a task has put a file or a link in the place of its directory
         directory.unlink()
 
 
-def _version(name: str, status: os.stat_result) -> tuple[str, int, int]:
-    return name, status.st_size, status.st_mtime_ns
+def _version(found: Found) -> _Version:
+    if found.is_directory:  # Only its contents tell whether the task has written anything.
+        return found.name, 0, 0, found.status.st_ino
+    return found.name, found.status.st_size, found.status.st_mtime_ns, found.status.st_ino
 
 
-def _versions(directory: str, files: Iterable[FileState]) -> set[tuple[str, int, int]]:
-    return {(f"{directory}/{file.name}", file.size_bytes, file.modified_ns) for file in files}
+def _versions(directory: str, files: Iterable[FileState]) -> set[_Version]:
+    return {(f"{directory}/{file.name}", file.size_bytes, file.modified_ns, file.inode) for file in files}
 
 
 def name_of(ref: AttemptRef) -> str:

@@ -17,6 +17,7 @@ from depalma.agent.files.staging import StagingDirectory
 from depalma.agent.host.host_facts import printable
 from depalma.archive import ArchiveError
 from depalma.errors import DepalmaError
+from depalma.files.names import left_out_text
 from depalma.model import Payload
 from depalma.model.digests import is_digest
 from depalma.model.sources import BLOB_IS_LOST
@@ -112,7 +113,11 @@ class TaskData:
     async def _store_outputs(self, action: ev.Upload) -> Payload | None:
         """Returns None if no file matches. Errors: ArchiveError, BlobUnavailable, OSError."""
         any_size = self._blobs.cluster_takes_chunks
-        packed = await asyncio.to_thread(self._staging.pack_outputs, action.attempt, action.outputs, any_size=any_size)
+        packed, left_out = await asyncio.to_thread(
+            self._staging.pack_outputs, action.attempt, action.outputs, any_size=any_size
+        )
+        if left_out:
+            self._deliver(ev.WarnUser(action.attempt, "output files", left_out_text("the outputs", left_out)))
         return await self._blobs.add(packed) if packed else None
 
     def _result_file(self, action: ev.Upload) -> Path:

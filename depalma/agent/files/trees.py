@@ -1,13 +1,16 @@
 """The stored directories that are unpacked on this host: data sets, and the sources of projects.
 
 ```
-trees/USER/DIGEST/           read-only; USER is `-` for jobs of the shared token
+trees/USER/DIGEST/           read-only unless it is a snapshot; USER is `-` for jobs of the shared token
 trees/USER/DIGEST.index      the chunks that are in no large file, so that a new version needs only its changes
 trees/USER/DIGEST.manifest
 trees/USER/DIGEST.json       a `_Record`; written last and removed first
 ```
 
 A sandbox shows only its own user's directory. Files that are equal in two versions, or for two users, are hard links.
+
+A data set that a task has changed is unpacked again as `DIGEST_SUFFIX`. The changed one is *retired*: it loses its
+record, but stays under its path until the attempts that were given it have ended.
 """
 
 from __future__ import annotations
@@ -31,21 +34,23 @@ from msgspec import Struct
 from depalma.agent.files.agent_directory import remove_tree
 from depalma.agent.files.blob_cache import Derived
 from depalma.agent.files.blob_transfer import BlobTransfer
-from depalma.agent.host.incarnations import boot_id
 from depalma.archive import ArchiveError
 from depalma.blobs.shared_tasks import SharedTasks
+from depalma.deploy.launch import boot_id
 from depalma.files.tree_unpacking import UnpackedTree
 from depalma.files.trees import Entry
+from depalma.files.walker import walk
+from depalma.model import AttemptRef
 from depalma.model.digests import BadBlob, is_chunked
 from depalma.model.manifests import Chunk, Manifest, chunk_hash
 
 log = logging.getLogger(__name__)
 
 FETCH_FOR_S = 30.0
-#: A task waits so long for the check that no file was changed. A longer one goes on beside it, at most once a minute.
+#: How long a task waits for the check that no file was changed. A longer check goes on while the task runs, and is
+#: repeated at most once a minute.
 _CHECK_WAIT_S, _LONG_CHECK_EVERY_S = 0.25, 60.0
-#: The times of files advance in steps of at most this.
-_CLOCK_TICK_S = 0.01
+_RETIRED_CHECK_S = 30.0
 #: Each edit of a project makes a tree, and these may be too small to ever reach the budget.
 _VERSIONS_KEPT = 4
 _SUFFIXES = (".json", ".index", ".manifest")
@@ -56,6 +61,7 @@ class _Record(Struct):
     boot: str  #: in which its contents were last written or verified; they are not synced
     signature: int
     disk_bytes: int
+    has_attributes: bool = False  #: False if an agent of 0.4 has unpacked it, which ignores modes and times
 
 
 @dataclass
@@ -63,7 +69,7 @@ class _Held:
     directory: Path
     record: _Record
     used_at: float
-    check: asyncio.Future[bool] | None = None  #: the last one, of whether it is untouched
+    check: asyncio.Future[bool] | None = None  #: the last check of whether its files are untouched
     next_check_s: float = 0.0
 
 
@@ -72,56 +78,74 @@ class _DamagedBlob(OSError):
 
 
 class HostTrees:
-    """Unpacks each tree once. `in_use` and `on_removed` take a digest and a user."""
+    """Unpacks each tree once. `attempts_with` and `on_removed` take a digest and a user."""
 
     def __init__(
         self,
         root: Path,
         blobs: BlobTransfer,
-        in_use: Callable[[str, str], bool],
+        attempts_with: Callable[[str, str], set[AttemptRef]],
         on_removed: Callable[[str, str], None],
     ) -> None:
         self._root = root / "trees"
         self._blobs = blobs
-        self._in_use = in_use
+        self._attempts_with = attempts_with
         self._on_removed = on_removed
         self._tasks = SharedTasks()
         self._removals: set[asyncio.Future[None]] = set()
-        self._held = {held.directory: held for held in _found_in(self._root)}
+        self._held = {_usual_path(held.directory): held for held in _found_in(self._root)}
+        #: The attempts that were given each directory. Those that an earlier agent has unpacked are missing at first.
+        self._readers: dict[Path, set[AttemptRef]] = {}
+        self._retired: set[Path] = set()
+        self._retired_check: asyncio.TimerHandle | None = None
+        with_record = {held.directory for held in self._held.values()}
         for path in list(self._root.glob("*/*")):
-            if path.with_suffix("") not in self._held:  # an agent died while it made or removed this
+            if path.with_suffix("") in with_record:
+                continue
+            if "." in path.name:  # An agent died while it made or removed this.
                 self._discard(path)
+            else:  # A command that has outlived the last agent may still read it.
+                self._retire(path)
         blobs.count_in_budget(self._in_budget)
 
-    async def have(self, digest: str, user: str, name: str = "") -> Path:
-        """Returns the read-only directory of a tree, built with the help of the last one of this `name`.
+    async def have(self, digest: str, user: str, name: str = "", reader: AttemptRef | None = None) -> Path:
+        """Returns the directory of a tree, built with the help of the last one of this `name`.
 
-        Errors: ArchiveError if the blob is no tree; BlobUnavailable, OSError.
+        The directory is not replaced while the attempt `reader` is on this host. Without a reader, its name is always
+        the digest. Errors: ArchiveError if the blob is no tree; BlobUnavailable, OSError.
         """
         if not is_chunked(digest):
             raise ArchiveError(f"blob {digest[:12]} is not a stored directory")
-        directory = self._root / (user or "-") / digest
-        await self._tasks.run(directory, lambda: self._provide(directory, name))
+        self._remove_retired()
+        usual = self._root / (user or "-") / digest
+        directory = await self._tasks.run(usual, lambda: self._provide(usual, name, may_move=reader is not None))
+        if reader is not None:
+            self._readers_of(directory).add(reader)
         return directory
 
-    async def _provide(self, directory: Path, name: str) -> None:
-        held = self._held.get(directory)
-        if held is not None:
+    async def _provide(self, usual: Path, name: str, *, may_move: bool) -> Path:
+        held = self._held.get(usual)
+        if held is not None and (may_move or held.directory == usual):
             held.used_at = time.time()
             if await self._is_sound(held):
-                return
-            log.warning("files in %s were changed or damaged, so it is unpacked again", directory)
+                return held.directory
+            log.warning("files in %s were changed or damaged, so it is unpacked again", held.directory)
+        is_taken = may_move and usual.exists() and self._readers_of(usual)
+        directory = usual.with_name(f"{usual.name}_{os.urandom(4).hex()}") if is_taken else usual
         try:
             await self._build(directory, name)
         except _DamagedBlob:
-            await self._blobs.cache.chunked.is_sound(directory.name, read_again=True)  # then it is fetched again
+            await self._blobs.cache.chunked.is_sound(usual.name, read_again=True)  # then it is fetched again
             await self._build(directory, name)
         versions = [each for each in self._versions_of(name) if each.directory.parent == directory.parent]
         for old in versions[:-_VERSIONS_KEPT]:
             self._remove(old)
+        return directory
 
     async def _is_sound(self, held: _Held) -> bool:
         """Permissions keep neither root nor a task without a sandbox from writing, and a power failure spoils files."""
+        if not held.record.has_attributes and await asyncio.to_thread(_lacks_attributes, held):
+            return False
         if held.record.boot != boot_id():
             return await asyncio.to_thread(_verify, held)
         if held.check is None or (held.check.done() and held.check.result() and time.monotonic() > held.next_check_s):
@@ -132,8 +156,9 @@ class HostTrees:
         return not held.check.done() or held.check.result()
 
     async def _build(self, directory: Path, name: str) -> None:
-        digest = directory.name
-        similar = [held for held in self._held.values() if held.directory.name == digest] or self._versions_of(name)
+        usual = _usual_path(directory)
+        digest = usual.name
+        similar = [held for path, held in self._held.items() if path.name == digest] or self._versions_of(name)
         earlier = _EarlierTree(similar[-1]) if similar else None
         building = directory.with_name(f".new-{os.urandom(8).hex()}")
         with self._blobs.cache.pinned(digest):
@@ -144,8 +169,8 @@ class HostTrees:
             await asyncio.gather(*self._removals)
             try:
                 record = await asyncio.to_thread(_unpack, blob, manifest, building, name, earlier)
-                await asyncio.sleep(_CLOCK_TICK_S)  # or a change by the first task might not show
-                self._held.pop(directory, None)
+                if former := self._held.pop(usual, None):
+                    self._retire(former.directory)
                 self._discard_tree(directory)
                 for suffix in ("", *reversed(_SUFFIXES)):
                     os.rename(f"{building}{suffix}", f"{directory}{suffix}")
@@ -155,7 +180,8 @@ class HostTrees:
                 raise
             finally:
                 self._discard_tree(building)  # if the agent stops, this also makes the thread fail at once
-        self._held[directory] = _Held(directory, record, time.time())
+        self._held[usual] = _Held(directory, record, time.time())
+        self._readers[directory] = set()
         self._blobs.spare(digest)
 
     def _versions_of(self, name: str) -> list[_Held]:
@@ -164,20 +190,47 @@ class HostTrees:
 
     def _in_budget(self) -> list[Derived]:
         return [
-            Derived(held.directory.name, held.record.disk_bytes, held.used_at, partial(self._remove, held))
-            for held in self._held.values()
+            Derived(usual.name, held.record.disk_bytes, held.used_at, partial(self._remove, held))
+            for usual, held in self._held.items()
         ]
 
     def _remove(self, held: _Held) -> bool:
-        digest, user = held.directory.name, held.directory.parent.name.removeprefix("-")
-        if held.directory in self._tasks or self._in_use(digest, user):
+        usual = _usual_path(held.directory)
+        digest, user = _digest_and_user(usual)
+        if usual in self._tasks or self._attempts_with(digest, user):
             return False
-        self._held.pop(held.directory, None)
+        self._held.pop(usual, None)
         self._discard_tree(held.directory)
         self._on_removed(digest, user)
         return True
 
+    def _readers_of(self, directory: Path) -> set[AttemptRef]:
+        """Returns the attempts on this host that may have been given a directory."""
+        present = self._attempts_with(*_digest_and_user(directory))
+        self._readers[directory] = self._readers.get(directory, present) & present
+        return self._readers[directory]
+
+    def _retire(self, directory: Path) -> None:
+        for suffix in _SUFFIXES:
+            self._discard(Path(f"{directory}{suffix}"))
+        self._retired.add(directory)
+        self._check_retired_later()
+
+    def _remove_retired(self) -> None:
+        for directory in list(self._retired):
+            if not self._readers_of(directory):
+                self._discard_tree(directory)
+        self._check_retired_later()
+
+    def _check_retired_later(self) -> None:
+        if self._retired_check is not None:
+            self._retired_check.cancel()
+        if self._retired:
+            self._retired_check = asyncio.get_running_loop().call_later(_RETIRED_CHECK_S, self._remove_retired)
+
     def _discard_tree(self, directory: Path) -> None:
+        self._retired.discard(directory)
+        self._readers.pop(directory, None)
         for suffix in (*_SUFFIXES, ""):
             self._discard(Path(f"{directory}{suffix}"))
 
@@ -190,7 +243,16 @@ class HostTrees:
             removal.add_done_callback(self._removals.discard)
 
 
-# ---------------------------------------------------------------- all of the rest blocks
+def _usual_path(directory: Path) -> Path:
+    """Returns the path of a tree without the suffix that it gets when it is unpacked again."""
+    return directory.with_name(directory.name.partition("_")[0])
+
+
+def _digest_and_user(directory: Path) -> tuple[str, str]:
+    return _usual_path(directory).name, directory.parent.name.removeprefix("-")
+
+
+# ---------------------------------------------------------------- functions that block, and run in threads
 
 
 class _ChunksOf:
@@ -222,26 +284,24 @@ class _EarlierTree:
         self._current: Entry | None = None
 
     def _trusted_entries(self) -> Iterator[Entry]:
-        if self._held.record.boot == boot_id() and _is_untouched(self._held):
+        if self._held.record.boot == boot_id():
             with contextlib.suppress(ArchiveError, BadBlob, OSError):
-                for member in _opened(self._held.directory).tree.members():
-                    yield member.entry
+                tree = _opened(self._held.directory).tree
+                is_untouched = _is_untouched(self._held)
+                for member in tree.members():
+                    # A file that has a stored time is checked by itself before it is shared.
+                    if is_untouched or member.entry.modified_ns is not None:
+                        yield member.entry
 
-    def link_equal(self, entry: Entry, path: str) -> bool:
+    def find_equal(self, entry: Entry) -> str | None:
         if self._current is None or self._current.name < entry.name:
             self._current = next((each for each in self._entries if each.name >= entry.name), None)
-        if self._current != entry:
-            return False
-        try:
-            os.link(f"{self._held.directory}/{entry.name}", path)
-        except OSError:  # it was evicted, or the file system has no hard links
-            return False
-        return True
+        return f"{self._held.directory}/{entry.path}" if self._current == entry else None
 
 
 def _unpack(blob: Path, manifest: Manifest, directory: Path, name: str, earlier: _EarlierTree | None) -> _Record:
     directory.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    unpacked = UnpackedTree(manifest, directory, Path(f"{directory}.index"))
+    unpacked = UnpackedTree(manifest, directory, Path(f"{directory}.index"), read_only=True)
     with blob.open("rb") as file:
 
         def copy(numbers: range | list[int]) -> None:
@@ -255,11 +315,13 @@ def _unpack(blob: Path, manifest: Manifest, directory: Path, name: str, earlier:
 
         copy(range(len(manifest))[-1:])
         copy(unpacked.tree.index[:-1])
-        copy(unpacked.make_files(earlier.link_equal if earlier else None))
-    unpacked.finish(read_only=True)
+        copy(unpacked.make_files(earlier.find_equal) if earlier else unpacked.make_files())
+    unpacked.finish()
     Path(f"{directory}.manifest").write_bytes(manifest.encoded)
     signature, disk_bytes = _survey(directory)
-    record = _Record(name, boot_id(), signature, disk_bytes + manifest.size_of(unpacked.tree.index))
+    record = _Record(
+        name, boot_id(), signature, disk_bytes + manifest.size_of(unpacked.tree.index), has_attributes=True
+    )
     Path(f"{directory}.json").write_bytes(msgspec.json.encode(record))
     return record
 
@@ -272,23 +334,22 @@ def _check_room(directory: Path, size_bytes: int) -> None:
 
 
 def _opened(directory: Path) -> UnpackedTree:
-    manifest = Manifest(directory.with_suffix(".manifest").read_bytes(), directory.name)
+    manifest = Manifest(directory.with_suffix(".manifest").read_bytes(), _usual_path(directory).name)
     return UnpackedTree(manifest, directory, directory.with_suffix(".index"))
 
 
 def _survey(directory: Path) -> tuple[int, int]:
     """Returns a number that changes with anything below a directory, and the disk space of all that."""
     signature = disk_bytes = 0
-    waiting = [str(directory)]
-    while waiting:
-        with os.scandir(waiting.pop()) as children:
-            for child in children:
-                status = child.stat(follow_symlinks=False)
-                name = zlib.crc32(os.fsencode(child.name))
-                signature += hash((name, status.st_mode, status.st_size, status.st_mtime_ns))
-                disk_bytes += status.st_blocks * 512
-                if child.is_dir(follow_symlinks=False):
-                    waiting.append(child.path)
+    counted: set[int] = set()
+    for found in walk(str(directory)):
+        status = found.status
+        name = zlib.crc32(os.fsencode(found.name.rpartition("/")[2]))
+        signature += hash((name, status.st_mode, status.st_size, status.st_mtime_ns))
+        if status.st_ino not in counted:
+            disk_bytes += status.st_blocks * 512
+        if status.st_nlink > 1:
+            counted.add(status.st_ino)
     return signature % 2**63, disk_bytes
 
 
@@ -298,6 +359,13 @@ def _is_untouched(held: _Held) -> bool:
     except OSError:
         return False
     return signature == held.record.signature
+
+
+def _lacks_attributes(held: _Held) -> bool:
+    """Returns whether a tree that an agent of 0.4 has unpacked has modes and times that its files did not get."""
+    with contextlib.suppress(ArchiveError, BadBlob, OSError):
+        held.record.has_attributes = not _opened(held.directory).tree.contents.has_attributes
+    return not held.record.has_attributes
 
 
 def _verify(held: _Held) -> bool:

@@ -7,20 +7,23 @@ is moved to its scratch directory afterwards, where it is treated like the files
 from __future__ import annotations
 
 import os
-import stat
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from time import process_time
+from typing import TYPE_CHECKING
 
 from depalma.model.nesting import JOB_PROJECT
 
-#: Of a task: the host's read-only copy of its project's snapshot.
+if TYPE_CHECKING:
+    from depalma.files.walker import Found
+
+#: The variable that names the host's copy of a project's snapshot.
 SOURCE_TREE = "DEPALMA_SOURCE_TREE"
 #: A worker's copy has the name of its scratch directory, and this.
 COPY_SUFFIX = ".project"
 _OWN_PROGRAMS = ".depalma-packages/bin"  # below model.projects.OWN_PACKAGES, which would cost an import of msgspec
-#: All files are looked at after a call that took so many times longer than that does.
+#: All files are checked only after a call that took this many times as long as the check does.
 _LOOK_FACTOR = 50
-#: Copies get a time in the past, so that a change shows even within the same tick of the clock. ZIP files accept it.
+#: The working directory gets a time in the past, so that a new entry shows even within the same tick of the clock.
 _PAST_NS = 10**18
 
 
@@ -50,7 +53,8 @@ class ProjectCopy:
         self._scratch = scratch
         self._tree = variables[SOURCE_TREE]
         began_s = process_time()
-        self._originals = dict(_entries(self._tree))
+        self._originals = _entries(self._tree)
+        self._copied: dict[str, tuple[int, int, int]] = {}  #: the `_version` of each copy
         self._look_s = process_time() - began_s
         shutil.rmtree(self.top, ignore_errors=True)  # of a worker with this number that ended with its lease
         self._restore(self._originals)
@@ -63,36 +67,32 @@ class ProjectCopy:
         if took_s < _LOOK_FACTOR * self._look_s and os.lstat(self.start).st_mtime_ns == _PAST_NS:
             return
         missing = dict(self._originals)
-        for name, status in list(_entries(self.top)):
+        for name, found in _entries(self.top).items():
             # New directories stay, since a module may have made them when it was imported.
-            if stat.S_ISDIR(status.st_mode) or (name in missing and status.st_mtime_ns == _PAST_NS):
+            if found.is_directory or self._copied.get(name) == _version(found.status):
                 missing.pop(name, None)
             else:
                 os.makedirs(os.path.dirname(f"{self._scratch}/{name}"), exist_ok=True)
                 os.rename(f"{self.top}/{name}", f"{self._scratch}/{name}")
         self._restore(missing)
 
-    def _restore(self, entries: Mapping[str, os.stat_result]) -> None:
-        import shutil
+    def _restore(self, entries: Mapping[str, Found]) -> None:
+        from depalma.files.writer import copy_snapshot
 
+        if entries:
+            # The directories are listed too, so that they get their modes and times back.
+            copied = (found for name, found in self._originals.items() if found.is_directory or name in entries)
+            copy_snapshot(self._tree, copied, self.top)
+            self._copied.update((name, _version(os.lstat(f"{self.top}/{name}"))) for name in entries)
         os.makedirs(self.start, exist_ok=True)
-        for name, status in entries.items():
-            target = f"{self.top}/{name}"
-            if stat.S_ISDIR(status.st_mode):
-                os.makedirs(target, exist_ok=True)
-                continue
-            shutil.copyfile(f"{self._tree}/{name}", target, follow_symlinks=False)
-            if stat.S_ISREG(status.st_mode) and status.st_mode & stat.S_IXUSR:
-                os.chmod(target, 0o755)
-            os.utime(target, ns=(_PAST_NS, _PAST_NS), follow_symlinks=False)
         os.utime(self.start, ns=(_PAST_NS, _PAST_NS))
 
 
-def _entries(directory: str, prefix: str = "") -> Iterator[tuple[str, os.stat_result]]:
-    """Yields everything below a directory, each directory before what is in it."""
-    with os.scandir(directory) as entries:
-        for entry in entries:
-            if entry.name != "__pycache__":
-                yield prefix + entry.name, entry.stat(follow_symlinks=False)
-                if entry.is_dir(follow_symlinks=False):
-                    yield from _entries(entry.path, f"{prefix}{entry.name}/")
+def _entries(directory: str) -> dict[str, Found]:
+    from depalma.files.walker import walk
+
+    return {found.name: found for found in walk(directory, lambda name, _: os.path.basename(name) == "__pycache__")}
+
+
+def _version(status: os.stat_result) -> tuple[int, int, int]:
+    return status.st_size, status.st_mtime_ns, status.st_ino

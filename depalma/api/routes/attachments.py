@@ -30,9 +30,9 @@ async def missing(api: Api, request: web.Request) -> web.StreamResponse:
         held = await asyncio.gather(*(_is_held(api, digest) for digest in some))
         lacking += [digest for digest, is_held in zip(some, held, strict=True) if not is_held]
     everywhere = _agents_take_attachments(api.state) and await api.features.allows(Capability.ATTACHMENTS)
-    return api.reply(
-        request, AttachmentsMissing(tuple(lacking), everywhere, blobs.limit_bytes, _all_take_chunks(api.state))
-    )
+    level = api.state.lowest_level()
+    chunked, compact_files = level >= Capability.CHUNKED_BLOBS, level >= Capability.COMPACT_FILES
+    return api.reply(request, AttachmentsMissing(tuple(lacking), everywhere, blobs.limit_bytes, chunked, compact_files))
 
 
 async def _is_held(api: Api, digest: str) -> bool:
@@ -49,12 +49,6 @@ async def _is_held(api: Api, digest: str) -> bool:
     blobs.freeing.note_read(digest)
     await blobs.readers.note_spared_upload(api.caller, digest)
     return True
-
-
-def _all_take_chunks(state: ClusterState) -> bool:
-    """Here a machine that is switched off counts: plain blobs work too, and it may come back without an upgrade."""
-    known = (host.feature_level for host in state.hosts.values() if host.facts is not None)
-    return min([state.feature_level, *known]) >= Capability.CHUNKED_BLOBS
 
 
 def _agents_take_attachments(state: ClusterState) -> bool:

@@ -17,6 +17,7 @@ from depalma.api.context import Api, now
 from depalma.api.views.caches import CACHES, dependencies_of
 from depalma.event_loop import in_slices
 from depalma.files import task_files
+from depalma.files.names import escaped
 from depalma.model import JobSpec, JobView, Payload
 from depalma.model.jobs import OPTIONS, shown_argv
 from depalma.model.views import Asked, AskedOption
@@ -74,7 +75,7 @@ def _names_in(path: Path) -> tuple[str, ...]:
     with suppress(archive.ArchiveError, OSError):  # its tasks will say what is wrong with it
         for name, size_bytes, _ in islice(archive.files_in(path, task_files.LIMITS), _LISTED_FILES):
             if not name.startswith(".depalma/"):
-                names.append(name)
+                names.append(escaped(name))
             read_bytes += size_bytes
             if read_bytes > _LISTED_BYTES:
                 break

@@ -19,7 +19,7 @@ from depalma.api.views.caches import CACHES
 from depalma.api.views.parameters import with_job
 from depalma.blobs.errors import BadBlob
 from depalma.event_loop import in_slices
-from depalma.files import task_files
+from depalma.files import names, task_files
 from depalma.model.job_views import JobFiles, ResultFile, TaskFiles, TaskOutputs
 from depalma.state.jobs import Job
 from depalma.state.task_states import QUEUED
@@ -81,7 +81,7 @@ def _listing(packed: bytes | Path) -> TaskFiles:
     listed_bytes = 0
     try:
         for name, size_bytes, _ in archive.files_in(packed, task_files.LIMITS):
-            files.append(ResultFile(name, size_bytes))
+            files.append(ResultFile(names.escaped(name), size_bytes))
             listed_bytes += size_bytes
             if len(files) > MAX_FILES or listed_bytes > MAX_LISTED_BYTES:
                 return TaskFiles(files[:MAX_FILES], more=True)
@@ -111,7 +111,7 @@ async def file(api: Api, request: web.Request) -> web.StreamResponse:
 def _chunks(packed: bytes | Path | None, wanted: str) -> Iterator[bytes]:
     try:
         for name, _, chunks in archive.files_in(packed, task_files.LIMITS) if packed else ():
-            if name == wanted:
+            if names.escaped(name) == wanted:
                 yield from chunks
                 return
     except archive.ArchiveError as error:

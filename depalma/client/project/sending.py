@@ -22,7 +22,9 @@ from depalma.client.project.snapshot import Snapshot, git_facts
 from depalma.client.transfer_bar import TransferBar
 from depalma.client.trees import upload_tree
 from depalma.errors import Rejected
-from depalma.files.tree_packing import Found, scan
+from depalma.files.names import left_out_text
+from depalma.files.tree_packing import Purpose, scan
+from depalma.files.walker import Found
 from depalma.model.environments import ClusterNeeds, EnvironmentCheck, Platform
 from depalma.model.jobs import Payload, Project
 from depalma.model.projects import OWN_PACKAGES
@@ -90,13 +92,13 @@ class SentProject:
                 files += self._own_packages(resolution.own_packages, entry)
             self._warn_of_passwords()
             if request.root or files:
-                source = self._upload("the project", root if request.root else entry.directory, files)
+                source = self._upload("snapshot", root if request.root else entry.directory, files)
                 self.project = replace(self.project, source=source)
-            self._tell_of_secrets(entry)
+            self._tell_of_left_out(entry)
 
-    def _upload(self, what: str, root: Path, files: list[Found]) -> Payload:
-        with TransferBar(f"sending {what}") as bar:
-            tree: Payload = self._cluster.run(upload_tree(root, files, bar))
+    def _upload(self, purpose: Purpose, root: Path, files: list[Found]) -> Payload:
+        with TransferBar("sending the project" if purpose == "snapshot" else "sending packages") as bar:
+            tree: Payload = self._cluster.run(upload_tree(root, files, purpose, bar))
         return tree
 
     # ------------------------------------------------------------ the source
@@ -134,8 +136,11 @@ class SentProject:
                         "cluster with the project. Move the password to ~/.netrc"
                     )
 
-    def _tell_of_secrets(self, entry: CacheEntry) -> None:
-        """Names the files that were left out as secrets, once."""
+    def _tell_of_left_out(self, entry: CacheEntry) -> None:
+        """Names the files that were left out: special files each time, and secrets once."""
+        for snapshot in self._snapshots.values():
+            if snapshot.special:
+                self._cluster.tell(left_out_text("the snapshot", snapshot.special))
         secrets = sorted(name for snapshot in self._snapshots.values() for name in snapshot.secrets)
         told = entry.directory / "secrets-told"
         if secrets and not (told.exists() and told.read_text() == ascii(secrets)):

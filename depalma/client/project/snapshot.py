@@ -12,7 +12,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from depalma.client.project.request import ProjectError
-from depalma.files.tree_packing import Found, scan
+from depalma.files.tree_packing import scan
+from depalma.files.walker import Found
 from depalma.model import saved_text
 from depalma.model.amounts import size_text
 from depalma.model.ignore_rules import IgnoreFile, checked_patterns
@@ -55,11 +56,12 @@ class Snapshot:
     def __init__(self, root: Path) -> None:
         self.files: list[Found] = []
         self.secrets: list[str] = []  #: the names that were left out only because they look like secrets
+        self.special: dict[str, str] = {}  #: the pipes, sockets and devices that were left out, and what each is
         self._root = root
         # By directory, the ignore files that apply in it; the nearest comes first.
         self._own_rules = {"": _read(f"{root}/{_OWN_IGNORE_FILE}")}
         self._git_rules = {"": _read(f"{root}/.gitignore") + _git_rules_above(root)}
-        for found in scan(root, self._leaves_out):
+        for found in scan(root, self._leaves_out, self.special):
             self.files.append(found)
             if len(self.files) > MAX_FILES:
                 raise self._too_large(f"more than {MAX_FILES:,} files", by_count=True)

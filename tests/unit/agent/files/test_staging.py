@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import tarfile
 import threading
 from pathlib import Path
 
@@ -35,8 +34,8 @@ def test_sweep_leaves_alone_what_is_being_unpacked(tmp_path: Path, monkeypatch: 
     reached, go_on = threading.Event(), threading.Event()
     write = archive._write
 
-    def slow(tar: tarfile.TarFile, member: tarfile.TarInfo, path: Path, limits: archive.Limits) -> None:
-        write(tar, member, path, limits)
+    def slow(*arguments: object) -> None:
+        write(*arguments)
         reached.set()
         assert go_on.wait(30.0)
 

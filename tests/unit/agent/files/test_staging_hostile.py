@@ -1,4 +1,4 @@
-"""Output files of a task that means harm to its agent: what it leaves is refused, and soon."""
+"""Output files of a task that means harm to its agent: what it leaves is packed or left out, and soon."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from depalma.agent.files.staging import StagingDirectory
-from depalma.archive import ArchiveError
+from depalma.agent.files.staging import PackedOutputs, StagingDirectory
 from depalma.files import task_files
 from depalma.model.working_directory import DirectoryReport
+from tests.support.directories import output_members
 
 
 @pytest.fixture
@@ -24,17 +24,17 @@ def done(tmp_path: Path) -> Path:
     return directory
 
 
-def collect(done: Path, *globs: str) -> None:
+def collect(done: Path, *globs: str) -> PackedOutputs:
     aside = done.rename(done.parent.parent / "aside")
     stage = StagingDirectory(aside.parent, 1 << 20)  # which begins empty
     aside.rename(done)
     try:
-        stage.pack_outputs((1, 0, 1), globs)
+        return stage.pack_outputs((1, 0, 1), globs)
     finally:
         stage.keep_rest((1, 0, 1), DirectoryReport())
 
 
-def test_a_directory_in_a_directory_a_thousand_times_is_refused(done: Path) -> None:
+def test_a_directory_in_a_directory_a_thousand_times_is_cut_off(done: Path) -> None:
     """It ended the agent, and then the next one that the task was given to."""
     here = os.open(done, os.O_RDONLY)
     for _ in range(1500):
@@ -44,20 +44,18 @@ def test_a_directory_in_a_directory_a_thousand_times_is_refused(done: Path) -> N
         here = below
     os.close(here)
 
-    with pytest.raises(ArchiveError, match="deeper than 40 directories"):
-        collect(done, "a")
-
+    assert list(collect(done, "a").left_out.values()) == ["deeper than 100 directories"]
     assert not done.exists()
 
 
-def test_a_file_of_holes_is_refused_before_it_is_read(done: Path) -> None:
+def test_the_holes_of_a_huge_file_are_not_read(done: Path) -> None:
     with open(done / "holes", "wb") as file:
         os.ftruncate(file.fileno(), 1 << 42)
     begin_s = time.thread_time()
 
-    with pytest.raises(ArchiveError, match=r"'holes': .* more bytes than its whole disk"):
-        collect(done, "holes")
+    task_files.unpack(collect(done, "holes").archive, done)
 
+    assert (done / "holes").stat().st_size == 1 << 42
     assert time.thread_time() - begin_s < 2.0
 
 
@@ -68,6 +66,6 @@ def test_a_pattern_that_can_match_in_many_ways_is_no_work(done: Path) -> None:
     path.mkdir(parents=True)
     begin_s = time.thread_time()
 
-    assert task_files.output_members(done, ["**/a/" * 12 + "b"]) == []
+    assert output_members(done, ["**/a/" * 12 + "b"]) == []
 
     assert time.thread_time() - begin_s < 2.0

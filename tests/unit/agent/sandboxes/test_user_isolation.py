@@ -18,6 +18,7 @@ from depalma.ctl.commands.doctor import isolation_findings
 from depalma.errors import ConfigError
 from depalma.files import task_files
 from depalma.model.isolation import Isolation
+from tests.support.directories import output_members
 
 CLUSTER = "masters: [{id: m1, host: m1, dir: m1}]\n"
 
@@ -92,7 +93,7 @@ def test_a_directory_that_becomes_a_link_while_outputs_are_packed_is_refused(tmp
     scratch = tmp_path / "scratch"
     (scratch / "out").mkdir(parents=True)
     (scratch / "out" / "token").touch()
-    members = task_files.output_members(scratch, ["out/*"])
+    members = output_members(scratch, ["out/*"])
     (scratch / "out").rename(tmp_path / "secrets")
     (scratch / "out").symlink_to(tmp_path / "secrets")
     with pytest.raises(ArchiveError, match="not in the scratch directory"):
