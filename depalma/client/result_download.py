@@ -40,7 +40,11 @@ def download(job: int, result: TaskResult, timeout_s: float | None = None) -> Ap
 
 def bytes_of(task: str) -> ApiCall[bytes]:
     """Returns the result of a finished task. Errors: Rejected (not_finished, no_result, result_gone, unknown_task)."""
-    return bytes((yield from calls.blob(_payload_in((yield _request_for_result(task))))))
+    request = _request_for_result(task)
+    answer = yield request
+    if answer.status == 206 and "depalma-digest" not in answer.headers:  # Older masters do not name the blob.
+        return (yield request._replace(headers=())).body
+    return bytes((yield from calls.blob(_payload_in(answer))))
 
 
 def _request_for_result(task: str) -> Request:

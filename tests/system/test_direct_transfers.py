@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import pickle
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
@@ -13,10 +14,10 @@ import msgspec
 import pytest
 
 from depalma import AsyncClient, Client, LocalCluster
-from depalma.client import blobs, chunk_transfers
+from depalma.client import api_call, blobs, chunk_transfers, result_download
 from depalma.client.http import pipeline
 from depalma.client.http.connections import HttpConnection
-from depalma.client.http.transport import Request
+from depalma.client.http.transport import Request, Response
 from depalma.errors import Rejected
 from depalma.files.chunking import manifest_of
 from depalma.model import Payload
@@ -108,6 +109,17 @@ def test_an_async_client_gets_a_result_from_its_host(cluster: LocalCluster, aske
 
     assert asyncio.run(compute()).count(0) == FOR_MASTERS
     assert set(asked) == {"h2"}
+
+
+@pytest.mark.parametrize("size_bytes", [10, 300_000, 2 * MIB], ids=["inline", "plain", "chunked"])
+def test_the_bytes_of_a_result_come_whole_even_if_its_blob_is_not_named(client: Client, size_bytes: int) -> None:
+    def as_an_older_master(request: Request) -> Response:
+        return client.request(request)._replace(headers={})
+
+    job = client.map(bytes, [size_bytes]).wait(60)
+
+    for send in (client.request, as_an_older_master):
+        assert pickle.loads(api_call.run(result_download.bytes_of(f"{job.id}.0"), send)).count(0) == size_bytes
 
 
 def test_a_follower_serves_what_only_masters_have(cluster: LocalCluster, client: Client, asked: list[str]) -> None:
