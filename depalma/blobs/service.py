@@ -155,7 +155,7 @@ class BlobService:
         self.hosts.close()
         self.hosts = HostLinks(self.state, locations)
         self.copies = HostCopies(self.hosts, self.copies.wanted, min(self.limit_bytes, self.budget_bytes))
-        self._peer_copies.clear()  # The former leader may have had them delete a blob before the end of its grace period.
+        self._peer_copies.clear()  # The former leader may have freed blobs within their grace period.
 
     def set_token(self, token: str) -> None:
         """Uses another `master_token` from now on."""
@@ -490,6 +490,7 @@ class BlobService:
             return data
 
         for numbers in manifest.batches(manifest.covering(begin, end)):
+            self.freeing.note_read(manifest.digest)
             data = await self.read_chunked(manifest.digest, partial(read_verified, numbers))
             offset = manifest[numbers[0]].offset
             yield data[max(0, begin - offset) : end - offset]

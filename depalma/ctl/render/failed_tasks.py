@@ -58,7 +58,7 @@ def advice_on_limit(session: CliSession, job: Row) -> list[str]:
     if not failure or not (failure["state"] == "timed_out" or failure["cause"].startswith("memory limit")):
         return []
     asked = job.get("asked") or session.get(f"/v1/jobs/{job['id']}").get("asked")
-    if not asked:  # masters before 0.4 cannot change a job
+    if not asked or job.get("removed"):  # Masters before 0.4 cannot change a job.
         return []
     retry = f"depalmactl retry {job['id']}"
     if failure["state"] == "timed_out":

@@ -58,6 +58,11 @@ async def test_a_download_that_begins_in_the_round_holds_the_blob_until_it_stops
     assert await frees(leader)
 
 
+async def test_a_download_by_ranges_holds_the_blob(leader: Keeping) -> None:
+    assert [len(data) async for data in leader.blobs.stream(MANIFEST, 0, 1)] == [1]
+    assert not await frees(leader)
+
+
 async def test_an_open_request_that_relies_on_the_blob_holds_it(leader: Keeping) -> None:
     has_checked, may_end = asyncio.Event(), asyncio.Event()
 
