@@ -85,12 +85,13 @@ class FailureReview:
     async def reviewed(self, session: AgentSession, reports: tuple[Report, ...]) -> tuple[Report, ...]:
         """Returns the reports as they are to be recorded. It may wait a moment for how their jobs fare elsewhere."""
         problem = session.unhealthy  # An agent tells of a problem before it reports the failures that come of it.
-        reports = tuple([await self._with_fault(session, report) for report in reports])
+        available: dict[str, bool] = {}
+        reports = tuple([await self._with_fault(session, report, available) for report in reports])
         judged = await self._judged(session, reports, problem)
         return tuple(self._unless_endless(session, *pair) for pair in zip(reports, judged, strict=True))
 
-    async def _with_fault(self, session: AgentSession, report: Report) -> Report:
-        """Returns a report with its true fault, whichever release its agent has."""
+    async def _with_fault(self, session: AgentSession, report: Report, available: dict[str, bool]) -> Report:
+        """Returns a report with its true fault, whichever release its agent has. For `available`, see MissingData."""
         ref = report.job, report.task, report.attempt
         job = self._job(session, ref)
         if job is None or report.outcome == "succeeded":
@@ -101,8 +102,7 @@ class FailureReview:
             report = replace(report, fault=fault_in_words(report))
         if report.outcome != "returned":
             return report
-        report = replace(report, fault=fault_in_words(report) or report.fault)
-        return await self.missing_data.reviewed(job, replace(report, error=without_prefix(report.error)))
+        return await self.missing_data.reviewed(job, replace(report, error=without_prefix(report.error)), available)
 
     def _unless_endless(self, session: AgentSession, report: Report, judged: Report) -> Report:
         """Returns the judged report, or the task's failure if the task has come back too often."""

@@ -38,8 +38,11 @@ class MissingData:
         self._pauses = pauses
         self._waits: dict[tuple[int, str], _Wait] = {}  #: by job and digest
 
-    async def reviewed(self, job: Job, report: Report) -> Report:
-        """Returns the report as it is to be recorded. Its fault is MISSING_BLOB only if the blob is really missing."""
+    async def reviewed(self, job: Job, report: Report, available: dict[str, bool]) -> Report:
+        """Returns the report as it is to be recorded. Its fault is MISSING_BLOB only if the blob is really missing.
+
+        `available` remembers the answers for the reports of one frame, since a frozen master delays each question.
+        """
         fault = report.fault
         if fault is None or fault.kind not in (faults.MISSING_BLOB, faults.UNPREPARED) or not is_digest(fault.blob):
             return report
@@ -49,7 +52,9 @@ class MissingData:
             # The state has a lost result computed again. While its host is only silent, the lease limits the attempts.
             is_host_silent = fault.kind == faults.UNPREPARED and self._context.blobs.hosts.awaited(digest)
             return replace(report, fault=None) if is_host_silent else report
-        if await self._may_be_available(digest):
+        if digest not in available:
+            available[digest] = await self._may_be_available(digest)
+        if available[digest]:
             return replace(report, fault=replace(fault, kind=faults.UNPREPARED))
         if self._absent_hosts(digest):
             self._wait(job, report.task, digest, name)

@@ -11,6 +11,7 @@ from pathlib import Path
 from depalma.agent.core import events as ev
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.files.blob_transfer import BlobTransfer
+from depalma.agent.files.fetch_faults import fault_of
 from depalma.agent.files.staging import InputFiles, OutputsOfJob, StagingDirectory
 from depalma.agent.files.trees import FETCH_FOR_S, HostTrees
 from depalma.agent.host.host_facts import printable
@@ -18,8 +19,17 @@ from depalma.archive import ArchiveError
 from depalma.errors import DepalmaError
 from depalma.model import AttemptRef
 from depalma.model.jobs import trees_of
+from depalma.model.old_wording import NOT_STAGED
 
 log = logging.getLogger(__name__)
+
+
+class _Unavailable(DepalmaError):
+    """This host cannot get some files now, but another host or a later attempt might."""
+
+    def __init__(self, message: str, digest: str = "") -> None:
+        super().__init__(message)
+        self.digest = digest
 
 
 class AttemptInputs:
@@ -51,14 +61,13 @@ class AttemptInputs:
                 job, task, number = map(int, which.split("."))
                 attempt = self._core.attempts.get((job, task, number))
             if attempt is None:
-                raise DepalmaError("the attempt has ended")
+                raise _Unavailable("the attempt has ended")
             await (self._source_of(attempt) if kind == "source" else self._stage(attempt))
         except ArchiveError as error:
             self._deliver(ev.Unprepared(need, printable(str(error)), for_good=True))
-        except DepalmaError as error:
+        except _Unavailable as error:
             log.warning("%s: %s", need, error)
-            # By this prefix the leader knows that the cause may be this host.
-            self._deliver(ev.Unprepared(need, printable(f"stage: {error}")))
+            self._deliver(ev.Unprepared(need, printable(f"{NOT_STAGED}{error}"), fault=fault_of(error, error.digest)))
         else:
             self._deliver(ev.Prepared(need, ""))
         self._blobs.cache.evict()
@@ -67,7 +76,7 @@ class AttemptInputs:
         project = attempt.job.spec.project
         if project is None or project.source is None:
             return None
-        with _errors_about("the project's files"):
+        with _errors_about("the project's files", project.source.digest):
             return await self.trees.have(
                 project.source.digest, attempt.job.template.proven_user, f"project {project.name}"
             )
@@ -78,8 +87,8 @@ class AttemptInputs:
             source=await self._source_of(attempt), start_in=spec.project.directory if spec.project else ""
         )
         for data in spec.data:
-            with _errors_about(f"data set {data.name}"):
-                digest = data.tree.digest if data.tree else ""
+            digest = data.tree.digest if data.tree else ""
+            with _errors_about(f"data set {data.name}", digest):
                 files.data_sets[data.name] = await self.trees.have(
                     digest, template.proven_user, f"data {data.name}", attempt.ref
                 )
@@ -90,15 +99,15 @@ class AttemptInputs:
                 return await self._blobs.have(digest, FETCH_FOR_S)
 
             for output in template.job_outputs:
-                with _errors_about(f"the output files of job {output.job}"):
+                with _errors_about(f"the output files of job {output.job}", output.digest):
                     if output.problem:
                         raise ArchiveError(output.problem)
                     files.job_outputs.append(OutputsOfJob(output.job, await fetched(output.digest), output.directory))
-            with _errors_about("the input files"):
+            with _errors_about("the input files", spec.inputs.digest if spec.inputs else ""):
                 files.inputs = await fetched(spec.inputs.digest) if spec.inputs else None
                 await asyncio.to_thread(self._staging.place_files, files, attempt.ref)
             if spec.checkpoint:
-                with _errors_about("the checkpoint"):
+                with _errors_about("the checkpoint", attempt.argument.checkpoint):
                     archive = await fetched(attempt.argument.checkpoint) if attempt.argument.checkpoint else None
                     await asyncio.to_thread(self._staging.place_checkpoint, archive, attempt.ref, spec.checkpoint)
 
@@ -112,11 +121,11 @@ class AttemptInputs:
 
 
 @contextlib.contextmanager
-def _errors_about(what: str) -> Iterator[None]:
-    """Errors: ArchiveError if no host could use the files; DepalmaError if another host, or a later try, might."""
+def _errors_about(what: str, digest: str) -> Iterator[None]:
+    """Errors: ArchiveError if no host could use the files; otherwise _Unavailable."""
     try:
         yield
     except ArchiveError as error:
         raise ArchiveError(f"{what} cannot be used: {error}") from error
     except (DepalmaError, OSError, ValueError) as error:
-        raise DepalmaError(f"{what}: {str(error) or type(error).__name__}") from error
+        raise _Unavailable(f"{what}: {str(error) or type(error).__name__}", digest) from error

@@ -12,6 +12,7 @@ from pathlib import Path
 from depalma.agent.code.log_replay import CodeLogReplay
 from depalma.agent.core import events as ev
 from depalma.agent.files.blob_transfer import BlobLost, BlobTransfer, BlobUnavailable
+from depalma.agent.files.fetch_faults import fault_of
 from depalma.agent.files.output_tails import OutputTails
 from depalma.agent.files.staging import StagingDirectory
 from depalma.agent.host.host_facts import printable
@@ -20,7 +21,7 @@ from depalma.errors import DepalmaError
 from depalma.files.names import left_out_text
 from depalma.model import Payload
 from depalma.model.digests import is_digest
-from depalma.model.sources import BLOB_IS_LOST
+from depalma.model.old_wording import BLOB_IS_LOST
 
 log = logging.getLogger(__name__)
 
@@ -57,25 +58,23 @@ class TaskData:
                 digest = await self._code.have(int(need[5:]), _FETCH_FOR_S)
             else:
                 await self._blobs.have(need, _FETCH_FOR_S)
-        except BlobLost as error:
-            await self._report_lost(need, error)
-            return
         except (DepalmaError, TimeoutError, OSError, ValueError) as error:
-            log.warning("%s cannot be had: %s", need[:20], error)
-            self._deliver(ev.Unprepared(need, f"{need[:20]}: {error or type(error).__name__}"))
+            await self._give_back(need, error)
             return
         self._deliver(ev.Prepared(need, digest))
         self.evict()
 
-    async def _report_lost(self, need: str, error: BlobLost) -> None:
-        """Gives back the attempts that need a lost blob. If it is a result, the leader has it computed again."""
-        log.info("%s is lost: %s", need[:20], error)
-        if need in self._lost or not is_digest(need):
-            # Its hosts are down. The attempts come back at once, and must not go round in a tight loop.
-            await asyncio.sleep(_LOST_AGAIN_S)
-        else:
-            self._lost.append(need)
-        self._deliver(ev.Unprepared(need, f"{BLOB_IS_LOST}{need}" if is_digest(need) else str(error)))
+    async def _give_back(self, need: str, error: Exception) -> None:
+        """Gives back the attempts that need something which cannot be had. The leader decides what becomes of them."""
+        log.warning("%s cannot be had: %s", need[:20], error)
+        text = printable(f"{need[:20]}: {str(error) or type(error).__name__}")
+        if isinstance(error, BlobLost) and is_digest(need):
+            text = BLOB_IS_LOST + need
+            if need in self._lost:
+                await asyncio.sleep(_LOST_AGAIN_S)  # A leader of 0.4 would send the attempts round in a tight loop.
+            else:
+                self._lost.append(need)
+        self._deliver(ev.Unprepared(need, text, fault=fault_of(error, need if is_digest(need) else "")))
 
     def evict(self, is_short: Callable[[], bool] = bool) -> None:
         """Removes blobs that no attempt needs: beyond the limit of the cache, and while the disk `is_short`."""
