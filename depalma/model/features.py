@@ -66,6 +66,7 @@ class Capability:
     IDLE_GANGS = LEVEL_0_5  #: the leader tells each member of a gang for how long all members have been idle
     TASK_WARNINGS = LEVEL_0_5  #: the record of a task has its warnings
     FAULTS = LEVEL_0_5  #: reports name their cause in a field, and a task that keeps coming back ends
+    UNMET_NEEDS = LEVEL_0_5  #: what was cancelled because of other work names that work in a field
     FRESH_ENVIRONMENTS = LEVEL_0_5  #: a new agent has no environments until it has listed them
     DIRECT_TRANSFERS = LEVEL_0_5  #: a host lets clients read and write chunks with a ticket of the leader
 

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 MAX_SOURCES = 100_000
 #: As the `job` of a source: the task is submitted together with the one that needs it, and `task` counts from 0.
 SAME_SUBMISSION = 0
-#: How the reason begins when a task is cancelled for lack of a result. It is stored, and retries go by it.
+#: How the reason begins when a task is cancelled for lack of a result. Releases before 0.5 go by these words.
 DEPENDS_ON = "depends on task "
 
 
@@ -47,6 +47,3 @@ def jobs_read_by(spec: JobSpec) -> set[int]:
     """Returns the jobs whose results a job gets. Its user must be allowed to read them, and they are kept for it."""
     with_files = {dependency.job for dependency in spec.after if dependency.files and dependency.job > 0}
     return source_jobs(spec.sources) | with_files
-
-
-BLOB_IS_LOST = "no machine has blob "

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from depalma.model import AttemptRef
 from depalma.model.features import Capability
 from depalma.state.completions import reason_for
+from depalma.state.unmet_needs import UnmetNeed
 
 if TYPE_CHECKING:
     from depalma.state.cluster_state import ClusterState
@@ -29,15 +30,16 @@ class CancelledTasks:
         self._cause = cause
         self._refs: list[AttemptRef] = []
 
-    def cancel(self, positions: list[int], reason: str) -> None:
+    def cancel(self, positions: list[int], reason: str, need: UnmetNeed | None = None) -> None:
         """Cancels a batch of tasks that wait. Their records get `reason`, as `reason_for` fills it in."""
         job = self._job
         self._refs += [(job.id, job.first + position, 0) for position in positions]
         if self._state.feature_level < Capability.CANCELLATION_IN_BATCHES:
             for position in positions:
-                job.cancel_waiting([position], self._at, reason_for(job.first + position, reason))
+                job.cancel_waiting([position], self._at, reason_for(job.first + position, reason) if need else reason)
             return
-        job.cancel_waiting(positions, self._at, reason)
+        is_stored = self._state.feature_level >= Capability.UNMET_NEEDS
+        job.cancel_waiting(positions, self._at, reason, need if is_stored else None)
         if len(self._refs) >= _EVENTS_PER_RECORD:
             self.add_events()
 

@@ -11,6 +11,7 @@ from depalma.model.code_tree import CodeEntry, tree_at, tree_digest
 from depalma.model.data_sets import DataSet
 from depalma.model.features import (
     LEVEL_0_1,
+    Capability,
 )
 from depalma.model.progress import TaskSample
 from depalma.state.audit import KEEP_ENTRIES, AuditEntry
@@ -35,6 +36,7 @@ from depalma.state.request_dedup import RequestDedup
 from depalma.state.revocations import Revocations
 from depalma.state.schedule import Schedule
 from depalma.state.steps import Steps, at_once
+from depalma.state.unmet_needs import UnmetNeed
 from depalma.state.users import Users
 
 #: A priority that has got nothing for so long gets a task.
@@ -171,9 +173,11 @@ class ClusterState:
             digest = self._trees[index] = tree_digest(tree_at(self.code, index))
         return digest
 
-    def cancel_in_steps(self, job: Job, at: float, by: str = "", reason: str = "") -> Steps[None]:
+    def cancel_in_steps(
+        self, job: Job, at: float, by: str = "", reason: str = "", need: UnmetNeed | None = None
+    ) -> Steps[None]:
         """Cancels a job, for somebody or for a reason. Settle it afterwards."""
-        waited = yield from job.cancel(at, by, reason)
+        waited = yield from job.cancel(at, by, reason, need if self.feature_level >= Capability.UNMET_NEEDS else None)
         detail: Detail = {"by": by, "cancelled": waited, "running": len(job.running)}
         if reason:
             detail = {"by": by, "reason": reason, "cancelled": waited, "running": len(job.running)}

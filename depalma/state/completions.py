@@ -23,6 +23,7 @@ from depalma.model.output_tail import OutputTail
 from depalma.model.progress import LastValues
 from depalma.model.working_directory import DirectoryReport
 from depalma.state.steps import BATCH, Steps, batches
+from depalma.state.unmet_needs import UnmetNeed, need_in_words
 
 
 class SharedOutcome(Struct, frozen=True, array_like=True, gc=False):
@@ -43,12 +44,13 @@ class SharedOutcome(Struct, frozen=True, array_like=True, gc=False):
     values: LastValues = ()
     gpu: GpuUse | None = None
     warnings: tuple[str, ...] = ()
+    unmet_need: UnmetNeed | None = None
 
 
 #: The fields of a SharedOutcome, in order.
 OutcomeKey = tuple[
     int, str, int | None, int | None, str, int, str, str, str, Payload | None, int, DirectoryReport | None, LastValues,
-    GpuUse | None, tuple[str, ...],
+    GpuUse | None, tuple[str, ...], UnmetNeed | None,
 ]  # fmt: skip
 
 
@@ -75,6 +77,7 @@ class FinishedTask(Struct, frozen=True, gc=False):
     values: LastValues = ()
     gpu: GpuUse | None = None
     warnings: tuple[str, ...] = ()
+    unmet_need: UnmetNeed | None = None  #: if it was cancelled because of another job or task
 
 
 class CompletionsRecord(Struct, frozen=True, array_like=True, gc=False):
@@ -104,9 +107,7 @@ class Columns(Struct, frozen=True, gc=False):
     peak_memory_bytes: Sequence[float]
 
 
-#: How the reason begins when a task was cancelled because of the task of equal index in another job.
-WAITED_FOR_TASK = "waited for task "
-#: Stands for the index in such a reason, so that many tasks can share it.
+#: Stands for a task's own index in the reason of its cancellation, so that many tasks can share the reason.
 OWN_INDEX = "{index}"
 #: The view of a job has the warnings of so many tasks.
 WARNED_TASKS = 5
@@ -226,9 +227,11 @@ class Completions(Sequence[int]):
             self._tails.append(shared(tail))
         self._set_ordinal(index - self._first, len(self._tasks))
 
-    def add_cancelled(self, indices: Sequence[int], last_attempt: int, reason: str, at: float) -> None:
+    def add_cancelled(
+        self, indices: Sequence[int], last_attempt: int, reason: str, at: float, need: UnmetNeed | None = None
+    ) -> None:
         """Appends the records of one or more tasks that were cancelled while they waited; they share one outcome."""
-        outcome = last_attempt, "", None, None, reason, 0, "", "", "", None, 0, None, (), None, ()
+        outcome = last_attempt, "", None, None, reason, 0, "", "", "", None, 0, None, (), None, (), need
         self.add(indices[0], outcome, None, at, None)
         others = indices[1:]
         if not others:
@@ -274,13 +277,14 @@ class Completions(Sequence[int]):
             return None
         outcome = self._table[self._outcomes[place]]
         started = self._started[place]
+        need = None if outcome.host else outcome.unmet_need or need_in_words(outcome.error)
         return FinishedTask(
             state,
             outcome.attempt,
             outcome.host,
             outcome.exit_code,
             outcome.signal,
-            outcome.error if outcome.host else reason_for(index, outcome.error),
+            outcome.error if need is None else reason_for(index, outcome.error),
             self._results[place],
             started if started == started else None,
             self._finished[place],
@@ -295,6 +299,7 @@ class Completions(Sequence[int]):
             outcome.values,
             outcome.gpu,
             outcome.warnings,
+            need,
         )
 
     def withdraw(self, index: int) -> None:
@@ -528,7 +533,7 @@ class Completions(Sequence[int]):
 
 def reason_for(index: int, reason: str) -> str:
     """Returns why a waiting task was cancelled, from the reason that it shares with others."""
-    return reason.replace(OWN_INDEX, str(index)) if reason.startswith(WAITED_FOR_TASK) else reason
+    return reason.replace(OWN_INDEX, str(index))
 
 
 def _is_of_many(outcome: SharedOutcome) -> bool:

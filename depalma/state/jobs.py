@@ -43,6 +43,7 @@ from depalma.state.task_states import (
     UNBLOCKED,
     WORDS,
 )
+from depalma.state.unmet_needs import UnmetNeed, need_in_words
 
 if TYPE_CHECKING:
     from depalma.state.cancelled_tasks import CancelledTasks
@@ -136,6 +137,7 @@ class Job:
         "suspension",
         "tally",
         "unmet",
+        "unmet_need",
     )  # fmt: skip
 
     def __init__(self, job_id: int, spec: JobSpec, code_index: int, submitted_at: float) -> None:
@@ -153,6 +155,7 @@ class Job:
         self.cancelled_by = ""
         self.removed = False  #: `rm` has freed its files, results and checkpoints, and only its record is left
         self.cancel_reason = ""  #: when nobody did: what it waited for cannot come any more, or a deadline has passed
+        self.unmet_need: UnmetNeed | None = None  #: as it is stored; see `cancelled_for`
         #: by index, why single tasks on hosts are to be killed; a new dict whenever some are added
         self.cancelling = NONE_CANCELLING
         #: first position and time of what was added together, if its tasks have start deadlines
@@ -211,6 +214,12 @@ class Job:
     def waits(self) -> bool:
         """Returns whether all of it waits, for its time or for the end of other jobs."""
         return self.asleep or self.waits_for_jobs
+
+    @property
+    def cancelled_for(self) -> int | None:
+        """Returns the job whose end has cancelled this one, if there is such a job."""
+        need = self.unmet_need or need_in_words(self.cancel_reason)
+        return need.job if need is not None and need.kind == "job" else None
 
     @property
     def wants_host(self) -> bool:
@@ -475,9 +484,9 @@ class Job:
         """Ends the wait for its start time."""
         self.asleep = False
 
-    def cancel(self, at: float, by: str = "", reason: str = "") -> Steps[int]:
+    def cancel(self, at: float, by: str = "", reason: str = "", need: UnmetNeed | None = None) -> Steps[int]:
         """Cancels what waits, and marks the job so that what is on hosts is killed; returns how many tasks waited."""
-        self.cancelled, self.cancelled_by, self.cancel_reason = True, by, reason
+        self.cancelled, self.cancelled_by, self.cancel_reason, self.unmet_need = True, by, reason, need
         self.open, self.suspension = False, None
         return (yield from self._cancel_queued(at))
 
@@ -535,6 +544,7 @@ class Job:
             yield
         if self.cancelled:
             self.cancelled, self.cancel_reason, self.asleep = False, "", self.spec.start_at > at
+            self.unmet_need = None
         return self.queued - queued
 
     def _reopen_range(self, mask: int) -> Steps[None]:
@@ -634,6 +644,7 @@ class Job:
             report.values,
             recorded_use(report.gpu, attempt.gpu_parts) if attempt.gpus else None,
             report.warnings,
+            None,  # Only a task that never left the queue has an unmet need.
         )
         finished = at if report.finished_at is None else report.finished_at
         done.add(index, outcome, started, finished, report.result, report.tail)
@@ -743,9 +754,9 @@ class Job:
         self.delayed.pop(position, None)
         self._queue(position)
 
-    def cancel_waiting(self, positions: list[int], at: float, reason: str = "") -> None:
+    def cancel_waiting(self, positions: list[int], at: float, reason: str = "", need: UnmetNeed | None = None) -> None:
         """Cancels tasks that are queued or blocked."""
-        self._end_waiting(positions, CANCELLED, at, reason)
+        self._end_waiting(positions, CANCELLED, at, reason, need)
 
     def fail_queued(self, positions: list[int], at: float, error: str) -> None:
         """Fails one or more queued tasks without an attempt."""
@@ -755,7 +766,9 @@ class Job:
         queued = self.states.find(QUEUED, self.cursor)
         self.cursor = len(self.states) if queued < 0 else queued
 
-    def _end_waiting(self, positions: list[int], code: int, at: float, reason: str) -> None:
+    def _end_waiting(
+        self, positions: list[int], code: int, at: float, reason: str, need: UnmetNeed | None = None
+    ) -> None:
         if not positions:
             return
         self._has_ended()
@@ -771,9 +784,11 @@ class Job:
         self.tally[code] += len(positions)
         for history, alike in groupby(positions, self.histories.get):
             indices = [self.first + position for position in alike]
-            self.done.add_cancelled(indices, history.last if history else 0, reason, at)
+            self.done.add_cancelled(indices, history.last if history else 0, reason, at, need)
 
-    def cancel_tasks(self, positions: Iterable[int], reason: str, cancelled: CancelledTasks) -> Steps[None]:
+    def cancel_tasks(
+        self, positions: Iterable[int], reason: str, cancelled: CancelledTasks, need: UnmetNeed | None = None
+    ) -> Steps[None]:
         """Cancels those of the tasks that wait, and marks those on hosts to be killed."""
         on_hosts: dict[int, str] = {}
         for batch in batches(positions):
@@ -784,7 +799,7 @@ class Job:
                     waiting.append(position)
                 elif self.first + position in self.running:
                     on_hosts[self.first + position] = reason
-            cancelled.cancel(waiting, reason)
+            cancelled.cancel(waiting, reason, need)
             yield
         if on_hosts:
             self.cancelling = on_hosts | self.cancelling

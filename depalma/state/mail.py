@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING
 from depalma.model.mail import MAIL_TYPE, MAIL_USER, MAIL_WEBHOOK, types_of
 from depalma.state.event_log import Detail, EventRecord
 from depalma.state.jobs import Job
-from depalma.state.queue.dependencies import WAITED_FOR_JOB
 
 if TYPE_CHECKING:
     from depalma.state.cluster_state import ClusterState
@@ -60,7 +59,7 @@ def _wants_end(types: frozenset[str], job: Job, word: str) -> bool:
         "end" in types
         or ("fail" in types and word != "succeeded")
         or ("time_limit" in types and word == "timed_out")
-        or ("invalid_depend" in types and job.cancel_reason.startswith(WAITED_FOR_JOB))
+        or ("invalid_depend" in types and job.cancelled_for is not None)
     )
 
 

@@ -1,8 +1,7 @@
 """A retry that also brings back what was cancelled because of the failure. [pure]
 
-Such work is known by its reason, which names what it waited for (`queue/dependencies.py`, `queue/sources.py`). First
-all of it is reopened, however far down the graph; then each job looks at its dependencies anew, and is cancelled again
-if another has failed.
+Such work is known by its record, which names what it waited for (`unmet_needs.py`). First all of it is reopened,
+however far down the graph; then each job looks at its dependencies anew, and is cancelled again if another has failed.
 """
 
 from __future__ import annotations
@@ -12,13 +11,13 @@ from collections.abc import Iterable
 
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import Applied, CommandRejected, RetryWithDependents
-from depalma.state.completions import WAITED_FOR_TASK
 from depalma.state.handlers.job_control import retry_jobs
 from depalma.state.jobs import Job
 from depalma.state.queue import sources as task_sources
-from depalma.state.queue.dependencies import WAITED_FOR_JOB, watch
+from depalma.state.queue.dependencies import watch
 from depalma.state.steps import Steps, batches
 from depalma.state.task_states import CANCELLED
+from depalma.state.unmet_needs import UnmetNeed
 
 
 def retry_with_dependents(state: ClusterState, command: RetryWithDependents) -> Steps[Applied | CommandRejected]:
@@ -94,7 +93,7 @@ def _cancelled_for(job: Job, source: Job) -> Steps[Iterable[int] | None]:
         retried = [at for at, cause in causes.items() if cause.job == source.id and source.outcome(cause.task) is None]
         return retried or None
     if job.cancelled:
-        if not job.cancel_reason.startswith(f"{WAITED_FOR_JOB}{source.id} "):
+        if job.cancelled_for != source.id:
             return None
     elif not job.tally[CANCELLED] or not any(one.each and one.job == source.id for one in job.spec.after):
         return None
@@ -110,6 +109,7 @@ def _waits_again(job: Job, index: int, source: Job) -> bool:
     record = job.outcome(index)
     if record is None or record.host:
         return False
+    need = record.unmet_need
     if job.cancelled:
-        return not record.error or record.error.startswith(WAITED_FOR_TASK)
-    return record.error.startswith(f"{WAITED_FOR_TASK}{source.id}.{index} ") and source.outcome(index) is None
+        return not record.error or (need is not None and need.kind in ("same_task", "absent_task"))
+    return need == UnmetNeed("same_task", source.id) and source.outcome(index) is None

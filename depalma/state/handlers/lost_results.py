@@ -65,8 +65,8 @@ def task_returned(state: ClusterState, job: Job, report: Report, at: float) -> S
                 changed[source.job] = source_job
                 yield from _recompute(state, source_job, source.task, at)
             elif outcome.result.digest == digest:
-                reason = sources.depends_on(source, f"whose result {obstacle}")
-                yield from sources.cancel_group(state, job, number, reason, at)
+                cancellation = sources.depends_on(source, f"whose result {obstacle}")
+                yield from sources.cancel_group(state, job, number, cancellation, at)
                 return changed
     yield from sources.watch(state, job, number, at)
     return changed

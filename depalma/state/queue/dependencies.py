@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 from depalma.model import Dependency, JobSpec
 from depalma.state.cancelled_tasks import CancelledTasks
 from depalma.state.commands import CommandRejected
-from depalma.state.completions import OWN_INDEX, WAITED_FOR_TASK
+from depalma.state.completions import OWN_INDEX
 from depalma.state.handlers.validation import bad_field
 from depalma.state.queue.sources import (
     ResultWaiters,
@@ -26,6 +26,7 @@ from depalma.state.queue.sources import (
 )
 from depalma.state.steps import Steps, batches
 from depalma.state.task_states import BLOCKED, WORDS
+from depalma.state.unmet_needs import UnmetNeed
 
 if TYPE_CHECKING:
     from depalma.state.cluster_state import ClusterState
@@ -37,8 +38,6 @@ _MEETS: Final = {
     "any": frozenset({"succeeded", "failed", "timed_out", "lost", "cancelled"}),
 }
 _EXPECTED: Final = {"ok": "succeed", "fail": "fail", "any": "end"}
-#: How the reason of a cancellation begins. Like WAITED_FOR_TASK it is stored, and a retry goes by it: it must stay.
-WAITED_FOR_JOB = "waited for job "
 #: Jobs that are named one by one when all of them are waited for.
 _NAMED = 3
 
@@ -198,8 +197,8 @@ def _apply_tasks(state: ClusterState, job: Job, one: Dependency, source: Job, se
                 for position in positions:
                     job.met_by_task(position, bit)
             else:
-                reason = f"{WAITED_FOR_TASK}{source.id}.{OWN_INDEX} to {expected}; it {as_verb(WORDS[code])}"
-                cancelled.cancel(list(positions), reason)
+                reason = f"waited for task {source.id}.{OWN_INDEX} to {expected}; it {as_verb(WORDS[code])}"
+                cancelled.cancel(list(positions), reason, UnmetNeed("same_task", source.id))
         yield
     cancelled.add_events()
 
@@ -211,12 +210,13 @@ def _apply_end(state: ClusterState, job: Job, one: Dependency, source: Job, at: 
         cancelled = CancelledTasks(state, job, at, f"waited for tasks that job {source.id} does not have")
         for blocked in batches(job.positions_of(BLOCKED)):  # what still waits has no counterpart there
             waiting = [position for position in blocked if job.masks[position] & bit]
-            cancelled.cancel(waiting, f"{WAITED_FOR_TASK}{source.id}.{OWN_INDEX}; there is none")
+            reason = f"waited for task {source.id}.{OWN_INDEX}; there is none"
+            cancelled.cancel(waiting, reason, UnmetNeed("absent_task", source.id))
             yield
         cancelled.add_events()
     elif source.state() not in _MEETS[one.when]:
-        reason = f"{WAITED_FOR_JOB}{source.id} to {_EXPECTED[one.when]}; it {as_verb(source.state())}"
-        yield from state.cancel_in_steps(job, at, reason=reason)
+        reason = f"waited for job {source.id} to {_EXPECTED[one.when]}; it {as_verb(source.state())}"
+        yield from state.cancel_in_steps(job, at, reason=reason, need=UnmetNeed("job", source.id))
         return
     state.dependents.remove(one, job.id)
     job.met(one)

@@ -9,7 +9,6 @@ They come back from their host without having started, and `watch` blocks them t
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING, NamedTuple
@@ -33,12 +32,12 @@ from depalma.state.handlers.validation import bad_field
 from depalma.state.job_sources import JobSources
 from depalma.state.steps import Steps, batches, listed
 from depalma.state.task_states import BLOCKED, QUEUED
+from depalma.state.unmet_needs import UnmetNeed
 
 if TYPE_CHECKING:
     from depalma.state.cluster_state import ClusterState
     from depalma.state.jobs import Job
 
-_CAUSE = re.compile(rf"{DEPENDS_ON}([0-9]+)\.([0-9]+), ")
 #: Tasks that are named one by one when a job says what it waits for.
 _NAMED = 3
 
@@ -48,6 +47,13 @@ class TaskId(NamedTuple):
 
     job: int
     task: int
+
+
+class Cancellation(NamedTuple):
+    """Why the tasks of a group can never run."""
+
+    reason: str
+    need: UnmetNeed
 
 
 class Waiter(NamedTuple):
@@ -246,12 +252,13 @@ def _source_ended(state: ClusterState, waiter: Waiter, at: float) -> Steps[None]
             yield
 
 
-def cancel_group(state: ClusterState, job: Job, number: int, reason: str, at: float) -> Steps[None]:
+def cancel_group(state: ClusterState, job: Job, number: int, cancellation: Cancellation, at: float) -> Steps[None]:
     """Cancels the waiting tasks of a group. Settle the job afterwards."""
     assert job.sources is not None
     yield from _stop_waiting(state, job.id, job.sources, number)
+    reason, need = cancellation
     cancelled = CancelledTasks(state, job, at, reason)
-    yield from job.cancel_tasks(_positions(job, job.sources.groups[number], QUEUED, BLOCKED), reason, cancelled)
+    yield from job.cancel_tasks(_positions(job, job.sources.groups[number], QUEUED, BLOCKED), reason, cancelled, need)
     cancelled.add_events()
     if job.waits and not (job.queued or job.open or job.cancelled):  # nothing is left that could wait
         yield from state.cancel_in_steps(job, at, reason=reason)
@@ -272,9 +279,9 @@ def _positions(job: Job, group: SourceGroup, *codes: int) -> Iterator[int]:
 # ---------------------------------------------------------------- reasons
 
 
-def depends_on(source: Source, what: str) -> str:
-    """Returns the reason for which tasks are cancelled, with `what` as its last clause."""
-    return f"{DEPENDS_ON}{source.job}.{source.task}, {what}"
+def depends_on(source: Source, what: str) -> Cancellation:
+    """Returns why tasks are cancelled for lack of a result. `what` is the last clause of the reason."""
+    return Cancellation(f"{DEPENDS_ON}{source.job}.{source.task}, {what}", UnmetNeed("result", source.job, source.task))
 
 
 def as_verb(word: str) -> str:
@@ -282,14 +289,16 @@ def as_verb(word: str) -> str:
     return {"timed_out": "timed out", "lost": "was lost", "cancelled": "was cancelled"}.get(word, word)
 
 
-def _first_cause(source: Source, outcome: FinishedTask) -> str:
-    return outcome.error if cause_of(outcome) else depends_on(source, f"which {as_verb(outcome.state)}")
+def _first_cause(source: Source, outcome: FinishedTask) -> Cancellation:
+    if outcome.unmet_need is not None and outcome.unmet_need.kind == "result":
+        return Cancellation(outcome.error, outcome.unmet_need)
+    return depends_on(source, f"which {as_verb(outcome.state)}")
 
 
 def cause_of(outcome: FinishedTask) -> TaskId | None:
     """Returns the first cause of a task that was cancelled because of its sources; None for any other task."""
-    match = None if outcome.host else _CAUSE.match(outcome.error)
-    return None if match is None else TaskId(int(match[1]), int(match[2]))
+    need = outcome.unmet_need
+    return TaskId(need.job, need.task) if need is not None and need.kind == "result" else None
 
 
 def awaited_results(job: Job) -> str:

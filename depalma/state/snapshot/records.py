@@ -23,6 +23,7 @@ from depalma.state.queue.gangs import GangRun
 from depalma.state.queue.user_shares import UserUsageRecord
 from depalma.state.resumption import Resumption
 from depalma.state.task_states import BLOCKED, FINAL_CODES
+from depalma.state.unmet_needs import UnmetNeed
 
 
 class JobRecord(Struct, array_like=True, gc=False):
@@ -62,6 +63,7 @@ class JobRecord(Struct, array_like=True, gc=False):
     revision: int = 0
     earlier_requests: tuple[Alternative, ...] = ()
     removed: bool = False
+    unmet_need: UnmetNeed | None = None
 
 
 class HostRecord(Struct, array_like=True, gc=False):
@@ -153,6 +155,7 @@ def job_record(
         job.revision,
         job.earlier_requests,
         job.removed,
+        job.unmet_need,
     )
 
 
@@ -176,7 +179,7 @@ def job_of(record: JobRecord, seen: dict[Payload, Payload]) -> Job:
         job.unmet = dict.fromkeys(record.unmet)
     job.masks, job.cancel_reason = bytearray(record.masks), record.cancel_reason
     job.asleep, job.suspension, job.added = record.asleep, record.suspension, record.added or NOTHING_ADDED
-    job.resumption = record.resumption
+    job.resumption, job.unmet_need = record.resumption, record.unmet_need
     job.sources, job.removed = record.sources, record.removed
     job.revision, job.earlier_requests = record.revision, record.earlier_requests
     if job.memory_step or job.revision:

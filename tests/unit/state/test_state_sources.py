@@ -9,13 +9,16 @@ import pytest
 from msgspec.structs import replace
 
 from depalma import items
-from depalma.model import JobSpec, Payload
+from depalma.model import Dependency, JobSpec, Payload
+from depalma.model.faults import MISSING_BLOB, Fault
+from depalma.model.features import CURRENT_LEVEL
 from depalma.model.old_wording import BLOB_IS_LOST
 from depalma.model.sources import SAME_SUBMISSION, Source, SourceGroup
 from depalma.state import commands as c
 from depalma.state.handlers.lost_results import MOST_LOSSES
 from depalma.state.jobs import Job
 from depalma.state.machine import digest_of
+from depalma.state.unmet_needs import UnmetNeed
 from tests.unit.state.pipeline_makers import CALL, large, step_of_pipelines
 
 
@@ -65,6 +68,35 @@ def test_the_first_cause_passes_down_and_its_retry_brings_all_back(cluster: Any)
     assert {job.outcome(0).error for job in chain[1:]} == {"depends on task 1.0, which timed out"}
     cluster.ok(c.RetryWithDependents("", (1,), cluster.tick()))
     assert states(*chain) == ["queued", "blocked", "blocked", "blocked"]
+
+
+def test_a_retry_brings_back_what_was_cancelled_in_other_words(cluster: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster.ok(c.RaiseFeatureLevel(CURRENT_LEVEL, (), cluster.now))
+    monkeypatch.setattr("depalma.state.queue.sources.DEPENDS_ON", "lacks the result of ")
+    first = call(cluster)
+    last = call(cluster, call(cluster, first))
+    run(cluster, first, outcome="failed")
+    assert last.outcome(0).error == "lacks the result of 1.0, which failed"
+    cluster.ok(c.RetryWithDependents("", (1,), cluster.tick()))
+    assert states(first, last) == ["queued", "blocked"]
+
+
+def test_a_snapshot_keeps_for_what_a_job_was_cancelled(cluster: Any) -> None:
+    cluster.ok(c.RaiseFeatureLevel(CURRENT_LEVEL, (), cluster.now))
+    first = call(cluster)
+    second = call(cluster, after=(Dependency(first.id),))
+    run(cluster, first, outcome="failed")
+    cluster.check_snapshot()
+    assert cluster.twin.state.jobs[second.id].unmet_need == UnmetNeed("job", first.id)
+
+
+def test_a_lost_result_is_known_by_the_fault_of_a_report(cluster: Any) -> None:
+    cluster.ok(c.RaiseFeatureLevel(CURRENT_LEVEL, (), cluster.now))
+    source = call(cluster, durable=False)
+    reader = call(cluster, source)
+    run(cluster, source)
+    run(cluster, reader, outcome="returned", error="gone", fault=Fault(MISSING_BLOB, large(1).digest), result=None)
+    assert states(source, reader) == ["queued", "blocked"]
 
 
 def test_a_chain_longer_than_the_stack_is_cancelled_in_one_command(cluster: Any) -> None:
