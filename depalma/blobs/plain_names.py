@@ -21,6 +21,7 @@ from depalma.blobs.errors import BadBlob, UnknownBlob
 from depalma.model import Payload
 from depalma.model.attachments import Digest
 from depalma.model.digests import is_chunked
+from depalma.model.features import LEVEL_0_1, Capability
 
 if TYPE_CHECKING:
     from depalma.blobs.service import BlobService
@@ -38,8 +39,9 @@ class PlainName(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def is_old_client(headers: Mapping[str, str]) -> bool:
-    """Returns whether a request may be from a client before 0.4. Other programs name themselves."""
-    return "User-Agent" not in headers
+    """Returns whether a request may be from a client that knows no chunked blobs. Other programs name themselves."""
+    level = Capability.USER_AGENT if "User-Agent" in headers else LEVEL_0_1
+    return level < Capability.CHUNKED_BLOBS
 
 
 class PlainNames:

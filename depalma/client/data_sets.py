@@ -8,6 +8,7 @@ from depalma.archive import ArchiveError
 from depalma.client.api_call import ApiCall
 from depalma.client.calls import send, typed
 from depalma.client.http.transport import segment
+from depalma.client.old_masters import masters_lack
 from depalma.client.task_archives import warn_of_left_out
 from depalma.client.transfer_bar import TransferBar
 from depalma.client.trees import download_tree, upload_packed
@@ -15,6 +16,7 @@ from depalma.errors import Rejected
 from depalma.files import links
 from depalma.files.tree_packing import TreePacker, scan
 from depalma.model.data_sets import DataSetAdded, DataSetView
+from depalma.model.features import Capability
 
 
 def add(name: str, directory: Path, progress: bool | None) -> ApiCall[DataSetAdded]:
@@ -55,7 +57,7 @@ def _version_to_replace(name: str) -> ApiCall[DataSetView | None]:
         if error.code == "unknown_data":
             return None
         if error.code == "not_found":
-            raise Rejected("data sets need masters of Depalma 0.4 or later", code="old_masters") from error
+            raise masters_lack(Capability.DATA_SETS, "a data set") from error
         raise
 
 

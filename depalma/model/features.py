@@ -54,6 +54,7 @@ class Capability:
     SIGNALS = LEVEL_0_4
     STREAMS = LEVEL_0_4  #: resumable streams into a task, for shells and ports
     TERMINALS = LEVEL_0_4
+    USER_AGENT = LEVEL_0_4  #: a client sends this header, which is all that masters learn about its release
 
     CARD_TRAITS = LEVEL_0_5  #: a card has its index for CUDA, and may be a MIG instance or in exclusive mode
     FREEING = LEVEL_0_5  #: masters and hosts say which blobs are in use, so that the others can be deleted at once

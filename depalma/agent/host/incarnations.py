@@ -19,11 +19,6 @@ NAME = "incarnations"
 _KEPT = 32
 
 
-def boot_id() -> str:
-    """Returns an id that changes with each start of the machine."""
-    return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
-
-
 def machine_id() -> str:
     """Returns the id that this machine keeps as long as it is installed; empty if it has none."""
     try:

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from depalma.client import blobs
 from depalma.client.api_call import ApiCall
 from depalma.client.http.transport import JSON, Request
+from depalma.client.old_masters import masters_lack
 from depalma.client.project.cache import CacheEntry, Delivery, OwnPackage, Resolution, cache_entry
 from depalma.client.project.credentials import holds_password
 from depalma.client.project.request import ProjectError, ProjectRequest
@@ -26,6 +27,7 @@ from depalma.files.names import left_out_text
 from depalma.files.tree_packing import Purpose, scan
 from depalma.files.walker import Found
 from depalma.model.environments import ClusterNeeds, EnvironmentCheck, Platform
+from depalma.model.features import Capability
 from depalma.model.jobs import Payload, Project
 from depalma.model.projects import OWN_PACKAGES
 
@@ -209,7 +211,7 @@ def _check(question: EnvironmentCheck) -> ApiCall[ClusterNeeds]:
     except Rejected as error:
         if error.code not in ("not_found", "method_not_allowed"):
             raise
-        raise Rejected("projects need Depalma 0.4 on all masters; this cluster is older", code="old_masters") from None
+        raise masters_lack(Capability.PROJECTS, "a project") from None
     return msgspec.json.decode(answer.body, type=ClusterNeeds)
 
 
