@@ -294,7 +294,8 @@ class Agent:
         self._rendezvous = Rendezvous(core, lambda: (self._host.host, session.address), session.send, self.deliver)
         self._task_requests = TaskRequests(core, self._committer, self._task_access, self.deliver)
         self._owner_watch = OwnerWatch(self._root, self.deliver, session.send)
-        sampler.listeners = (self._idle_tasks, self._progress, self._gpus, self._hanging, runner.scratch_meter)
+        meters = self._progress, self._gpus, self._hanging, runner.scratch_meter
+        sampler.listeners = self._idle_tasks, self._committer, *meters
 
     async def _start_local_parts(self) -> None:
         """Starts the monitor, and finds out what the agent must know before it first connects to the leader."""
@@ -754,7 +755,6 @@ class Agent:
             if now >= upkeep_s:
                 upkeep_s = now + _UPKEEP_S
                 self._runner.cut_output()
-                self._committer.upkeep(self._spawn)
                 self._check_monitor()
                 # Rewriting the file at each commit would cost more than sending a few reports twice after a crash.
                 self._journal.committed((*self._core.pending.values(), *self._core.provisional.values()))

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
 from depalma.agent.core.events import (
     AnyEvent,
@@ -29,6 +30,7 @@ from depalma.agent.core.events import (
     WorkerReady,
     WorkersOutdated,
 )
+from depalma.agent.core.outcomes import bare_report
 from depalma.agent.core.worker_key import WorkerKey, environment_of
 from depalma.agent.files import project_source
 from depalma.agent.files.agent_directory import OutputFiles, cut, empty_directory
@@ -334,52 +336,36 @@ class Runner:
         if ref in self.commands:
             self.link.send(msg.Kill(self.commands[ref].key, grace_s))
 
-    def _command_ended(self, ref: AttemptRef, end: ProcessExit) -> Report | None:
-        command = self.commands.pop(ref, None)
-        if command is None:
-            return None
+    def _command_ended(self, ref: AttemptRef, end: ProcessExit) -> Report:
+        command = self.commands.pop(ref)
         self.queues[command.slot].refs.pop(ref, None)
-        self.directories.of(command.attempt.job.template.proven_user).collect(
-            ref, "", wrote=end.wrote, left_files=end.left_files
-        )
+        user = command.attempt.job.template.proven_user
+        self.directories.of(user).collect(ref, "", wrote=end.wrote, left_files=end.left_files)
         code, error = os.waitstatus_to_exitcode(end.status), printable(end.error)
         outcome = "failed" if code or end.error_code else "succeeded"
         if code and not end.error_code:
             error = error or (f"killed by {signal_name(-code)}" if code < 0 else f"exit code {code}")
         exit_code, number = (None, -code) if code < 0 else (code, None)
-        report = self._report(command.attempt, outcome, exit_code, number, error, end.started_at, end.ended_at)
         # These are a shell's codes for a program that cannot be started. If a shell has run, the words are its own.
-        if code in (126, 127) and end.error and not (end.wrote or end.error_code):
-            report = msgspec.structs.replace(report, fault=Fault(faults.NOT_STARTED))
+        was_not_started = code in (126, 127) and end.error and not (end.wrote or end.error_code)
+        fault = Fault(faults.NOT_STARTED) if was_not_started else None
         directory = self.scratch_meter.report(ref, left_files=end.left_files, in_submit_dir=end.in_submit_dir)
         if end.left_running and outcome == "succeeded":
             note = printable(KILLED_AT_END + ", ".join(end.left_running[:5]))
-            report = msgspec.structs.replace(report, error=f"{note}; {error}" if error else note)
+            error = f"{note}; {error}" if error else note
             directory = directory or DirectoryReport()  # the masters look for such notes only in jobs that have one
         command.attempt.deciding_exits = end.deciding_exits
-        return msgspec.structs.replace(report, error_code=end.error_code, usage=end.usage, directory=directory)
+        report = replace(bare_report(command.attempt, outcome, error), exit_code=exit_code, signal=number, fault=fault)
+        report = replace(report, started_at=end.started_at, finished_at=end.ended_at, usage=end.usage)
+        return replace(report, error_code=end.error_code, directory=directory)
 
     def _fail(self, attempt: LocalAttempt, problem: str) -> None:
-        now = time.time()
-        report = self._report(attempt, "failed", None, None, printable(problem), now, now)
-        self.emit(AttemptsEnded((msgspec.structs.replace(report, fault=Fault(faults.NOT_STARTED)),)))
-
-    def _report(
-        self,
-        attempt: LocalAttempt,
-        outcome: str,
-        code: int | None,
-        number: int | None,
-        error: str,
-        start: float,
-        end: float,
-    ) -> Report:
-        digest = attempt.job.template.tree_digest
-        return Report(*attempt.ref, outcome, code, number, error, None, start, end, attempt.job.code_index, digest)
+        now, report = time.time(), bare_report(attempt, "failed", printable(problem))
+        self.emit(AttemptsEnded((replace(report, started_at=now, finished_at=now, fault=Fault(faults.NOT_STARTED)),)))
 
     def _with_tail(self, report: Report) -> Report:
         tail = self.output.short_tail((report.job, report.task, report.attempt))
-        return msgspec.structs.replace(report, tail=tail)
+        return replace(report, tail=tail)
 
     # ------------------------------------------------------------ workers
 
@@ -571,9 +557,7 @@ class Runner:
                     self._drop_argument(ref)
                     left = report.directory is not None
                     if ref in self.scratch_meter.peaks:
-                        report = msgspec.structs.replace(
-                            report, directory=self.scratch_meter.report(ref, left_files=left)
-                        )
+                        report = replace(report, directory=self.scratch_meter.report(ref, left_files=left))
                     if user := handle.worker_key.proven_user:
                         digest = report.result.digest if report.result is not None else ""
                         self.directories.of(user).collect(ref, digest, wrote=report.tail is not None, left_files=left)
@@ -647,10 +631,9 @@ class Runner:
                 self._worker_ended(owner, end)
             elif isinstance(owner, ForkServerClient):
                 self.fork_servers.ended(owner)
-            elif owner is not None:
+            elif owner is not None and owner in self.commands:
                 report = self._command_ended(owner, end)
-                if report is not None:
-                    reports.append(self._with_tail(report) if end.wrote else report)
+                reports.append(self._with_tail(report) if end.wrote else report)
         if reports:
             self.emit(AttemptsEnded(tuple(reports)))
 

@@ -10,9 +10,9 @@ import asyncio
 import contextlib
 import logging
 import time
-from collections.abc import Callable, Coroutine
-from typing import Any
+from collections.abc import Callable
 
+from depalma.agent.attempt_listener import AttemptListener, Running
 from depalma.agent.checkpoints.directory import CheckpointDirectory, Listing, NotReady
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.core.events import LocalAttempt, WarnUser
@@ -43,11 +43,10 @@ class _Commits:
     def __init__(self) -> None:
         self.one_at_a_time = asyncio.Lock()
         self.was_warned = False  #: the attempt has been told that only rank 0 commits
-        self.is_timed = False  #: the loop for its job's interval runs
         self.answers: asyncio.Queue[CheckpointAnswer] = asyncio.Queue()
 
 
-class Committer:
+class Committer(AttemptListener):
     """The checkpoints of this host's attempts. `send` takes frames for the leader, and drops them if there is none."""
 
     def __init__(
@@ -116,20 +115,18 @@ class Committer:
         if answer.attempt in self._commits:
             self._commits[answer.attempt].answers.put_nowait(answer)
 
-    def upkeep(self, spawn: Callable[[Coroutine[Any, Any, None]], object]) -> None:
-        """Starts the intervals of attempts that have begun to run, and forgets those that are gone."""
+    async def sampled(self, running: list[Running]) -> None:
+        """Forgets the attempts that are gone. An attempt that has only ended may still have its last commit to make."""
         for ref in self._commits.keys() - self._core.attempts.keys():
             del self._commits[ref]
-        for attempt in self._core.attempts.values():
-            has_intervals = attempt.job.spec.checkpoint_every_s and attempt.keeps_checkpoints
-            if has_intervals and self._runs(attempt) and not self._of(attempt).is_timed:
-                self._of(attempt).is_timed = True
-                spawn(self._at_intervals(attempt))
 
     # ------------------------------------------------------------ at intervals
 
-    async def _at_intervals(self, attempt: LocalAttempt) -> None:
+    async def started(self, attempt: LocalAttempt) -> None:
+        """Commits at the interval of the attempt's job, if that has one."""
         every_s = attempt.job.spec.checkpoint_every_s
+        if not (every_s and attempt.keeps_checkpoints):
+            return
         quiet_s = min(max(every_s * _QUIET_PART, _LEAST_QUIET_S), _MOST_QUIET_S)
         due_s = time.monotonic() + every_s
         while self._runs(attempt):
