@@ -83,6 +83,7 @@ from depalma.model.protocol import (
     AskMember,
     AskProcesses,
     CheckpointAnswer,
+    GangIdle,
     MastersChanged,
     Question,
     Refused,
@@ -715,6 +716,8 @@ class Agent:
             self._spawn(self._environments.take(frame))
         elif isinstance(frame, RendezvousStep | AskMember):
             self._rendezvous.take(frame)
+        elif isinstance(frame, GangIdle):
+            self._idle_tasks.take_answer(frame)
         elif isinstance(frame, CheckpointAnswer):
             self._committer.take_answer(frame)
         elif not isinstance(frame, MastersChanged):  # the session has handled these

@@ -1,6 +1,9 @@
 """Ends the tasks with an idle limit that nobody uses and that do no work, after a warning.
 
 Output does not count as use: a clock in a forgotten terminal would hold a GPU for ever.
+
+A member of a gang often waits while another works. So it is judged only when the leader says for how long all members
+have been idle (`leader/idle_gangs.py`), and never while there is no leader.
 """
 
 from __future__ import annotations
@@ -14,6 +17,8 @@ from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.host.load_meter import LoadMeter
 from depalma.agent.progress.tracker import ProgressTracker
 from depalma.model import AttemptRef
+from depalma.model.features import Capability
+from depalma.model.protocol import GangIdle
 from depalma.monitor import boottime
 
 #: Servers that wait for work stay below these.
@@ -26,7 +31,7 @@ _TOPIC = "idle"
 @dataclass(slots=True)
 class _Idleness:
     since_s: float
-    ends_s: float | None = None  #: once it was warned
+    ends_s: float | None = None  #: the earliest end, once its user was warned
 
 
 class IdleTasks(AttemptListener):
@@ -43,19 +48,25 @@ class IdleTasks(AttemptListener):
 
     async def sampled(self, running: list[Running]) -> None:
         """Warns and ends what has been idle for too long."""
-        now, before = boottime(), self._idle
-        # An executor without weight has lent its slot to the nested jobs that its task waits for.
-        limited = [
-            each for each, executor, _ in running if _has_limit(each) and executor.weight and not executor.suspended
-        ]
-        idle = [each for each in limited if not (each.was_used or each.is_being_ended or self._works(each))]
-        self._idle = {each.ref: before.get(each.ref) or _Idleness(now) for each in idle}
-        for attempt in limited:
+        now, before, self._idle = boottime(), self._idle, {}
+        for attempt, executor, _ in (each for each in running if each.attempt.job.spec.idle_s):
+            idleness = self._idle[attempt.ref] = before.get(attempt.ref) or _Idleness(now)
+            # An executor without weight has lent its slot to the nested jobs that its task waits for.
+            is_active = attempt.was_used or executor.suspended or not executor.weight or self._works(attempt)
+            if is_active and not attempt.is_being_ended:  # The clean-up of one member must not save its gang.
+                idleness.since_s = now
+                self._judge(attempt, 0.0)
             attempt.was_used = False
-            if attempt.ref not in self._idle and not attempt.is_being_ended:
-                self._deliver(ev.WarnUser(attempt.ref, _TOPIC, ""))
-        for attempt in idle:
-            self._warn_or_end(attempt, self._idle[attempt.ref], now)
+            if len(attempt.argument.gang) > 1 and self._core.feature_level >= Capability.IDLE_GANGS:
+                attempt.idle_in_gang_s = now - idleness.since_s
+            elif not attempt.job.spec.hosts or attempt.rank == 0:  # Under older masters, the first host decides.
+                self._judge(attempt, now - idleness.since_s)
+
+    def take_answer(self, answer: GangIdle) -> None:
+        """Judges a member of a gang."""
+        attempt = self._core.attempts.get(answer.attempt)
+        if attempt is not None and attempt.ref in self._idle and not attempt.was_used:
+            self._judge(attempt, min(answer.idle_s, attempt.idle_in_gang_s or 0.0))
 
     def _works(self, attempt: ev.LocalAttempt) -> bool:
         cpus = self._progress.cpus_of(attempt.ref)
@@ -65,21 +76,20 @@ class IdleTasks(AttemptListener):
         uses_gpu = any(percents.get(card.uuid, 0.0) >= _BUSY_GPU_PERCENT for card in attempt.argument.cards)
         return cpus is None or cpus >= _BUSY_CPUS or uses_gpu
 
-    def _warn_or_end(self, attempt: ev.LocalAttempt, idleness: _Idleness, now: float) -> None:
-        limit_s = attempt.job.spec.idle_s
+    def _judge(self, attempt: ev.LocalAttempt, idle_s: float) -> None:
+        if attempt.is_being_ended:
+            return
+        idleness, limit_s, now = self._idle[attempt.ref], attempt.job.spec.idle_s, boottime()
         lead_s = min(_WARNING_S, limit_s / 2)
-        if idleness.ends_s is None and now - idleness.since_s >= limit_s - lead_s:
+        if idle_s < limit_s - lead_s:
+            idleness.ends_s = None
+            self._deliver(ev.WarnUser(attempt.ref, _TOPIC, ""))
+        elif idleness.ends_s is None:
             idleness.ends_s = now + lead_s
             text = f"this task is idle, and ends in {_spoken(lead_s)} unless it is used (--idle)"
             self._deliver(ev.WarnUser(attempt.ref, _TOPIC, text))
-        elif idleness.ends_s is not None and now >= idleness.ends_s:
+        elif idle_s >= limit_s and now >= idleness.ends_s:
             self._deliver(ev.LimitReached(attempt.ref, "cancelled", f"it was idle for {_spoken(limit_s)}"))
-
-
-def _has_limit(attempt: ev.LocalAttempt) -> bool:
-    """In a job on several hosts, users work on the first. The end of any other task would take that one along."""
-    spec = attempt.job.spec
-    return bool(spec.idle_s) and (not spec.hosts or attempt.rank == 0)
 
 
 def _spoken(seconds: float) -> str:

@@ -26,6 +26,7 @@ from depalma.leader.exec_sessions import ExecSessions
 from depalma.leader.failure_review import FailureReview
 from depalma.leader.gang_members import GangMembers
 from depalma.leader.host_health import HostHealth
+from depalma.leader.idle_gangs import idle_answers
 from depalma.leader.kept_workers import end_retired
 from depalma.leader.known_masters import urls
 from depalma.leader.leases import Leases
@@ -389,6 +390,8 @@ class AgentSessions:
                 self._spawn(self._note_cards(session, frame))
             case Samples():
                 replace_samples(self._context.state, session, frame.tasks)
+                for answer in idle_answers(self._context.state, frame.tasks):
+                    session.send(answer)
             case Processes() | CurvesAnswer() | LoadHistoryAnswer() | Installed() | Output():
                 session.answered(frame)
             case protocol.PackageFiles() | protocol.Reach() | protocol.MemberState():

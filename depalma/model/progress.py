@@ -33,6 +33,7 @@ class TaskSample(Struct, frozen=True, array_like=True, gc=False):
     cards: tuple[CardUse, ...] = ()  #: in the order of its GPUs
     gpu_idle_s: float = 0.0
     warnings: tuple[str, ...] = ()
+    idle_s: float | None = None  #: for how long a member of a gang has been idle; asks for a `GangIdle`
 
 
 class AttemptCurves(Struct, array_like=True, gc=False):

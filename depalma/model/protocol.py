@@ -377,6 +377,13 @@ class AskMember(Frame, frozen=True, tag="ask_member"):
     attempt: AttemptRef
 
 
+class GangIdle(Frame, frozen=True, tag="gang_idle"):
+    """Answers a sample that has `idle_s`: all members of the attempt's gang have been idle for at least so long."""
+
+    attempt: AttemptRef
+    idle_s: float
+
+
 class SendSignal(Frame, frozen=True, tag="signal"):
     """Send a signal, such as `USR1`, to those of these attempts that run. Only for agents since 0.4."""
 
@@ -586,7 +593,7 @@ FromAgent = (
     | FromExecSession
 )
 ToAgent = (
-    RendezvousStep | AskMember |
+    RendezvousStep | AskMember | GangIdle |
     EndWorkers |
     ToStream | ToEnvironments |
     Welcome | MastersChanged | Refused | HeartbeatAnswer | Assign | Kill | Forget | Suspended | ReportsCommitted |

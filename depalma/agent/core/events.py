@@ -327,8 +327,8 @@ class LocalAttempt:
 
     __slots__ = (
         "announced", "argument", "asked_lease_s", "assigned_s", "commits_at_exit", "deciding_exits", "executor",
-        "forced_outcome", "gpu_use", "grace_s", "job", "last_values", "missing_needs", "notice", "outliving",
-        "polls", "ports", "reason", "ref", "state", "warnings", "was_used", "worker_key",
+        "forced_outcome", "gpu_use", "grace_s", "idle_in_gang_s", "job", "last_values", "missing_needs", "notice",
+        "outliving", "polls", "ports", "reason", "ref", "state", "warnings", "was_used", "worker_key",
     )  # fmt: skip
 
     def __init__(self, ref: AttemptRef, job: LocalJob, argument: Assignment, assigned_s: float) -> None:
@@ -351,6 +351,7 @@ class LocalAttempt:
         self.reason = ""  #: why
         self.grace_s: float = job.spec.grace_s  #: between SIGTERM and SIGKILL
         self.was_used = False  #: a user has sent it something since agent/idle_tasks.py last looked
+        self.idle_in_gang_s: float | None = None  #: for its samples, if it is to end only when its whole gang is idle
         self.ports: dict[str, int] = {}  #: by name, once the runner has chosen them
         self.polls = False  #: it has asked `should_stop()`
         self.notice: Notice | None = None

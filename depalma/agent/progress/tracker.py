@@ -80,6 +80,7 @@ class ProgressTracker(AttemptListener):
         cost_s = 0.0
         for attempt, _, running_s in running:
             cost_s += self._read(attempt.ref, running_s)
+            self._has_news |= attempt.idle_in_gang_s is not None  # Use of one member has to save the others at once.
             await asyncio.sleep(0)
         warnings = {ref: tuple(each.warnings.values()) for ref, each in self._core.attempts.items() if each.warnings}
         if (self._has_news or warnings != self._warnings) and self._core.feature_level >= Capability.PROGRESS:
@@ -163,11 +164,12 @@ class ProgressTracker(AttemptListener):
         followed = {each.attempt.ref: each for each in self._sampler.running() if each.attempt.ref in self._followed}
         for ref in self._warnings.keys() - followed.keys():  # These wait for their inputs, or for their upload.
             yield TaskSample(*ref, now, warnings=self._warnings[ref])
-        for ref, (_, _, running_s) in followed.items():
+        for ref, (attempt, _, running_s) in followed.items():
             record, since = self._followed[ref].record, now - running_s
             total_s = record.total_s()
             ends_at = None if total_s is None else round(since + max(total_s, running_s))
             sample = TaskSample(*ref, since, record.last_values, ends_at, warnings=self._warnings.get(ref, ()))
+            sample = replace(sample, idle_s=attempt.idle_in_gang_s)
             if record.series.cpus:
                 sample = replace(
                     sample, cpus=record.series.cpus[-1][1], memory_bytes=int(record.series.memory_bytes[-1][1])

@@ -1,0 +1,41 @@
+"""Tells the idle members of a gang whether the others are idle too. Their agents warn and end them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from depalma.model.progress import TaskSample
+from depalma.model.protocol import GangIdle
+from depalma.state.cluster_state import ClusterState
+from depalma.state.jobs import Job
+from depalma.state.queue.gangs import gang_of, members
+
+
+def idle_answers(state: ClusterState, samples: Iterable[TaskSample]) -> Iterator[GangIdle]:
+    """Yields the answers to the samples of one host."""
+    by_gang: dict[tuple[int, int], float | None] = {}
+    for sample in samples:
+        job = state.jobs.get(sample.job)
+        if not sample.idle_s or job is None or not job.request.gang:
+            continue
+        gang = gang_of(job, sample.task)
+        if (job.id, gang) not in by_gang:
+            by_gang[job.id, gang] = _idle_s(state, job, gang)
+        if (idle_s := by_gang[job.id, gang]) is not None:
+            yield GangIdle((sample.job, sample.task, sample.attempt), idle_s)
+
+
+def _idle_s(state: ClusterState, job: Job, gang: int) -> float | None:
+    """Returns for how long all members on hosts have been idle; None while one of them has not been heard of."""
+    samples, times = state.samples.get(job.id, {}), []
+    for position in members(job, gang):
+        attempt, sample = job.running.get(job.first + position), samples.get(job.first + position)
+        if attempt is None:
+            continue
+        if sample is None or sample.attempt != attempt.number:
+            return None
+        if sample.idle_s is not None:
+            times.append(sample.idle_s)
+        elif not job.spec.hosts or position % job.spec.hosts == 0:
+            return None  # An agent of 0.4 judges this member by itself, and a user may be working there.
+    return min(times, default=None)
