@@ -61,7 +61,9 @@ def main() -> None:
             wall_s, processor_s = zip(*(run_job(cluster, client, count) for _ in range(options.rounds)), strict=True)
             medians_s.append(statistics.median(wall_s))
             print_row(f"a checkpoint of {count:,} files: save and resume", "s", medians_s[-1])
-            print_row(f"a checkpoint of {count:,} files: processor time of daemons", "s", statistics.median(processor_s))
+            print_row(
+                f"a checkpoint of {count:,} files: processor time of daemons", "s", statistics.median(processor_s)
+            )
     print_row("a checkpoint of ten times as many files takes", "times", medians_s[1] / medians_s[0])
 
 

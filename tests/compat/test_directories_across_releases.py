@@ -117,7 +117,9 @@ def test_what_0_4_stores_opens_even_as_a_layer_on_a_tree_of_today(old: Release, 
     assert len({facts["time"] for facts in describe(f"{tmp_path}/copy").values()}) == 1
 
 
-def test_nothing_is_compact_beside_an_agent_of_0_4_and_its_upgrade_brings_the_times(old: Release, tmp_path: Path) -> None:
+def test_nothing_is_compact_beside_an_agent_of_0_4_and_its_upgrade_brings_the_times(
+    old: Release, tmp_path: Path
+) -> None:
     source = write_files(tmp_path / "d", {"a": os.urandom(MIB)})
     os.link(source / "a", source / "b")
     os.utime(source / "a", (7, 7))

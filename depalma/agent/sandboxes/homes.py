@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 
-from depalma.agent.files import leftover_files
+from depalma.agent.files import scratch_walk
 from depalma.agent.files.agent_directory import move, opened_directory
 from depalma.agent.files.blob_cache import BlobCache, Derived
 
@@ -92,7 +92,7 @@ class Homes:
 def _measured(directory: Path) -> _Home:
     home = _Home()
     with contextlib.suppress(OSError):
-        for entry in leftover_files.entries(str(directory), str(directory)):
+        for entry in scratch_walk.files(str(directory), str(directory)):
             status = entry.status
             size_bytes = status.st_blocks * _BLOCK_BYTES // max(1, status.st_nlink)  # Installers make hard links.
             top, *below = entry.name.split(os.sep, 2)
