@@ -33,7 +33,9 @@ async def test_changes_need_permission_and_are_in_the_audit_log(lab, action):
 @pytest.mark.parametrize("settings", [Settings(others="list")])
 async def test_a_view_says_what_was_asked_and_hides_the_rest_from_others(lab):
     assert (await lab("ann", "GET /v1/jobs/1"))["dependents"] == []
-    await lab.submit("ann", argv=["echo", f"{WORDS} $x"], cwd=f"/{WORDS}", timeout_s=60, after=[{"job": 1}])
+    await lab.submit(
+        "ann", argv=["echo", f"{WORDS} $x"], cwd=f"/{WORDS}", stdout=WORDS, timeout_s=60, after=[{"job": 1}]
+    )
     view = await lab("ann", "GET /v1/jobs/2")
     assert (view["command_line"], view["asked"]["timeout_s"]) == (f"echo '{WORDS} $x'", 60)
     assert view["verdict"] == "Job 2 waits for job 1 to succeed."

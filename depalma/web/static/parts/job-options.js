@@ -53,7 +53,8 @@ export function optionWords(texts) {
  * picks from the form's values those that differ from the job's.
  */
 export function optionsForm(names, job = {}, suggested = {}) {
-  const before = (name) => textOf(name, { ...job, ...job.asked });
+  const further = Object.fromEntries((job.asked?.options ?? []).map(({ field, value }) => [field, value]));
+  const before = (name) => textOf(name, { ...job, ...job.asked, ...further });
   const field = (name) => {
     const { label, placeholder } = OPTIONS[name];
     return { name, label, placeholder, short: true, value: suggested[name] ?? before(name) };
