@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
-from contextlib import suppress
 from enum import StrEnum
 from pathlib import Path, PurePath
 from urllib.parse import unquote, unquote_to_bytes
@@ -44,39 +43,56 @@ def loss_of(session: CliSession, task: str) -> Loss:
 
 
 def fetch(session: CliSession, task: str, attempt: int, directory: Path) -> None:
-    """Writes the files below a directory; overwrites none, and leaves no half one. Errors: Rejected, Failure,
-    OSError."""
-    pieces, rest = _pieces(session, task, attempt, "bytes"), memoryview(b"")
+    """Adds the files to a temporary directory, which may hold the outputs. Errors: Rejected, Failure, OSError."""
+    from depalma.files import merging
+    from depalma.files.writer import BadEntry
+
     index = index_of(session, task, attempt)
     for left in index:
-        if left.link:
-            continue
-        if left.problem:
+        if left.problem and not left.link:
             session.warn(clean(f"{task}: {unquote(left.path)} was not kept: {left.problem}"))
-            continue
-        path, missing = directory / _relative(left.path), left.size_bytes
-        path.parent.mkdir(parents=True, exist_ok=True)
-        usual_mode = 0o777 if left.executable else 0o666  # agents before 0.4 tell no mode
-        path.touch(0o600 if left.mode else usual_mode, exist_ok=False)
-        try:
-            with path.open("wb") as file:
-                while missing:
-                    if not (rest := rest or memoryview(next(pieces, b""))):
-                        raise OSError(f"{path}: its host has sent only a part of it")
-                    written = file.write(rest[:missing])
-                    rest, missing = rest[written:], missing - written
-        except BaseException:
-            path.unlink()
-            raise
-        if left.mode:
-            with suppress(PermissionError):  # some file systems, such as FAT, have no modes
-                path.chmod(left.mode & 0o777 | 0o400)
+    fetched = merging.hidden_place_for(directory, "left")
+    fetched.mkdir()
+    try:
+        _write([left for left in index if not left.problem], _pieces(session, task, attempt, "bytes"), fetched)
+    except BadEntry as error:
+        raise OSError(str(error)) from error
+    merging.merge(fetched, directory)
     for left in index:
         if left.link:
             try:
                 links.make(directory, _relative(left.path).as_posix(), _decoded(left.link))
             except OSError as error:
                 session.warn(clean(f"{task}: {unquote(left.path)} could not be created: {error}"))
+
+
+def _write(files: list[LeftoverFile], pieces: Iterator[bytes], directory: Path) -> None:
+    """Writes files whose bytes come one after the other."""
+    from depalma.files import sparse
+    from depalma.files.writer import Attributes, DirectoryWriter
+
+    writer, rest = DirectoryWriter(directory), memoryview(b"")
+
+    def contents(left: LeftoverFile) -> Iterator[bytes]:
+        nonlocal rest
+        missing = left.size_bytes
+        while missing:
+            if not (rest := rest or memoryview(next(pieces, b""))):
+                raise OSError(f"{unquote(left.path)}: its host has sent only a part of it")
+            piece, rest = bytes(rest[:missing]), rest[missing:]
+            missing -= len(piece)
+            yield piece
+
+    for left in files:
+        if left.same_file:
+            writer.add_hard_link(_decoded(left.path), _decoded(left.same_file))
+            for _ in contents(left):
+                pass
+        else:
+            usual_mode = 0o755 if left.executable else 0o644  # Agents before 0.4 send no mode.
+            attributes = Attributes(left.mode or usual_mode, left.modified_ns)
+            writer.add_file(_decoded(left.path), attributes, sparse.whole(left.size_bytes), contents(left))
+    writer.finish()
 
 
 def _decoded(encoded: str) -> str:

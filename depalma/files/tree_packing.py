@@ -66,7 +66,7 @@ def scan(
     """
     real_root = os.path.realpath(root)
     for found in walker.walk(real_root, leaves_out):
-        if found.link and links.target_of(found.name, found.link) is None:
+        if found.link:
             yield _resolved(found, real_root)
         elif not found.is_special:
             yield found
@@ -75,10 +75,11 @@ def scan(
 
 
 def _resolved(link: Found, root: str) -> Found:
-    end = os.path.realpath(link.path)
+    end, is_safe = os.path.realpath(link.path), links.target_of(link.name, link.link) is not None
     for target in (links.destination_of(link.path), Path(end)):
         if target.is_relative_to(root):
-            return link._replace(link=links.text_for(link.name, "/".join(target.relative_to(root).parts)))
+            inside = "/".join(target.relative_to(root).parts)
+            return link if is_safe else link._replace(link=links.text_for(link.name, inside))
     return walker.look_at(link.name, end) if os.path.isfile(end) else link
 
 

@@ -41,6 +41,8 @@ class LeftoverFile(Struct, frozen=True, omit_defaults=True):
     problem: str = ""  #: why it is not kept
     mode: int = 0  #: its permission bits; 0 = not known
     link: str = ""  #: percent-encoded text of a link that stays inside the directory; clients make it despite `problem`
+    modified_ns: int | None = None  #: None = not known
+    same_file: str = ""  #: the `path` of an earlier hard link to the same file; the bytes are sent for both
 
 
 class JobDirectories(Struct, frozen=True):

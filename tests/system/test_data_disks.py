@@ -12,8 +12,9 @@ from typing import Any
 import pytest
 
 from depalma import Client, LocalCluster
+from depalma.agent.checkpoints.directory import CheckpointDirectory
 from depalma.client import blobs
-from depalma.errors import DepalmaError
+from depalma.errors import CheckpointFailed, DepalmaError
 from tests.support.directories import contents_of, write_files
 from tests.system.calm import START_S, STEADY
 
@@ -163,3 +164,14 @@ def test_disk_use_returns_when_data_sets_are_removed_and_their_jobs_forgotten(
     held.release()
     list(held.wait(60).results())
     check_on_host(client, listed)
+
+
+def test_a_checkpoint_is_refused_before_its_archive_fills_the_disk(tmp_path: Path, mount_small_disk: Call) -> None:
+    mount_small_disk(tmp_path / "disk")
+    write_files(tmp_path / "state", {"weights": os.urandom(3 << 20)})
+    directory = CheckpointDirectory(str(tmp_path), "state")
+
+    with pytest.raises(CheckpointFailed, match="free to pack it"):
+        directory.pack(directory.listing(), tmp_path / "disk/archive", compact=True)
+
+    assert os.listdir(tmp_path / "disk") == []

@@ -112,6 +112,15 @@ def test_a_random_directory_arrives_as_it_left(
     assert describe(str(job.checkpoint(tmp_path / "checkpoint") / "d")) == original
 
 
+def test_the_files_of_a_failed_task_arrive_as_they_left(client: Client, ctl: Call, tmp_path: Path) -> None:
+    job = shell(client, f"{DESCRIBE} d 3; exit 1", outputs=["d"]).wait(120)
+
+    assert "was not kept: a socket" in ctl("result", str(job.id), "--output", "got").stderr
+
+    files = {name: facts for name, facts in json.loads(job.logs()).items() if "contents" in facts}
+    assert {name: facts for name, facts in describe(f"{tmp_path}/got/d").items() if "contents" in facts} == files
+
+
 def test_holes_and_hard_links_take_no_room_in_the_store(client: Client, tmp_path: Path) -> None:
     line = "cd ckpt; head -c 2M /dev/urandom >a; ln a b; echo header >db; truncate -s 2G db; mkfifo pipe"
     job = shell(client, line, checkpoint="ckpt")

@@ -169,6 +169,15 @@ def test_links_are_made_relative_or_become_the_files_that_they_lead_to(tmp_path:
     assert contents_of(copy) == {"deep": None, "deep/a": (b"1", False), "inside": "deep/a", "outside": (b"2", False)}
 
 
+def test_a_link_that_leads_out_through_another_becomes_its_file(tmp_path: Path) -> None:
+    write_files(tmp_path, {"source/a": b"1", "elsewhere/settings": b"2"})
+    chunks, source = Chunks(), tmp_path / "source"
+    (source / "data").symlink_to("../elsewhere")
+    (source / "settings").symlink_to("data/settings")
+
+    assert contents_of(chunks.unpack(chunks.add(source), tmp_path / "copy").directory)["settings"] == (b"2", False)
+
+
 @pytest.mark.parametrize("compact", [False, True])
 @pytest.mark.parametrize("seed", range(10, 13))
 def test_a_random_directory_comes_back_also_when_unpacking_is_repeated(

@@ -23,11 +23,12 @@ from pathlib import Path
 from urllib.parse import quote
 
 import msgspec
+from msgspec.structs import replace
 
 from depalma.agent.files import scratch_walk
 from depalma.agent.files.agent_directory import read_slice, remove_tree
 from depalma.files import links
-from depalma.files.walker import Found
+from depalma.files.walker import Found, shared_inode
 from depalma.model import AttemptRef
 from depalma.model.working_directory import LEFT_INDEX, UNNAMED_REMOVED, DirectoryReport, LeftoverFile
 
@@ -56,6 +57,7 @@ def keep(
     """
     kept: list[LeftoverFile] = []
     names: list[str] = []
+    first_paths: dict[tuple[int, ...], str] = {}
     count = named_count = size_bytes = disk_bytes = 0
     # The task may have replaced its directory by a file. If the disk is full, users are told that the files are gone.
     with contextlib.suppress(OSError):
@@ -68,7 +70,10 @@ def keep(
                 names.append(os.fsencode(entry.name).decode(errors="backslashreplace")[:_NAME_CHARACTERS])
             named_count += entry.name in named
             if count <= max(_MOST_FILES, named_count):
-                kept.append(_move(entry, target, len(kept), former_path))
+                file, inode = _move(entry, target, len(kept), former_path), shared_inode(entry.status)
+                if inode and not file.problem and first_paths.setdefault(inode, file.path) != file.path:
+                    file = replace(file, same_file=first_paths[inode])
+                kept.append(file)
         if count > len(kept):
             kept.append(LeftoverFile("*", problem=f"{count - len(kept)} files beyond the first {len(kept)}"))
         if named_count:
@@ -133,17 +138,19 @@ def _move(entry: Found, target: Path, number: int, former_path: str) -> Leftover
         if stat.S_ISLNK(mode):
             text = os.readlink(entry.path)
             inside = links.target_of(entry.name, text, former_path)
-            link = "" if inside is None else quote(os.fsencode(links.text_for(entry.name, inside)))
+            link = "" if inside is None else quote(os.fsencode(links.safe_text(entry.name, text, inside)))
             # Clients before 0.4 know no `link`, and without a `problem` would write an empty file.
             return LeftoverFile(name, problem=f"a link to {text!a}", link=link)
-        if not stat.S_ISREG(mode):
+        if entry.problem:
             return LeftoverFile(name, problem=entry.problem)
         os.rename(entry.path, path)
         if not mode & 0o400 and not os.path.islink(path):
             os.chmod(path, 0o600)
     except OSError as error:
         return LeftoverFile(name, problem=str(error.strerror))
-    return LeftoverFile(name, entry.status.st_size, bool(mode & 0o100), mode=mode & 0o777)
+    return LeftoverFile(
+        name, entry.status.st_size, bool(mode & 0o100), mode=mode & 0o777, modified_ns=entry.status.st_mtime_ns
+    )
 
 
 def read(directory: Path, stream: str, offset: int, limit_bytes: int) -> tuple[bytes, int]:

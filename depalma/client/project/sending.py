@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from depalma.archive import ArchiveError
 from depalma.client import blobs
 from depalma.client.api_call import ApiCall
 from depalma.client.http.transport import JSON, Request
@@ -55,6 +56,8 @@ class SentProject:
         self.project = Project(name=_printable(os.path.basename(request.root)), interpreter=request.interpreter)
         try:
             self._send()
+        except ArchiveError as error:
+            raise ProjectError(f"the project cannot be sent: {error}") from error
         except OSError as error:
             raise ProjectError(
                 f"the project cannot be sent: {error.filename or request.root}: {error.strerror}"

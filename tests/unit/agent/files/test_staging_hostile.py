@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+import subprocess
+import sys
 import time
 from pathlib import Path
 
@@ -69,3 +71,36 @@ def test_a_pattern_that_can_match_in_many_ways_is_no_work(done: Path) -> None:
     assert output_members(done, ["**/a/" * 12 + "b"]) == []
 
     assert time.thread_time() - begin_s < 2.0
+
+
+LOCKED_FILES = """
+import os, pathlib, tempfile
+from depalma.agent.checkpoints.directory import CheckpointDirectory
+from depalma.agent.files.staging import StagingDirectory
+from depalma.files import task_files
+
+if os.getuid() == 0:  # Root can read everything.
+    os.setuid(65534)
+with tempfile.TemporaryDirectory(dir="/tmp") as name:
+    root = pathlib.Path(name)
+    staging = StagingDirectory(root, 1 << 20)
+    file = staging.ended((1, 0, 1)) / "state/locked/model"
+    file.parent.mkdir(parents=True)
+    file.write_text("weights")
+    checkpoint = CheckpointDirectory(str(file.parents[2]), "state")
+    for way in ("outputs", "checkpoint"):
+        file.chmod(0)
+        file.parent.chmod(0)
+        if way == "outputs":
+            archive = staging.pack_outputs((1, 0, 1), ("state",)).archive
+        else:
+            checkpoint.pack(checkpoint.listing(), archive, compact=True)
+        task_files.unpack(archive, root / way)
+        print(next((root / way).rglob("model")).read_text())
+"""
+
+
+def test_files_that_a_task_has_made_unreadable_are_packed() -> None:
+    done = subprocess.run([sys.executable, "-c", LOCKED_FILES], capture_output=True, text=True, check=False)
+
+    assert done.stdout == "weights\nweights\n", done.stderr
