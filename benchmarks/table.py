@@ -30,6 +30,7 @@ COMMANDS = (
     "data_flow.py --rounds 3",
     "transfers.py --megabytes 2000",
     "fan_out.py --megabytes 2000",
+    "checkpoints.py",
     "data_sets.py --gigabytes 10 --files 200000",
     "projects.py",
     "environments.py",
