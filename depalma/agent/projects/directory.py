@@ -34,7 +34,7 @@ from depalma.model.environments import FailureKind
 FILE_LIST = ".depalma-files"
 #: In `given/DIGEST/`: the `Environment`, a directory with the client's files, and an archive with another host's.
 DESCRIPTION, BROUGHT, FROM_OTHER_HOST = "environment.json", "brought", "packages.tar"
-#: How the installer says of which kind a failure is.
+#: The installer's exit code for each kind of failure.
 EXIT_CODES: dict[FailureKind, int] = {"lock": 10, "network": 11, "host": 12}
 _SHARED_TOKEN = "-"
 _MAX_LIST_BYTES = 4 << 20

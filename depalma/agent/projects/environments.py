@@ -45,10 +45,10 @@ from depalma.model.features import Capability
 log = logging.getLogger(__name__)
 
 UNUSED_FOR_S = 14 * 86_400
-#: An environment counts as needed for so long after its last task, or after the leader last said that a job waits for
-#: it. Until then it is not evicted, and its installation goes on.
+#: An environment counts as needed for this long after its last task, or after the leader last said that a job waits
+#: for it. Until then it is not evicted, and its installation goes on.
 NEEDED_FOR_S = 120.0
-#: After an installation, the user's files are left alone for so long: a second try finds the downloads of the first.
+#: After an installation, the user's files are not pruned for this long, so that a retry can reuse the downloads.
 _SETTLE_S = 600.0
 _UPKEEP_S = 10.0
 _FETCH_FOR_S = 30.0
@@ -177,7 +177,7 @@ class ProjectEnvironments:
                 self._send(protocol.InstallationFailed(key, failure.kind, printable(failure.error)))
         self._tell_leader()
         if failure is not None and failure.kind == "host":
-            await self._prune(user)  # At once, since it may have filled the disk.
+            await self._prune(user)  # The failed installation may have filled the disk.
 
     async def _install(self, order: protocol.InstallEnvironment) -> Failure | None:
         user, digest = user_of(order.key), digest_of(order.key)
@@ -189,7 +189,7 @@ class ProjectEnvironments:
                 await asyncio.to_thread(directory.begin_writing)
             await self._fetch_inputs(order, given)
             done = await self._run_installer(user, "install", digest, str(given), str(runtime_directory(self._root)))
-            lacking = shortage(self._root)  # Then the host would get no tasks, and the installer may have been mute.
+            lacking = shortage(self._root)  # The installer may have filled the disk without reporting it.
             if lacking:
                 return Failure("host", lacking)
             if done.exit_code:
@@ -279,7 +279,7 @@ class ProjectEnvironments:
         for user, size_bytes in list(self._size_bytes.items()):
             used_at = {key: at for key, at in self._used_at.items() if user_of(key) == user}
             for key, at in used_at.items():
-                # Under the digest of its description, the store would remove it together with its last job.
+                # The name is not the description's digest, or the environment would be removed with that blob.
                 name = hashlib.sha256(key.encode()).hexdigest()
                 yield Derived(name, size_bytes // len(used_at), at, partial(self._evict, key))
 
@@ -316,7 +316,7 @@ class ProjectEnvironments:
     def _drop_unneeded(self) -> None:
         for key in self._keys_in_use():
             self._note_need(key)
-        while self._checked:  # The next task has it checked again, and so counts as a use, however short it is.
+        while self._checked:  # The next task asks for its environment again, which records a use of it.
             self._deliver(ev.Evicted(ENVIRONMENT_NEED + self._checked.pop()))
         now = time.time()
         for key, installation in self._installations.items():

@@ -101,7 +101,7 @@ class Installation:
 
     def _create_with_uv(self) -> None:
         version = self._wanted.python
-        Target(version, self._platform)  # This refuses what is no version.
+        Target(version, self._platform)  # This raises an error for an invalid version.
         archives = self._directory_for(f"python {version}")
         try:
             python = self._find_python()
@@ -147,7 +147,7 @@ class Installation:
         self._used += paths
         with _text_file(["@EXPLICIT", *(f"file://{path}" for path in paths)]) as explicit:
             options = ["--yes", "--quiet", "--offline", "--no-rc", "--root-prefix", str(self._own / "mamba")]
-            variables = {"HOME": str(self._own / "mamba")}  # It would register the environment in the real one.
+            variables = {"HOME": str(self._own / "mamba")}  # micromamba registers environments in HOME.
             run_tool(micromamba, "create", *options, "-p", self._path, "-f", explicit, variables=variables)
 
     def _micromamba(self) -> Path:
@@ -186,7 +186,7 @@ class Installation:
         except PackageProblem as error:
             if _disk_error(error):
                 raise
-            for file in wheels.values():  # One that is left from an earlier installation may have been damaged.
+            for file in wheels.values():  # A wheel from an earlier installation may have been damaged.
                 self._have_checked(file)
             self._run_uv_install(requirements)
         self._used += wheels
@@ -204,7 +204,7 @@ class Installation:
         return path
 
     def _have_checked(self, file: PackageFile) -> Path:
-        """Does the same, but reads a file that is here already, and replaces it if it is damaged."""
+        """Returns where a file is, after verifying an existing copy and replacing a damaged one."""
         path = self._directory_of(file) / file.name
         if path.exists() and not package_files.has_right_hash(file, path):
             path.unlink()
@@ -242,7 +242,7 @@ def _download_threads() -> Iterator[ThreadPoolExecutor]:
     try:
         yield threads
     finally:
-        threads.shutdown(wait=False, cancel_futures=True)  # A failure is told without waiting for other downloads.
+        threads.shutdown(wait=False, cancel_futures=True)  # A failure does not wait for other downloads.
 
 
 @contextmanager
@@ -285,7 +285,7 @@ def kind_of(error: Exception) -> FailureKind:
 
 def main(command: str, *arguments: str) -> int:
     """Returns the exit code."""
-    own = Path(os.environ["PWD"])  # As tasks name it, which may be through a link.
+    own = Path(os.environ["PWD"])  # Unlike `getcwd`, this is the path that tasks use, with its links.
     os.environ.update(UV_CACHE_DIR=f"{own}/cache", UV_PYTHON_INSTALL_DIR=f"{own}/pythons", TMPDIR=f"{own}/tmp")
     tempfile.tempdir = f"{own}/tmp"  # Files are renamed from there, so no other directory would do.
     for name in ("PYTHONPATH", "PYTHONHOME", "VIRTUAL_ENV", "CONDA_PREFIX"):  # They describe the agent's Python.

@@ -25,7 +25,7 @@ from depalma.model.environments import digest_of, python_of, user_of
 
 log = logging.getLogger(__name__)
 
-#: All that a worker imports. They run on every Python.
+#: The packages that a worker imports. They run on every version of Python.
 _FOR_ANY_PYTHON = ("depalma", "cloudpickle")
 #: What a task needs besides, to submit jobs. They serve only projects with the agent's version of Python.
 _FOR_THIS_PYTHON = ("msgspec", "blake3", "pyfastcdc", "pathspec", "typing_extensions")
@@ -46,7 +46,7 @@ class ProjectRuntime:
             log.warning("tasks of projects may be unable to import Depalma: %s", error)
 
     def worker_command(self, python: str, program: str, *arguments: str) -> list[str]:
-        """Returns how that Python starts one of Depalma's files, so that the links are what it finds above it."""
+        """Returns the command that runs one of Depalma's files with that Python, through the linked packages."""
         interpreter = python if os.path.isabs(python) else f"{self._environment(python)}/bin/python"
         in_package = os.path.relpath(program, os.path.dirname(depalma.__file__))
         return [interpreter, f"{self._directory}/site-packages/depalma/{in_package}", *arguments]
@@ -96,4 +96,4 @@ def _link_packages(names: tuple[str, ...], directory: Path) -> None:
         new = directory / ".new"
         new.unlink(missing_ok=True)
         new.symlink_to(package)
-        new.rename(directory / package.name)  # In one step: commands of an earlier agent may be running.
+        new.rename(directory / package.name)  # This is atomic, since running commands may use the link.

@@ -58,7 +58,7 @@ class Resolution(Struct, kw_only=True):
     deliveries: dict[str, Delivery] = {}  #: by cluster
 
     def is_current(self) -> bool:
-        """Returns whether resolving again would give the same."""
+        """Returns whether resolving again would give the same result."""
         if self.expires_at is not None and time.time() > self.expires_at:
             return False
         return all(fingerprint(path) == known for path, known in self.watched.items())
@@ -133,7 +133,7 @@ class CacheEntry:
 
 @contextmanager
 def cache_entry(request: ProjectRequest) -> Iterator[CacheEntry]:
-    """Yields the entry of a request. Other submissions of it wait meanwhile, and then find the work done."""
+    """Yields the entry of a request. Concurrent submissions wait for its lock, and then reuse the result."""
     variables = sorted(item for item in os.environ.items() if item[0].startswith(("UV_", "PIP_", "CONDA_OVERRIDE_")))
     key = short_hash((request._replace(here=""), variables, sys.prefix, sys.version_info[:2], _FORMAT))
     directory = Path(os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache"), "depalma", "projects", key)
@@ -149,7 +149,7 @@ def cache_entry(request: ProjectRequest) -> Iterator[CacheEntry]:
                 lock = stack.enter_context(open(directory / "lock", "wb"))
                 fcntl.flock(lock, fcntl.LOCK_EX)
                 stack.callback(fcntl.flock, lock, fcntl.LOCK_UN)  # A forked child may have the file open too.
-        except OSError:  # A home that cannot be written only costs time.
+        except OSError:  # Without a writable cache, the project is resolved anew each time.
             directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         yield CacheEntry(directory)
 

@@ -28,10 +28,10 @@ from depalma.shipping.pickling import Packed
 if TYPE_CHECKING:
     from depalma.client.project.sending import SentProject
 
-#: Masters drop what no job names after a minute at the earliest, so a project is sent again well before that.
+#: Masters delete a blob that no job names, after a minute at the earliest. A project is sent again well before that.
 _STORED_S = 30.0
-#: Single calls without a pause of this length are a loop. A loop spends only a share of its time on looking for edits,
-#: after some time in advance.
+#: Calls that follow each other within `_PAUSE_S` count as a loop. Checking the project for edits before each call would
+#: slow a loop down, so the checks may take only `_ADVANCE_S` plus the fraction `_SHARE` of the time that has passed.
 _PAUSE_S = 0.25
 _SHARE = 0.01
 _ADVANCE_S = 0.02
@@ -52,11 +52,11 @@ class ClientProjects:
         self._cluster = cluster
         self._tell = tell
         self._options = {name: value for name, value in options.items() if value is not None}
-        self._sent: dict[ProjectRequest, tuple[SentProject, float]] = {}  #: with when, by the wall clock
+        self._sent: dict[ProjectRequest, tuple[SentProject, float]] = {}  #: each with the time of sending
         self._called_s = 0.0
         self._credit_s = _ADVANCE_S
         self._inherited = None if self._options else inherited_project()
-        if self._options:  # Mistakes show at once, and a later change of directory has no effect.
+        if self._options:  # They are evaluated now, so that mistakes show at once and `chdir` has no effect.
             self._default = self._request_for({})
             if self._default and self._options.get("project"):
                 self._options["project"] = self._default.packages_from or self._default.root
@@ -75,7 +75,7 @@ class ClientProjects:
     def attach(
         self, prepared: PreparedJob, run: Callable[[ApiCall[Any]], Any], *, in_loop: bool = False
     ) -> PreparedJob:
-        """Returns the job with its project, which the cluster then has. `in_loop`: it may be one of many calls.
+        """Stores the project in the cluster and returns the job with it. `in_loop`: many calls may follow.
 
         Errors: ConfigError, HostMismatch, Rejected, NoLeader.
         """
@@ -112,13 +112,13 @@ def _with_project(prepared: PreparedJob, project: Project) -> PreparedJob:
     if spec.kind == "function" and has_bytecode:
         own = functions.python_version()
         if project.interpreter:
-            project = replace(project, python=own)  # Only the worker can compare it.
+            project = replace(project, python=own)  # The worker compares this with its own version.
         elif project.python.rstrip("t").split(".")[:2] != own.split("."):
             has = f"Python {project.python}" if project.python else "no Python"
             raise HostMismatch(
                 f"the project has {has}, but this program runs on Python {own}, whose code no other version can run. "
                 f'Start the program in the project, as with `uv run`, or pass python="{own}"'
             )
-    # `python` would be compared with the agents' own Python.
+    # `python` is cleared, or the scheduler would compare it with the agents' Python instead of the project's.
     spec = replace(spec, project=project, python="", **paths_from_top(project.directory, spec.outputs, spec.checkpoint))
     return replace(prepared, spec=spec)

@@ -36,7 +36,7 @@ class CondaSolution(NamedTuple):
 
 def micromamba_program() -> str:
     """Returns the path of micromamba. Errors: ProjectError."""
-    # Its installer makes it a function of the shell, and sets this variable.
+    # The installer of micromamba defines a shell function instead of extending PATH, and sets MAMBA_EXE.
     found = shutil.which("micromamba") or shutil.which(os.environ.get("MAMBA_EXE") or "micromamba")
     if found is None:
         raise ProjectError("an environment.yml needs the program micromamba on this machine, and it is not on PATH")
@@ -61,7 +61,7 @@ def solve(file: Path, python: str, platforms: Sequence[Platform], watched: Watch
 
     packages: dict[str, tuple[CondaPackage, ...]] = {}
     provided: dict[str, str] = {}
-    # What runs with the oldest glibc of a kind of machine runs on all of that kind.
+    # Packages for the oldest glibc of an architecture run on all hosts of that architecture.
     for platform in sorted(platforms, key=lambda one: (len(one.libc), one.libc)):
         if platform.conda_name in packages or not platform.libc.startswith("glibc"):
             continue
@@ -72,7 +72,7 @@ def solve(file: Path, python: str, platforms: Sequence[Platform], watched: Watch
         for record in records:
             if record["name"] == "python":
                 python = ".".join(record["version"].split(".")[:2])
-                specs.append(f"python={python}")  # for the other platforms
+                specs.append(f"python={python}")  # The other platforms must get the same version.
             elif any(need.split()[0] == "python" for need in record["depends"]):
                 provided[canonicalize_name(_PYPI_NAMES.get(record["name"], record["name"]))] = record["version"]
     if not packages:
@@ -96,7 +96,7 @@ def _texts(given: object, file: Path, key: str) -> list[str]:
 def _solve_for(platform: Platform, channels: list[str], specs: list[str]) -> list[dict[str, Any]]:
     variables = {"CONDA_OVERRIDE_GLIBC": platform.libc.split()[1]}
     with tempfile.TemporaryDirectory() as temporary:
-        # A file, because other users can read a command line, and a channel may have a token. JSON is YAML.
+        # A channel may have a token, which other users could read on a command line. JSON is valid YAML.
         file = Path(temporary, "environment.yml")
         file.write_text(json.dumps({"channels": [*channels, "nodefaults"], "dependencies": specs}))
         words = [micromamba_program(), "create", "--dry-run", "--yes", "--platform", platform.conda_name]
@@ -104,7 +104,7 @@ def _solve_for(platform: Platform, channels: list[str], specs: list[str]) -> lis
         try:
             answer = json.loads(run_tool(*words, "--json", variables=variables))
         except PackageProblem:
-            run_tool(*words, variables=variables)  # This fails too, and only without --json does it say why.
+            run_tool(*words, variables=variables)  # micromamba explains a failure only without --json.
             raise
     records: list[dict[str, Any]] = answer.get("actions", {}).get("LINK", [])
     return records

@@ -1,4 +1,4 @@
-"""The credentials of private indexes. They are used on this machine, and are taken out of all that leaves it."""
+"""The credentials of private indexes. They are used on this machine, and are removed from what is sent."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ class Credentials:
         store = os.environ.get("UV_CREDENTIALS_DIR") or f"{data_home}/uv/credentials"
         for path in (f"{store}/credentials.toml", *paths):
             if path.endswith(_CONFIGURATION_SUFFIXES):
-                with suppress(ConfigError):  # Then uv has not used it either.
+                with suppress(ConfigError):  # uv cannot have used an invalid file either.
                     self._read(WatchedFiles().text(Path(path)))
         for text in (
             *texts,
@@ -83,7 +83,7 @@ class Credentials:
             self._add(stored.get("service", ""), stored.get("username", ""), stored.get("password", ""))
 
     def _add_index(self, name: str, url: str) -> None:
-        with suppress(ValueError):  # It only looks like a URL.
+        with suppress(ValueError):  # The text may only look like a URL.
             parts = urlsplit(url)
             prefix = f"UV_INDEX_{re.sub('[^A-Z0-9]', '_', name.upper())}_"
             user = os.environ.get(prefix + "USERNAME") or unquote(parts.username or "")

@@ -46,7 +46,7 @@ class LocalPackages:
         if self._add_as_source(package["name"], directory):
             return None
 
-        # It has compiled parts, so any edit may need a new build.
+        # The package has compiled parts, so any edit may need a new build.
         built = self._entry.directory / "built" / package["name"]
         self._build(directory, built)
         for found in Snapshot(directory).files:
@@ -100,7 +100,7 @@ class LocalPackages:
         built = self._entry.directory / "built" / short_hash((package["name"], commit, self._python))
         if not built.exists():
             variables = {"GIT_TERMINAL_PROMPT": "0"}
-            if self._credentials.has_login(url):  # Other users could read it on a command line.
+            if self._credentials.has_login(url):  # Other users could read the login on a command line.
                 header = f"Authorization: {self._credentials.headers_for(url)['Authorization']}"
                 setting = f"http.{server_of(url)}.extraHeader"
                 variables |= {"GIT_CONFIG_COUNT": "1", "GIT_CONFIG_KEY_0": setting, "GIT_CONFIG_VALUE_0": header}
@@ -108,7 +108,7 @@ class LocalPackages:
             with tempfile.TemporaryDirectory() as clone:
                 git = partial(run_tool, "git", "-C", clone, variables=variables)
                 git("clone", "--no-checkout", "--filter=blob:none", "--", url, ".")
-                git("fetch", "origin", commit)  # It may be on no branch, like that of a pull request.
+                git("fetch", "origin", commit)  # The commit of a pull request is on no branch.
                 git("checkout", commit)
                 git("submodule", "update", "--init", "--recursive")
                 self._build(Path(clone, vcs.get("subdirectory", "")), built)
@@ -149,7 +149,7 @@ def _import_paths(installation: Path, directory: Path) -> tuple[str, ...] | None
         table = re.search(r"(?m)^MAPPING\b[^=]*= (\{.*\})$", hook.read_text("utf-8"))
         for module, place in ast.literal_eval(table[1] if table else "{}").items():
             parts = tuple(module.split("."))
-            if Path(place).parts[-len(parts) :] != parts:  # Its directory has another name.
+            if Path(place).parts[-len(parts) :] != parts:  # The module is named unlike its directory.
                 return None
             paths.add(Path(place).parents[len(parts) - 1].resolve())
     has_unknown_hook = not paths and any(lines) and not any(installation.glob("__editable__*"))

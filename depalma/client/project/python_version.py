@@ -36,7 +36,7 @@ def choose_python(asked: str, directories: Sequence[Path], requires: object, wat
         return asked
     for directory in directories:
         file = directory / ".python-version"
-        # pyenv also keeps names of its environments there, which say nothing to us.
+        # The file may also name an environment of pyenv, which tells no version.
         pinned = re.search(r"(?m)^\s*(?:c?python[-@]?)?(3\.([0-9]+)(?:\.[0-9]+)?t?)\b", watched.text(file))
         if pinned and int(pinned[2]) not in fitting:
             raise ProjectError(
@@ -48,5 +48,5 @@ def choose_python(asked: str, directories: Sequence[Path], requires: object, wat
         used = re.search(r"(?m)^version(?:_info)? = 3\.([0-9]+)", watched.text(directory / ".venv" / "pyvenv.cfg"))
         if used and int(used[1]) in fitting:
             return f"3.{used[1]}"
-    # The caller's own is best, since functions cannot be sent to another one.
+    # The caller's own version is preferred, since functions cannot be sent to another version.
     return f"3.{min(fitting, key=lambda minor: abs(minor - sys.version_info.minor))}"

@@ -85,7 +85,7 @@ def find_settings() -> Settings | None:
         data = file.read_bytes()
     except OSError:  # The directory is gone, or the file is somebody else's.
         return None
-    # A file without our table is not parsed, so that a mistake in it stops no job. UTF-16 has the zero bytes.
+    # A file without our table is not parsed, so that a mistake in it stops no job. Zero bytes come from UTF-16.
     if not re.search(rb"""(?s)tool\s*\.\s*["']?depalma|\[tool\].*depalma""", data.replace(b"\0", b"")):
         return None
     table = table_at(parse_toml(saved_text.decode(data, file), file), "tool", "depalma")
@@ -202,7 +202,7 @@ def _with_python(request: ProjectRequest, python: object) -> ProjectRequest:
         raise ProjectError(f"{python!r} is neither the path of a Python nor a version such as '3.12'")
     if request.packages:
         raise ProjectError(f"packages cannot be added to {text}, because a shared Python is used as it is")
-    # Links stay: the Python of a virtual environment is one. Windows would put a drive before a path of the hosts.
+    # Links are not resolved, since a virtual environment's Python is one. On Windows, `abspath` would add a drive.
     path = text if text.startswith("/") else os.path.abspath(os.path.expanduser(text))
     return request._replace(interpreter=os.path.join(path, "bin", "python") if os.path.isdir(path) else path)
 

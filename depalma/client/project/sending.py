@@ -32,7 +32,7 @@ from depalma.model.features import Capability
 from depalma.model.jobs import Payload, Project
 from depalma.model.projects import OWN_PACKAGES
 
-#: For so long, the hosts are taken to reach the same servers as before.
+#: How long the client assumes that the hosts still reach the same package servers.
 _RECHECK_S = 300.0
 _CHECK_S = 20.0  #: how long hosts may take to find that out
 
@@ -40,7 +40,7 @@ _CHECK_S = 20.0  #: how long hosts may take to find that out
 class Cluster(NamedTuple):
     """How to reach a cluster, and the user."""
 
-    name: str  #: tells it from other clusters
+    name: str  #: identifies the cluster in the cache
     run: Callable[[ApiCall[Any]], Any]
     tell: Callable[[str], None]
 
@@ -113,7 +113,7 @@ class SentProject:
         return list(snapshot.files)
 
     def _own_packages(self, packages: Sequence[OwnPackage], entry: CacheEntry) -> list[Found]:
-        """Makes them importable. Returns the files that this takes besides those of the project's directory."""
+        """Makes the project's own packages importable. Returns the files that must be added to the snapshot."""
         if not packages:
             return []
         root = Path(self._request.root)

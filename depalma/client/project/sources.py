@@ -98,7 +98,7 @@ class Resolver:
     def _find_source(self) -> str:
         project = table_at(self._pyproject, "project")
         names = ["pylock.toml", "requirements.txt", "environment.yml", "environment.yaml"]
-        # Many a pyproject.toml has only the settings of tools, and the packages stand beside it.
+        # A pyproject.toml often has only the settings of tools, while another file lists the packages.
         if project.get("dependencies") or "dependencies" in project.get("dynamic", ()):
             names.insert(1, "pyproject.toml")
         elif project or "build-system" in self._pyproject:
@@ -185,7 +185,7 @@ class Resolver:
         installed = installed_in(self._request.caller_prefix, self.watched)
         self.python = self.python or installed.python
         self.is_locked = True
-        # An environment does not know its indexes, but the version of torch tells PyTorch's.
+        # An environment does not record its indexes, but a version such as `2.5.0+cu121` identifies PyTorch's.
         backends = re.findall(r"(?m)^torch==.*\+(cpu|xpu|cu[0-9]+|rocm[0-9.]+)$", "\n".join(installed.requirements))
         return self._compile(installed.requirements, "--no-deps", *(f"--torch-backend={one}" for one in backends))
 
@@ -197,7 +197,7 @@ class Resolver:
     # ------------------------------------------------------------ uv
 
     def _uv(self, *words: str | Path, requirements: Sequence[str] = ()) -> str:
-        variables = {"UV_FROZEN": "0"}  # It would let a stale lock pass.
+        variables = {"UV_FROZEN": "0"}  # With UV_FROZEN set, uv would accept a stale lock.
         if "--locked" not in words:  # With another index, uv would take a lock for stale.
             variables |= pip_index_variables(self.watched, [*requirements, self._request.script_metadata or ""])
         return run_tool(uv_program(), "--directory", self._directory, *words, variables=variables)
@@ -251,7 +251,7 @@ class Resolver:
             copy = self._plain_copy(self.watched.text(file), file.parent, (*including, file))
             return f"{line['option']} {copy}"
 
-        # It keeps its name for the sake of uv's messages.
+        # The copy has the name of the original, because uv's messages mention that name.
         target = Path(tempfile.mkdtemp(dir=self._scratch), including[-1].name if including else "packages.txt")
         target.write_text(re.sub(_INCLUDED_FILE, include, text.replace("\xa0", " ")) + "\n", encoding="utf-8")
         return target
