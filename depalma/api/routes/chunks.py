@@ -110,7 +110,7 @@ async def holder_to_read(api: Api, request: web.Request) -> web.StreamResponse:
         found = await blobs.hosts.introduce_reader(digest, avoided, is_on_masters=blobs.has(digest))
         if not found.name and api.leads and (follower := await blobs.follower_with(digest)) not in avoided:
             found = Introduction(name=follower, url=follower)
-        return api.reply(request, found, headers={"Cache-Control": "no-store"})
+        return api.reply(request, found)
 
     return await if_permitted(api, request, digest, respond)
 

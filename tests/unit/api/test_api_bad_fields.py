@@ -36,6 +36,7 @@ FREE_TEXT_AT = {
     "/v1/agent/blobs": {"incarnation"},
     "/v1/blobs/{digest}/manifest": {"ticket", "base"},
     "/v1/blobs/{digest}/chunks": {"ticket"},
+    "/v1/blobs/{digest}/holder": {"avoid"},
 }
 
 
