@@ -150,7 +150,7 @@ async def test_each_route_with_each_role(lab: Lab, settings: Settings) -> None:
 async def fill_with_quotes(lab: Lab) -> None:
     """Gives Ann jobs 2 to 6 whose errors quote the command: failed, queued again, a gang, archived, a gang again."""
     bench, now = lab.bench, time.time()
-    failure = {"outcome": "failed", "exit_code": 1, "error": f"Traceback\nError: {WORDS}"}
+    failure = {"outcome": "failed", "exit_code": 1, "error": f"Traceback\nError: {WORDS}", "warnings": (WORDS,)}
     for fields in ({}, {"retries": 1}, {"count": 2, "gang": 2}, {}, {"count": 2, "gang": 2, "retries": 1}):
         job = (await lab.submit("ann", **fields)).id
         if "gang" in fields:

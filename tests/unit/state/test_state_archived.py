@@ -20,9 +20,10 @@ from depalma.model.submit_directory import SUBMIT_DIR
 from depalma.model.working_directory import DirectoryReport
 from depalma.state import commands as c
 from depalma.state.cluster_state import ClusterState
-from depalma.state.completions import Completions
+from depalma.state.completions import WARNED_TASKS, Completions
 from depalma.state.jobs import Job
 from depalma.state.queries.placement_reasons import explain
+from depalma.state.queries.progress import job_warnings
 from depalma.state.queries.views import job_view, task_views
 from depalma.state.snapshot.records import JobRecord
 from depalma.state.task_states import SUCCEEDED
@@ -181,6 +182,14 @@ def test_errors_of_many_tasks_are_cut_to_their_ends(bench):
     assert sum(length == records.ERROR_CHARACTERS for length in lengths) == records.LONG_ERRORS
     assert lengths.count(records.LINE_CHARACTERS) == 5
     assert all(back.outcome(index).error.endswith("ValueError: the end") for index in range(count))  # type: ignore[union-attr]
+
+
+def test_warnings_are_stored_until_their_tasks_run_again(bench):
+    job = finished(bench, JobSpec(kind="command", argv=("false",), count=20), outcome="failed", warnings=("take care",))
+    expected = tuple(f"task {job.id}.{index}: take care" for index in range(20 - WARNED_TASKS, 20))
+    assert job_warnings(bench.state, job) == job_warnings(bench.state, records.unpack(archived(job).detail)) == expected
+    bench.ok(c.RetryJobs("again", (job.id,), bench.now))
+    assert job_warnings(bench.state, job) == ()
 
 
 def test_a_large_job_takes_some_bytes_a_task(bench):
