@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from depalma.model import JobSpec
+from depalma.model.faults import LOST_OUTPUT, Fault
 from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until
 from tests.support.source_tasks import Slot
 
@@ -90,6 +91,7 @@ async def test_a_function_fails_if_a_part_of_its_output_finds_no_room(slot: Slot
 
     assert (returned.outcome, returned.error_code, returned.result) == ("failed", "bad_outputs", None)
     assert returned.error == "its output could not be written: File too large"
+    assert returned.fault == Fault(LOST_OUTPUT)
     assert (await slot.output()).startswith(b"xxx")
     assert returned.error in raised.error
     assert raised.error.endswith("ZeroDivisionError: division by zero\n")

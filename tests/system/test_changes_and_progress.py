@@ -48,8 +48,8 @@ def test_a_call_whose_data_is_gone_fails_once_and_cannot_be_copied(cluster, clie
         return len(copies) == len(cluster.masters)
 
     used, unused = os.urandom(300_000), os.urandom(300_000)
-    succeeded = client.map(len, [used]).wait(60)
-    cancelled = client.map(len, [unused], hold=True, retries=3)
+    succeeded = client.map(len, [client.put(used)]).wait(60)
+    cancelled = client.map(len, [client.put(unused)], hold=True, retries=3)
     cancelled.cancel()
     for data in (used, unused):
         wait_until(partial(lose, data))
