@@ -142,7 +142,7 @@ class SimAgent:
         kept = on_distinct_slots(list(processes.outliving.values()))
         commands = tuple((command, processes.deadline_of(command.ref)) for command in kept)
         self._deliver(ev.TookOver(self._welcome, processes.lease_until, commands))
-        self.tell(ev.AttemptsEnded(tuple(processes.kept_reports.values())))
+        self.tell(ev.AttemptsEnded(tuple(processes.outliving_reports.values())))
 
     def kill(self, why: str, *, tells: bool = True) -> None:
         """End the agent, by SIGKILL or by itself: the monitor kills what it does not keep, and tells the masters."""
@@ -327,7 +327,7 @@ class SimAgent:
                 self.hosts.faults["kept workers ended"] += 1
                 self._send(protocol.WorkersEnded(workers))
             case ev.LetOutlive(command):
-                monitor(partial(processes.keep, command))
+                monitor(partial(processes.let_outlive, command))
             case ev.Release(ref):
                 monitor(partial(processes.release, ref))
             case ev.KeepReports(reports, send):
