@@ -63,9 +63,9 @@ def _write(path: str, kind: str, rng: random.Random) -> None:
     os.chmod(path, rng.choice([0o400, 0o600, 0o640, 0o666, 0o755, 0o654]))
 
 
-def describe(root: str) -> dict[str, dict]:
+def describe(root: str) -> dict[str, dict[str, object]]:
     """Returns what `rsync -aHS` would preserve of each entry, by name. Pipes and sockets are left out."""
-    found: dict[str, dict] = {}
+    found: dict[str, dict[str, object]] = {}
     first_names: dict[int, str] = {}
     paths = sorted(f"{top}/{name}" for top, directories, files in os.walk(root) for name in directories + files)
     for path in paths:
