@@ -1,27 +1,15 @@
-"""Finds out which files of a lock a platform needs, and gets them. Hosts and clients both do that.
-
-uv resolves and installs, but it has no command that downloads wheels and keeps them, so that they can be passed on.
-"""
+"""Selects the files of a lock that a platform needs, and runs uv. Hosts and clients both do that."""
 
 from __future__ import annotations
 
-import hashlib
-import http.client
 import os
 import platform
 import re
 import shutil
-import ssl
 import subprocess
 import tempfile
-import threading
-import time
 import tomllib
-import urllib.error
-import urllib.request
-from collections.abc import Callable, Iterable, Mapping
-from concurrent.futures import ThreadPoolExecutor
-from functools import cache
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import unquote, urlsplit
@@ -34,17 +22,10 @@ from packaging.utils import canonicalize_name, parse_wheel_filename
 from depalma.errors import DepalmaError
 from depalma.model.environments import Platform
 
-PARALLEL_DOWNLOADS = 8
-_SILENT_S = 30.0
-_PAUSES_S = (0.1, 1.0)  #: before the second and the third try of a download
-_BLOCK_BYTES = 1 << 20
 _LAST_LINES = 30
 _PYTHON_VERSION = re.compile(r"3\.(?P<minor>\d+)(?:\.(?P<patch>\d+))?(?:[abrc]+\d+)?(?P<free_threaded>t?)")
 _FILE_NAME = re.compile(r"\w[\w.+!=~-]{0,240}", re.ASCII)
 _OLD_MANYLINUX = {17: "manylinux2014", 12: "manylinux2010", 5: "manylinux1"}
-# Loading the system's CAs takes longer than a small download, so all threads share one context.
-_tls_context = cache(ssl.create_default_context)
-_TLS_LOCK = threading.Lock()
 
 
 class PackageProblem(DepalmaError):
@@ -189,98 +170,6 @@ def _file_of(package: dict[str, Any], target: Target) -> PackageFile:
     if other is None:
         raise PackageProblem(f"{name} {version} has no wheel for {target.text}, and no source distribution")
     return file_for(other)
-
-
-# ---------------------------------------------------------------- downloading
-
-
-def download(
-    files: Iterable[PackageFile], directory: Path, headers_for: Callable[[str], Mapping[str, str]] = lambda url: {}
-) -> None:
-    """Downloads those of the files that are not in the directory yet. Errors: PackageProblem, OSError."""
-
-    def fetch(file: PackageFile) -> None:
-        target = directory / file.name
-        if not (target.exists() and has_right_hash(file, target)):
-            download_file(file, target, headers_for(file.url))
-
-    with ThreadPoolExecutor(PARALLEL_DOWNLOADS) as threads:
-        list(threads.map(fetch, files))
-
-
-def has_right_hash(file: PackageFile, path: Path) -> bool:
-    """Returns whether a path has the contents that the lock asks for."""
-    with path.open("rb") as stream:
-        return not file.sha256 or hashlib.file_digest(stream, "sha256").hexdigest() == file.sha256
-
-
-def download_file(file: PackageFile, target: Path, headers: Mapping[str, str]) -> None:
-    """Downloads a file, which appears at `target` only whole and checked. Errors: PackageProblem, OSError."""
-    if not file.url:
-        raise PackageProblem(f"{file.name} has no URL, and has not come with the job")
-    with tempfile.TemporaryDirectory(dir=target.parent, prefix=".download-") as temporary:
-        partial = Path(temporary, file.name)
-        for pause_s in (*_PAUSES_S, None):
-            try:
-                sha256 = _save(file.url, headers, partial)
-                break
-            except Unreachable:
-                if pause_s is None:
-                    raise
-                time.sleep(pause_s)
-        if file.sha256 and sha256 != file.sha256:
-            raise PackageProblem(f"{file.name} has the SHA-256 hash {sha256}, but the lock expects {file.sha256}")
-        partial.rename(target)
-
-
-def _save(url: str, headers: Mapping[str, str], path: Path) -> str:
-    """Writes what a URL has to a file, and returns its SHA-256 hash."""
-    digest = hashlib.sha256()
-    with path.open("wb") as stream:
-        for block in _blocks(url, headers):
-            digest.update(block)
-            stream.write(block)
-    return digest.hexdigest()
-
-
-def _blocks(url: str, headers: Mapping[str, str]) -> Iterable[bytes]:
-    """Yields the body of a URL. As a generator it cannot take errors of the disk for errors of the network."""
-    try:
-        with _open(url, headers, _SILENT_S) as response:
-            yield from iter(lambda: response.read(_BLOCK_BYTES), b"")
-            if response.length:
-                raise ConnectionError("the connection ended before the file did")
-    except urllib.error.HTTPError as error:
-        error.close()
-        problem = PackageProblem if error.code in (404, 410) else Unreachable
-        raise problem(f"{url} cannot be downloaded: HTTP {error.code} {error.reason}") from None
-    except (OSError, http.client.HTTPException) as error:
-        raise Unreachable(f"{url} cannot be downloaded: {getattr(error, 'reason', error)}") from None
-
-
-def is_reachable(url: str, timeout_s: float) -> bool:
-    """Returns whether this machine can download a file without credentials."""
-    try:
-        # Not HEAD, which fails on servers that redirect to signed URLs.
-        _open(url, {"Range": "bytes=0-0"}, timeout_s).close()
-    except urllib.error.HTTPError as error:
-        error.close()
-        return False
-    except (OSError, ValueError, http.client.HTTPException, PackageProblem):
-        return False
-    return True
-
-
-def _open(url: str, headers: Mapping[str, str], timeout_s: float) -> http.client.HTTPResponse:
-    if not url.startswith(("http://", "https://")):
-        raise PackageProblem(f"{url} cannot be downloaded: it is neither an http nor an https URL")
-    request = urllib.request.Request(url, headers={"User-Agent": "depalma"})
-    for name, value in headers.items():
-        request.add_unredirected_header(name, value)  # Credentials must not follow a redirect to another server.
-    with _TLS_LOCK:
-        context = _tls_context() if url.startswith("https:") else None
-    response: http.client.HTTPResponse = urllib.request.urlopen(request, timeout=timeout_s, context=context)
-    return response
 
 
 # ---------------------------------------------------------------- running uv

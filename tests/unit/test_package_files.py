@@ -8,7 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from depalma.files.package_files import PackageProblem, Unreachable, download, files_of, is_reachable
+from depalma.files.package_downloads import download, is_reachable
+from depalma.files.package_files import PackageProblem, Unreachable, files_of
 from depalma.model.environments import Platform
 from tests.support.package_server import lock_of, serving
 

@@ -37,7 +37,8 @@ from depalma.agent.projects.directory import (
 )
 from depalma.agent.sandboxes.task_directories import TaskDirectories
 from depalma.errors import DepalmaError
-from depalma.files.package_files import is_reachable, this_platform
+from depalma.files.package_downloads import is_reachable
+from depalma.files.package_files import this_platform
 from depalma.model import protocol
 from depalma.model.environments import ENVIRONMENT_NEED, MAX_ENVIRONMENTS, FailureKind, digest_of, user_of
 from depalma.model.features import Capability

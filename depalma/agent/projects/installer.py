@@ -31,7 +31,7 @@ import msgspec
 from depalma.agent.files.agent_directory import remove_tree
 from depalma.agent.projects.directory import BROUGHT, DESCRIPTION, EXIT_CODES, FILE_LIST, FROM_OTHER_HOST
 from depalma.agent.projects.pythons import directories_with
-from depalma.files import package_files
+from depalma.files import package_downloads, package_files
 from depalma.files.package_files import PackageFile, PackageProblem, Target, Unreachable, run_tool, uv_program
 from depalma.model.environments import FailureKind
 from depalma.model.projects import Environment
@@ -65,7 +65,7 @@ class GivenFiles:
                     source = archive.extractfile(self._members[file.name])
                     assert source is not None
                     shutil.copyfileobj(source, target)
-            if not package_files.has_right_hash(file, copied):
+            if not package_downloads.has_right_hash(file, copied):
                 return False
             copied.rename(directory / file.name)
         return True
@@ -200,13 +200,13 @@ class Installation:
         """Returns where a file is. The path is always the same, so uv unpacks it only once for all environments."""
         path = self._directory_of(file) / file.name
         if not path.exists() and not self._given.copy(file, path.parent):
-            package_files.download_file(file, path, {})
+            package_downloads.download_file(file, path)
         return path
 
     def _have_checked(self, file: PackageFile) -> Path:
         """Returns where a file is, after verifying an existing copy and replacing a damaged one."""
         path = self._directory_of(file) / file.name
-        if path.exists() and not package_files.has_right_hash(file, path):
+        if path.exists() and not package_downloads.has_right_hash(file, path):
             path.unlink()
         return self._have(file)
 
@@ -238,7 +238,7 @@ class Installation:
 
 @contextmanager
 def _download_threads() -> Iterator[ThreadPoolExecutor]:
-    threads = ThreadPoolExecutor(package_files.PARALLEL_DOWNLOADS)
+    threads = ThreadPoolExecutor(package_downloads.PARALLEL_DOWNLOADS)
     try:
         yield threads
     finally:

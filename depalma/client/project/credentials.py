@@ -9,7 +9,7 @@ import re
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
-from urllib.parse import unquote, urlsplit
+from urllib.parse import quote, unquote, urlsplit
 
 from depalma.client.project.cache import WatchedFiles
 from depalma.client.project.request import parse_toml, table_at
@@ -31,6 +31,12 @@ def server_of(url: str) -> str:
 def without_login(url: str) -> str:
     """Returns a URL without `user:password@`."""
     return re.sub(r"^(\w+://)[^/]*@", r"\1", url)
+
+
+def with_login(url: str, user: str, password: str) -> str:
+    """Returns a URL with this login. If both of its parts are empty, the URL stays as it is."""
+    login = f"{quote(user, safe='')}:{quote(password, safe='')}"
+    return without_login(url).replace("://", f"://{login}@", 1) if user or password else url
 
 
 def public_url(url: str) -> str:
@@ -56,7 +62,7 @@ class Credentials:
     """The logins that uv has used too: those in URLs, in `UV_INDEX_NAME_PASSWORD`, of `uv auth`, and in `.netrc`."""
 
     def __init__(self, paths: Iterable[str], texts: Iterable[str]) -> None:
-        self._logins: dict[str, str] = {}  #: `user:password` by server
+        self._logins: dict[str, str] = {}  #: `user:password` by the URL of its index
         data_home = os.environ.get("XDG_DATA_HOME") or os.path.expanduser("~/.local/share")
         store = os.environ.get("UV_CREDENTIALS_DIR") or f"{data_home}/uv/credentials"
         for path in (f"{store}/credentials.toml", *paths):
@@ -91,21 +97,41 @@ class Credentials:
 
     def _add(self, url: str, user: str, password: str) -> None:
         if (user or password) and url.startswith("http"):
-            self._logins[server_of(url)] = f"{user}:{password}"
+            self._logins[public_url(url).rstrip("/")] = f"{user}:{password}"
 
     def has_login(self, url: str) -> bool:
         """Returns whether the project or uv's settings have a login for the server of a URL."""
-        return server_of(url) in self._logins
+        return bool(self._login_for(url))
+
+    def _login_for(self, url: str) -> str:
+        """Returns the login of the index on the same server whose path has the most in common with a URL.
+
+        The whole path need not match: GitLab serves the files of the index `…/pypi/simple` from `…/pypi/files`.
+        """
+
+        def closeness(index: str) -> tuple[int, bool]:
+            common = os.path.commonprefix([index.split("/"), public_url(url).split("/")])  # noqa: RUF071 (whole segments)
+            return len(common), "/".join(common) == index
+
+        on_server = [index for index in reversed(self._logins) if server_of(index) == server_of(url)]
+        return self._logins[max(on_server, key=closeness)] if on_server else ""
+
+    def with_login(self, url: str) -> str:
+        """Returns a URL with the login of its index, if one is known."""
+        user, _, password = self._login_for(url).partition(":")
+        return with_login(url, user, password)
 
     def headers_for(self, url: str) -> dict[str, str]:
         """Returns the headers for a download."""
-        login = self._logins.get(server_of(url)) or _netrc_login(url)
+        login = self._login_for(url) or _netrc_login(url)
         return {"Authorization": f"Basic {base64.b64encode(login.encode()).decode()}"} if login else {}
 
 
 def _netrc_login(url: str) -> str:
+    # Unless it is given the path, `netrc` refuses a file that others can read. uv and pip accept such a file.
+    path = os.path.expanduser(os.environ.get("NETRC") or "~/.netrc")
     try:
-        entry = netrc.netrc(os.environ.get("NETRC")).authenticators(urlsplit(url).hostname or "")
+        entry = netrc.netrc(path).authenticators(urlsplit(url).hostname or "")
     except (OSError, netrc.NetrcParseError):
         return ""
     if entry is None:

@@ -15,7 +15,7 @@ from depalma.client.project.credentials import Credentials, server_of, without_c
 from depalma.client.project.local_packages import local_interpreter
 from depalma.client.project.lock import file_entries
 from depalma.client.project.request import ProjectError, ProjectRequest
-from depalma.files import package_files
+from depalma.files import package_downloads, package_files
 from depalma.files.package_files import PackageFile, PackageProblem, Target
 from depalma.model.environments import ClusterNeeds, EnvironmentCheck, Platform, PlatformNeeds
 
@@ -85,7 +85,7 @@ class Fetcher:
         private = self._resolution.private_urls
         with_tokens = [file._replace(url=without_login(private.get(file.url, file.url))) for file in files]
         try:
-            package_files.download(with_tokens, self._downloads, self._credentials.headers_for)
+            package_downloads.download(with_tokens, self._downloads, self._credentials.headers_for)
         except (PackageProblem, OSError) as error:
             cause = without_credentials(str(error))
             raise ProjectError(f"neither the hosts nor this machine can download a package: {cause}") from None
