@@ -52,6 +52,7 @@ from depalma.agent.host.load_meter import LoadMeter
 from depalma.agent.host.owner_watch import OwnerWatch
 from depalma.agent.host.sleep_inhibitor import keep_awake
 from depalma.agent.idle_tasks import IdleTasks
+from depalma.agent.images.host_images import HostImages
 from depalma.agent.inheritance import AgentNotes, Inheritance, claim_directory
 from depalma.agent.leader_finder import LeaderFinder, headers_of
 from depalma.agent.leader_queries import LeaderQueries
@@ -199,6 +200,7 @@ class Agent:
             settings.output_limit_bytes,
             settings.max_blob_bytes,
             users_only=settings.run_as == "person",
+            shared_directories=settings.shared_folders,
             inheritance=self._inheritance,
         )
         self._sampler = Sampler(self._core, self._runner)
@@ -273,6 +275,9 @@ class Agent:
             self._runner.directories,
             self._blobs,
             self._inputs.trees,
+            HostImages(
+                self._root, self._runner.images, self._host_commands, self._blobs, self._runner.replace_workers_in
+            ),
             self._session.send,
             self.deliver,
         )
@@ -682,7 +687,8 @@ class Agent:
                     self._exec_sessions.exits(ended)
                 case msg.Ready(found):
                     method = "accounts" if self._settings.run_as == "person" else found["people"]
-                    isolation = Isolation(method, os.getuid() == 0, self._keys).text()
+                    weaker = "" if found["people"] in (method, "namespaces") else found["people"]
+                    isolation = Isolation(method, os.getuid() == 0, self._keys, weaker).text()
                     self._facts = msgspec.structs.replace(self._facts, limits=f"{describe_limits(found)}, {isolation}")
                     self._monitor_ready.set()
                 case msg.Expired(late_s):

@@ -364,6 +364,8 @@ class ExecSessions:
         if frame.tty:
             variables[b"TERM"] = (frame.terminal or "xterm").encode()
         words = [os.fsencode(word) for word in self._command(frame, attempt)]
+        if attempt.job.spec.image is not None and not isinstance(frame, OpenTerminal):  # Terminals are served outside.
+            words = self._runner.in_image(attempt.job, words, variables, directory, joins=True)
         cwd = start_directory(attempt.job.spec, directory) or directory
         isolated = attempt.worker_key is not None and attempt.worker_key.isolated
         self._runner.tell_environment(attempt.job, attempt.job.template.proven_user)
@@ -413,7 +415,7 @@ class ExecSessions:
             directory = self._runner.directories.of(attempt.job.template.proven_user).path
             return viewer(directory, self._runner.commands[attempt.ref].slot)
         if frame.argv == SSH_SERVER:
-            return server_command()
+            return server_command(in_image=attempt.job.spec.image is not None)
         return frame.argv or self._shell(attempt, tty=frame.tty)
 
     def show_on_terminals(self, ref: AttemptRef, line: str) -> None:

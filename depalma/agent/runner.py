@@ -12,7 +12,7 @@ import sys
 import sysconfig
 import time
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -37,9 +37,12 @@ from depalma.agent.files.agent_directory import OutputFiles, cut, empty_director
 from depalma.agent.files.scratch_meter import ScratchDirectories, ScratchMeter
 from depalma.agent.files.staging import name_of as name_of_attempt
 from depalma.agent.host.host_facts import printable
+from depalma.agent.images import tools as image_tools
+from depalma.agent.images.runtime import ImageRuntime, with_entry_point
 from depalma.agent.inheritance import Inheritance
 from depalma.agent.monitor import messages as msg
 from depalma.agent.monitor.channel import Message
+from depalma.agent.monitor.image_roots import ROOT_SUFFIX
 from depalma.agent.monitor.messages import ProcessExit, SpawnRequest
 from depalma.agent.monitor.process_tree import OWNER
 from depalma.agent.monitor.spawner import FORK_SERVER
@@ -65,6 +68,7 @@ from depalma.agent.workers.worker_handle import (
 from depalma.model import AttemptRef, JobSpec, Report, faults
 from depalma.model.environments import python_of
 from depalma.model.faults import Fault
+from depalma.model.images import JOB_IMAGE
 from depalma.model.in_task import CHECKPOINT_VARIABLE, REPORT_DIRECTORY, report_file_name
 from depalma.model.jobs import JOB_SLOT, has_staged_files
 from depalma.model.mail import MAIL_TYPE, MAIL_USER
@@ -115,6 +119,7 @@ class Runner:
         result_limit_bytes: int,
         *,
         users_only: bool = False,
+        shared_directories: Sequence[str] = (),
         inheritance: Inheritance | None = None,
     ) -> None:
         self.root = root
@@ -130,6 +135,7 @@ class Runner:
         self.scratch_meter = ScratchMeter(self._scratch_directories)
         self.environment_of: Callable[[int], Path | None] = lambda code_index: None  #: virtual environments
         self.project_runtime = ProjectRuntime(root)
+        self.images = ImageRuntime(root, shared_directories)
         self.commands: dict[AttemptRef, RunningCommand] = {}
         self.queues: dict[int, CommandQueue] = {}  #: by slot
         self.workers: dict[int, WorkerHandle] = {}
@@ -196,6 +202,7 @@ class Runner:
             "PYTHONUNBUFFERED": "1",  # Buffered output would come late, and be lost when the task is killed.
             **environment_of(job.spec),
             **self.project_runtime.variables(job.spec, job.template.proven_user),
+            **self.images.variables(job.spec),
             "DEPALMA_JOB_ID": str(job.id),
             JOB_USER: job.spec.user,
             AGENT_SOCKET: self.socket_name,
@@ -204,6 +211,8 @@ class Runner:
             "DEPALMA_CODE_INDEX": str(job.code_index),
             "DEPALMA_CODE_DIR": self.code_dir(job.code_index),
         }
+        if job.spec.image is None:
+            variables.pop(JOB_IMAGE, None)
         return project_source.with_project(variables, job.spec, self.root, job.template.proven_user)
 
     def task_variables(self, attempt: LocalAttempt, scratch: str) -> dict[bytes, bytes]:
@@ -212,6 +221,18 @@ class Runner:
         if spec.project is not None and spec.project.import_paths:
             variables |= project_source.command_paths(spec, scratch, self._command_environment(attempt.job))
         return variables
+
+    def in_image(
+        self, job: LocalJob, argv: list[bytes], variables: dict[bytes, bytes], scratch: str, *, joins: bool = False
+    ) -> list[bytes]:
+        """Returns what runs a program in the job's image, and adds to the `variables` of its process. Errors: OSError.
+
+        With `joins`, the program gets the root of the task that runs in this scratch directory.
+        """
+        names = [*self._command_environment(job), *map(os.fsdecode, variables)]
+        launch = self.images.for_task(job.spec, job.template.proven_user, scratch, names)._replace(joins=joins)
+        variables |= {name.encode(): os.fsencode(value) for name, value in launch.environment().items()}
+        return [*map(os.fsencode, launch.command()), *argv]
 
     # ------------------------------------------------------------ commands
 
@@ -227,7 +248,11 @@ class Runner:
                 stdin = stdin_of(job.spec, directory.blob)
                 self.tell_environment(job, user)
                 self._ports.assign(attempt, self._handed_out())
-                argv = on_terminal(self._argv(attempt), attempt, directory.path, slot)
+                scratch = f"{directory.path}/scratch/{slot}"
+                argv, extra = self._argv(attempt), self.task_variables(attempt, scratch)
+                if job.spec.image is not None:
+                    argv = self.in_image(job, with_entry_point(job.spec.image, argv), extra, scratch)
+                argv = on_terminal(argv, attempt, directory.path, slot)
             except (OSError, ValueError, RuntimeError) as error:
                 self._fail(attempt, f"the command cannot be started: {error}")
                 continue
@@ -236,8 +261,7 @@ class Runner:
             job_slot = self._job_slot(job, slot) if JOB_SLOT in "".join(job.spec.argv) else 0
             self.commands[attempt.ref] = RunningCommand(key, attempt, slot, job_slot)
             files = (self._target(job.spec.stdout, attempt, ".out"), self._target(job.spec.stderr, attempt, ".err"))
-            scratch = f"{directory.path}/scratch/{slot}"
-            extra, cwd = self.task_variables(attempt, scratch), project_source.start_directory(job.spec, scratch)
+            cwd = project_source.start_directory(job.spec, scratch)
             if job.spec.checkpoint:
                 extra[CHECKPOINT_VARIABLE.encode()] = os.fsencode(_checkpoint_path(job, directory, str(slot)))
             if job_slot:
@@ -296,17 +320,19 @@ class Runner:
 
     def _command_environment(self, job: LocalJob) -> dict[str, str]:
         variables = self.job_environment(job)
-        variables["DEPALMA_PYTHON"] = sys.executable  # scontrol and scancel inside a Slurm script need this.
+        # scontrol and scancel inside a Slurm script need this.
+        variables["DEPALMA_PYTHON"] = image_tools.PYTHON if job.spec.image else sys.executable
         for name in (MAIL_TYPE, MAIL_USER):  # Jobs that a task submits with its environment must not send mail.
             variables.pop(name, None)
         if job.code_index > 0:
-            before = variables.get("PYTHONPATH", os.environ.get("PYTHONPATH", ""))
+            before = variables.get("PYTHONPATH", "" if job.spec.image else os.environ.get("PYTHONPATH", ""))
             variables["PYTHONPATH"] = os.pathsep.join(filter(None, [self.code_dir(job.code_index), before]))
             environment = self.environment_of(job.code_index)
             if environment is not None and not python_of(job.spec, authenticated=bool(job.template.proven_user)):
                 path = variables.get("PATH") or os.environ.get("PATH", os.defpath)
                 variables = {**variables, "VIRTUAL_ENV": str(environment), "PATH": f"{environment}/bin:{path}"}
-        if job.spec.checkpoint:  # The task needs `depalmactl checkpoint`, but the host's programs come first.
+        if job.spec.checkpoint and job.spec.image is None:
+            # The task needs `depalmactl checkpoint`, but the host's programs come first.
             path = variables.get("PATH") or os.environ.get("PATH", os.defpath)
             variables["PATH"] = f"{path}:{sysconfig.get_path('scripts')}"
         return variables
@@ -380,14 +406,18 @@ class Runner:
         asyncio.get_running_loop().add_reader(handle.near, self._readable, handle)
         try:
             self.directories.prepare(worker_key.proven_user)
+            if worker_key.image is not None:
+                self.images.prepare()
         except OSError as error:
             self.link.send(SpawnRequest(handle.key, [], _WORKERS, {}, "", ("", ""), refusal=str(error)))
         else:
             handle.spool_stem = str(self.spool_of(handle))
-            if limits is None:
-                self.fork_servers.fork(handle)
-            else:  # What a fork server has imported has not seen this worker's GPUs.
+            if limits is not None:  # What a fork server has imported has not seen this worker's GPUs.
                 self._spawn_worker(handle, encode(limits_of(limits)))
+            elif worker_key.image is not None:  # The workers of a fork server would all have one root.
+                self._spawn_worker(handle)
+            else:
+                self.fork_servers.fork(handle)
 
     def _spawn_worker(self, handle: WorkerHandle, limits: tuple[object, ...] = ()) -> None:
         """Starts a worker without a fork server."""
@@ -395,7 +425,14 @@ class Runner:
         spool = f">{directory}/spool/w{handle.number}"
         program = [worker_program.__file__, directory, str(handle.number)]
         fd, files = handle.descriptor_for_child(), (f"{spool}.out", f"{spool}.err")
-        self._spawn_python(handle.key, program, handle.worker_key, files, -1, fd, limits)
+        self._spawn_python(
+            handle.key, program, handle.worker_key, files, -1, fd, limits, f"{directory}/scratch/w{handle.number}"
+        )
+
+    def replace_workers_in(self, environment: str) -> None:
+        """Has the workers of an environment replaced, because its files go away."""
+        if outdated := {number for number, handle in self.workers.items() if handle.worker_key.python == environment}:
+            self.emit(WorkersOutdated(frozenset(outdated)))
 
     def _replace_workers_without(self, server_key: WorkerKey, modules: list[str]) -> None:
         """Has the workers replaced that would still have to import these modules."""
@@ -423,17 +460,21 @@ class Runner:
         slot: int,
         fd: int,
         limits: tuple[object, ...] = (),
+        scratch: str = "",
     ) -> None:
         code_index = worker_key.code_index
         environment = self.environment_of(code_index)
         python = f"{environment}/bin/python" if environment is not None else sys.executable
-        command = [python, *program]
-        if worker_key.python:
+        command, variables = [python, *program], worker_key.start_variables
+        if worker_key.image is not None:
+            user = worker_key.proven_user
+            command, variables = self.images.for_worker(worker_key.image, user, scratch, variables, program)
+        elif worker_key.python:
             command = self.project_runtime.worker_command(worker_key.python, *program)
         given = (*command, self.code_dir(code_index), self.output_limit_bytes, self.result_limit_bytes)
         words = [os.fsencode(str(word)) for word in given]
         number = _WORKERS_OF_USERS if worker_key.proven_user else _WORKERS
-        extra = {os.fsencode(name): os.fsencode(value) for name, value in worker_key.start_variables.items()}
+        extra = {os.fsencode(name): os.fsencode(value) for name, value in variables.items()}
         request = SpawnRequest(
             key, words, number, extra, "", files, slot, limits, has_descriptor=True, user=worker_key.proven_user
         )
@@ -568,7 +609,8 @@ class Runner:
         if handle.unforkable:
             self.fork_servers.unforkable(handle.worker_key).update(handle.unforkable)
         for libraries, own in handle.take_imports():
-            self.fork_servers.learn(handle.worker_key.of_fork_server, libraries, own)
+            if handle.worker_key.image is None:
+                self.fork_servers.learn(handle.worker_key.of_fork_server, libraries, own)
         return reports
 
     def _worker_ended(self, handle: WorkerHandle, end: ProcessExit) -> None:
@@ -596,9 +638,10 @@ class Runner:
             directory = self.scratch_meter.report(ref, left_files=True)
         trash = self.root / "trash" / f"w{handle.number}.{handle.key}"
         wrote = self.output.salvage(f"w{handle.number}", ref, trash)
-        if handle.worker_key.source:
-            self.directories.of(handle.worker_key.proven_user).collect_slot(f"w{handle.number}{COPY_SUFFIX}")
-            self.output.clear_scratch(f"w{handle.number}{COPY_SUFFIX}", Path(f"{trash}{COPY_SUFFIX}"))
+        for suffix, exists in ((COPY_SUFFIX, handle.worker_key.source), (ROOT_SUFFIX, handle.worker_key.image)):
+            if exists:
+                self.directories.of(handle.worker_key.proven_user).collect_slot(f"w{handle.number}{suffix}")
+                self.output.clear_scratch(f"w{handle.number}{suffix}", Path(f"{trash}{suffix}"))
         exit_code, number = (None, -code) if code < 0 else (code, None)
         self.emit(
             WorkerEnded(

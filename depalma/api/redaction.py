@@ -81,7 +81,9 @@ class Redaction:
         if self._caller.is_reader(view.user, view.submitted_by):
             return view
         if view.asked is not None:
-            asked = replace(view.asked, checkpoint="", cwd="", inputs=(), outputs=(), data=(), project=None, options=())
+            asked = replace(
+                view.asked, checkpoint="", cwd="", inputs=(), outputs=(), data=(), project=None, image=None, options=()
+            )
             view = replace(view, asked=asked, command_line=HIDDEN, verdict=_without_quotes(view.verdict))
         view = replace(view, progress=view.progress and replace(view.progress, values={}), warnings=())
         return replace(view, command=HIDDEN, reason=_without_quotes(view.reason), failure=None, checkpoint=None)

@@ -43,6 +43,9 @@ async def prepare_spec(spec: JobSpec, blobs: BlobService) -> JobSpec:
     wrong = spec_problem(spec)
     if wrong is not None:
         raise Problem(wrong.code, wrong.message)
+    for layer in spec.image.layers if spec.image is not None else ():
+        if layer.blob:
+            await require_blob(layer.blob, layer.size_bytes, "image", blobs)
     return spec
 
 
@@ -54,7 +57,7 @@ def _is_ready(spec: JobSpec) -> bool:
         data = payload.inline
         if payload.digest or not len(data) == payload.size_bytes <= INLINE_LIMIT_BYTES or table_of(data):
             return False
-    return spec.project is None
+    return spec.project is None and spec.image is None
 
 
 async def prepare_items(payload: Payload, count: int, blobs: BlobService) -> Payload:

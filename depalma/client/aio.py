@@ -93,6 +93,7 @@ class AsyncClient(
         project: str | os.PathLike[str] | bool | None = None,
         packages: Sequence[str] | None = None,
         python: str | os.PathLike[str] | None = None,
+        image: str | os.PathLike[str] | None = None,
     ) -> None:
         self._sync = Client(
             masters,
@@ -106,6 +107,7 @@ class AsyncClient(
             project=project,
             packages=packages,
             python=python,
+            image=image,
         )
         self._core = core_of(self._sync)
         self._deadline_s = deadline_s

@@ -71,8 +71,8 @@ class Client(
 
     `echo` says whether what functions print, warn and log is shown here; by default it is in a terminal or a notebook.
 
-    With `project="."`, jobs run in a snapshot of that directory, with its Python and packages. `project`, `packages`
-    and `python` are as in `JobOptions`, and their defaults come from `[tool.depalma]` in `pyproject.toml`.
+    With `project="."`, jobs run in a snapshot of that directory, with its Python and packages. `project`, `packages`,
+    `python` and `image` are as in `JobOptions`, and their defaults come from `[tool.depalma]` in `pyproject.toml`.
 
     Errors of every method: NoLeader after the deadline, Rejected (refused; nothing was changed), ConfigError.
     """
@@ -91,9 +91,10 @@ class Client(
         project: str | os.PathLike[str] | bool | None = None,
         packages: Sequence[str] | None = None,
         python: str | os.PathLike[str] | None = None,
+        image: str | os.PathLike[str] | None = None,
     ) -> None:
         chosen = contexts.resolve(masters, token, token_file, context, ca=ca)
-        options: dict[str, object] = {"project": project, "packages": packages, "python": python}
+        options: dict[str, object] = {"project": project, "packages": packages, "python": python, "image": image}
         super().__init__(
             ClientCore(chosen, deadline_s=deadline_s, patience_s=patience_s, echo=echo, project_options=options)
         )

@@ -53,7 +53,7 @@ def change(action: str, jobs: list[int], options: Mapping[str, Any], **fields: A
 def submit_like(job: int, options: Mapping[str, Any]) -> ApiCall[int]:
     """Submits a copy of a job in which these `JobOptions` are replaced, and returns its id."""
     if specs.project_options(options):
-        raise TypeError("a copy keeps the project of its job; for another project, submit a new job")
+        raise TypeError("a copy keeps the project of its job, and its image; for others, submit a new job")
     options = specs.rereadable(options)
     changes = as_changes(specs.fields(options))
     files = {name: options[name] for name in ("inputs", "stdin") if options.get(name) is not None}

@@ -26,7 +26,7 @@ from depalma.model.signals import SignalOption, parse_signal_option
 
 T = TypeVar("T")
 #: These options name what has to be uploaded first, so the caller fills their fields.
-UPLOADED = ("inputs", "stdin", "project", "packages", "python")
+UPLOADED = ("inputs", "stdin", "project", "packages", "python", "image")
 _ALTERNATIVE_KEYWORDS = ("cpus", "memory", "gpus", "gpu_memory", "gpu_model", "resources")
 _AFTER = r"([1-9][0-9]{0,17})(?::(ok|fail|any))?"
 

@@ -69,6 +69,9 @@ class JobOptions(ChangeOptions, total=False):
     python: str | os.PathLike[str]
     """The path of a Python that the hosts share, with which nothing is installed; or a version such as `"3.12"`.
     Default: the project's version, or else the agent's Python."""
+    image: str | os.PathLike[str]
+    """A container image to run in: a name such as `"python:3.12"`, or a file of `docker save`. A project then uses the
+    image's packages. An empty text means none. Default: the client's image."""
 
     # Resources of each task
     idle_gpu_s: float

@@ -132,7 +132,7 @@ def _read_stdin(given: object) -> bytes:
 
 def project_options(options: Mapping[str, Any]) -> dict[str, Any]:
     """Returns the options that only a client can turn into a field, since that needs the cluster."""
-    return {name: options[name] for name in ("project", "packages", "python") if options.get(name) is not None}
+    return {name: options[name] for name in ("project", "packages", "python", "image") if options.get(name) is not None}
 
 
 class PreparedJob(Struct, frozen=True):

@@ -60,7 +60,7 @@ class WaitingNotice:
         if self._session.quiet or self._session.structured:
             return
         text = self.text(view)
-        gist = re.sub(r"[\d.,]+", "", text)
+        gist = re.sub(r"(?!\d\d%\))[\d.,]", "", text)  # The tens of a progress such as `(42%)` do count.
         if text and gist != self._told:
             was_told_at_submission = view.get("never_starts") and not self._told
             self._told = gist

@@ -28,7 +28,8 @@ T = TypeVar("T")
 
 #: These hold for the scheduler too, which unpickles the graphs and so needs the same code.
 _COMMON_OPTIONS = (
-    "project", "packages", "python", "code_index", "env", "cwd", "echo", "data", "user", "tags", "group", "priority",
+    "project", "packages", "python", "image",
+    "code_index", "env", "cwd", "echo", "data", "user", "tags", "group", "priority",
 )  # fmt: skip
 _REFUSED_OPTIONS = ("hosts", "gang", "alternatives", "open", "durable", "ports")
 #: How often the job of a worker that is not connected is looked at.

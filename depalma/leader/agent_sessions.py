@@ -394,9 +394,9 @@ class AgentSessions:
                     session.send(answer)
             case Processes() | CurvesAnswer() | LoadHistoryAnswer() | Installed() | Output():
                 session.answered(frame)
-            case protocol.PackageFiles() | protocol.Reach() | protocol.MemberState():
+            case protocol.PackageFiles() | protocol.Reach() | protocol.PinnedImage() | protocol.MemberState():
                 session.answered(frame)
-            case protocol.EnvironmentList() | protocol.InstallationFailed():
+            case protocol.EnvironmentList() | protocol.ImageList() | protocol.InstallationFailed():
                 self.environments.take(session, frame)
             case ExecMessage() | ExecEnded():
                 self.exec_sessions.told(session, frame)

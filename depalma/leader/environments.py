@@ -11,6 +11,7 @@ import logging
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from dataclasses import dataclass, field
+from functools import partial
 from typing import NamedTuple
 from weakref import WeakKeyDictionary
 
@@ -19,9 +20,10 @@ from depalma.leader.agent_session import AgentSession
 from depalma.leader.context import LeaderContext
 from depalma.leader.data_locations import DataLocations
 from depalma.model import protocol
-from depalma.model.environments import EnvironmentCheck, Platform, PlatformNeeds, digest_of
-from depalma.model.exit_words import NOT_INSTALLED
+from depalma.model.environments import EnvironmentCheck, Platform, PlatformNeeds, digest_of, is_image, user_of
+from depalma.model.exit_words import IMAGE_NOT_INSTALLED, NOT_INSTALLED
 from depalma.model.features import Capability
+from depalma.model.images import Image, ImageAnswer, layer_name, packages_layer_name
 from depalma.scheduler.installations import Failure, InstallationPlanner, Installer, queues_with_environments
 from depalma.state.commands import AnyCommand, FailQueuedTasks, NoteEnvironments
 from depalma.state.queue.ready_jobs import JobQueue
@@ -41,11 +43,17 @@ _RETRY_S = 300.0
 _SHARED_FOR_S = 60.0
 _PACK_S = 900.0
 _REACH_S = 5.0
+_LOOK_UP_S = 20.0
 _MAX_ERROR = 8000
 _PUBLIC_REASONS = {
     "lock": "its packages cannot be installed there",
     "network": "its packages or its Python cannot be downloaded there",
     "host": "its environment could not be installed there (the agent's log says why)",
+}
+_PUBLIC_REASONS_OF_IMAGES = {
+    "lock": "its image cannot be used there",
+    "network": "its image cannot be downloaded there",
+    "host": "its image could not be installed there (the agent's log says why)",
 }
 
 
@@ -62,7 +70,7 @@ class _Environment:
     failed_s: float = 0.0
     installed_s: float = 0.0  #: when a host last got it
     given_files: set[str] = field(default_factory=set)  #: hosts that were to get the files of another host
-    shared: dict[Platform, _SharedFiles] = field(default_factory=dict)
+    shared: dict[tuple[Platform, str], _SharedFiles] = field(default_factory=dict)  #: by platform, and key or layer
     packing: asyncio.Lock = field(default_factory=asyncio.Lock)
 
 
@@ -91,6 +99,7 @@ class EnvironmentService:
         self._spawn = spawn
         self._propose = propose
         self._agents: WeakKeyDictionary[AgentSession, _Agent] = WeakKeyDictionary()
+        self._images: WeakKeyDictionary[AgentSession, protocol.ImageList] = WeakKeyDictionary()
         self._environments: defaultdict[str, _Environment] = defaultdict(_Environment)
         self._waiting_since_s: dict[JobQueue, float] = {}
         self._remind_s = 0.0
@@ -106,10 +115,14 @@ class EnvironmentService:
 
     # ------------------------------------------------------------ from the agents
 
-    def take(self, session: AgentSession, frame: protocol.EnvironmentList | protocol.InstallationFailed) -> None:
+    def take(
+        self, session: AgentSession, frame: protocol.EnvironmentList | protocol.ImageList | protocol.InstallationFailed
+    ) -> None:
         """Takes what an agent says of its environments."""
         if isinstance(frame, protocol.EnvironmentList):
             self._take_list(session, frame)
+        elif isinstance(frame, protocol.ImageList):
+            self._images[session] = frame
         elif session in self._agents:
             known = self._environments[frame.key]
             # If the files of another host have not helped, it is no use to try with them again.
@@ -173,7 +186,7 @@ class EnvironmentService:
                 installers[host].installing.add(key)
                 self._order(host, queue)
             if plan.failure is not None:
-                commands.append(FailQueuedTasks(tuple(queue.jobs), _error_of(plan.failure), self._context.wall()))
+                commands.append(FailQueuedTasks(tuple(queue.jobs), _error_of(key, plan.failure), self._context.wall()))
                 failed.add(key)
             yield
         wanted = {queue.job_class.request.environment for queue in queues}
@@ -206,6 +219,9 @@ class EnvironmentService:
             return  # It has disconnected during a pause of the planning.
         self._environments[job.request.environment].failures.pop(host, None)
         self._agents[session].ordered.add(job.request.environment)
+        if job.spec.image is not None:
+            self._spawn(self._send_image_order(session, job.request.environment, job.spec.image))
+            return
         brought = job.spec.project.wheels if job.spec.project is not None else None
         self._spawn(self._send_order(session, job.request.environment, brought.digest if brought else ""))
 
@@ -216,25 +232,58 @@ class EnvironmentService:
             for other, agent in self._connected().items()
             if agent.told.platform == platform and key in agent.told.ready
         ]
-        donors.sort(key=lambda donor: not self._context.state.hosts[donor.host].takes_work)  # not a silent one first
         of_other_host = ""
         if donors:
             known.given_files.add(session.host)
-            of_other_host = await self._shared_files(known, key, platform, donors)
+            of_other_host = await self._shared_files(
+                known, (platform, key), donors, partial(protocol.AskPackageFiles, key=key)
+            )
         log.info("host %s is to install environment %s", session.host, key)
         self._data_locations.note(session.host, filter(None, (digest_of(key), brought, of_other_host)))
         session.send(protocol.InstallEnvironment(key, brought, of_other_host))
 
-    async def _shared_files(self, known: _Environment, key: str, platform: Platform, donors: list[AgentSession]) -> str:
-        """Has a host put an environment's files into the store. Returns their digest; empty if no host can."""
+    async def _send_image_order(self, session: AgentSession, key: str, image: Image) -> None:
+        """Orders an image. A layer that any host has, even for another image or user, comes from there."""
+        known, platform, user = self._environments[key], self._agents[session].told.platform, user_of(key)
+        own = image.for_machine(platform.machine)
+        layers = own.layers if own is not None else ()
+        names = [layer_name(layer, user) for layer in layers if not layer.blob]
+        names += [packages_layer_name(image, user)] if image.packages else []
+        alike = {
+            each: one.told for each, one in self._connected().items() if one.told.platform.machine == platform.machine
+        }
+        if any(key in told.ready for told in alike.values()):
+            known.given_files.add(session.host)
+        of_other_hosts = {}
+        for name in names:
+            donors = [each for each in alike if each in self._images and name in self._images[each].layers]
+            if donors and session not in donors:
+                question = partial(protocol.AskLayer, name=name)
+                of_other_hosts[name] = await self._shared_files(known, (platform, name), donors, question)
+        log.info("host %s is to install environment %s", session.host, key)
+        blobs = (*of_other_hosts.values(), *(layer.blob for layer in layers))
+        self._data_locations.note(session.host, filter(None, blobs))
+        session.send(protocol.InstallImage(key, image, of_other_hosts))
+
+    async def _shared_files(
+        self,
+        known: _Environment,
+        what: tuple[Platform, str],
+        donors: list[AgentSession],
+        question: Callable[[int], protocol.ToAgent],
+    ) -> str:
+        """Has a host put files into the store. Returns their digest; empty if no host can."""
+        hosts = self._context.state.hosts
+        # A host that has fallen silent is asked last.
+        donors.sort(key=lambda donor: donor.host not in hosts or not hosts[donor.host].takes_work)
         async with known.packing:
-            shared = known.shared.get(platform)
+            shared = known.shared.get(what)
             if shared is not None and self._context.clock() < shared.at_s + _SHARED_FOR_S:
                 return shared.digest
             for donor in donors:
-                answer = await self._ask(donor, lambda number: protocol.AskPackageFiles(number, key), _PACK_S)
+                answer = await self._ask(donor, question, _PACK_S)
                 if isinstance(answer, protocol.PackageFiles) and answer.digest:
-                    known.shared[platform] = _SharedFiles(answer.digest, self._context.clock())
+                    known.shared[what] = _SharedFiles(answer.digest, self._context.clock())
                     return answer.digest
         return ""
 
@@ -253,7 +302,29 @@ class EnvironmentService:
     def failed_hosts(self, key: str) -> dict[str, str]:
         """Returns the hosts that could not install an environment, each with a reason that anybody may read."""
         failures = self._environments[key].failures.values() if key in self._environments else ()
-        return {failure.host: _PUBLIC_REASONS[failure.kind] for failure in failures}
+        reasons = _PUBLIC_REASONS_OF_IMAGES if is_image(key) else _PUBLIC_REASONS
+        return {failure.host: reasons[failure.kind] for failure in failures}
+
+    def percent_installed(self, key: str) -> int | None:
+        """Returns how far the foremost host is with an image; None if no host is installing it."""
+        lists = (told for session, told in self._images.items() if self._sessions.get(session.host) is session)
+        return max((told.percent[key] for told in lists if key in told.percent), default=None)
+
+    async def find_image(self, reference: str) -> ImageAnswer:
+        """Has hosts look up an image, until one of them gets it."""
+        await self._await_agents()
+        connected, hosts = self._connected(), self._context.state.hosts
+        machines = tuple(sorted({agent.told.platform.machine for agent in connected.values()}))
+        able = [each for each in connected if hosts[each.host].takes_work and hosts[each.host].runs_images]
+        question = partial(protocol.AskImage, reference=reference, machines=machines)
+        problem = "no host that can run images has answered"
+        for some in (able[:1], able[1:]) if reference else ():  # Mostly the first host reaches the registry.
+            for answer in await asyncio.gather(*(self._ask(session, question, _LOOK_UP_S) for session in some)):
+                if isinstance(answer, protocol.PinnedImage):
+                    if answer.image is not None:
+                        return ImageAnswer(machines, answer.image)
+                    problem = answer.problem
+        return ImageAnswer(machines, problem=problem)
 
     async def needs(self, check: EnvironmentCheck) -> tuple[PlatformNeeds, ...]:
         """Returns for each platform of the connected hosts what none of them can get."""
@@ -295,7 +366,7 @@ class EnvironmentService:
         return PlatformNeeds(*platform, unreachable, needs_python=bool(check.python) and lacks_python and is_offline)
 
 
-def _error_of(failure: Failure) -> str:
+def _error_of(key: str, failure: Failure) -> str:
     """Returns the error of the tasks. Its last line is the one that summaries show."""
     details, _, headline = failure.error.rpartition("\n")
-    return f"{details}\n{NOT_INSTALLED} on {failure.host}: {headline}".strip()
+    return f"{details}\n{IMAGE_NOT_INSTALLED if is_image(key) else NOT_INSTALLED} on {failure.host}: {headline}".strip()

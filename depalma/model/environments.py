@@ -6,12 +6,14 @@ from typing import Literal, NamedTuple
 
 from msgspec import Struct
 
+from depalma.model.images import Image, fingerprint
 from depalma.model.jobs import JobSpec
 
 #: A host keeps at most so many environments, which bounds the replicated state.
 MAX_ENVIRONMENTS = 200
 #: How the name of a need of an attempt begins, if that is an environment (agent/core).
 ENVIRONMENT_NEED = "environment:"
+_IMAGE_MARK = "image-"
 
 #: Why an installation has failed. `lock`: it would fail on every host of that platform. `network`: it needs files that
 #: this host cannot download. `host`: anything else that may be better on another host, such as a full disk.
@@ -57,16 +59,27 @@ def environment_key(spec: JobSpec, *, authenticated: bool) -> str:
 
     Jobs of the shared token have no user in it, whatever name they claim, so they never use that user's environments.
     """
+    if spec.image is not None:
+        return image_key(spec.image, spec.user if authenticated else "")
     if spec.project is None or spec.project.environment is None:
         return ""
     return f"{spec.user if authenticated else ''}@{spec.project.environment.digest}"
 
 
+def image_key(image: Image, user: str) -> str:
+    """Returns the key of an environment that is a container image. It covers all that its installation depends on."""
+    parts = image.reference, image.platforms, image.packages, image.interpreter, image.python
+    return f"{user}@{_IMAGE_MARK}{fingerprint(*parts)}"
+
+
+def is_image(key: str) -> bool:
+    """Returns whether an environment is a container image."""
+    return digest_of(key).startswith(_IMAGE_MARK)
+
+
 def python_of(spec: JobSpec, *, authenticated: bool) -> str:
     """Returns which Python runs a job: the key of its environment, or an absolute path; empty for the agent's."""
-    if spec.project is None:
-        return ""
-    return environment_key(spec, authenticated=authenticated) or spec.project.interpreter
+    return environment_key(spec, authenticated=authenticated) or (spec.project.interpreter if spec.project else "")
 
 
 def user_of(key: str) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 #: How the last line of a task's error begins if no host could install its packages. The installer's lines come before.
 NOT_INSTALLED = "the project's environment cannot be installed"
+IMAGE_NOT_INSTALLED = "the image cannot be installed"
 #: By the numbers of Linux, on which tasks run, whatever system reads this.
 _SIGNALS = {
     1: "SIGHUP: hang-up",
@@ -34,7 +35,7 @@ def cause_of(exit_code: int | None, signal: int | None, error: str) -> str:
     """Returns in one line what ended a task: its error, if that says more than a number."""
     lines = error.strip().splitlines()
     if lines and not error.startswith(("exit code ", "killed by ")):
-        ends_with_cause = error.startswith("Traceback") or lines[-1].startswith(NOT_INSTALLED)
+        ends_with_cause = error.startswith("Traceback") or lines[-1].startswith((NOT_INSTALLED, IMAGE_NOT_INSTALLED))
         return lines[-1] if ends_with_cause else lines[0]
     if signal:
         return f"signal {signal}" + (f" ({_SIGNALS[signal]})" if signal in _SIGNALS else "")

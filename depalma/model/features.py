@@ -69,6 +69,7 @@ class Capability:
     FAULTS = LEVEL_0_5  #: reports name their cause in a field, and a task that keeps coming back ends
     UNMET_NEEDS = LEVEL_0_5  #: what was cancelled because of other work names that work in a field
     FRESH_ENVIRONMENTS = LEVEL_0_5  #: a new agent has no environments until it has listed them
+    IMAGES = LEVEL_0_5  #: a job runs in a container image, which hosts look up, install and pass on
     DIRECT_TRANSFERS = LEVEL_0_5  #: a host lets clients read and write chunks with a ticket of the leader
 
 

@@ -11,8 +11,9 @@ from typing import Annotated, Literal, get_args
 from msgspec import Struct
 from msgspec.structs import asdict, force_setattr, replace
 
-from depalma.model.features import LEVEL_0_1, LEVEL_0_4
+from depalma.model.features import LEVEL_0_1, LEVEL_0_4, Capability
 from depalma.model.gpu_fractions import normal
+from depalma.model.images import Image
 from depalma.model.options import Option, options_of
 from depalma.model.sources import SourceGroup
 
@@ -295,6 +296,10 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
         form="Any", changeable=True, nested=False, help="Use only GPUs of this model, such as a100 or a100,h100.")] = ""
     idle_gpu_s: Annotated[float, Option("--idle-gpu TIME", "duration", "gpus", range=(0, 365 * _DAY_S), since=LEVEL_0_4,
         nested=False, help="Warn and end a task that leaves its GPUs unused for this long.")] = 0.0
+    #: None = the host's own files. A nested job gets its parent's image together with its project.
+    image: Annotated[Image | None, Option("--image IMAGE", "text", "packages", since=Capability.IMAGES, label="Image",
+        form="None", nested=False, help="Run in this container image: a name such as debian:12, or a file of "
+        "`docker save`. With --project, the packages are the image's.")] = None
     # fmt: on
 
     def __post_init__(self) -> None:
@@ -335,6 +340,11 @@ def spec_level(spec: JobSpec) -> int:
 def wants_gpus(spec: JobSpec | Alternative) -> bool:
     """Returns whether each task gets a GPU, or a part of one."""
     return bool(spec.gpus or spec.gpu_memory_bytes or spec.gpu_model)
+
+
+def may_get_gpus(spec: JobSpec) -> bool:
+    """Returns whether a job or one of its alternatives asks for GPUs."""
+    return wants_gpus(spec) or any(map(wants_gpus, spec.alternatives))
 
 
 def fixed_gpus(spec: JobSpec | Alternative) -> int | float:

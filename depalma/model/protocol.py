@@ -19,6 +19,7 @@ from depalma.model.features import (
     LEVEL_0_1,
 )
 from depalma.model.health import HealthReport
+from depalma.model.images import Image
 from depalma.model.jobs import Alternative
 from depalma.model.lease import SurvivalRule
 from depalma.model.owner_policy import HostPause, OwnerPolicy
@@ -230,6 +231,21 @@ class Reach(Frame, frozen=True, tag="reach"):
     request: int
     reachable: tuple[str, ...]
     has_python: bool
+
+
+class ImageList(Frame, frozen=True, tag="images"):
+    """Comes before each `EnvironmentList` in which it has changed, and while an image is installed. Since 0.5."""
+
+    layers: tuple[str, ...]  #: the names of those that are unpacked here (model/images.py)
+    percent: dict[str, int]  #: how far each installation is, by its key
+
+
+class PinnedImage(Frame, frozen=True, tag="pinned_image"):
+    """Answers AskImage."""
+
+    request: int
+    image: Image | None
+    problem: str = ""
 
 
 class ExecEnded(Frame, frozen=True, tag="visit_over"):
@@ -507,6 +523,29 @@ class AskReach(Frame, frozen=True, tag="ask_reach"):
     python: str
 
 
+class InstallImage(Frame, frozen=True, tag="install_image"):
+    """Install an environment that is a container image, unless it is there or on its way."""
+
+    key: str
+    image: Image
+    of_other_hosts: dict[str, str]  #: digests from `PackageFiles`, by the names of their layers
+
+
+class AskLayer(Frame, frozen=True, tag="ask_layer"):
+    """Put the archive of a layer into the store, for other hosts. The answer is `PackageFiles`."""
+
+    request: int
+    name: str
+
+
+class AskImage(Frame, frozen=True, tag="ask_image"):
+    """Look up an image for these machines in its registry, without a login."""
+
+    request: int
+    reference: str
+    machines: tuple[str, ...]
+
+
 class OpenExec(Frame, frozen=True, tag="visit_open"):
     """Run this inside a running attempt (no words: a shell), with a terminal or without; see `model/exec_protocol.py`.
     Its number is one of this connection; the exec session ends with it."""
@@ -567,9 +606,13 @@ class StreamClosed(Frame, frozen=True, tag="stream_closed"):
 
 
 #: What answers a question, and what is one.
-Answer = Processes | MemberState | CurvesAnswer | PackageFiles | Reach | LoadHistoryAnswer | Installed | Output
+Answer = (
+    Processes | MemberState | CurvesAnswer | PackageFiles | Reach | PinnedImage | LoadHistoryAnswer | Installed | Output
+)
 Question = AskProcesses | AskCurves | AskLoadHistory | AskInstalled | AskOutput
-ToEnvironments = InstallEnvironment | EnvironmentsWanted | AskPackageFiles | AskReach
+ToEnvironments = (
+    InstallEnvironment | EnvironmentsWanted | AskPackageFiles | AskReach | InstallImage | AskLayer | AskImage
+)
 ToStream = ConnectStream | StreamClosed
 FromExecSession = ExecMessage | ExecEnded
 ToExecSession = OpenExec | ExecMessage | CloseExec
@@ -588,6 +631,7 @@ FromAgent = (
     | Samples
     | CardList
     | EnvironmentList
+    | ImageList
     | InstallationFailed
     | Answer
     | FromExecSession

@@ -12,6 +12,7 @@ from msgspec import Struct, field
 from depalma.model.checkpoints import CheckpointView
 from depalma.model.health import HostProblem
 from depalma.model.hosts import HostState, Load, LoadHistory
+from depalma.model.images import Image
 from depalma.model.jobs import Alternative, DataVersion, Dependency, JobSpec, Payload, Project, TaskState
 from depalma.model.owner_policy import HostPause, OwnerPolicy
 from depalma.model.progress import CurrentGpuUse, CurrentUse, Progress
@@ -86,6 +87,7 @@ class Asked(Struct, frozen=True, kw_only=True):
     data: tuple[DataVersion, ...] = ()
     outputs: tuple[str, ...] = ()
     project: Project | None = None
+    image: Image | None = None  #: without its layers and variables
     options: tuple[AskedOption, ...] = ()  #: the further ones that are not at their defaults
 
 

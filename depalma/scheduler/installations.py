@@ -20,7 +20,7 @@ from depalma.model.nesting import PARENT
 from depalma.state.cluster_state import ClusterState
 from depalma.state.hosts import Host
 from depalma.state.jobs import Job
-from depalma.state.queue.eligibility import misfit, suits, tasks_beside
+from depalma.state.queue.eligibility import can_install, misfit, suits, tasks_beside
 from depalma.state.queue.label_constraints import broken
 from depalma.state.queue.quotas import holders_of
 from depalma.state.queue.ready_jobs import JobQueue
@@ -75,7 +75,7 @@ class InstallationPlanner:
         self._key = self._request.environment
         self._installers = installers
         self._failures = failures
-        self._hosts = [state.hosts[name] for name in installers]
+        self._hosts = [state.hosts[name] for name in installers if can_install(self._request, state.hosts[name])]
         # The installation of a host whose owner has returned may stand still for days, so nobody waits for it.
         self._installing = {
             host for host in self._hosts if host.takes_work and self._key in installers[host.name].installing
@@ -116,6 +116,7 @@ class InstallationPlanner:
         request = self._request
         present = [host for host in self._state.hosts.values() if host.state == "up" and host.drain is None]
         suitable = [host for host in present if suits(request, host) and host.feature_level >= request.feature_level]
+        suitable = [host for host in suitable if can_install(request, host)]
         left = [host for host in suitable if not self._is_barred(host)]
         if len(left) == len(suitable):
             return False

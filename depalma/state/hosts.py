@@ -12,6 +12,7 @@ from depalma.model.features import LEVEL_0_1, Capability
 from depalma.model.gpu_fractions import WHOLE
 from depalma.model.health import failed_check
 from depalma.model.identity import HostIdentity
+from depalma.model.isolation import Isolation
 from depalma.model.owner_policy import HostPause, OwnerPolicy
 from depalma.state.jobs import Attempt
 from depalma.state.kept_workers import KeptWorker
@@ -279,6 +280,13 @@ class Host:
         if name == GPUS and self.cards_differ_for(request):
             return inventory(self.cards, self.offered_gpus)
         return described(name, self.capacity(name))
+
+    @property
+    def runs_images(self) -> bool:
+        """Whether its agent knows container images, and may make the user namespaces that they need."""
+        if self.facts is None or self.feature_level < Capability.IMAGES:
+            return False
+        return not Isolation.of(self.facts.limits).denies_namespaces
 
     def lacks(self, request: ResourceRequest) -> str:
         """Returns in words what there is too little of even when nothing runs; empty when there is enough."""

@@ -434,7 +434,7 @@ class Job:
     def set_submitter(self, name: str) -> None:
         """Records whose token has submitted a new job. That decides whose environment its tasks need."""
         self.submitted_by = name
-        if self.spec.project is not None:
+        if self.spec.project is not None or self.spec.image is not None:
             environment = environment_key(self.spec, authenticated=bool(name))
             self.request = request_of(self.spec, self.code_index, environment)
 

@@ -69,7 +69,8 @@ def pool_of(spec: JobSpec, code_index: int) -> str:
     variables = {name: value for name, value in spec.env.items() if name not in (PARENT, LOG_LEVELS)}
     resources = spec.cpus, spec.memory_bytes, spec.gpus, spec.gpu_memory_bytes, spec.gpu_model, spec.resources
     shared = spec.user, code_index, spec.project, variables, resources, spec.max_processes, spec.max_files
-    return blake2b(msgspec.msgpack.encode(shared, order="deterministic"), digest_size=12).hexdigest()
+    with_image = shared if spec.image is None else (*shared, spec.image, spec.cwd)  # Pools of 0.4 keep their names.
+    return blake2b(msgspec.msgpack.encode(with_image, order="deterministic"), digest_size=12).hexdigest()
 
 
 def _needs_a_process_for_each_call(spec: JobSpec) -> bool:

@@ -493,10 +493,7 @@ class SimAgent:
             frame,
             protocol.CheckpointAnswer
             | protocol.MastersChanged
-            | protocol.InstallEnvironment
-            | protocol.EnvironmentsWanted
-            | protocol.AskPackageFiles
-            | protocol.AskReach
+            | protocol.ToEnvironments
             | protocol.AskMember
             | protocol.RendezvousStep
             | protocol.Question

@@ -5,9 +5,11 @@ from __future__ import annotations
 from functools import lru_cache
 from typing import NamedTuple
 
+import msgspec
+
 from depalma.model import AttemptRef, JobSpec
 from depalma.model.environments import python_of
-from depalma.model.jobs import wants_gpus
+from depalma.model.jobs import may_get_gpus, wants_gpus
 from depalma.model.log_levels import LOG_LEVELS
 from depalma.model.nesting import PARENT
 
@@ -29,6 +31,14 @@ WITHOUT_AGENT_PACKAGES = {"PYTHONPATH": "", "PYTHONHOME": ""}
 _NOT_IN_KEY = (PARENT, LOG_LEVELS)
 
 
+class WorkerImage(NamedTuple):
+    """The container image of a worker, and what else decides its mounts."""
+
+    description: bytes  #: the JSON of the `Image`, which itself cannot be hashed
+    cwd: str
+    has_gpus: bool
+
+
 class WorkerKey(NamedTuple):
     """A worker runs only tasks with the same key: modules keep what they saw when they were imported."""
 
@@ -41,6 +51,7 @@ class WorkerKey(NamedTuple):
     python: str = ""  #: the key of a project's environment, or the path of an interpreter; empty = the agent's
     source: tuple[str, ...] = ()  #: the digest of a project's snapshot, and its directories on `sys.path`
     kept: AttemptRef | None = None  #: the name of a kept worker (state/kept_workers.py), which has its own limits
+    image: WorkerImage | None = None
 
     @property
     def of_fork_server(self) -> WorkerKey:
@@ -53,7 +64,7 @@ class WorkerKey(NamedTuple):
     def start_variables(self) -> dict[str, str]:
         """The variables with which the interpreter of such a worker, or of its fork server, is started."""
         of_job = {name: value for name, value in self.environment if name in _START_VARIABLES}
-        return {"PYTHONUNBUFFERED": "1"} | (WITHOUT_AGENT_PACKAGES if self.python else {}) | of_job
+        return {"PYTHONUNBUFFERED": "1"} | (WITHOUT_AGENT_PACKAGES if self.python and not self.image else {}) | of_job
 
 
 def worker_key(spec: JobSpec, code_index: int, user: str = "") -> WorkerKey:
@@ -64,7 +75,10 @@ def worker_key(spec: JobSpec, code_index: int, user: str = "") -> WorkerKey:
     python = python_of(spec, authenticated=bool(user))
     project = spec.project
     source = (project.source.digest, project.directory, *project.import_paths) if project and project.source else ()
-    return WorkerKey(code_index, spec.user, environment, is_isolated(spec), user, python=python, source=source)
+    image = WorkerImage(msgspec.json.encode(spec.image), spec.cwd, may_get_gpus(spec)) if spec.image else None
+    return WorkerKey(
+        code_index, spec.user, environment, is_isolated(spec), user, python=python, source=source, image=image
+    )
 
 
 @lru_cache(maxsize=8)

@@ -29,6 +29,8 @@ def with_project(variables: dict[str, str], spec: JobSpec, root: Path, user: str
 
 def start_directory(spec: JobSpec, scratch: str) -> str:
     """Returns the working directory of a task; empty for its scratch directory."""
+    if spec.cwd and spec.image is not None:
+        return ""  # It may exist only in the image, so the launcher enters it.
     if spec.cwd or spec.project is None or spec.project.source is None:
         return spec.cwd
     return os.path.normpath(f"{_top_of_copy(spec, scratch)}/{spec.project.directory}")

@@ -5,10 +5,12 @@ Standard library only. The root helper contains this file (`run_as.py`), so it a
 
 from __future__ import annotations
 
+import contextlib
 import ctypes
 import os
 import stat
 import struct
+from collections.abc import Iterator
 
 #: What a path is in a view; the longest path that matches counts.
 HIDDEN = "hidden"
@@ -22,6 +24,10 @@ _READ_ONLY, _NO_SUID, _NO_DEVICES, _NO_EXEC, _REMOUNT, _BIND = 1, 2, 4, 8, 32, 0
 _RECURSIVE, _SLAVE = 0x4000, 0x80000
 _OPEN_TREE, _MOVE_MOUNT, _MOUNT_SETATTR = 428, 429, 442  # the same on all architectures
 _AT_CWD, _AT_EMPTY_PATH, _TREE_CLONE, _MOVE_FROM_EMPTY_PATH, _ATTR_IDMAP = -100, 0x1000, 1, 4, 0x100000
+_DETACH = 2
+_PR_SET_SECUREBITS, _NO_ROOT_FOR_EVER = 28, 3
+_PR_CAP_AMBIENT, _AMBIENT_RAISE, _CAP_SETFCAP = 47, 2, 31
+_CAPABILITIES_VERSION, _INHERITABLE = 0x20080522, 2  # See capset(2).
 _LIBC = ctypes.CDLL(None, use_errno=True)
 
 
@@ -56,7 +62,7 @@ def enter_view(view: dict[str, str], id_map: int = -1) -> None:
     umask = os.umask(0o022)
     for path, access in sorted(view.items()):
         if path in sources:
-            _show(sources[path], os.path.realpath(path), access, id_map)
+            show(sources[path], os.path.realpath(path), access, id_map)
         elif access == FRESH:
             _mount("tmpfs", path, "tmpfs", _NO_SUID | _NO_DEVICES, "mode=1777")
         elif os.path.isdir(path):
@@ -69,7 +75,64 @@ def enter_view(view: dict[str, str], id_map: int = -1) -> None:
     os.umask(umask)
 
 
-def _show(source: int, path: str, access: str, id_map: int) -> None:
+def unshare_mounts() -> None:
+    """Gives the calling process mounts of its own, in a user namespace in which it has its own ids. Errors: OSError."""
+    uid, gid = os.getuid(), os.getgid()
+    call("unshare", NEW_USERS | _NEW_MOUNTS)
+    map_ids("self", (uid, uid), (gid, gid))
+    _mount("", "/", "", _RECURSIVE | _SLAVE)
+
+
+def join_mounts(pid: int) -> None:
+    """Enters the namespaces that another process has made with `unshare_mounts`. Errors: OSError."""
+    with open(f"/proc/{pid}/ns/user", "rb") as users, open(f"/proc/{pid}/ns/mnt", "rb") as mounts:
+        call("setns", users.fileno(), NEW_USERS)
+        call("setns", mounts.fileno(), _NEW_MOUNTS)
+
+
+@contextlib.contextmanager
+def overlay_as_root(lower: str, changes: str, upper: str, former_root: str) -> Iterator[None]:
+    """Makes a writable overlay of `lower` the root. What is written goes to `changes/upper`. Errors: OSError.
+
+    Within the block, `show` can still mount what was opened before. The links of `lower` cannot lead out by then.
+    """
+    os.chdir(changes)
+    for name in (upper, "work", "merged"):
+        os.mkdir(name, 0o755)
+    os.symlink(lower, "lower")  # The options cannot have a path with a comma or a colon.
+    # Without `volatile`, the end of each task would wait until the whole disk is synced.
+    _mount("overlay", "merged", "overlay", 0, f"lowerdir=lower,upperdir={upper},workdir=work,userxattr,volatile")
+    os.makedirs(f"merged{former_root}")
+    call("pivot_root", b"merged", os.fsencode(f"merged{former_root}"))
+    os.chdir("/")
+    os.makedirs("/proc", exist_ok=True)
+    _mount(f"{former_root}/proc", "/proc", "", _BIND | _RECURSIVE)
+    yield
+    call("umount2", os.fsencode(former_root), _DETACH)
+    os.rmdir(former_root)
+
+
+def drop_root_capabilities() -> None:
+    """Keeps the programs that root starts from getting the permission to take mounts away. Errors: OSError."""
+    if os.getuid() == 0:
+        call("prctl", _PR_SET_SECUREBITS, _NO_ROOT_FOR_EVER, 0, 0, 0)
+
+
+def let_root_nest_namespaces() -> None:
+    """Passes on CAP_SETFCAP, without which root cannot have its own id in a further user namespace. Errors: OSError.
+
+    It gives root nothing new, since root can make set-uid files anyway.
+    """
+    if os.getuid() == 0:
+        header, sets = struct.pack("Ii", _CAPABILITIES_VERSION, 0), (ctypes.c_uint32 * 6)()
+        call("capget", header, ctypes.addressof(sets))
+        sets[_INHERITABLE] |= 1 << _CAP_SETFCAP
+        call("capset", header, ctypes.addressof(sets))
+        call("prctl", _PR_CAP_AMBIENT, _AMBIENT_RAISE, _CAP_SETFCAP, 0, 0)
+
+
+def show(source: int, path: str, access: str, id_map: int = -1) -> None:
+    """Mounts an open file or directory at a path, which is made if necessary. Errors: OSError."""
     if stat.S_ISDIR(os.fstat(source).st_mode):
         os.makedirs(path, exist_ok=True)
     elif not os.path.exists(path):

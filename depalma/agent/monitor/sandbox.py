@@ -33,7 +33,6 @@ _MEMORY = "/dev/shm"
 _LONGEST_TMPDIR = 70
 #: Sockets in /tmp by which a process makes a login session run commands or use its keys.
 _SESSIONS = ("/tmp/ssh-*", "/tmp/tmux-*", "/tmp/krb5cc_*", "/run/screen/S-*")
-_PR_SET_SECUREBITS, _NO_ROOT_FOR_EVER = 28, 3
 #: In requests: hidden, and perhaps on a file server that does not answer.
 HIDDEN_AFAR = "hidden afar"
 _ANSWER_S = 3.0
@@ -174,12 +173,13 @@ def _has_scratch_links(method: str, view: dict[str, str]) -> bool:
 def _confine(method: str, view: dict[str, str]) -> None:
     if method == NAMESPACES:
         namespaces.enter_view(view)
+        namespaces.let_root_nest_namespaces()  # A task enters its image that way.
         if _has_scratch_links(method, view):
             os.makedirs(scratch_links.DIRECTORY)
     elif method == LANDLOCK:
         landlock.restrict(view)
-    if os.getuid() == 0 and method != NONE:  # or each program would get the permission to take the mounts away
-        namespaces.call("prctl", _PR_SET_SECUREBITS, _NO_ROOT_FOR_EVER, 0, 0, 0)
+    if method != NONE:
+        namespaces.drop_root_capabilities()
 
 
 def _run(request: SandboxRequest) -> int:

@@ -30,6 +30,7 @@ from depalma.agent.monitor import (
 )
 from depalma.agent.monitor.cgroups import GROUPS, ControlGroups, TaskGroup
 from depalma.agent.monitor.fork_exec import RESET, ChildMessages, Program, append_to, closed, leave_spare, told
+from depalma.agent.monitor.image_roots import LAUNCH, ROOT_SUFFIX
 from depalma.agent.monitor.lifeline import DEADLINE
 from depalma.agent.monitor.messages import ExecRequest, SpawnRequest
 from depalma.agent.monitor.mounts import MayHang
@@ -82,6 +83,7 @@ class SpawnedProcess:
         "ended_at",
         "exec_processes",
         "exec_task",
+        "in_image",
         "in_submit_dir",
         "is_saving",
         "keep_scratch",
@@ -122,6 +124,7 @@ class SpawnedProcess:
         self.is_saving = False  #: it was warned of its eviction, and is not suspended any more
         self.limit_watch: LimitWatch | None = None  #: if it has limits
         self.cause: LimitExceeded | None = None  #: why the monitor killed it
+        self.in_image = False
         self.wrote = False  #: there is output of it
         self.left_files = self.in_submit_dir = False  #: see `ProcessExit`
         self.exec_processes: list[SpawnedProcess] = []  #: what users run inside it
@@ -285,6 +288,8 @@ class SlotDirectories:
         finally:
             self._renew_scratch(slot, process.keep_scratch)
             process.left_files = slot not in self._scratch_ready
+            if process.in_image:
+                self._move_away(f"{self.scratch}/{slot}{ROOT_SUFFIX}")
 
     def _keep(self, slot: int, pair: list[int], sizes_bytes: list[int], output_paths: tuple[str, str]) -> None:
         try:
@@ -351,6 +356,7 @@ class Spawner:
         """Starts what is asked for, in a session of its own; `until_s`: the end of the lease. Errors: SpawnError."""
         slot, cwd = request.slot, request.cwd
         process.keep_scratch = request.keep_scratch
+        process.in_image = LAUNCH.encode() in request.variables
         environment = self._environment(request)
         if slot < 0:
             environment[GROUPS.encode()] = self.groups.shared().encode()

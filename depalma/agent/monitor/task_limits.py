@@ -17,6 +17,7 @@ from typing import Any, NamedTuple
 
 from depalma.agent.monitor import mounts, process_tree
 from depalma.agent.monitor.cgroups import ControlGroups, TaskGroup
+from depalma.agent.monitor.image_roots import ROOT_SUFFIX
 from depalma.model.amounts import size_text
 
 #: Time between two checks of a task.
@@ -165,7 +166,7 @@ class LimitWatch:
 
     def _scratch_look(self) -> LimitExceeded | None:
         if self._walk is None:
-            self._walk, self._walked_bytes = _sizes(self._scratch), 0
+            self._walk, self._walked_bytes = _sizes(self._scratch, self._scratch + ROOT_SUFFIX), 0
         for _ in range(_ENTRIES):
             size = next(self._walk, None)
             if size is None:
@@ -175,9 +176,9 @@ class LimitWatch:
         return self.limits.exceeded("scratch_limit") if self._walked_bytes > self.limits.scratch_bytes else None
 
 
-def _sizes(directory: str) -> Iterator[int]:
-    """Yields the disk space of each entry below a directory; links are not followed."""
-    pending = [directory]
+def _sizes(*directories: str) -> Iterator[int]:
+    """Yields the disk space of each entry below those directories that exist; links are not followed."""
+    pending = list(directories)
     seen: set[tuple[int, int]] = set()
     while pending:
         try:

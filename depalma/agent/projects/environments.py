@@ -25,6 +25,8 @@ from depalma.agent.files.blob_transfer import BlobTransfer, BlobUnavailable
 from depalma.agent.files.disk_space import shortage
 from depalma.agent.files.trees import HostTrees
 from depalma.agent.host.host_facts import printable
+from depalma.agent.images.host_images import HostImages, pin
+from depalma.agent.images.installation import NotInstalled
 from depalma.agent.projects import pythons
 from depalma.agent.projects.directory import (
     BROUGHT,
@@ -40,7 +42,7 @@ from depalma.errors import DepalmaError
 from depalma.files.package_downloads import is_reachable
 from depalma.files.package_files import this_platform
 from depalma.model import protocol
-from depalma.model.environments import ENVIRONMENT_NEED, MAX_ENVIRONMENTS, FailureKind, digest_of, user_of
+from depalma.model.environments import ENVIRONMENT_NEED, MAX_ENVIRONMENTS, FailureKind, digest_of, is_image, user_of
 from depalma.model.features import Capability
 
 log = logging.getLogger(__name__)
@@ -52,10 +54,12 @@ NEEDED_FOR_S = 120.0
 #: After an installation, the user's files are not pruned for this long, so that a retry can reuse the downloads.
 _SETTLE_S = 600.0
 _UPKEEP_S = 10.0
+_PROGRESS_EVERY_S = 1.0
 _FETCH_FOR_S = 30.0
 _INSTALL_FOR_S = 6 * 3600.0
 _PRUNE_FOR_S = 600.0
 _REACH_S = 3.0
+_NO_IMAGES = protocol.ImageList((), {})
 _INSTALLER = os.path.join(os.path.dirname(__file__), "installer.py")
 #: The agent's variables that say how this host reaches package servers.
 _NETWORK_VARIABLES = re.compile(
@@ -71,7 +75,7 @@ class Failure(NamedTuple):
 
 
 class ProjectEnvironments:
-    """The environments of all users, by their keys (model/environments.py)."""
+    """The environments of all users, by their keys (model/environments.py). `images` has the files of images."""
 
     def __init__(
         self,
@@ -81,6 +85,7 @@ class ProjectEnvironments:
         task_directories: TaskDirectories,
         blobs: BlobTransfer,
         trees: HostTrees,
+        images: HostImages,
         send: Callable[[protocol.FromAgent], None],
         deliver: Callable[[ev.AnyEvent], None],
     ) -> None:
@@ -90,10 +95,13 @@ class ProjectEnvironments:
         self._task_directories = task_directories
         self._blobs = blobs
         self._trees = trees
+        self._images = images
         self._send = send
         self._deliver = deliver
-        self._leader_listens = False
-        self._used_at: dict[str, float] = {}  #: of each complete environment
+        self._leader_level = 0
+        self._connections = 0  #: how often a leader has welcomed this agent
+        self._told_of_images = _NO_IMAGES
+        self._used_at = images.recover()  #: of each complete environment
         self._installations: dict[str, asyncio.Task[Failure | None]] = {}
         self._wanted_at: dict[str, float] = {}  #: of each installation
         self._checked: set[str] = set()  #: environments that the core takes to be here, without asking
@@ -115,24 +123,36 @@ class ProjectEnvironments:
 
     def welcomed(self, welcome: protocol.Welcome) -> None:
         """Tells a new leader what is here."""
-        self._leader_listens = welcome.feature_level >= Capability.PROJECTS
+        self._leader_level = welcome.feature_level
+        self._connections += 1
+        self._told_of_images = _NO_IMAGES
         self._tell_leader()
 
+    def _tell_of_images(self) -> None:
+        if self._leader_level >= Capability.IMAGES and (report := self._images.report()) != self._told_of_images:
+            self._told_of_images = report
+            self._send(report)
+
     def _tell_leader(self) -> None:
-        if self._leader_listens:
+        self._tell_of_images()
+        if self._leader_level >= Capability.PROJECTS:
             ready, installing = tuple(self._used_at), tuple(self._installations)
             self._send(protocol.EnvironmentList(this_platform(), ready, installing))
 
     async def take(self, frame: protocol.ToEnvironments) -> None:
         """Does what the leader asks for."""
         match frame:
-            case protocol.InstallEnvironment():
+            case protocol.InstallEnvironment() | protocol.InstallImage():
                 await self._install_and_tell(frame)
             case protocol.EnvironmentsWanted():
                 for key in frame.keys:
                     self._note_need(key)
             case protocol.AskPackageFiles():
                 self._send(protocol.PackageFiles(frame.request, await self._share(frame.key)))
+            case protocol.AskLayer():
+                self._send(protocol.PackageFiles(frame.request, await self._images.share(frame.name)))
+            case protocol.AskImage():
+                self._send(await asyncio.to_thread(pin, frame))
             case protocol.AskReach():
                 self._send(await _reach(frame))
 
@@ -151,16 +171,19 @@ class ProjectEnvironments:
 
     # ------------------------------------------------------------ installing
 
-    async def _install_and_tell(self, order: protocol.InstallEnvironment) -> None:
+    async def _install_and_tell(self, order: protocol.InstallEnvironment | protocol.InstallImage) -> None:
         key, user = order.key, user_of(order.key)
         if key in self._used_at or key in self._installations:
             self._tell_leader()
             return
-        installation = self._installations[key] = asyncio.create_task(self._install(order))
+        work = self._install_image(order) if isinstance(order, protocol.InstallImage) else self._install(order)
+        installation = self._installations[key] = asyncio.create_task(work)
         self._wanted_at[key] = time.time()
         self._tell_leader()
         try:
-            await asyncio.wait([installation])
+            while not installation.done():
+                await asyncio.wait([installation], timeout=_PROGRESS_EVERY_S)
+                self._tell_of_images()
         finally:
             installation.cancel()
             del self._installations[key], self._wanted_at[key]
@@ -173,12 +196,27 @@ class ProjectEnvironments:
         else:
             log.info("environment %s is not installed: %s", key, failure.error.rpartition("\n")[2])
             with contextlib.suppress(OSError):
-                self._directory(user).remove(digest_of(key))
+                self._remove_files(key)
             if failure.kind is not None:
                 self._send(protocol.InstallationFailed(key, failure.kind, printable(failure.error)))
         self._tell_leader()
         if failure is not None and failure.kind == "host":
-            await self._prune(user)  # The failed installation may have filled the disk.
+            self._images.prune()  # The failed installation may have filled the disk.
+            await self._prune(user)
+
+    async def _install_image(self, order: protocol.InstallImage) -> Failure | None:
+        connection = self._connections
+        try:
+            self._task_directories.prepare(user_of(order.key))  # This refuses users who may run nothing here.
+            await self._images.install(order, _network_variables())
+        except NotInstalled as error:
+            return Failure(error.kind, str(error))
+        except Interrupted as error:
+            return Failure(None, str(error))
+        except (DepalmaError, OSError) as error:
+            # A new leader lets this host read the layers only once it has ordered the image itself.
+            return Failure("host" if connection == self._connections else None, str(error) or type(error).__name__)
+        return None
 
     async def _install(self, order: protocol.InstallEnvironment) -> Failure | None:
         user, digest = user_of(order.key), digest_of(order.key)
@@ -222,11 +260,7 @@ class ProjectEnvironments:
 
     async def _run_installer(self, user: str, *arguments: str, timeout_s: float = _INSTALL_FOR_S) -> HostCommandResult:
         own = self._directory(user).own
-        # An address with an `@` holds credentials, which the code of a package could read.
-        variables = {
-            name: value for name, value in os.environ.items() if _NETWORK_VARIABLES.fullmatch(name) and "@" not in value
-        }
-        variables |= {"PATH": await asyncio.to_thread(pythons.search_path), "PWD": str(own)}
+        variables = _network_variables() | {"PATH": await asyncio.to_thread(pythons.search_path), "PWD": str(own)}
         self._task_directories.prepare(user)
         argv, output = [sys.executable, _INSTALLER, *arguments], own / f"{secrets.token_hex(8)}.log"
         try:
@@ -252,6 +286,8 @@ class ProjectEnvironments:
 
     async def _is_intact(self, key: str) -> bool:
         try:
+            if is_image(key):
+                return self._images.is_intact(key)
             return await asyncio.to_thread(self._directory(user_of(key)).is_intact, digest_of(key))
         except OSError:
             return False
@@ -267,7 +303,10 @@ class ProjectEnvironments:
         elif key in self._used_at:
             self._used_at[key] = time.time()
             with contextlib.suppress(OSError):
-                self._directory(user_of(key)).mark_used(digest_of(key))
+                if is_image(key):
+                    self._images.mark_used(key)
+                else:
+                    self._directory(user_of(key)).mark_used(digest_of(key))
 
     def _keys_in_use(self) -> set[str]:
         jobs = {attempt.job for attempt in self._core.attempts.values()}
@@ -277,18 +316,26 @@ class ProjectEnvironments:
 
     def _budget_entries(self) -> Iterator[Derived]:
         """Yields the environments for the host's disk budget. Those of a user share files, so each counts equally."""
-        for user, size_bytes in list(self._size_bytes.items()):
-            used_at = {key: at for key, at in self._used_at.items() if user_of(key) == user}
-            for key, at in used_at.items():
+        sizes = self._images.sizes()
+        for user, size_bytes in self._size_bytes.items():
+            keys = self._projects_of(user)
+            sizes |= {key: size_bytes // len(keys) for key in keys}
+        for key, used_at in list(self._used_at.items()):
+            if key in sizes:
                 # The name is not the description's digest, or the environment would be removed with that blob.
                 name = hashlib.sha256(key.encode()).hexdigest()
-                yield Derived(name, size_bytes // len(used_at), at, partial(self._evict, key))
+                yield Derived(name, sizes[key], used_at, partial(self._evict, key))
+
+    def _projects_of(self, user: str) -> list[str]:
+        """Returns the keys of a user's environments, without the images."""
+        return [key for key in self._used_at if user_of(key) == user and not is_image(key)]
 
     def _evict(self, key: str) -> bool:
         """Removes an environment unless it is needed. Returns whether it is gone."""
         if time.time() < self._used_at.get(key, 0.0) + NEEDED_FOR_S or key in self._keys_in_use():
             return False
         self._remove(key)
+        self._images.prune()
         self._size_bytes.pop(user_of(key), None)
         self._prune_at[user_of(key)] = 0.0
         return True
@@ -297,10 +344,16 @@ class ProjectEnvironments:
         self._used_at.pop(key, None)
         self._deliver(ev.Evicted(ENVIRONMENT_NEED + key))
         try:
-            self._directory(user_of(key)).remove(digest_of(key))
+            self._remove_files(key)
         except OSError as error:
             log.warning("environment %s cannot be removed: %s", key, error)
         self._tell_leader()
+
+    def _remove_files(self, key: str) -> None:
+        if is_image(key):
+            self._images.remove(key)
+        else:
+            self._directory(user_of(key)).remove(digest_of(key))
 
     async def watch(self) -> None:
         """Removes what is unused and measures what stays, for ever."""
@@ -312,6 +365,8 @@ class ProjectEnvironments:
                 self._blobs.cache.evict()
             for user in [user for user, at in self._prune_at.items() if at <= time.time()]:
                 await self._prune(user)
+            await self._images.settle()
+            self._tell_of_images()
             await asyncio.sleep(_UPKEEP_S)
 
     def _drop_unneeded(self) -> None:
@@ -335,7 +390,7 @@ class ProjectEnvironments:
             if user in map(user_of, self._installations):
                 return
             self._prune_at.pop(user, None)
-            kept = [digest_of(key) for key in self._used_at if user_of(key) == user]
+            kept = list(map(digest_of, self._projects_of(user)))
             try:
                 if not kept:
                     directory.clear()
@@ -349,6 +404,13 @@ class ProjectEnvironments:
                 self._prune_at[user] = time.time() + _SETTLE_S
             finally:
                 self._size_bytes.pop(user, None)
+
+
+def _network_variables() -> dict[str, str]:
+    # An address with an `@` holds credentials, which the code of a package could read.
+    return {
+        name: value for name, value in os.environ.items() if _NETWORK_VARIABLES.fullmatch(name) and "@" not in value
+    }
 
 
 async def _reach(question: protocol.AskReach) -> protocol.Reach:

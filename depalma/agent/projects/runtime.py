@@ -38,10 +38,9 @@ class ProjectRuntime:
         self._root = root
         self._directory = runtime_directory(root)
         self._scripts = sysconfig.get_path("scripts")
-        version = f"{sys.version_info.major}.{sys.version_info.minor}{sys.abiflags}"
         try:  # At each start, because an upgrade moves the packages.
-            _link_packages(_FOR_ANY_PYTHON, self._directory / "site-packages")
-            _link_packages(_FOR_THIS_PYTHON, self._directory / f"python{version}" / "site-packages")
+            for name, package in lent_packages().items():
+                replace_link(self._directory / name, package)
         except OSError as error:
             log.warning("tasks of projects may be unable to import Depalma: %s", error)
 
@@ -54,7 +53,7 @@ class ProjectRuntime:
     def variables(self, spec: JobSpec, user: str) -> dict[str, str]:
         """Returns the variables that activate the Python of a job; none if it brings none. Errors: OSError."""
         python = python_of(spec, authenticated=bool(user))
-        if not python or spec.project is None:
+        if not python or spec.project is None or spec.image is not None:
             return {}
         variables = {name: spec.env.get(name, "") for name in WITHOUT_AGENT_PACKAGES}
         variables |= {"VIRTUAL_ENV": "", "CONDA_PREFIX": ""}
@@ -86,14 +85,22 @@ class ProjectRuntime:
         return str(directory)
 
 
-def _link_packages(names: tuple[str, ...], directory: Path) -> None:
-    directory.mkdir(parents=True, exist_ok=True)
-    for name in names:
-        spec = importlib.util.find_spec(name)
-        if spec is None or spec.origin is None:
-            continue
-        package = Path(spec.origin).parent if spec.submodule_search_locations else Path(spec.origin)
-        new = directory / ".new"
-        new.unlink(missing_ok=True)
-        new.symlink_to(package)
-        new.rename(directory / package.name)  # This is atomic, since running commands may use the link.
+def lent_packages() -> dict[str, str]:
+    """Returns where the agent has the packages that it lends, by the relative paths of their links."""
+    version = f"{sys.version_info.major}.{sys.version_info.minor}{sys.abiflags}"
+    found = {}
+    for site, names in (("site-packages", _FOR_ANY_PYTHON), (f"python{version}/site-packages", _FOR_THIS_PYTHON)):
+        for spec in map(importlib.util.find_spec, names):
+            if spec is not None and spec.origin is not None:
+                package = os.path.dirname(spec.origin) if spec.submodule_search_locations else spec.origin
+                found[f"{site}/{os.path.basename(package)}"] = package
+    return found
+
+
+def replace_link(path: Path, target: str) -> None:
+    """Makes a symbolic link in one step, because commands of an earlier agent may be using it. Errors: OSError."""
+    path.parent.mkdir(parents=True, exist_ok=True)
+    new = path.with_name(".new")
+    new.unlink(missing_ok=True)
+    new.symlink_to(target)
+    new.rename(path)

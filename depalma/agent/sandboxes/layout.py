@@ -11,6 +11,7 @@ import sys
 from pathlib import Path
 
 import depalma.monitor
+from depalma.agent.images.directory import ImageDirectory
 from depalma.agent.monitor import sandbox
 from depalma.agent.monitor.messages import SpawnRequest
 from depalma.agent.monitor.namespaces import HIDDEN, OWN, READ, SHARED
@@ -50,9 +51,11 @@ class Sandboxes:
         """Returns what makes the agent's monitor start a user's sandbox."""
         settings, own = self._config.settings, self._root / "people" / user
         trees, environments = self._root / "trees" / user, EnvironmentDirectory(self._root, user)
+        images = ImageDirectory(self._root)
         with contextlib.suppress(OSError):  # A sandbox shows only what exists when it starts.
             trees.mkdir(mode=0o700, parents=True, exist_ok=True)
             environments.create()
+            images.create(user)
         paths: list[tuple[Path | str, str]] = [
             *((path, READ) for path in (*_software(), str(self._file))),
             *((path, HIDDEN) for path in _homes()),
@@ -60,7 +63,7 @@ class Sandboxes:
             *((path, HIDDEN) for path in self._secrets()),
             *([(settings.backup_dir, sandbox.HIDDEN_AFAR)] if settings.backup_dir else []),
             *((path, READ) for path in (self._root / "code", trees, own / "given")),
-            *((path, READ) for path in (runtime_directory(self._root), environments.given)),
+            *((path, READ) for path in (runtime_directory(self._root), environments.given, images.roots_of(user))),
             *((path, OWN) for path in (own / "work", own / "home", environments.own)),
         ]
         variables = {name: os.environ[name] for name in ("USER", "LOGNAME", "SHELL") if name in os.environ}

@@ -6,12 +6,16 @@ import os
 import sys
 
 import depalma
+from depalma.agent.images import tools
 
-_PROGRAM = "import sys; sys.path[:] = sys.argv[1:]; from depalma.agent.ssh.server import main; main()"
+_SERVE = "from depalma.agent.ssh.server import main; main()"
+_PROGRAM = f"import sys; sys.path[:] = sys.argv[1:]; {_SERVE}"
 
 
-def server_command() -> tuple[str, ...]:
+def server_command(*, in_image: bool = False) -> tuple[str, ...]:
     """Returns the command line."""
+    if in_image:
+        return tools.PYTHON, "-I", "-Wignore", "-c", _SERVE
     packages = sys.path if sys.flags.safe_path else sys.path[1:]  # The first is merely where the agent was started.
     own = os.path.dirname(os.path.dirname(depalma.__file__))
     path = packages if own in packages else [own, *packages]

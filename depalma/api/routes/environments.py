@@ -1,16 +1,19 @@
-"""/v1/environments/check: which package files a client has to bring, because the hosts cannot download them."""
+"""Says which package files and images a client has to bring, because the hosts cannot download them."""
 
 from __future__ import annotations
 
 from aiohttp import web
 
 from depalma.api.context import Api
+from depalma.api.job_images import find_image
 from depalma.api.problems import Problem
 from depalma.api.request_parsing import BodyDecoder
 from depalma.api.route import Mode, Permission, Route
 from depalma.model.environments import ClusterNeeds, EnvironmentCheck
+from depalma.model.images import ImageAnswer, ImageQuestion
 
 _CHECK = BodyDecoder(EnvironmentCheck)
+_IMAGE = BodyDecoder(ImageQuestion)
 _MAX_URLS = 32
 _MAX_CHARACTERS = 4096
 
@@ -23,7 +26,15 @@ async def check(api: Api, request: web.Request) -> web.StreamResponse:
     return api.reply(request, ClusterNeeds(await api.services.sessions.environments.needs(asked)))
 
 
+async def check_image(api: Api, request: web.Request) -> web.StreamResponse:
+    """Asks hosts whether they get an image without a login."""
+    asked: ImageQuestion = await api.parsed(request, _IMAGE)
+    return api.reply(request, await find_image(api, asked.reference))
+
+
 ROUTES = (
     Route("POST", "/v1/environments/check", Permission.SUBMIT, check, Mode.WRITE,
           "Ask which package servers the hosts cannot reach", body=_CHECK, returns=ClusterNeeds),
+    Route("POST", "/v1/images/check", Permission.SUBMIT, check_image, Mode.WRITE,
+          "Ask whether the hosts can download a container image", body=_IMAGE, returns=ImageAnswer),
 )  # fmt: skip

@@ -6,6 +6,7 @@ from aiohttp import web
 from msgspec import Struct
 
 from depalma.api.context import Api, now
+from depalma.api.job_images import with_pinned_image
 from depalma.api.problems import Problem, bad_field
 from depalma.api.request_parsing import BodyDecoder, idempotency_key
 from depalma.api.route import Mode, Permission, Route
@@ -63,7 +64,7 @@ async def _prepared(api: Api, wanted: GraphToSubmit) -> tuple[JobSpec, ...]:
         raise bad_field("jobs", f"{tasks} tasks", f"up to {MAX_GRAPH_TASKS} in one graph")
     specs, slices = [], Slices()
     for spec in wanted.jobs:
-        specs.append(await prepare_spec(spec, api.services.blobs))
+        specs.append(await prepare_spec(await with_pinned_image(api, spec), api.services.blobs))
         await slices.pause_if_due()
     return tuple(specs)
 

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from depalma.api.context import Api, now
 from depalma.api.job_data import spec_with_data_versions
+from depalma.api.job_images import with_pinned_image
 from depalma.api.permissions import permitted_spec
 from depalma.api.problems import Problem, bad_field, shown
 from depalma.api.request_parsing import BodyDecoder, idempotency_key, integer, query_choice, query_wait_s
@@ -74,7 +75,7 @@ async def submit_spec(api: Api, request: web.Request, spec: JobSpec) -> web.Stre
 
 async def create(api: Api, spec: JobSpec, request_id: str, session: str) -> tuple[int, int]:
     """Returns the id of the caller's job, and a version that has it. Its results go to the session's stream."""
-    spec = await prepare_spec(spec, api.services.blobs)
+    spec = await prepare_spec(await with_pinned_image(api, spec), api.services.blobs)
     applied = await api.execute(SubmitJob(request_id, spec, now()))
     assert isinstance(applied.value, int)
     if session:

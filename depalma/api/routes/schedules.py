@@ -9,6 +9,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from depalma.api.context import Api, now
+from depalma.api.job_images import with_pinned_image
 from depalma.api.problems import Problem, bad_field
 from depalma.api.request_parsing import BodyDecoder, idempotency_key
 from depalma.api.route import READ_QUERY, Mode, Permission, Route
@@ -62,7 +63,7 @@ async def add(api: Api, request: web.Request) -> web.StreamResponse:
         raise bad_field(
             "zone", wanted.zone, "UTC, or a time zone such as Europe/Berlin that this master knows"
         ) from None
-    spec = await prepare_spec(wanted.job, api.services.blobs)
+    spec = await prepare_spec(await with_pinned_image(api, wanted.job), api.services.blobs)
     command = AddSchedule(
         command.request, wanted.name, spec, wanted.cron, wanted.zone, first_at, at, wanted.catch_up, wanted.overlap,
         wanted.by,

@@ -23,6 +23,7 @@ from depalma.model.jobs import OPTIONS, shown_argv
 from depalma.model.views import Asked, AskedOption
 from depalma.scheduler import foreign_load
 from depalma.state.jobs import Job
+from depalma.state.queries.installations import installing_text
 from depalma.state.queries.progress import current_use, job_warnings, time_left_s
 from depalma.state.queries.verdict import Verdict, is_fetching_data, repeated_returns, verdict_of
 
@@ -53,7 +54,7 @@ async def with_details(api: Api, request: web.Request, job: Job, view: JobView) 
 
 def _asked(spec: JobSpec, inputs: tuple[str, ...]) -> Asked:
     fields = {name: getattr(spec, name) for name in Asked.__struct_fields__ if name in JobSpec.__struct_fields__}
-    fields |= {"resources": spec.resources or {}, "inputs": inputs}
+    fields |= {"resources": spec.resources or {}, "inputs": inputs, "image": spec.image and spec.image.summary()}
     used = (option for option in _LISTED_OPTIONS if option.is_used_by(spec))
     fields["options"] = tuple(
         AskedOption(one.field, one.label, str(one.kind), getattr(spec, one.field)) for one in used
@@ -87,7 +88,11 @@ async def find_verdict(api: Api, job: Job) -> Verdict:
     if not api.leads:
         return await in_slices(verdict_of(api.state, job, {}))
     missing_data = api.services.sessions.review.missing_data.reason(job.id)
-    return await in_slices(verdict_of(api.state, job, _withheld_hosts(api, job), missing_data))
+    percent = api.services.sessions.environments.percent_installed(job.request.environment)
+    verdict = await in_slices(verdict_of(api.state, job, _withheld_hosts(api, job), missing_data))
+    if percent is not None and (installing := installing_text(api.state, job)):
+        return verdict._replace(line=verdict.line.replace(installing, f"{installing} ({percent}%)"))
+    return verdict
 
 
 def _withheld_hosts(api: Api, job: Job) -> dict[str, str]:

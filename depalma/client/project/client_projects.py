@@ -15,6 +15,7 @@ from depalma.client.api_call import ApiCall
 from depalma.client.project.request import (
     ProjectRequest,
     default_options,
+    inherited_image,
     inherited_project,
     layered,
     paths_from_top,
@@ -22,6 +23,7 @@ from depalma.client.project.request import (
 )
 from depalma.client.specs import PreparedJob
 from depalma.errors import HostMismatch
+from depalma.model.images import ANY_PYTHON, IMAGE_PYTHON, Image, python_problem
 from depalma.model.jobs import Project
 from depalma.shipping.pickling import Packed
 
@@ -43,7 +45,7 @@ def _tell_terminal(text: str) -> None:
 
 
 class ClientProjects:
-    """The projects of one client. `options` are its `project`, `packages` and `python`. Errors: ConfigError.
+    """The projects and images of one client. `options` are those of `request_of`. Errors: ConfigError.
 
     Threads need no lock here: at worst, two of them send the same project.
     """
@@ -56,10 +58,14 @@ class ClientProjects:
         self._called_s = 0.0
         self._credit_s = _ADVANCE_S
         self._inherited = None if self._options else inherited_project()
+        self._inherited_image = None if self._options else inherited_image()
+        self._images: dict[ProjectRequest, tuple[Image, float]] = {}  #: with when, by the wall clock
         if self._options:  # They are evaluated now, so that mistakes show at once and `chdir` has no effect.
             self._default = self._request_for({})
             if self._default and self._options.get("project"):
                 self._options["project"] = self._default.packages_from or self._default.root
+            if self._default and self._options.get("image"):
+                self._options["image"] = self._default.image
 
     @cached_property
     def _default(self) -> ProjectRequest | None:
@@ -70,7 +76,7 @@ class ClientProjects:
 
     def has_project(self, prepared: PreparedJob) -> bool:
         """Returns False if `attach` has nothing to do."""
-        return bool(prepared.project_options or self._inherited or self._default)
+        return bool(prepared.project_options or self._inherited or self._inherited_image or self._default)
 
     def attach(
         self, prepared: PreparedJob, run: Callable[[ApiCall[Any]], Any], *, in_loop: bool = False
@@ -79,11 +85,16 @@ class ClientProjects:
 
         Errors: ConfigError, HostMismatch, Rejected, NoLeader.
         """
-        if self._inherited and not prepared.project_options:
-            return _with_project(prepared, self._inherited)
+        if (self._inherited or self._inherited_image) and not prepared.project_options:
+            prepared = _with_image(prepared, self._inherited_image) if self._inherited_image else prepared
+            return _with_project(prepared, self._inherited) if self._inherited else prepared
         request = self._request_for(prepared.project_options) if prepared.project_options else self._default
         if request is None:
             return prepared
+        if request.image:
+            prepared = _with_image(prepared, self._image_for(request, run, in_loop=in_loop))
+            if not request.root:
+                return prepared
         sent, sent_at = self._sent.get(request, (None, 0.0))
         if sent is None or not (in_loop and 0 <= time.time() - sent_at < _STORED_S and self._seems_current(sent)):
             from depalma.client.project.sending import Cluster, SentProject
@@ -92,6 +103,15 @@ class ClientProjects:
             self._sent = {request: (sent, time.time())}
         self._called_s = time.monotonic()
         return _with_project(prepared, sent.project)
+
+    def _image_for(self, request: ProjectRequest, run: Callable[[ApiCall[Any]], Any], *, in_loop: bool) -> Image:
+        image, sent_at = self._images.get(request, (None, 0.0))
+        if image is None or not (in_loop and 0 <= time.time() - sent_at < _STORED_S):
+            from depalma.client.images import ImageSender
+
+            image = ImageSender(self._cluster, run, self._tell).send(request)
+            self._images[request] = image, time.time()
+        return image
 
     def _seems_current(self, sent: SentProject) -> bool:
         began_s = time.monotonic()
@@ -105,11 +125,24 @@ class ClientProjects:
         return is_current
 
 
+def _has_bytecode(prepared: PreparedJob) -> bool:
+    """Calls that are added to an open job later may have bytecode too."""
+    return prepared.spec.open or any(isinstance(one, Packed) and one.has_bytecode for one in prepared.pickles)
+
+
+def _with_image(prepared: PreparedJob, image: Image) -> PreparedJob:
+    needed = functions.python_version() if _has_bytecode(prepared) else ANY_PYTHON
+    image = replace(image, python=needed if prepared.spec.kind == "function" else "")
+    # The official images of Python name their version. Other images are tried by the first host that installs them.
+    for platform in image.platforms if image.interpreter == IMAGE_PYTHON else ():
+        if problem := python_problem(image, platform.env.get("PYTHON_VERSION", "")):
+            raise HostMismatch(problem)
+    return replace(prepared, spec=replace(prepared.spec, image=image, python=""))
+
+
 def _with_project(prepared: PreparedJob, project: Project) -> PreparedJob:
     spec = prepared.spec
-    # Calls that are added to an open job later may have bytecode too.
-    has_bytecode = spec.open or any(isinstance(one, Packed) and one.has_bytecode for one in prepared.pickles)
-    if spec.kind == "function" and has_bytecode:
+    if spec.kind == "function" and _has_bytecode(prepared):
         own = functions.python_version()
         if project.interpreter:
             project = replace(project, python=own)  # The worker compares this with its own version.

@@ -16,15 +16,17 @@ import msgspec
 
 from depalma.errors import ConfigError
 from depalma.model import saved_text
+from depalma.model.images import IMAGE_PYTHON, JOB_IMAGE, Image
 from depalma.model.jobs import Project
 from depalma.model.nesting import JOB_PROJECT
 
 #: Instead of a directory: the packages of the caller's own environment.
 INSTALLED = "installed"
 #: The keys of `[tool.depalma]` that Python programs use too. `with` and `packages` mean the same.
-PROJECT_KEYS = ("project", "with", "packages", "python")
+PROJECT_KEYS = ("project", "with", "packages", "python", "image")
 #: A directory with one of these is the top of a project.
 _PROJECT_FILES = ("pyproject.toml", "pylock.toml", "requirements.txt", "environment.yml", "environment.yaml")
+_ARCHIVE_ENDINGS = (".tar", ".tar.gz", ".tgz", ".tar.xz", ".tar.bz2")
 #: As in PEP 723, but blanks at the end of a line do not hide the block.
 _SCRIPT_METADATA = r"(?m)^# /// script[ \t]*\n(?P<lines>(?:^#(?: .*)?\n)*)^# ///[ \t]*$"
 
@@ -44,6 +46,7 @@ class ProjectRequest(NamedTuple):
     python: str = ""  #: a version that replaces the project's own
     interpreter: str = ""  #: a Python that the hosts share; nothing is installed then
     caller_prefix: str = ""  #: the environment that INSTALLED means; empty = that of this process
+    image: str = ""  #: the name of a container image, or the path of its archive; `interpreter` is then inside it
 
 
 class Settings(NamedTuple):
@@ -53,7 +56,7 @@ class Settings(NamedTuple):
     table: dict[str, Any]
 
     def project_options(self) -> dict[str, Any]:
-        """Returns its `project`, `with` and `python`, as the options of `request_of`. Errors: ProjectError."""
+        """Returns its `project`, `with`, `python` and `image`, as the options of `request_of`. Errors: ProjectError."""
         project = self._value("project", bool | str, "true, false, or a path in quotes")
         if project is True:
             project = "."
@@ -65,7 +68,9 @@ class Settings(NamedTuple):
         python = self._value("python", str, 'a path or a version in quotes, such as "3.12"')
         if python and "/" in python and not python.startswith(("/", "~")):
             python = str(self.file.parent / python)
-        options = {"project": project, "packages": packages, "python": python}
+        image = self._value("image", str, 'a name or a path in quotes, such as "debian:12"')
+        image = image and _image_name(image, self.file.parent)
+        options = {"project": project, "packages": packages, "python": python, "image": image}
         return {name: value for name, value in options.items() if value is not None}
 
     def _value(self, key: str, kind: Any, allowed: str) -> Any:
@@ -99,11 +104,11 @@ def default_options() -> dict[str, Any]:
 
 
 def layered(*layers: Mapping[str, Any]) -> dict[str, Any]:
-    """Combines options of `request_of`. Later ones win, packages add up, and `project=False` drops all before it."""
+    """Combines options of `request_of`. Later ones win, packages add up, and `project=False` drops a project."""
     options: dict[str, Any] = {}
     for layer in layers:
         if layer.get("project") is False:
-            options = {}
+            options = {name: options[name] for name in options.keys() & {"image"}}
         packages = (*options.get("packages", ()), *_requirements(layer.get("packages", ())))
         options = {**options, **layer, "packages": packages}
     return options
@@ -151,9 +156,10 @@ def request_of(
     project: str | os.PathLike[str] | bool | None = None,
     packages: Sequence[str] | None = None,
     python: str | os.PathLike[str] | None = None,
+    image: str | os.PathLike[str] | None = None,
 ) -> ProjectRequest | None:
     """Returns what the options ask for; None if they ask for nothing. Errors: ProjectError."""
-    if not (project or packages or python):
+    if not (project or packages or python or image):
         return None
     request = ProjectRequest(here=os.getcwd(), packages=_requirements(packages or ()))
     if project == INSTALLED:
@@ -167,7 +173,28 @@ def request_of(
         else:  # For `requirements/gpu.txt`, the project is not `requirements`.
             root = request.here if path.is_relative_to(request.here) else str(path.parent)
             request = request._replace(root=root, packages_from=str(path))
+    if image:
+        return _with_image(request, image, python)
     return _with_python(request, python) if python else request
+
+
+def _with_image(request: ProjectRequest, image: object, python: str | os.PathLike[str] | None) -> ProjectRequest:
+    if not isinstance(image, str | os.PathLike):
+        raise ProjectError(f"the image must be a name such as 'debian:12', or a path, not {image!r}")
+    if request.packages_from:
+        raise ProjectError("an image has its own packages: give a directory as the project, and name further packages")
+    interpreter = str(python or IMAGE_PYTHON)
+    interpreter = f"python{interpreter}" if interpreter[0].isdecimal() else interpreter
+    return request._replace(image=_image_name(image, Path(request.here)), interpreter=interpreter)
+
+
+def _image_name(image: str | os.PathLike[str], directory: Path) -> str:
+    """Returns the name of an image in a registry, or the absolute path of an archive or of an OCI layout."""
+    text = os.fspath(image)
+    path = directory / os.path.expanduser(text)
+    looks_like_a_path = text.startswith((".", "~", "/")) or text.endswith(_ARCHIVE_ENDINGS)
+    is_path = not isinstance(image, str) or looks_like_a_path or os.path.isfile(path / "oci-layout")
+    return os.path.abspath(path) if is_path else text
 
 
 def _project_path(project: object) -> Path:
@@ -211,6 +238,12 @@ def inherited_project() -> Project | None:
     """Returns the project of the task that this process belongs to, if any."""
     described = os.environ.get(JOB_PROJECT)
     return msgspec.json.decode(described, type=Project) if described else None
+
+
+def inherited_image() -> Image | None:
+    """Returns the image of the task that this process belongs to, if any."""
+    described = os.environ.get(JOB_IMAGE)
+    return msgspec.json.decode(described, type=Image) if described else None
 
 
 def paths_from_top(start: str, outputs: Sequence[str], checkpoint: str) -> dict[str, Any]:

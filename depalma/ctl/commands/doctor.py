@@ -18,6 +18,7 @@ from depalma.ctl import failures
 from depalma.ctl.command import command
 from depalma.ctl.commands.doctor_backups import backup_findings
 from depalma.ctl.commands.doctor_finding import Finding
+from depalma.ctl.commands.doctor_images import image_findings
 from depalma.ctl.commands.doctor_storage import storage_findings
 from depalma.ctl.commands.doctor_trust import trust_findings
 from depalma.ctl.commands.gpus import gpu_findings
@@ -178,6 +179,7 @@ def _hosts(session: CliSession) -> Iterator[Finding]:
             yield Finding(status, "health", f"{host['name']}: {problem['text']}{effect}")
     is_local = all(urlsplit(url).hostname in _LOOPBACK for url in session.connection.masters)
     is_local = is_local and all(host["address"] in _LOOPBACK for host in hosts if host["address"])
+    yield from image_findings(hosts)
     yield from isolation_findings(hosts, has_people=_has_users(session), is_local=is_local)
 
 

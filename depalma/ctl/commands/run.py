@@ -21,6 +21,7 @@ from depalma.ctl.spec.command_words import job_spec, read_command
 from depalma.ctl.spec.flags import OPTION_GROUPS, spec_options
 from depalma.ctl.spec.post_job import post_job
 from depalma.ctl.standard_streams import has_unread_input, unbuffered
+from depalma.model.images import IMAGE_COMMAND
 
 
 @command(
@@ -52,7 +53,7 @@ from depalma.ctl.standard_streams import has_unread_input, unbuffered
     help="Give the command a terminal on its host, print the job's id, and return. `attach` leads there.",
 )
 @click.option("-i", "--pass-stdin", "passes_stdin", is_flag=True, help="Pass your stdin to the command.")
-@click.argument("words", nargs=-1, required=True, metavar="-- CMD ARG… | SCRIPT ARG…", type=click.UNPROCESSED)
+@click.argument("words", nargs=-1, metavar="-- CMD ARG… | SCRIPT ARG…", type=click.UNPROCESSED)
 @click.pass_context
 def run(
     ctx: click.Context, /, words: tuple[str, ...], tty: bool | None, detach: bool, passes_stdin: bool, **options: Any
@@ -68,6 +69,9 @@ def run(
     """
     session: CliSession = ctx.obj
     session.passes_job_code = True
+    if not words and not options["image"]:
+        raise click.MissingParameter(ctx=ctx, param=next(one for one in ctx.command.params if one.name == "words"))
+    words = words or (IMAGE_COMMAND,)
     if detach:
         if tty is False or passes_stdin or options["stdin"]:
             raise click.UsageError("with --detach, the command reads its terminal: leave out --no-tty, -i and --stdin")

@@ -36,7 +36,7 @@ from depalma.ctl.render.job_details import (
 )
 from depalma.ctl.render.job_table import STATES, running_time
 from depalma.ctl.render.output import Column, Row, is_read_at_terminal, plain_table, show_rows, show_value
-from depalma.ctl.render.projects import project_lines
+from depalma.ctl.render.projects import image_lines, project_lines
 from depalma.ctl.render.text_format import ago, clean, duration, listed, moment, outage_text, size
 from depalma.ctl.session import CliSession
 from depalma.model.exit_words import cause_of
@@ -252,6 +252,7 @@ def _job_lines(job: Row, directories: Row | None, only_task: Row | None) -> Line
         ("Submitted by", submitter if submitter != job["user"] else None),
         ("Command" if job["kind"] == "command" else "Function", command_to_paste(job)),
         ("Directory", directories and working_directories.place_of(job, directories)),
+        *image_lines((job.get("asked") or {}).get("image")),
         *project_lines(project),
         *asked_lines(job),
         *use_lines(job),

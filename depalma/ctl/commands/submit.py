@@ -21,6 +21,7 @@ from depalma.ctl.spec.post_job import post_job, post_to
 from depalma.ctl.spec.project_options import given_options
 from depalma.ctl.spec.similar_job import changes_of
 from depalma.ctl.spec.unknown_targets import warn_of_unknown_places
+from depalma.model.images import IMAGE_COMMAND
 
 
 @command(
@@ -68,6 +69,8 @@ def submit(
         return
 
     given = _command(ctx, words) if words else None
+    if given is None and like is None and ctx.params["image"]:
+        given = Command([IMAGE_COMMAND])
     if given and given.script:
         wait = session.passes_job_code = wait or "wait" in given.script.sbatch
         dry_run = dry_run or "test-only" in given.script.sbatch
@@ -85,7 +88,7 @@ def submit(
 
 def _command(ctx: click.Context, words: Sequence[str]) -> Command:
     given = read_command(ctx, words, sends_every_script=True)
-    is_in_environment = words[0] == "python" and given_options(ctx.params)
+    is_in_environment = ctx.params["image"] or (words[0] == "python" and given_options(ctx.params))
     if not (
         given.script or given.is_shell_line or follows_dashes(ctx) or is_in_environment or shutil.which(given.words[0])
     ):

@@ -13,7 +13,7 @@ from depalma.ctl.notebook import on_host
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.job_options import build_spec, stage_files
 from depalma.ctl.spec.option_layers import combined, defaults_of
-from depalma.ctl.spec.project_options import given_options, project_errors, project_of
+from depalma.ctl.spec.project_options import given_options, image_of, project_errors, project_of
 from depalma.model.ports import NOTEBOOK_PORT, NOTEBOOK_TAG
 
 _IDLE_S = 2 * 3600.0
@@ -44,12 +44,13 @@ def notebook_spec(ctx: click.Context) -> dict[str, Any]:
     with project_errors():
         wanted = _project_options(ctx)
         request = request_of(**wanted)
-    if request is None or not request.interpreter:
+    if request is None or request.image or not request.interpreter:
         wanted["packages"] += _PACKAGES
+    image = image_of(session, wanted, None, upload=True, defaults=False)
     project = project_of(session, wanted, None, upload=True, defaults=False)
     argv = ["/bin/sh", "-c", f'exec python3 "$DEPALMA_SCRATCH/{_PROGRAM}"']
     options["inputs"] = [*options["inputs"], f"{on_host.__file__}={_PROGRAM}"]
-    spec = build_spec(session, argv, options, default_name="notebook", project=project)
+    spec = build_spec(session, argv, options, default_name="notebook", project=project, image=image)
     # The masters show the variables of a job to nobody, while its command line can be seen in `ps`.
     spec["env"] = spec.get("env", {}) | {on_host.TOKEN_VARIABLE: secrets.token_hex(24)}
     if not options["cwd"]:

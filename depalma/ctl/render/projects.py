@@ -14,6 +14,15 @@ from depalma.ctl.session import CliSession
 _SHORT = 12
 
 
+def image_lines(image: Mapping[str, Any] | None) -> list[tuple[str, str]]:
+    """Returns the lines of `show` about the container image of a job."""
+    if not image:
+        return []
+    packages = f" with {', '.join(image['packages'])}" if "packages" in image else ""
+    machines = ", ".join(platform["machine"] for platform in image["platforms"])
+    return [("Image", f"{image['reference']}{packages} ({machines})"), ("Digest", image["digest"])]
+
+
 def project_lines(project: Mapping[str, Any] | None) -> list[tuple[str, str]]:
     """Returns the labels and texts for `show`."""
     if not project:
@@ -55,4 +64,6 @@ def missing_module_notes(session: CliSession, job: Mapping[str, Any]) -> list[st
             return [f"{module} is missing: check that .gitignore or .depalmaignore does not leave it out"]
         return [f"{module} is missing on the host: submit with --project . to send this directory along"]
     package = requirement_for(module).partition("==")[0] or top
+    if asked.get("image"):
+        return [f"{module} is missing in the image: {advice(package, {}, in_python=job.get('kind') == 'function')}"]
     return [f"{module} is missing on the host: {advice(package, project, in_python=job.get('kind') == 'function')}"]

@@ -95,7 +95,11 @@ _INSTEAD = {
     "the host is used as it is": "cpu-freq= gpu-freq= power= reboot delay-boot=",
     "there are no burst buffers; $DEPALMA_SCRATCH is a local directory": "bb= bbf=",
     "the job goes to the cluster of your context": "M:clusters= cluster-constraint=",
-    "the script runs on the host itself; start the container in it": "container= container-id= container-type=",
+    "OCI bundles are not used; name an image with --container-image": "container= container-id= container-type=",
+    "an image sees the job's directory and the cluster's shared_folders": "container-mounts= container-mount-home",
+    "the job gets a new, writable root, which is not saved": "container-name= container-save= container-readonly",
+    "the job runs under the host's account, which owns all files of the image": "container-remap-root",
+    "variables reach the image by --export": "container-env=",
     "peak memory and processor time are measured, nothing else": "acctg-freq= profile=",
     "the job runs under the account that the host uses for you": "uid= gid= mcs-label=",
     "no login files are read; begin the script with #!/bin/bash -l": "get-user-env?",
@@ -115,6 +119,8 @@ _OF_JOBS = """A:account= b:begin= D:chdir= workdir= comment= C:constraint= cpus-
     mem-per-cpu= mem-per-gpu= mincpus= nice? no-requeue F:nodefile= w:nodelist= N:nodes= n:ntasks= ntasks-per-gpu=
     ntasks-per-node= tasks-per-node= open-mode= o:output= O:overcommit p:partition= prefer= priority= q:qos= Q:quiet
     requeue? signal= test-only t:time= tres-per-task= use-min-nodes v:verbose wckey= h:help usage V:version
+    container-image= container-workdir= container-entrypoint no-container-entrypoint container-writable
+    no-container-mount-home no-container-remap-root
     """ + " ".join(_INSTEAD.values())
 SBATCH = OptionTable(f"{_OF_JOBS} a:array= ignore-pbs parsable W:wait wait-all-nodes= wrap=")
 _OF_SRUN = f"""{_OF_JOBS} pty l:label u:unbuffered exact overlap mpi= K:kill-on-bad-exit? E:preserve-env

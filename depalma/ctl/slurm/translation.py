@@ -23,7 +23,14 @@ from depalma.model.times import parse_moment
 T = TypeVar("T")
 #: The line of options that come from the command line or the environment: they follow all of the script.
 COMMAND_LINE = 1 << 62
-_RENAMED = {"job-name": "--name", "chdir": "--cwd", "mail-type": "--mail-type", "mail-user": "--mail-user"}
+_RENAMED = {
+    "job-name": "--name",
+    "chdir": "--cwd",
+    "mail-type": "--mail-type",
+    "mail-user": "--mail-user",
+    "container-image": "--image",
+    "container-workdir": "--cwd",
+}
 _FLAGS = {"no-requeue": "--not-restartable", "hold": "--hold"}
 _TAGGED = ("partition", "account", "qos", "wckey", "comment")
 #: The cluster does not tell these of a job, so tags such as `slurm-constraint:avx` keep them for `squeue`.

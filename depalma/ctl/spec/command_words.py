@@ -15,7 +15,7 @@ from depalma.ctl.session import CliSession
 from depalma.ctl.spec.interpreters import BY_SUFFIX
 from depalma.ctl.spec.job_options import build_spec, stage_files
 from depalma.ctl.spec.option_layers import combined, defaults_of
-from depalma.ctl.spec.project_options import project_of
+from depalma.ctl.spec.project_options import image_of, project_of
 from depalma.model import saved_text
 from depalma.model.shell_lines import SHELL_CHARACTERS, shell_for
 
@@ -106,8 +106,9 @@ def job_spec(
             raise click.UsageError(f"{command.words[0]}: {error}", ctx) from error
     else:
         options = combined(ctx, defaults_of(ctx) if defaults else {})
+        image = image_of(session, options, None, upload=upload, defaults=defaults)
         project = project_of(session, options, None, upload=upload, defaults=defaults)
-        spec = build_spec(session, argv, options, default_name=name, project=project)
+        spec = build_spec(session, argv, options, default_name=name, project=project, image=image)
         if upload:
             stage_files(session, options, spec)
     _warn_of_slurms_output(session, command, spec.get("outputs", ()))

@@ -20,6 +20,7 @@ from depalma.ctl.option_values import parse_env
 from depalma.ctl.session import FORMATS, CliSession
 from depalma.ctl.spec.flags import JOB, given_values
 from depalma.files import whole_files
+from depalma.model.images import Image
 from depalma.model.jobs import OPTIONS, Project
 from depalma.model.mail import MAIL_TYPE, MAIL_USER, types_of
 
@@ -66,6 +67,7 @@ def build_spec(
     default_name: str,
     script: bool = False,
     project: Project | None = None,
+    image: Image | None = None,
 ) -> dict[str, Any]:
     """Returns the JSON of a command job, with only the options that were given. Errors: click.UsageError."""
     keywords = keywords_of(session, options)
@@ -82,6 +84,8 @@ def build_spec(
         click.echo(_RUNS_IN_SCRATCH if runs_here else _NOT_BELOW_CWD, err=True)
     elif runs_here:
         spec["env"] = spec.get("env", {}) | submit_directory.variables()
+    if image is not None:
+        spec["image"] = image
     if project is not None:
         spec["project"] = project
         spec |= paths_from_top(project.directory, spec.get("outputs", ()), spec.get("checkpoint", ""))

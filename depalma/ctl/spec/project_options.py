@@ -1,4 +1,4 @@
-"""`--project`, `--with` and `--python`: the source and the packages that a job brings."""
+"""`--project`, `--with`, `--python` and `--image`: the source and the software that a job brings."""
 
 from __future__ import annotations
 
@@ -8,11 +8,13 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 import click
+from msgspec.structs import replace
 
 from depalma.client.project.request import (
     INSTALLED,
     ProjectRequest,
     default_options,
+    inherited_image,
     inherited_project,
     layered,
     request_of,
@@ -21,6 +23,7 @@ from depalma.client.project.request import (
 from depalma.ctl.failures import USAGE, Failure
 from depalma.ctl.session import CliSession
 from depalma.errors import ConfigError, Rejected
+from depalma.model.images import Image
 from depalma.model.jobs import Project
 
 if TYPE_CHECKING:
@@ -32,6 +35,8 @@ def given_options(options: Mapping[str, Any]) -> dict[str, Any]:
     given = {name: options[name] for name in ("project", "packages", "python") if options.get(name)}
     if options.get("project") == "":
         raise click.BadParameter("it is empty; name a directory, such as .", param_hint="'--project'")
+    if options.get("image") is not None:  # An empty one overrules [tool.depalma].
+        given["image"] = options["image"]
     if options.get("no_project"):
         given["project"] = False
     return given
@@ -52,6 +57,8 @@ def project_of(
         if inherited is not None:
             return inherited
         asked = request = request_of(**layered(default_options() if defaults else {}, given))
+        if request is not None and request.image and not request.root:
+            return None
         if script and metadata is not None:
             request = _for_script(request or ProjectRequest(), script, metadata)
         if request is None or not upload:
@@ -63,6 +70,29 @@ def project_of(
                 raise
             session.warn(f"the script's packages are not installed: {error}")  # Such scripts have always been taken.
             return None
+
+
+def image_of(
+    session: CliSession, options: Mapping[str, Any], script: Script | None, *, upload: bool, defaults: bool
+) -> Image | None:
+    """Does for the image of a job what `project_of` does for its project."""
+    given = given_options(options)
+    with project_errors():
+        metadata = script_metadata(script.text) if script and not options.get("no_project") else None
+        if defaults and not given and metadata is None:
+            if inherited := inherited_image():
+                return replace(inherited, python="")
+            if inherited_project():
+                return None
+        request = request_of(**layered(default_options() if defaults else {}, given))
+        if request is None or not request.image:
+            return None
+        if not upload:
+            return Image(request.image)
+        from depalma.client.images import ImageSender
+
+        sender = ImageSender(" ".join(session.connection.masters), session.run, session.narrate)
+        return sender.send(request._replace(script_metadata=metadata))
 
 
 @contextmanager

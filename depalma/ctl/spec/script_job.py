@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Any
 
 import click
+from msgspec.structs import replace
 
 from depalma.ctl.session import CliSession
 from depalma.ctl.slurm.bundle import write_bundle
@@ -30,7 +31,7 @@ from depalma.ctl.spec.bash_functions import exported_functions
 from depalma.ctl.spec.interpreters import BY_SUFFIX
 from depalma.ctl.spec.job_options import build_spec, stage_files
 from depalma.ctl.spec.option_layers import combined, defaults_of, parse_options
-from depalma.ctl.spec.project_options import project_of
+from depalma.ctl.spec.project_options import image_of, project_of
 from depalma.ctl.spec.script import Directive, Script, ScriptError, listed
 from depalma.model.jobs import Project
 from depalma.model.shell_lines import shell_for
@@ -52,8 +53,11 @@ def script_spec(
         if options.get(name) and name not in ctx.params:
             raise ScriptError(f"it asks for --{name}, which {ctx.command.name} does not have; use submit")
     python_script = script if _is_python(script) or _is_for_uv(script) else None
+    image = image_of(session, options, python_script, upload=upload, defaults=defaults)
+    if image is not None and script.slurm and "container-entrypoint" not in script.slurm.values:
+        image = replace(image, skips_entry_point=True)  # That is the default of Pyxis.
     project = project_of(session, options, python_script, upload=upload, defaults=defaults)
-    spec = build_spec(session, argv, options, default_name=default_name, script=True, project=project)
+    spec = build_spec(session, argv, options, default_name=default_name, script=True, project=project, image=image)
     lines = []
     if script.slurm:
         spec["tags"] = [*spec.get("tags", ()), *script.slurm.remembered_tags()]
@@ -73,7 +77,10 @@ def script_spec(
         session.warn(f"{script.name}: not as in Slurm:\n  {listed(script.notes)}")
     if upload:
         with tempfile.TemporaryDirectory() as directory:
-            write_files(Path(directory), script, lines, project)
+            # The Python of an image replaces the one after #!, as that of a project does.
+            write_files(
+                Path(directory), script, lines, project or (Project(interpreter=image.interpreter) if image else None)
+            )
             if script.slurm:
                 write_bundle(Path(directory) / "slurm")
             inputs = [*options["inputs"], f"{directory}=.depalma"]

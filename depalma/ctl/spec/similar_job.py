@@ -10,6 +10,7 @@ import click
 from depalma.client.job_fields import as_changes
 from depalma.client.project.request import paths_from_top
 from depalma.ctl.spec.command_words import Command, job_spec
+from depalma.ctl.spec.project_options import given_options
 
 
 def changes_of(ctx: click.Context, job: Mapping[str, Any], command: Command | None, *, upload: bool) -> dict[str, Any]:
@@ -20,6 +21,12 @@ def changes_of(ctx: click.Context, job: Mapping[str, Any], command: Command | No
     project = (job.get("asked") or {}).get("project")
     if project and (options["packages"] or options["python"]) and not (options["project"] or options["no_project"]):
         raise click.UsageError(f"to change the packages or the Python of job {job['id']}, give --project too", ctx)
+    image = (job.get("asked") or {}).get("image")
+    if image and options["image"] is None and any(given_options(options).values()):
+        pinned = f"{image['reference']}, digest {image['digest']}"
+        raise click.UsageError(
+            f"to change the project or the packages of job {job['id']}, give --image too ({pinned})", ctx
+        )
 
     changes = as_changes(job_spec(ctx, command or Command(["unused"]), upload=upload, defaults=False))
     if command is None:
@@ -28,6 +35,8 @@ def changes_of(ctx: click.Context, job: Mapping[str, Any], command: Command | No
             del changes["name"]
     if options["in_scratch"]:
         changes["cwd"] = ""
+    if options["image"] == "":
+        changes["image"] = None
     if options["no_project"]:
         changes.setdefault("project", None)
     if project and "project" not in changes:

@@ -18,7 +18,9 @@ from depalma import items
 from depalma.model import MAX_TASKS, JobSpec, Payload, cards
 from depalma.model.arrays import MAX_HOSTS, MAX_LISTED_INDICES
 from depalma.model.data_sets import MAX_DATA_SETS_OF_JOB
+from depalma.model.digests import is_digest
 from depalma.model.gpu_fractions import parts_of
+from depalma.model.images import image_problem
 from depalma.model.jobs import LATEST_AT, MAX_ALTERNATIVES, MAX_SURVIVE_S, OPTIONS, Alternative, wants_gpus
 from depalma.model.ports import unmet_rule
 from depalma.model.signals import WARNING_SIGNALS, is_warning_signal
@@ -145,6 +147,7 @@ def spec_problem(spec: JobSpec) -> CommandRejected | None:
         return _work_problem(spec) or _tasks_problem(spec)
     wrong = _work_problem(spec) or _texts_problem(spec) or _numbers_problem(spec) or _files_problem(spec)
     wrong = wrong or _placement_problem(spec) or _gang_problem(spec) or _tasks_problem(spec) or _after_problem(spec)
+    wrong = wrong or _image_problem(spec)
     wrong = wrong or _indices_problem(spec) or _project_problem(spec) or _data_problem(spec) or _ports_problem(spec)
     wrong = wrong or _terminal_problem(spec) or _alternatives_problem(spec) or _resumption_problem(spec)
     if (wrong := wrong or _ranges_problem(spec, _OTHER_RANGES)) is None:
@@ -222,6 +225,20 @@ def _indices_problem(spec: JobSpec) -> CommandRejected | None:
     return None
 
 
+def _image_problem(spec: JobSpec) -> CommandRejected | None:
+    image = spec.image
+    if image is None:
+        return None
+    if problem := image_problem(image):
+        return CommandRejected("bad_field", f"image: {problem}")
+    if spec.project is not None and spec.project.environment is not None:
+        return bad_field("image", image.reference, "no image beside a project's own packages; send the project again")
+    for layer in image.layers:
+        if layer.blob and not is_digest(layer.blob):
+            return bad_field("image", layer.blob, "the digest of a layer that was uploaded")
+    return None
+
+
 def _project_problem(spec: JobSpec) -> CommandRejected | None:
     """Refuses a project whose paths lead out of its snapshot, or whose parts are not stored."""
     project = spec.project
@@ -239,7 +256,7 @@ def _project_problem(spec: JobSpec) -> CommandRejected | None:
         text = getattr(project, field)
         if len(text) > 1000 or not is_plain(text):
             return bad_field(f"project.{field}", text, "at most 1000 characters, and no control characters")
-    if project.interpreter and (project.environment or not project.interpreter.startswith("/")):
+    if project.interpreter and spec.image is None and (project.environment or not project.interpreter.startswith("/")):
         return bad_field("project.interpreter", project.interpreter, "an absolute path, instead of an environment")
     for path in (project.directory, *project.import_paths):
         if len(path) > 1000 or not is_plain(path) or path.startswith("/") or ".." in path.split("/"):

@@ -11,13 +11,13 @@ _NAMED_HOSTS = 3
 def installing_text(state: ClusterState, job: Job) -> str:
     """Returns a sentence such as `h2 is installing 84 packages`; empty if no host is."""
     key, project = job.request.environment, job.spec.project
-    if not key or project is None or not job.ready:
+    if not key or not job.ready:
         return ""
     names = sorted(host.name for host in state.hosts.values() if key in host.installing and host.state == "up")
     if not names:
         return ""
-    count = project.package_count
-    what = {0: "its environment", 1: "1 package"}.get(count, f"{count} packages")
+    count = project.package_count if project is not None else 0
+    what = "its image" if job.spec.image else {0: "its environment", 1: "1 package"}.get(count, f"{count} packages")
     if len(names) == 1:
         return f"{names[0]} is installing {what}"
     if len(names) > _NAMED_HOSTS:

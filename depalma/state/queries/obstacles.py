@@ -12,7 +12,7 @@ from depalma.model.job_views import HostObstacle, Obstacle
 from depalma.state.cluster_state import ClusterState
 from depalma.state.hosts import Host
 from depalma.state.queries.placement_reasons import fit_of
-from depalma.state.queue.eligibility import may_start, misfit
+from depalma.state.queue.eligibility import can_install, may_start, misfit
 from depalma.state.queue.label_constraints import broken
 from depalma.state.queue.resource_requests import GPUS, MEMORY, ResourceRequest
 
@@ -27,6 +27,7 @@ OBSTACLES = {
     "owner": "are used by their owners",
     "code": "do not have the job's code yet",
     "release": "need a newer agent for the job's options",
+    "namespaces": "deny the user namespaces that images need",
     "drained": "are drained",
     "down": "are not connected",
     "slots": "offer too few CPUs",
@@ -96,6 +97,8 @@ def _first(request: ResourceRequest, host: Host, slots: float) -> str:
         return "unhealthy" if failed_check(host.reason) else _OF_STATE.get(host.shown_state, "down")
     if host.feature_level < request.feature_level:
         return "release"
+    if not can_install(request, host):
+        return "namespaces"
     if host.code_index < request.code_index:
         return "code"
     if host.slots < request.slots:

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 
 from depalma.model.amounts import counted
+from depalma.model.environments import is_image
 from depalma.model.features import (
     LEVEL_0_1,
     release_of_level,
@@ -38,11 +39,18 @@ def misfit(request: ResourceRequest, host: Host, slots: float, *, any_python: bo
         return f"{host.shown_state}: {host.shown_reason}"
     if request.feature_level > LEVEL_0_1 and host.feature_level < request.feature_level:
         return f"its agent is too old: the job needs Depalma {release_of_level(request.feature_level)} or newer"
+    if request.environment and not can_install(request, host):
+        return "denies user namespaces, which images need (see: depalmactl doctor)"
     if host.code_index < request.code_index:
         return f"has code index {host.code_index}, the job needs {request.code_index}"
     if slots < request.slots:
         return f"offers {counted(slots, 'CPU')}, a task needs {request.slots:g}"
     return host.lacks(request) if request.needs else ""
+
+
+def can_install(request: ResourceRequest, host: Host) -> bool:
+    """Returns whether the host supports the request's kind of environment."""
+    return not is_image(request.environment) or host.runs_images
 
 
 def may_start(request: ResourceRequest, host: Host, slots: float) -> bool:

@@ -117,6 +117,8 @@ def blobs_of_spec(spec: JobSpec) -> Iterator[str]:
     payloads = [spec.arguments, spec.function_pickle, spec.inputs, spec.stdin, *trees_of(spec)]
     if spec.project is not None:
         payloads += [spec.project.environment, spec.project.wheels]
+    if spec.image is not None:
+        yield from (layer.blob for layer in spec.image.layers)
     for payload in payloads:
         if payload is not None:
             yield payload.digest

@@ -69,8 +69,8 @@ BY_KEYWORD = {
     "stderr": Sample("err.txt", "err.txt", ("cwd",)),
 }
 PYTHON_KEYWORDS = {*JobOptions.__annotations__, "cwd", "array"}
-#: Packages need a host and an index; tests/system/test_user_projects.py has both.
-CASES = [option for name, option in OPTIONS.items() if name in PYTHON_KEYWORDS - {"packages"}]
+#: These need a host and a server: see test_user_projects.py and test_images.py in tests/system.
+CASES = [option for name, option in OPTIONS.items() if name in PYTHON_KEYWORDS - {"packages", "image"}]
 
 
 def sample_of(option: Option) -> Sample:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Mapping, Sequence
 
@@ -9,7 +10,7 @@ from depalma.ctl.slurm.host_lists import parse_hosts
 from depalma.ctl.slurm.steps.layout import total_of
 from depalma.ctl.slurm.steps.nodes import Node
 
-_UNSUPPORTED = re.compile(r"async|multi-prog|het-group|(task-)?(pro|epi)log|container.*")
+_UNSUPPORTED = re.compile(r"async|multi-prog|het-group|(task-)?(pro|epi)log|container(?!-image).*")
 #: What `mpirun` starts on each host through srun. These take no CPUs, as their ranks stand in for them.
 _MPI_DAEMONS = ("orted", "prted", "hydra_pmi_proxy", "hydra_bstrap_proxy", "pmi_proxy")
 _MPI_LAUNCHERS = ("mpirun", "mpiexec")
@@ -23,6 +24,10 @@ class Request:
     ) -> None:
         for name in filter(_UNSUPPORTED.fullmatch, options):
             raise ValueError(f"--{name} is not supported")
+        if image := options.get("container-image"):
+            of_job = json.loads(environ.get("DEPALMA_JOB_IMAGE", "{}")).get("reference")
+            if of_job not in (image, image.rpartition("/")[2]):  # A job names an archive without its directory.
+                raise ValueError(f"all steps run in the image of their job: add #SBATCH --container-image={image}")
         if not argv:
             raise ValueError("no command given")
         self.options, self.argv = options, list(argv)

@@ -16,6 +16,8 @@ const KINDS = {
 
 /** By the name of the option. `key` is its field in the API, and `unset` what an empty text means. */
 export const OPTIONS = Object.fromEntries(TABLE.map((option) => [option.name, { ...option, ...KINDS[option.kind] }]));
+// The leader pins an image that has nothing but its reference.
+Object.assign(OPTIONS.image, { parse: (reference) => ({ reference }), show: ({ reference }) => reference });
 
 /** The options that `set` and `retry` change. */
 export const REQUESTS = Object.keys(OPTIONS).filter((name) => OPTIONS[name].changeable);

@@ -1,0 +1,55 @@
+"""Finds the files of NVIDIA's driver. They must match the host's kernel module, so no image can bring them.
+
+Generic libraries such as libGL are left out, since the host's may not work with the image's C library. ROCm needs
+nothing from the host but its devices. Standard library only.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import shutil
+import subprocess
+
+_LIBRARY = re.compile(
+    r"lib(cuda|cudadebugger|nvcuvid|nvoptix|dxcore|nvidia-(?!container|gtk)[\w-]+|\w+_nvidia)\.so[.0-9]*"
+)
+_PROGRAMS = ("nvidia-smi", "nvidia-debugdump", "nvidia-cuda-mps-control", "nvidia-cuda-mps-server")
+#: The variable PATH is already that of the image.
+_HOST_PATH = "/usr/bin:/usr/local/bin:/usr/sbin:/sbin:/usr/lib/wsl/lib"
+#: So many bytes of an ELF file say whether it is for 32 or 64 bits.
+_ELF_CLASS_BYTES = 5
+
+
+def driver_files() -> dict[str, str]:
+    """Returns the paths on the host, by names such as `lib/libcuda.so.1` and `bin/nvidia-smi`."""
+    found = {f"bin/{name}": path for name in _PROGRAMS if (path := shutil.which(name, path=_HOST_PATH))}
+    own_class = _elf_class("/proc/self/exe")
+    for path in _libraries():
+        name = os.path.basename(path)
+        if _LIBRARY.fullmatch(name) and "/stubs/" not in path and _elf_class(path) == own_class:
+            found.setdefault(f"lib/{name}", path)
+    if "lib/libcuda.so.1" in found:  # Triton links with -lcuda.
+        found.setdefault("lib/libcuda.so", found["lib/libcuda.so.1"])
+    return found
+
+
+def _libraries() -> list[str]:
+    """Returns the host's libraries in the order in which its loader looks for them."""
+    paths = []
+    for directory in filter(os.path.isabs, os.environ.get("LD_LIBRARY_PATH", "").split(":")):
+        with contextlib.suppress(OSError):
+            paths += [os.path.join(directory, name) for name in os.listdir(directory)]
+    if ldconfig := shutil.which("ldconfig", path=_HOST_PATH):
+        listing = subprocess.run([ldconfig, "-p"], stdin=subprocess.DEVNULL, capture_output=True, check=False).stdout
+        paths += re.findall(r" => (.+)", os.fsdecode(listing))
+    return paths
+
+
+def _elf_class(path: str) -> bytes:
+    try:
+        with open(path, "rb") as file:
+            return file.read(_ELF_CLASS_BYTES)
+    except OSError:
+        return b""

@@ -1,0 +1,165 @@
+"""The images and layers of a host. `ProjectEnvironments` decides when an image comes and goes."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os
+import secrets
+import time
+from collections import Counter
+from collections.abc import Callable, Mapping
+from pathlib import Path
+
+from depalma.agent.code.host_commands import HostCommands
+from depalma.agent.files.blob_transfer import BlobTransfer, BlobUnavailable
+from depalma.agent.host.host_facts import printable
+from depalma.agent.images.directory import ImageDirectory
+from depalma.agent.images.installation import ImageInstallation
+from depalma.agent.images.orders import ARCHIVE
+from depalma.agent.images.runtime import ImageRuntime
+from depalma.agent.projects.directory import EnvironmentDirectory
+from depalma.images.errors import ImageError
+from depalma.images.registry import Registry
+from depalma.model import protocol
+from depalma.model.environments import user_of
+
+log = logging.getLogger(__name__)
+
+#: The layers of an interrupted installation stay for so long, so that a second try finds them.
+_SETTLE_S = 600.0
+_REGISTRY_S = 5.0
+
+
+class HostImages:
+    """Images by their keys. `on_removed` is told each key whose files go away."""
+
+    def __init__(
+        self,
+        root: Path,
+        runtime: ImageRuntime,
+        commands: HostCommands,
+        blobs: BlobTransfer,
+        on_removed: Callable[[str], None],
+    ) -> None:
+        self._root = root
+        self._directory = ImageDirectory(root)
+        self._runtime = runtime
+        self._commands = commands
+        self._blobs = blobs
+        self._on_removed = on_removed
+        self._layers_of: dict[str, list[str]] = {}  #: of each complete image
+        self._layer_bytes: dict[str, int] = {}  #: of each complete layer
+        self._installations: dict[str, ImageInstallation] = {}
+        self._syncing = asyncio.Lock()
+        self._prune_at = time.time() + _SETTLE_S
+
+    def recover(self) -> dict[str, float]:
+        """Returns when each image of an earlier agent was last used."""
+        try:
+            self._layers_of = self._directory.recover()
+            self._layer_bytes = self._directory.layer_sizes()
+            return {key: (self._directory.ready / key).stat().st_mtime for key in self._layers_of}
+        except (OSError, ValueError) as error:
+            log.warning("the images of this host cannot be used: %s", error)
+            return {}
+
+    def report(self) -> protocol.ImageList:
+        """Returns what the leader needs to know beside the list of environments."""
+        percent = {key: installation.percent() for key, installation in self._installations.items()}
+        return protocol.ImageList(tuple(self._layer_bytes), percent)
+
+    async def install(self, order: protocol.InstallImage, network: Mapping[str, str]) -> None:
+        """Errors: as `ImageInstallation.run`."""
+        key, directory = order.key, self._directory
+        of_user = EnvironmentDirectory(self._root, user_of(key))
+        of_user.create()
+        async with self._syncing:
+            work = await asyncio.to_thread(directory.begin_installation, user_of(key))
+            installation = self._installations[key] = ImageInstallation(
+                order,
+                directory,
+                self._runtime,
+                self._commands,
+                self._blobs,
+                work=work,
+                own=of_user.own,
+                network=network,
+            )
+        try:
+            await installation.run()
+            self._layers_of[key] = [name for name, _ in installation.layers]
+        finally:
+            del self._installations[key]
+            self._prune_at = time.time() + _SETTLE_S
+            self._layer_bytes = directory.layer_sizes()
+
+    async def share(self, name: str) -> str:
+        """Puts the archive of a layer into the store. Returns its digest there; empty if that is not possible."""
+        link = self._root / "blobs" / "out" / f"layer.{secrets.token_hex(8)}"
+        try:
+            os.link(self._directory.layers / name / ARCHIVE, link)
+            return (await self._blobs.add(link, durable=False)).digest
+        except (BlobUnavailable, OSError) as error:
+            log.warning("layer %s cannot be passed on: %s", name, error)
+            return ""
+        finally:
+            with contextlib.suppress(OSError):
+                link.unlink()
+
+    def is_intact(self, key: str) -> bool:
+        """Returns whether an image still has its directory. No task in a sandbox can change the files."""
+        return self._directory.root_of(key).is_dir()
+
+    def mark_used(self, key: str) -> None:
+        """Errors: OSError."""
+        os.utime(self._directory.ready / key)
+
+    def sizes(self) -> dict[str, int]:
+        """Returns the bytes of each image. Images that have the same layer count equal parts of it."""
+        uses = Counter(name for names in self._layers_of.values() for name in names)
+        return {
+            key: sum(self._layer_bytes.get(name, 0) // uses[name] for name in names)
+            for key, names in self._layers_of.items()
+        }
+
+    def remove(self, key: str) -> None:
+        """Removes an image, whether it is complete or not. Its layers stay until `prune`. Errors: OSError."""
+        self._layers_of.pop(key, None)
+        self._on_removed(key)
+        (self._directory.ready / key).unlink(missing_ok=True)
+        self._directory.discard(self._directory.root_of(key))
+
+    def prune(self) -> None:
+        """Removes the layers that no image and no installation has."""
+        needed = {name for names in self._layers_of.values() for name in names}
+        needed.update(name for installation in self._installations.values() for name, _ in installation.layers)
+        for name in self._layer_bytes.keys() - needed:
+            try:
+                self._directory.discard(self._directory.layers / name)
+                self._directory.discard(self._directory.locks / name)
+                del self._layer_bytes[name]
+            except OSError as error:
+                log.warning("layer %s cannot be removed: %s", name, error)
+
+    async def settle(self) -> None:
+        """Some time after the last installation, prunes the layers and makes the rest safe from a power cut."""
+        async with self._syncing:
+            if self._installations or time.time() < self._prune_at:
+                return
+            self._prune_at = float("inf")
+            self.prune()
+            try:
+                await asyncio.to_thread(self._directory.sync)
+            except OSError as error:
+                log.warning("the images cannot be written to the disk: %s", error)
+
+
+def pin(question: protocol.AskImage) -> protocol.PinnedImage:
+    """Looks up an image without a login: those of the agent's account are not for its users (blocks)."""
+    try:
+        registry = Registry(question.reference, timeout_s=_REGISTRY_S)
+        return protocol.PinnedImage(question.request, registry.describe(registry.pin(), question.machines))
+    except ImageError as error:
+        return protocol.PinnedImage(question.request, None, printable(str(error)))

@@ -1,0 +1,34 @@
+"""Pins the image of a job that names only a reference, as those of the web UI and of plain HTTP do."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from depalma.api.context import Api
+from depalma.api.problems import Problem
+from depalma.images.errors import ImageError
+from depalma.images.references import parse_reference
+from depalma.model.features import Capability
+from depalma.model.images import ImageAnswer
+from depalma.model.jobs import JobSpec
+
+
+async def find_image(api: Api, reference: str) -> ImageAnswer:
+    """Has hosts look up an image. Errors: Problem."""
+    await api.features.require(Capability.IMAGES)
+    try:
+        if reference:
+            parse_reference(reference)
+    except ImageError as error:
+        raise Problem("bad_field", f"image: {error}") from None
+    return await api.services.sessions.environments.find_image(reference)
+
+
+async def with_pinned_image(api: Api, spec: JobSpec) -> JobSpec:
+    """Errors: Problem bad_field if no host can get the image without a login."""
+    if spec.image is None or spec.image.digest or not spec.image.reference:
+        return spec
+    found = await find_image(api, spec.image.reference)
+    if found.image is None:
+        raise Problem("bad_field", f"image: {found.problem}. `depalmactl submit` can bring it from your machine")
+    return replace(spec, image=replace(spec.image, digest=found.image.digest, platforms=found.image.platforms))

@@ -1,0 +1,154 @@
+"""Pins the image of a job, and brings its layers to the cluster if no host can download them."""
+
+from __future__ import annotations
+
+import os
+import tempfile
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, TypeVar
+
+import msgspec
+from msgspec.structs import replace
+
+from depalma.client.api_call import ApiCall
+from depalma.client.http.transport import JSON, Request
+from depalma.client.project.request import ProjectRequest, parse_toml
+from depalma.errors import Rejected
+from depalma.images.errors import ImageError, TransferFailed
+from depalma.images.manifests import ImageSource
+from depalma.images.registry import Registry
+from depalma.model.amounts import counted, size_text
+from depalma.model.attachments import AttachmentsMissing, AttachmentsToSend
+from depalma.model.images import Image, ImageAnswer, ImageQuestion, Layer, fingerprint
+
+T = TypeVar("T")
+#: For so long, the cluster is taken to have the same platforms and to reach the same registries.
+_RECHECK_S = 300.0
+_ANSWER_S = 60.0
+_CACHED_FOR_S = 30 * 86_400
+
+
+class ImageSender:
+    """Prepares images for one cluster. `tell` takes lines for the user."""
+
+    def __init__(self, cluster: str, run: Callable[[ApiCall[Any]], Any], tell: Callable[[str], None]) -> None:
+        self._cluster = cluster
+        self._run = run
+        self._tell = tell
+        self._cache = Path(os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache"), "depalma", "images")
+
+    def send(self, request: ProjectRequest) -> Image:
+        """Returns the image as a job holds it. Errors: ConfigError, Rejected, NoLeader."""
+        name, packages = request.image, _packages_of(request)
+        try:
+            image = self._from_archive(Path(name)) if os.path.isabs(name) else self._from_registry(name)
+        except OSError as error:
+            raise ImageError(
+                f"the image cannot be sent: {error.filename or name}: {error.strerror or error}"
+            ) from error
+        return replace(image, packages=packages, interpreter=request.interpreter)
+
+    def _from_archive(self, path: Path) -> Image:
+        from depalma.images.archives import open_archive
+
+        with open_archive(path) as archive:
+            return self._with_blobs(archive.describe(archive.pin(), self._ask("").machines), archive)
+
+    def _from_registry(self, name: str) -> Image:
+        registry = Registry(name, may_log_in=True)
+        try:
+            digest = registry.pin()
+        except TransferFailed:  # The registry may be inside the lab's network.
+            if image := self._ask(name).image:
+                return image
+            raise
+        key = fingerprint(self._cluster, name, digest)
+        answer = self._recall(key, ImageAnswer, _RECHECK_S)
+        if answer is None or answer.image is None:
+            answer = self._ask(f"{name.partition('@')[0]}@{digest}")
+            image = replace(answer.image or registry.describe(digest, answer.machines), reference=name)
+            self._remember(key, replace(answer, image=image))
+        else:
+            image = answer.image
+        return self._with_blobs(image, registry) if answer.problem else image
+
+    def _ask(self, reference: str) -> ImageAnswer:
+        try:
+            answer: ImageAnswer = self._run(_post("/v1/images/check", ImageQuestion(reference), ImageAnswer))
+        except Rejected as error:
+            if error.code not in ("not_found", "method_not_allowed"):
+                raise
+            raise Rejected(
+                "images need Depalma 0.5 on all masters; this cluster is older", code="old_masters"
+            ) from None
+        return answer
+
+    def _with_blobs(self, image: Image, source: ImageSource) -> Image:
+        """Uploads the layers that the store lacks, and returns the image with the blobs of all layers."""
+        blobs = {layer: self._recall(fingerprint(layer), str, _CACHED_FOR_S) or "" for layer in image.layers}
+        # The store frees what no job names, so it is reminded of the first layers after each further upload.
+        for turn in range(2 * len(blobs) + 1):
+            known = AttachmentsToSend(tuple(filter(None, blobs.values())))
+            lost = self._run(_post("/v1/attachments", known, AttachmentsMissing)).missing
+            missing = [layer for layer, blob in blobs.items() if not blob or blob in lost]
+            if not missing:
+                break
+            if turn == 0:
+                size = size_text(sum(layer.size_bytes for layer in missing))
+                self._tell(f"sending {counted(len(missing), 'layer')} of {image.reference} ({size}) from this machine")
+            largest = max(missing, key=lambda layer: layer.size_bytes)
+            blobs[largest] = self._upload(largest, source)
+            self._remember(fingerprint(largest), blobs[largest])
+        platforms = [
+            replace(platform, layers=tuple(replace(layer, blob=blobs[layer]) for layer in platform.layers))
+            for platform in image.platforms
+        ]
+        return replace(image, platforms=tuple(platforms))
+
+    def _upload(self, layer: Layer, source: ImageSource) -> str:
+        from depalma.client import blobs
+        from depalma.client.transfer_bar import TransferBar
+
+        with suppress(OSError):
+            self._cache.mkdir(mode=0o700, parents=True, exist_ok=True)
+        # The usual temporary directory may be in memory.
+        with tempfile.TemporaryFile(dir=self._cache if os.access(self._cache, os.W_OK) else None) as file:
+            with TransferBar("reading a layer") as reading:
+                source.copy_layer(layer, file, lambda done_bytes: reading(done_bytes, layer.size_bytes))
+            with TransferBar("sending a layer") as sending:
+                return str(self._run(blobs.upload(file, sending)).digest)
+
+    def _recall(self, key: str, shape: type[T], max_age_s: float) -> T | None:
+        with suppress(OSError, msgspec.DecodeError):
+            if abs(time.time() - (self._cache / key).stat().st_mtime) < max_age_s:
+                return msgspec.json.decode((self._cache / key).read_bytes(), type=shape)
+        return None
+
+    def _remember(self, key: str, value: object) -> None:
+        with suppress(OSError):  # The cache only saves time.
+            self._cache.mkdir(mode=0o700, parents=True, exist_ok=True)
+            (self._cache / key).write_bytes(msgspec.json.encode(value))
+            for path in self._cache.iterdir():
+                if time.time() - path.stat().st_mtime > _CACHED_FOR_S:
+                    path.unlink()
+
+
+def _post(path: str, body: object, shape: type[T]) -> ApiCall[T]:
+    answer = yield Request("POST", path, msgspec.json.encode(body), JSON, wait_s=_ANSWER_S)
+    return msgspec.json.decode(answer.body, type=shape)
+
+
+def _packages_of(request: ProjectRequest) -> tuple[str, ...]:
+    of_script = parse_toml(request.script_metadata or "", "the script's metadata").get("dependencies", [])
+    if not isinstance(of_script, list):
+        raise ImageError("the script's dependencies must be a list of packages")
+    packages = (*map(str, of_script), *request.packages)
+    for package in packages:
+        if os.path.isabs(package):
+            raise ImageError(f"{package} is on this machine, but an image gets only packages that hosts can download")
+        if "@" in package.partition("://")[2].partition("/")[0]:
+            raise ImageError("the address of a package for an image must not contain a login, as the job would show it")
+    return packages

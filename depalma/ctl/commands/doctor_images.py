@@ -1,0 +1,25 @@
+"""What `doctor` says about hosts that cannot run container images."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from depalma.ctl.commands.doctor_finding import Finding
+from depalma.ctl.render.text_format import listed
+from depalma.model.isolation import Isolation
+
+#: The settings of Ubuntu, of Debian and of all kernels. `sysctl -e` skips those that a kernel lacks.
+_SETTINGS = (
+    "kernel.apparmor_restrict_unprivileged_userns=0 kernel.unprivileged_userns_clone=1 user.max_user_namespaces=65536"
+)
+_STEP = f"printf '%s\\n' {_SETTINGS} | sudo tee /etc/sysctl.d/99-depalma.conf | sudo sysctl -e -p -"
+
+
+def image_findings(hosts: list[dict[str, Any]]) -> Iterator[Finding]:
+    """Names the hosts that deny user namespaces, and the step that allows them."""
+    names = [host["name"] for host in hosts if Isolation.of(host["limits"] or "").denies_namespaces]
+    if names:
+        problem = f"{listed(names, limit=10)}: user namespaces are denied, so jobs with --image do not run there"
+        advice = f"To allow them for all programs of a host, run this there and restart its agent: {_STEP}"
+        yield Finding("warn", "images", f"{problem}. {advice}")

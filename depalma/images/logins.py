@@ -1,0 +1,112 @@
+"""Finds the login for a registry where `podman login` and `docker login` have left it (containers-auth.json(5))."""
+
+from __future__ import annotations
+
+import base64
+import os
+import subprocess
+from pathlib import Path
+from typing import NamedTuple
+
+import msgspec
+from msgspec import Struct
+
+from depalma.images.errors import ImageError
+from depalma.images.references import DOCKER_HUB, Reference, canonical_registry
+
+#: With this as its user, the secret of a login is an OAuth refresh token.
+TOKEN_USER = "<token>"
+_DOCKER_HUB_KEY = "https://index.docker.io/v1/"
+_HELPER_S = 60.0
+
+
+class Login(NamedTuple):
+    """What a registry asks for."""
+
+    user: str
+    secret: str
+
+    def __repr__(self) -> str:
+        return f"Login({self.user!r})"
+
+    @property
+    def header(self) -> str:
+        """The value of `Authorization` for HTTP's basic scheme."""
+        return "Basic " + base64.b64encode(f"{self.user}:{self.secret}".encode()).decode()
+
+
+class _Entry(Struct):
+    auth: str = ""
+    username: str = ""
+    password: str = ""
+    identitytoken: str = ""
+
+
+class _LoginFile(Struct, rename="camel"):
+    auths: dict[str, _Entry] | None = None
+    cred_helpers: dict[str, str] = {}
+    creds_store: str = ""
+
+
+class _HelperAnswer(Struct, rename="pascal"):
+    username: str
+    secret: str
+
+
+def find_login(reference: Reference) -> Login | None:
+    """Returns the first login for an image. Errors: ImageError if a file is damaged."""
+    for path in _login_files():
+        try:
+            file = msgspec.json.decode(path.read_bytes().strip() or b"{}", type=_LoginFile)
+            login = _from_helper(file, reference.registry) or _from_entries(file.auths or {}, reference)
+        except OSError:
+            continue
+        except (ValueError, msgspec.DecodeError):  # The error itself might quote a password.
+            raise ImageError(f"{path} is damaged; log in to {reference.registry} again") from None
+        if login is not None:
+            return login
+    return None
+
+
+def _login_files() -> list[Path]:
+    get = os.environ.get
+    of_session = f"/run/containers/{os.getuid()}" if os.name == "posix" else "~/.config/containers"
+    if runtime := get("XDG_RUNTIME_DIR"):
+        of_session = f"{runtime}/containers"
+    paths = (
+        get("REGISTRY_AUTH_FILE") or f"{of_session}/auth.json",
+        f"{get('XDG_CONFIG_HOME') or '~/.config'}/containers/auth.json",
+        f"{get('DOCKER_CONFIG') or '~/.docker'}/config.json",
+    )
+    return [Path(os.path.expanduser(path)) for path in paths]
+
+
+def _from_helper(file: _LoginFile, registry: str) -> Login | None:
+    server = _DOCKER_HUB_KEY if registry == DOCKER_HUB else registry
+    helper = file.cred_helpers.get(registry) or file.cred_helpers.get(server) or file.creds_store
+    if not helper:
+        return None
+    command = [f"docker-credential-{helper}", "get"]
+    try:
+        done = subprocess.run(command, input=server.encode(), capture_output=True, timeout=_HELPER_S, check=True)
+        answer = msgspec.json.decode(done.stdout, type=_HelperAnswer)
+    except (OSError, subprocess.SubprocessError, msgspec.DecodeError):
+        return None  # A helper fails when it has no login, and public images need none.
+    return Login(answer.username, answer.secret) if answer.secret else None
+
+
+def _from_entries(entries: dict[str, _Entry], reference: Reference) -> Login | None:
+    # Docker's keys may be URLs. Podman's may name a part of a registry, and then the longest one counts.
+    by_scope = {canonical_registry(key.split("/")[2] if "://" in key else key): entries[key] for key in entries}
+    for scope in sorted(by_scope, key=len, reverse=True):
+        if not f"{reference.registry}/{reference.repository}/".startswith(f"{scope}/"):
+            continue
+        entry = by_scope[scope]
+        if entry.identitytoken:
+            return Login(TOKEN_USER, entry.identitytoken)
+        if entry.auth:
+            user, _, password = base64.b64decode(entry.auth).decode().partition(":")
+            return Login(user, password)
+        if entry.password:
+            return Login(entry.username, entry.password)
+    return None

@@ -1,0 +1,211 @@
+"""Reads the index, manifests and configurations of an OCI or Docker image, and verifies all parts by their digests."""
+
+from __future__ import annotations
+
+import hashlib
+import re
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Collection, Generator, Iterator
+from contextlib import closing
+from typing import IO, Literal, TypeVar
+
+import msgspec
+from msgspec import Struct
+
+from depalma.images.errors import ImageError, NotInSource, TransferFailed
+from depalma.model.images import DIGEST, Image, Layer, PlatformImage, image_problem
+
+T = TypeVar("T")
+Kind = Literal["manifests", "blobs"]
+Pieces = Generator[bytes, None, None]
+PIECE_BYTES = 1 << 20
+_MAX_DOCUMENT_BYTES = 8 << 20
+#: An index may list further indexes, so the number of manifests that are read needs a bound.
+_MAX_MANIFESTS = 64
+_RETRY_PAUSES_S = (0.0, 1.0)
+#: The names that `uname -m` has for Go's architectures, where they differ.
+_MACHINES = {"amd64": "x86_64", "arm64": "aarch64", "386": "i686", "arm": "armv7l", "loong64": "loongarch64"}
+
+
+class _Platform(Struct):
+    architecture: str = "unknown"
+    os: str = "unknown"
+
+    @property
+    def machine(self) -> str:
+        machine = _MACHINES.get(self.architecture, self.architecture)
+        return machine if self.os == "linux" else f"{self.os}/{machine}"
+
+
+class _Descriptor(Struct):
+    digest: str
+    size: int
+    platform: _Platform | None = None
+
+
+class Manifest(Struct):
+    """The manifest of one image, or an index of `manifests`."""
+
+    manifests: list[_Descriptor] | None = None
+    config: _Descriptor | None = None
+    layers: list[_Descriptor] | None = None
+
+
+class _Process(Struct, rename="pascal"):
+    env: list[str] | None = None
+    entrypoint: list[str] | None = None
+    cmd: list[str] | None = None
+    working_dir: str | None = None
+    user: str | None = None
+
+
+class _RootFiles(Struct):
+    diff_ids: list[str] | None = None
+
+
+class Configuration(_Platform):
+    """How the containers of an image are started."""
+
+    config: _Process | None = None
+    rootfs: _RootFiles = msgspec.field(default_factory=_RootFiles)
+
+    def with_layers(self, layers: list[Layer]) -> PlatformImage:
+        """Returns the image that consists of these layers."""
+        process = self.config or _Process()
+        entries = (entry.partition("=") for entry in process.env or ())
+        return PlatformImage(
+            self.machine,
+            tuple(layers),
+            env={name: value for name, equals, value in entries if name and equals},
+            # A Dockerfile removes the entry point of its base with `ENTRYPOINT [""]`.
+            entry_point=() if process.entrypoint == [""] else tuple(process.entrypoint or ()),
+            command=tuple(process.cmd or ()),
+            working_directory=process.working_dir or "",
+            user=process.user or "",
+        )
+
+
+class ImageSource(ABC):
+    """A registry or an archive. All methods may raise ImageError."""
+
+    name: str  #: becomes `Image.reference`
+
+    @abstractmethod
+    def pin(self) -> str:
+        """Returns the digest that the image has now."""
+
+    @abstractmethod
+    def read(self, kind: Kind, digest: str) -> Pieces:
+        """Yields the bytes of a part of the image, unverified."""
+
+    def describe(self, digest: str, machines: Collection[str]) -> Image:
+        """Returns the image for those of the machines that it supports. Without machines, it is for all."""
+        found: dict[str, PlatformImage] = {}
+        for platform in self.platforms(digest, machines):
+            found.setdefault(platform.machine, platform)  # The specification prefers the first.
+        wanted = [found[name] for name in sorted(found) if _is_wanted(name, machines)]
+        if not wanted:
+            made_for, hosts = ", ".join(found) or "other platforms", ", ".join(machines) or "Linux"
+            raise ImageError(f"the image {self.name} is made for {made_for}, but the hosts have {hosts}")
+        image = Image(self.name, digest, tuple(wanted))
+        if problem := image_problem(image):
+            raise ImageError(f"the image {self.name} cannot be used: {problem}")
+        return image
+
+    def platforms(self, digest: str, machines: Collection[str]) -> Iterator[PlatformImage]:
+        """Yields the images below a manifest. Those for other machines may have nothing but their machine."""
+        pending = [digest]
+        for current in pending:
+            if len(pending) > _MAX_MANIFESTS:
+                raise ImageError(f"the image {self.name} has more than {_MAX_MANIFESTS} manifests")
+            try:
+                manifest = self._document("manifests", current, Manifest)
+            except NotInSource:
+                if current == digest:
+                    raise
+                continue  # `docker save` lists all platforms, but holds only those that were pulled.
+            if manifest.config is not None:
+                layers = [Layer(layer.digest, layer.size) for layer in manifest.layers or ()]
+                yield self._document("blobs", manifest.config.digest, Configuration).with_layers(layers)
+            elif manifest.manifests is None:
+                raise ImageError(f"{self.name} is neither an OCI image nor one of Docker's schema 2")
+            for entry in manifest.manifests or ():
+                if entry.platform is None or _is_wanted(entry.platform.machine, machines):
+                    pending.append(entry.digest)
+                elif entry.platform.os != "unknown":  # Attestations have no platform.
+                    yield PlatformImage(entry.platform.machine)
+
+    def _document(self, kind: Kind, digest: str, shape: type[T]) -> T:
+        if not re.fullmatch(DIGEST, digest):
+            raise ImageError(f"the image {self.name} names {digest[:80]!r}, which is not a SHA-256 digest")
+        data = whole(self.read(kind, digest))
+        if digest_of(data) != digest:
+            raise ImageError(f"the image {self.name} is damaged: {digest[:19]} does not match its digest")
+        return decode(data, shape)
+
+    def copy_layer(self, layer: Layer, target: IO[bytes], progress: Callable[[int], object]) -> None:
+        """Writes a verified layer to a file, and reports how many bytes that has. Errors: also OSError."""
+        for pause_s in (*_RETRY_PAUSES_S, None):
+            target.seek(0)
+            target.truncate()
+            try:
+                for piece in verified(self.read("blobs", layer.digest), layer):
+                    target.write(piece)
+                    progress(target.tell())
+                return
+            except TransferFailed:
+                if pause_s is None:
+                    raise
+                time.sleep(pause_s)
+
+
+def _is_wanted(machine: str, machines: Collection[str]) -> bool:
+    return machine in machines if machines else "/" not in machine
+
+
+def verified(pieces: Pieces, layer: Layer) -> Iterator[bytes]:
+    """Passes on the pieces of a layer. Errors: ImageError, as soon as they exceed its size or else at their end."""
+    checksum, size_bytes = hashlib.sha256(), 0
+    with closing(pieces):
+        for piece in pieces:
+            size_bytes += len(piece)
+            if size_bytes > layer.size_bytes:
+                raise ImageError(
+                    f"layer {layer.digest[:19]} is larger than the {layer.size_bytes} bytes that it states"
+                )
+            checksum.update(piece)
+            yield piece
+    if f"sha256:{checksum.hexdigest()}" != layer.digest:
+        raise TransferFailed(f"layer {layer.digest[:19]} is damaged: it does not match its digest")
+
+
+def pieces_of(file: IO[bytes]) -> Pieces:
+    """Yields the rest of a file, and closes the file."""
+    with file:
+        while piece := file.read(PIECE_BYTES):
+            yield piece
+
+
+def whole(pieces: Pieces) -> bytes:
+    """Returns a small document. Errors: ImageError if it is large."""
+    data = b""
+    with closing(pieces):
+        for piece in pieces:
+            data += piece
+            if len(data) > _MAX_DOCUMENT_BYTES:
+                raise ImageError(f"a description of the image has more than {_MAX_DOCUMENT_BYTES} bytes")
+    return data
+
+
+def digest_of(data: bytes) -> str:
+    """Returns the digest as OCI writes it."""
+    return f"sha256:{hashlib.sha256(data).hexdigest()}"
+
+
+def decode(data: bytes, shape: type[T]) -> T:
+    """Parses a JSON document. Errors: ImageError."""
+    try:
+        return msgspec.json.decode(data, type=shape)
+    except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
+        raise ImageError(f"a description of the image is not valid: {error}") from None

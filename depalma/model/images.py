@@ -1,0 +1,136 @@
+"""The container image of a job, as clients pin it and hosts install it (ADR 0057). [pure]"""
+
+from __future__ import annotations
+
+import re
+
+import msgspec
+from msgspec import Struct
+
+from depalma.model.amounts import size_text
+
+#: The limit for a layer, both as an archive and unpacked.
+MAX_LAYER_BYTES = 64 << 30
+#: The limit for the JSON of an `Image`, which is part of its job and has to fit into one environment variable.
+MAX_DESCRIPTION_BYTES = 96 << 10
+DIGEST = r"sha256:[0-9a-f]{64}"
+#: The variable from which a task's own submissions take its image.
+JOB_IMAGE = "DEPALMA_JOB_IMAGE"
+#: The Python of an image, unless the user names another one.
+IMAGE_PYTHON = "python3"
+#: As the only word of a command, this stands for the image's own command.
+IMAGE_COMMAND = "image-command"
+#: As `Image.python`: every version on which workers run will do.
+ANY_PYTHON = "any"
+_OLDEST_PYTHON = 3, 11
+
+
+class Layer(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
+    """A tar archive with changes to the layers below it."""
+
+    digest: str  #: of the archive, such as `sha256:…`
+    size_bytes: int
+    blob: str = ""  #: its digest in the store, if the client has brought it; the layer is then private
+
+
+class PlatformImage(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
+    """An image for one kind of processor."""
+
+    machine: str  #: such as `x86_64`
+    layers: tuple[Layer, ...] = ()  #: the lowest first
+    env: dict[str, str] = {}
+    entry_point: tuple[str, ...] = ()
+    command: tuple[str, ...] = ()
+    working_directory: str = ""
+    user: str = ""  #: only chooses the home directory
+
+
+class Image(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
+    """A submission needs only the reference of a public image: the leader then has a host pin it."""
+
+    reference: str  #: as the user has written it; of an archive, the name of the file
+    digest: str = ""
+    platforms: tuple[PlatformImage, ...] = ()
+    packages: tuple[str, ...] = ()  #: requirements that are installed on top of it
+    interpreter: str = IMAGE_PYTHON  #: runs functions, and gets the packages
+    python: str = ""  #: the version that the job's functions need, such as `3.12`; empty for commands
+    skips_entry_point: bool = False
+
+    def for_machine(self, machine: str) -> PlatformImage | None:
+        """Returns the image for a kind of processor, if there is one."""
+        return next((platform for platform in self.platforms if platform.machine == machine), None)
+
+    @property
+    def layers(self) -> list[Layer]:
+        """The layers of all platforms."""
+        return [layer for platform in self.platforms for layer in platform.layers]
+
+    def summary(self) -> Image:
+        """Returns what views show. The variables of an image may hold secrets."""
+        machines = tuple(PlatformImage(platform.machine) for platform in self.platforms)
+        return Image(self.reference, self.digest, machines, self.packages)
+
+
+class ImageQuestion(Struct, frozen=True, forbid_unknown_fields=True):
+    """Asks whether a host can get an image without a login. Without a reference, it only asks for the machines."""
+
+    reference: str = ""
+
+
+class ImageAnswer(Struct, frozen=True):
+    """The answer to an `ImageQuestion`."""
+
+    machines: tuple[str, ...]  #: the kinds of processors in the cluster
+    image: Image | None = None
+    problem: str = ""  #: why no host can get the image
+
+
+def fingerprint(*parts: object) -> str:
+    """Returns a hash of values, which is the same on every machine."""
+    import hashlib  # It loads OpenSSL, which most commands do not need.
+
+    return hashlib.sha256(msgspec.msgpack.encode(parts, order="deterministic")).hexdigest()
+
+
+def layer_name(layer: Layer, user: str) -> str:
+    """Returns the name of a layer on hosts. No other user can name a private layer, even if they know its digest."""
+    return fingerprint(layer.digest, user if layer.blob else None)
+
+
+def packages_layer_name(image: Image, user: str) -> str:
+    """Returns the name of the layer that holds the added packages."""
+    return fingerprint(image.platforms, image.packages, image.interpreter, user)
+
+
+def python_problem(image: Image, found: str) -> str:
+    """Returns why the job's functions cannot run on a version of Python such as `3.12.4`; empty if they can."""
+    version = re.match(r"([0-9]{1,3})\.([0-9]{1,3})", found)
+    if version is None or not image.python:
+        return ""
+    has = f"the image {image.reference} has Python {version[0]}"
+    if (int(version[1]), int(version[2])) < _OLDEST_PYTHON:
+        return f"{has}, but functions need {'.'.join(map(str, _OLDEST_PYTHON))} or newer; run a command instead"
+    if image.python not in (ANY_PYTHON, version[0]):
+        return f"{has}, but the function comes from Python {image.python}, whose code no other version can run"
+    return ""
+
+
+def image_problem(image: Image) -> str:
+    """Returns why a job cannot have this image; empty if it can. That of a dry run need not be pinned."""
+    if (image.digest or image.platforms) and not (re.fullmatch(DIGEST, image.digest) and image.platforms):
+        return "a pinned image needs both its digest and its platforms"
+    if len(msgspec.json.encode(image)) > MAX_DESCRIPTION_BYTES:
+        return f"its variables and its list of layers take more than {size_text(MAX_DESCRIPTION_BYTES)}"
+    for text in (image.reference, image.interpreter, *image.packages, *(each.machine for each in image.platforms)):
+        if not text or not text.isprintable():
+            return f"{text[:80]!r} is empty or has control characters"
+    for layer in image.layers:
+        if not re.fullmatch(DIGEST, layer.digest):
+            return f"{layer.digest[:80]!r} is not a SHA-256 digest"
+        if not 0 <= layer.size_bytes <= MAX_LAYER_BYTES:
+            return f"layer {layer.digest[:19]} has {layer.size_bytes} bytes; the limit is {size_text(MAX_LAYER_BYTES)}"
+    for each in image.platforms:
+        texts = (*each.env, *each.env.values(), *each.entry_point, *each.command, each.working_directory)
+        if any("\0" in text for text in texts):
+            return "its variables or its command contain a zero byte"
+    return ""

@@ -1,0 +1,162 @@
+"""Names, logins, and what public registries do but Docker's own cannot be made to: tokens, redirects, bad answers."""
+
+from __future__ import annotations
+
+import io
+import json
+import random
+import ssl
+import threading
+from contextlib import suppress
+from http.server import BaseHTTPRequestHandler, HTTPServer
+
+import pytest
+import trustme
+
+from depalma.images.archives import open_archive
+from depalma.images.errors import ImageError
+from depalma.images.logins import Login, find_login
+from depalma.images.manifests import digest_of
+from depalma.images.references import parse_reference
+from depalma.images.registry import Registry
+from depalma.model.images import MAX_LAYER_BYTES, Layer
+from tests.support.images import member, tar_of
+
+
+@pytest.fixture(autouse=True)
+def _own_logins(tmp_path, monkeypatch):
+    for name in ("HOME", "XDG_CONFIG_HOME", "DOCKER_CONFIG", "PATH"):
+        monkeypatch.setenv(name, str(tmp_path))
+    monkeypatch.setenv("REGISTRY_AUTH_FILE", str(tmp_path / "auth.json"))
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("debian", "docker.io library/debian latest"),
+        ("docker://index.docker.io/pytorch/pytorch:2.9.1-cuda12.8", "docker.io pytorch/pytorch 2.9.1-cuda12.8"),
+        ("nvcr.io#nvidia/pytorch:25.01-py3", "nvcr.io nvidia/pytorch 25.01-py3"),
+        (f"[::1]:5000/a__b:1@{digest_of(b'')}", f"[::1]:5000 a__b {digest_of(b'')}"),
+    ],
+)
+def test_names_mean_what_they_mean_to_docker(text, expected):
+    assert " ".join(parse_reference(text)[:3]) == expected
+
+
+def test_no_name_changes_the_shape_of_a_request_or_shows_a_password():
+    rng = random.Random(1)
+    for _ in range(3000):
+        with suppress(ImageError):
+            path = "/".join(parse_reference("".join(rng.choices("aaab1//..:@#? \n-é", k=rng.randrange(9))))[:3])
+            assert not any(part in path for part in ("/../", "//", *"@#? \né"))
+    with pytest.raises(ImageError, match=r"^'lab\.example/a'"):
+        parse_reference("ann:secret@lab.example/a")
+
+
+def test_logins_come_from_podman_docker_and_helpers(tmp_path):
+    podman = {"a.example": {"auth": "YTox"}, "a.example/lab": {"auth": "YToy"}}
+    docker = {"auths": {"https://index.docker.io/v1/": {"auth": "YToz"}}, "credHelpers": {"b.example": "own"}}
+    (tmp_path / "auth.json").write_text(json.dumps({"auths": podman}))
+    (tmp_path / "config.json").write_text(json.dumps(docker))
+    (tmp_path / "docker-credential-own").write_text("""#!/bin/sh\necho '{"Username": "a", "Secret": "4"}'""")
+    (tmp_path / "docker-credential-own").chmod(0o755)
+    names = "a.example/labour", "a.example/lab/x", "debian", "b.example/x", "a.example.org/x"
+    assert [find_login(parse_reference(name)) for name in names] == [*(Login("a", each) for each in "1234"), None]
+
+
+class Hub(BaseHTTPRequestHandler):
+    """Wants a token, and sends downloads on to a storage server that refuses tokens."""
+
+    def do_GET(self):
+        given, name = self.headers["Authorization"], self.path.rpartition("/")[2]
+        if self.path == "/token?service=hub&scope=repository%3Alab%3Apull":
+            self.answer(200 if given == "Basic YTox" else 401, b'{"token": "t"}')
+        elif self.path.startswith("/storage/"):
+            self.answer(400 if given else 200, self.server.files[name])
+        elif given != "Bearer t":
+            self.answer(401, b"", ("WWW-Authenticate", f'Bearer realm="{self.server.url}/token",service="hub"'))
+        else:
+            self.answer(307, b"", ("Location", f"/storage/{name}"))
+
+    do_HEAD = do_GET
+
+    def answer(self, status, body, header=("Server", "hub")):
+        self.send_response_only(status)
+        self.send_header(*header)
+        self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        with suppress(OSError):
+            self.wfile.write(body)
+
+
+@pytest.fixture
+def hub(tmp_path):
+    authority, context = trustme.CA(), ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    authority.issue_cert("127.0.0.1").configure_cert(context)
+    with HTTPServer(("127.0.0.1", 0), Hub) as server:
+        address = f"127.0.0.1:{server.server_port}"
+        server.socket = context.wrap_socket(server.socket, server_side=True)
+        server.url, server.files = f"https://{address}", {}
+        (tmp_path / ".docker/certs.d" / address).mkdir(parents=True)
+        authority.cert_pem.write_to_path(tmp_path / ".docker/certs.d" / address / "ca.crt")
+        (tmp_path / "auth.json").write_text(json.dumps({"auths": {address: {"auth": "YTox"}}}))
+        thread = threading.Thread(target=server.serve_forever, args=(0.01,))
+        thread.start()
+        yield server
+        server.shutdown()
+        thread.join()
+
+
+def add(hub, document):
+    data = json.dumps(document).encode()
+    hub.files[digest_of(data)] = hub.files["latest"] = data
+    return {"digest": digest_of(data), "size": len(data)}
+
+
+def add_image(hub, architecture, **of_layer):
+    platform = {"os": "linux", "architecture": architecture}
+    manifest = {"config": add(hub, platform), "layers": [add(hub, architecture) | of_layer]}
+    return add(hub, manifest) | {"platform": platform}
+
+
+def test_a_tag_is_pinned_for_each_platform_of_the_cluster(hub):
+    digest = add(hub, {"manifests": [add_image(hub, each) for each in ("amd64", "arm64", "s390x")]})["digest"]
+    registry = Registry(f"{hub.url}/lab", may_log_in=True)
+    image = registry.describe(registry.pin(), ["x86_64", "aarch64", "ppc64le"])
+    assert (image.digest, [each.machine for each in image.platforms]) == (digest, ["aarch64", "x86_64"])
+    registry.copy_layer(image.for_machine("aarch64").layers[0], copy := io.BytesIO(), lambda _: None)
+    assert copy.getvalue() == b'"arm64"'
+    with pytest.raises(ImageError, match="made for x86_64, aarch64, s390x, but the hosts have ppc64le"):
+        registry.describe(digest, ["ppc64le"])
+    with pytest.raises(ImageError, match="needs a login"):
+        Registry(f"{hub.url}/lab").pin()
+
+
+def test_what_is_too_large_or_altered_is_refused(hub):
+    registry = Registry(f"{hub.url}/lab", may_log_in=True)
+    digest = add_image(hub, "amd64", size=MAX_LAYER_BYTES + 1)["digest"]
+    with pytest.raises(ImageError, match="the limit is 64"):
+        registry.describe(digest, [])
+    hub.files[digest] = b"{}"
+    with pytest.raises(ImageError, match="does not match its digest"):
+        registry.describe(digest, [])
+    for size_bytes, words in ((1, "larger than the 1 bytes"), (2, "does not match its digest")):
+        with pytest.raises(ImageError, match=words):
+            registry.copy_layer(Layer(digest, size_bytes), io.BytesIO(), lambda _: None)
+
+
+@pytest.mark.parametrize(
+    ("data", "words"),
+    [
+        (b"text", "neither a complete archive"),
+        (tar_of(member("bin/sh")), "neither a complete archive"),
+        (tar_of(member("manifest.json", b"[]")), "holds 0 images"),
+        (tar_of(member("manifest.json", b'[{"Config": "c", "Layers": []}]')), "lacks 'c'"),
+        (tar_of(member("index.json", b"[")), "not valid"),
+    ],
+    ids=range(5),
+)
+def test_a_file_that_is_no_image_is_explained(tmp_path, data, words):
+    (tmp_path / "image.tar").write_bytes(data)
+    with pytest.raises(ImageError, match=words), open_archive(tmp_path / "image.tar") as archive:
+        archive.describe(archive.pin(), [])
