@@ -53,6 +53,7 @@ nav:
       - Run work:
           - guide.md
           - projects.md
+          - images.md
           - map.md
           - jobs/pipelines.md
           - jobs/failures.md
