@@ -45,7 +45,7 @@ HOMES = {
     "pathspec": ("model/ignore_rules.py",),
     "blake3": ("model/manifests.py",),
     "uv": ("files/package_files.py",),
-    "packaging": ("files/package_files.py", "client/project/"),
+    "packaging": ("files/package_files.py", "files/package_builds.py", "client/project/"),
     "tomli_w": ("client/project/", "files/package_builds.py"),
     "urllib3": ("files/package_downloads.py",),
     "pyfastcdc": ("files/chunking.py",),

@@ -10,6 +10,7 @@ import subprocess
 import tempfile
 import tomllib
 from collections.abc import Iterable, Mapping
+from functools import cache
 from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import unquote, urlsplit
@@ -25,6 +26,7 @@ from depalma.model.environments import Platform
 _LAST_LINES = 30
 _PYTHON_VERSION = re.compile(r"3\.(?P<minor>\d+)(?:\.(?P<patch>\d+))?(?:[abrc]+\d+)?(?P<free_threaded>t?)")
 _FILE_NAME = re.compile(r"\w[\w.+!=~-]{0,240}", re.ASCII)
+_MACHINES = ("x86_64", "aarch64", "ppc64le", "s390x", "riscv64", "armv7l")
 _OLD_MANYLINUX = {17: "manylinux2014", 12: "manylinux2010", 5: "manylinux1"}
 
 
@@ -110,7 +112,18 @@ class Target:
         wheels = [name for name in names if name.endswith(".whl")]
         package = canonicalize_name(sdist.package)
         of_package = [name for name in wheels if parse_wheel_filename(name)[0] == package]
-        return self.best_wheel(name for name in of_package if sdist.version in ("", name.split("-")[1]))
+        release = sdist.version.partition("+")[0]  # A build may add a local version, such as `+cu121`.
+        return self.best_wheel(name for name in of_package if release in ("", name.split("-")[1].partition("+")[0]))
+
+
+def is_needed(marker: str, python: str) -> bool:
+    """Returns whether a package with this environment marker is installed on any kind of host."""
+    return not marker or any(target.needs(marker) for target in _all_targets(python))
+
+
+@cache
+def _all_targets(python: str) -> list[Target]:
+    return [Target(python, Platform(machine, "musl")) for machine in _MACHINES]  # No marker asks for the libc.
 
 
 def _platform_tags(host: Platform) -> list[str]:
@@ -131,7 +144,7 @@ def _marker_values(version: str, patch: str, host: Platform) -> dict[str, str]:
         "os_name": "posix",
         "platform_machine": host.machine,
         "platform_python_implementation": "CPython",
-        "platform_release": "6.0",  # Real ones are no valid versions, and only markers for macOS compare them.
+        "platform_release": "6.0",  # A real kernel's release is no valid version. Only markers for macOS use it.
         "platform_system": "Linux",
         "python_full_version": f"{version}.{patch}",
         "python_version": version,
@@ -186,27 +199,23 @@ def uv_program() -> str:
     return found
 
 
-def run_tool(*words: str | Path, variables: Mapping[str, str] | None = None) -> str:
+def run_tool(*words: str | Path, variables: Mapping[str, str] | None = None, directory: Path | None = None) -> str:
     """Runs a program and returns its output. Errors: PackageProblem with the last lines of its messages."""
     environment = {**os.environ, "NO_COLOR": "1", **(variables or {})}
     done = subprocess.run(
-        words, env=environment, stdin=subprocess.DEVNULL, capture_output=True, text=True, errors="replace", check=False
+        words,
+        cwd=directory,
+        env=environment,
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+        errors="replace",
+        check=False,
     )
     if done.returncode:
         lines = (done.stderr or done.stdout).strip().splitlines()[-_LAST_LINES:]
         raise PackageProblem("\n".join(lines) or f"{words[0]} has ended with code {done.returncode}")
     return done.stdout.strip()
-
-
-def build_wheel(source: Path, python: str, directory: Path) -> Path:
-    """Builds a wheel of a source distribution in `directory`. `python` is a version or a path.
-
-    Errors: PackageProblem, OSError.
-    """
-    with tempfile.TemporaryDirectory(dir=directory, prefix=".build-") as temporary:
-        run_tool(uv_program(), "build", "--wheel", "--python", python, "--out-dir", temporary, source)
-        (wheel,) = Path(temporary).glob("*.whl")
-        return wheel.rename(directory / wheel.name)
 
 
 def fetch_python(version: str, host: Platform, directory: Path) -> None:

@@ -6,6 +6,18 @@ import shlex
 from collections.abc import Mapping
 from typing import Any
 
+#: The command that adds a package, by the file that a project's packages come from.
+_ADD_COMMANDS = {
+    "uv.lock": "uv add",
+    "pyproject.toml": "uv add",
+    "pyproject.toml (Poetry)": "poetry add",
+    "pyproject.toml (PDM)": "pdm add",
+    "poetry.lock": "poetry add",
+    "pdm.lock": "pdm add",
+    "Pipfile.lock": "pipenv install",
+    "pixi.lock": "pixi add",
+}
+
 
 def advice(requirement: str, project: Mapping[str, Any] | None, *, in_python: bool) -> str:
     """Returns a sentence without its capital and full stop. `project` is the JSON of the job's `Project`."""
@@ -21,8 +33,8 @@ def advice(requirement: str, project: Mapping[str, Any] | None, *, in_python: bo
         return f"install it with `{shlex.join([project['interpreter'], '-m', 'pip', 'install', requirement])}`"
 
     source = project.get("packages_from", "").removesuffix("added packages").removesuffix(" and ")
-    if source in ("uv.lock", "pyproject.toml"):
-        return f"add it to the project with `uv add {package}`, or {add}"
+    if source in _ADD_COMMANDS:
+        return f"add it to the project with `{_ADD_COMMANDS[source]} {package}`, or {add}"
     if source.endswith(".py"):
         return f"add it to the script with `uv add --script {shlex.quote(source)} {package}`, or {add}"
     if source == "installed":

@@ -19,6 +19,22 @@ class CondaPackage(Struct, frozen=True, array_like=True):
     sha256: str
 
 
+class BuildSettings(Struct, frozen=True, omit_defaults=True, kw_only=True):
+    """How the wheel of a package is built from its source."""
+
+    isolated: bool = True  #: False = the build runs in the environment, after the other packages were installed
+    requires: tuple[str, ...] = ()  #: requirements of the build that the package does not declare
+    requires_locked: tuple[str, ...] = ()  #: more of them, which must have the version that the environment has
+    variables: dict[str, str] = {}
+    config_settings: tuple[str, ...] = ()  #: `KEY=VALUE` for the build backend
+    subdirectory: str = ""  #: where in its archive the package is
+
+    @property
+    def needs_environment(self) -> bool:
+        """Whether the wheel is built against other packages of the environment, so that only a host can build it."""
+        return not self.isolated or bool(self.requires_locked)
+
+
 class Environment(Struct, frozen=True, omit_defaults=True, kw_only=True):
     """Everything that decides what a host installs. Equal environments have equal bytes, and so one digest.
 
@@ -32,3 +48,5 @@ class Environment(Struct, frozen=True, omit_defaults=True, kw_only=True):
     pylock: str = ""
     #: The conda packages for each platform, such as `linux-64`, in the order of installing. They come before `pylock`.
     conda: dict[str, tuple[CondaPackage, ...]] = {}
+    #: By the name of a package in `pylock`. The other packages are built with the default settings.
+    builds: dict[str, BuildSettings] = {}

@@ -72,13 +72,23 @@ def make_wheel(directory: Path, name: str, version: str, *requires: str, tag: st
     return path
 
 
-def _make_sdist(directory: Path, name: str) -> None:
-    """Its own backend builds it, by copying a wheel."""
-    source = directory.parent / f"{name}-1.0"
+def compiled_package(source: Path, name: str, version: str = "'1.0'") -> Path:
+    """Writes a package with its own backend. `version` is an expression, whose value in the build becomes `VERSION`."""
     wheel = make_wheel(source, name, "1.0").name
-    backend = f"import shutil\ndef build_wheel(target, *_):\n    shutil.copy({wheel!r}, target)\n    return {wheel!r}\n"
+    backend = f"""
+import os, shutil, zipfile
+def build_wheel(target, settings=None, *_):
+    with zipfile.ZipFile(shutil.copy({wheel!r}, target), "a") as wheel:
+        wheel.writestr("{name}/__init__.py", "VERSION = " + repr({version}))
+    return {wheel!r}
+"""
     build_system = "[build-system]\nrequires = []\nbuild-backend = 'backend'\nbackend-path = ['.']\n"
-    write(source, {"pyproject.toml": pyproject(name) + build_system, "backend.py": backend})
+    return write(source, {"pyproject.toml": pyproject(name) + build_system, "backend.py": backend})
+
+
+def make_sdist(directory: Path, name: str, version: str = "'1.0'") -> None:
+    """Adds the source distribution of a `compiled_package` to its directory of an index."""
+    source = compiled_package(directory.parent / f"{name}-1.0", name, version)
     shutil.make_archive(str(directory / source.name), "gztar", source.parent, source.name)
 
 
@@ -102,7 +112,7 @@ def package_index(directory: Path, *, private: bool = False) -> Iterator[str]:
         make_wheel(directory / "apple", "apple", version)
     make_wheel(directory / "pie", "pie", "1.0", "apple")
     make_wheel(directory / "window", "window", "1.0", tag="py3-none-win_amd64")
-    _make_sdist(directory / "dough", "dough")
+    make_sdist(directory / "dough", "dough")
     with ThreadingHTTPServer(
         ("127.0.0.1", 0), partial(_Private if private else _Public, directory=directory)
     ) as server:

@@ -32,11 +32,14 @@ from depalma.model.environments import FailureKind
 
 #: In an environment: the files that it was made of, a line `DIRECTORY/NAME` for each, below `files/`.
 FILE_LIST = ".depalma-files"
+#: In a conda environment: the variables that its activation sets (activation.py).
+ACTIVATION = ".depalma-activation"
 #: In `given/DIGEST/`: the `Environment`, a directory with the client's files, and an archive with another host's.
 DESCRIPTION, BROUGHT, FROM_OTHER_HOST = "environment.json", "brought", "packages.tar"
 #: The installer's exit code for each kind of failure.
 EXIT_CODES: dict[FailureKind, int] = {"lock": 10, "network": 11, "host": 12}
 _SHARED_TOKEN = "-"
+_MAX_ACTIVATION_BYTES = 1 << 17
 _MAX_LIST_BYTES = 4 << 20
 
 
@@ -103,6 +106,8 @@ class EnvironmentDirectory:
 
     def is_intact(self, digest: str) -> bool:
         """Returns whether an environment still has its Python and the same packages (blocks)."""
+        if (self.own / digest / "conda-meta").exists() and not (self.own / digest / ACTIVATION).exists():
+            return False  # Depalma 0.4 has installed it, without activating it.
         return (self._ready / digest).read_bytes() == self._contents(digest)
 
     def _contents(self, digest: str) -> bytes:
@@ -110,6 +115,14 @@ class EnvironmentDirectory:
         names = glob.glob("lib/python*/site-packages/*.dist-info", root_dir=environment)
         names += [name for name in (FILE_LIST, "bin/python") if os.path.exists(environment / name)]
         return os.fsencode("\n".join(sorted(names)))
+
+    def activation(self, digest: str) -> bytes:
+        """Returns the contents of an environment's file ACTIVATION; nothing if there is no such file."""
+        try:
+            with self._open(f"{digest}/{ACTIVATION}") as file:
+                return file.read(_MAX_ACTIVATION_BYTES)
+        except FileNotFoundError:
+            return b""
 
     def remove(self, digest: str) -> None:
         """Removes an environment, whether it is complete or not."""

@@ -29,12 +29,14 @@ if __name__ == "__main__":  # Started by file name: the package is found above t
 import msgspec
 
 from depalma.agent.files.agent_directory import remove_tree
-from depalma.agent.projects.directory import BROUGHT, DESCRIPTION, EXIT_CODES, FILE_LIST, FROM_OTHER_HOST
+from depalma.agent.projects import activation
+from depalma.agent.projects.directory import ACTIVATION, BROUGHT, DESCRIPTION, EXIT_CODES, FILE_LIST, FROM_OTHER_HOST
 from depalma.agent.projects.pythons import directories_with
 from depalma.files import package_downloads, package_files
+from depalma.files.package_builds import build_wheel, locked_requirements
 from depalma.files.package_files import PackageFile, PackageProblem, Target, Unreachable, run_tool, uv_program
 from depalma.model.environments import FailureKind
-from depalma.model.projects import Environment
+from depalma.model.projects import BuildSettings, Environment
 
 _DISK_ERRORS = [os.strerror(number) for number in (errno.ENOSPC, errno.EDQUOT, errno.EROFS, errno.EIO)]
 _PRINT_VERSION = "import sys; print('%d.%d.%d' % sys.version_info[:3] + 't' * ('t' in sys.abiflags))"
@@ -88,6 +90,9 @@ class Installation:
         remove_tree(self._path)
         if self._wanted.conda:
             self._create_with_micromamba()
+            activated = activation.activate(self._path)
+            (self._path / ACTIVATION).write_bytes(activation.encode(activated))
+            os.environ.update(activation.applied(activated, {}))  # Builds use conda's compilers.
         else:
             self._create_with_uv()
         if self._wanted.pylock:
@@ -171,7 +176,8 @@ class Installation:
             while pending:  # What has arrived is unpacked while the rest is downloaded.
                 arrived = wait(pending, return_when=FIRST_COMPLETED).done
                 self._install_wheels({each.result(): pending.pop(each) for each in arrived})
-        for source in [file for file in files if not file.is_wheel]:
+        sources = [file for file in files if not file.is_wheel]
+        for source in sorted(sources, key=lambda file: self._settings_of(file).needs_environment):
             wheel = self._wheel_of(source, Target(version, self._platform))
             self._run_uv_install([wheel.as_uri()])
             self._used.append(wheel)
@@ -212,7 +218,13 @@ class Installation:
 
     def _wheel_of(self, source: PackageFile, target: Target) -> Path:
         """Returns a wheel for a source distribution, which is built only if no machine has done that yet."""
+        settings = self._settings_of(source)
+        installed = [path for path in self._used if path.suffix == ".whl"]
         directory = self._directory_of(source)
+        if settings != BuildSettings():  # A wheel that was built against one torch must not be used with another.
+            against = [path.parent.name for path in locked_requirements(settings, installed)]
+            identity = directory.name, settings, against, self._wanted.conda
+            directory = self._directory_for(msgspec.json.encode(identity).decode())
         built_here = target.wheel_for(source, os.listdir(directory))
         if built_here is not None:
             return directory / built_here
@@ -222,10 +234,14 @@ class Installation:
             return directory / built_elsewhere
         archive = self._have_checked(source)
         try:
-            return package_files.build_wheel(archive, str(self._python), directory)
+            return build_wheel(archive, str(self._python), directory, settings, installed)
         except PackageProblem as error:
-            problem = Unreachable if "Failed to fetch" in str(error) else PackageProblem  # its build requirements
+            # Another host may reach the index that has the requirements of the build.
+            problem = Unreachable if "Failed to fetch" in str(error) else PackageProblem
             raise problem(f"{source.package} {source.version} has no wheel, and cannot be built\n{error}") from None
+
+    def _settings_of(self, source: PackageFile) -> BuildSettings:
+        return self._wanted.builds.get(source.package, BuildSettings())
 
     def _directory_of(self, file: PackageFile) -> Path:
         return self._directory_for(file.sha256 or file.url or f"{self._path.name} {file.name}")
@@ -253,9 +269,9 @@ def _text_file(lines: list[str]) -> Iterator[str]:
         yield file.name
 
 
-def prune(own: Path, kept: list[str]) -> None:
-    """Removes the files that none of the kept environments was made of, and what installations have left behind."""
-    lists = [own / digest / FILE_LIST for digest in kept]
+def prune(own: Path, remaining: list[str]) -> None:
+    """Removes the files that no remaining environment was made of, and what installations have left behind."""
+    lists = [own / digest / FILE_LIST for digest in remaining]
     needed = {line.partition("/")[0] for path in lists if path.exists() for line in path.read_text().split()}
     unneeded = [directory for directory in (own / "files").iterdir() if directory.name not in needed]
     names = [path.name for directory in unneeded for path in directory.iterdir()]
@@ -267,7 +283,7 @@ def prune(own: Path, kept: list[str]) -> None:
         if name.endswith((".conda", ".tar.bz2")):
             (own / "mamba" / "pkgs" / name).unlink(missing_ok=True)
             remove_tree(own / "mamba" / "pkgs" / name.removesuffix(".conda").removesuffix(".tar.bz2"))
-    incomplete = [path for path in own.glob("?" * 64) if path.name not in kept]
+    incomplete = [path for path in own.glob("?" * 64) if path.name not in remaining]
     for directory in (*unneeded, *incomplete, *own.glob("files/*/.*"), own / "tmp"):
         remove_tree(directory)
 

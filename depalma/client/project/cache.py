@@ -22,7 +22,9 @@ from depalma.model import saved_text
 from depalma.model.environments import ClusterNeeds
 from depalma.model.projects import Environment
 
-_FORMAT = 1  #: Raise it when the same files would be resolved differently, so that old entries are not used.
+_FORMAT = 2  #: Raise it when the same files would be resolved differently, so that old entries are not used.
+#: How the names of variables begin that can change a resolution.
+_VARIABLES = ("UV_", "PIP_", "CONDA_OVERRIDE_", "POETRY_", "PDM_", "PIXI_ENVIRONMENT_NAME", "PIXI_PROJECT_ROOT")
 _UNUSED_S = 30 * 86400
 _HASHED_BYTES = 4 << 20  #: Larger files are told apart by their size and time.
 
@@ -55,6 +57,8 @@ class Resolution(Struct, kw_only=True):
     own_packages: list[OwnPackage]
     local_files: dict[str, str]  #: package files that no server has: paths by name
     private_urls: dict[str, str]  #: for URLs in the environment, the form with its credentials
+    platforms: list[str]  #: conda's names for the platforms that the cluster had
+    warnings: list[str]
     deliveries: dict[str, Delivery] = {}  #: by cluster
 
     def is_current(self) -> bool:
@@ -134,7 +138,7 @@ class CacheEntry:
 @contextmanager
 def cache_entry(request: ProjectRequest) -> Iterator[CacheEntry]:
     """Yields the entry of a request. Concurrent submissions wait for its lock, and then reuse the result."""
-    variables = sorted(item for item in os.environ.items() if item[0].startswith(("UV_", "PIP_", "CONDA_OVERRIDE_")))
+    variables = sorted(item for item in os.environ.items() if item[0].startswith(_VARIABLES))
     key = short_hash((request._replace(here=""), variables, sys.prefix, sys.version_info[:2], _FORMAT))
     directory = Path(os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache"), "depalma", "projects", key)
     with ExitStack() as stack:

@@ -32,6 +32,7 @@ class CondaSolution(NamedTuple):
     python: str  #: empty if it has no Python
     provided: dict[str, str]  #: the version of each Python package in it
     pip: list[str]  #: the lines of its section `pip`, which are still to be resolved
+    has_variables: bool  #: it has a section `variables`
 
 
 def micromamba_program() -> str:
@@ -39,7 +40,7 @@ def micromamba_program() -> str:
     # The installer of micromamba defines a shell function instead of extending PATH, and sets MAMBA_EXE.
     found = shutil.which("micromamba") or shutil.which(os.environ.get("MAMBA_EXE") or "micromamba")
     if found is None:
-        raise ProjectError("an environment.yml needs the program micromamba on this machine, and it is not on PATH")
+        raise ProjectError("conda packages need the program micromamba on this machine, and it is not on PATH")
     return found
 
 
@@ -73,11 +74,19 @@ def solve(file: Path, python: str, platforms: Sequence[Platform], watched: Watch
             if record["name"] == "python":
                 python = ".".join(record["version"].split(".")[:2])
                 specs.append(f"python={python}")  # The other platforms must get the same version.
-            elif any(need.split()[0] == "python" for need in record["depends"]):
-                provided[canonicalize_name(_PYPI_NAMES.get(record["name"], record["name"]))] = record["version"]
+        provided |= python_packages(records)
     if not packages:
         raise ProjectError(f"{file} cannot be used: conda's packages need glibc, and no host has that")
-    return CondaSolution(packages, python, provided, pip)
+    return CondaSolution(packages, python, provided, pip, bool(document.get("variables")))
+
+
+def python_packages(records: Sequence[dict[str, Any]]) -> dict[str, str]:
+    """Returns the versions of those conda packages that are Python packages, by their names on PyPI."""
+    return {
+        canonicalize_name(_PYPI_NAMES.get(record["name"], record["name"])): record["version"]
+        for record in records
+        if any(need.split()[0] == "python" for need in record["depends"])
+    }
 
 
 def _unmasked(url: str, channels: list[str]) -> str:

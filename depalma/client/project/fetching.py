@@ -9,15 +9,17 @@ import tomllib
 from collections.abc import Callable
 from pathlib import Path
 
-from depalma.client.project.cache import CacheEntry, Delivery, Resolution
+from depalma.client.project.cache import CacheEntry, Delivery, Resolution, short_hash
 from depalma.client.project.conda import micromamba_program
 from depalma.client.project.credentials import Credentials, server_of, without_credentials, without_login
 from depalma.client.project.local_packages import local_interpreter
 from depalma.client.project.lock import file_entries
 from depalma.client.project.request import ProjectError, ProjectRequest
 from depalma.files import package_downloads, package_files
+from depalma.files.package_builds import build_wheel
 from depalma.files.package_files import PackageFile, PackageProblem, Target
 from depalma.model.environments import ClusterNeeds, EnvironmentCheck, Platform, PlatformNeeds
+from depalma.model.projects import BuildSettings
 
 
 class Fetcher:
@@ -91,19 +93,26 @@ class Fetcher:
             raise ProjectError(f"neither the hosts nor this machine can download a package: {cause}") from None
         sources = [file for file in files if file.package and not file.is_wheel]
         wheels = [self._wheel_of(source, platform) for source in sources]
-        return [self._downloads / name for name in (*(file.name for file in files), *wheels) if name]
+        return [*(self._downloads / file.name for file in files), *filter(None, wheels)]
 
-    def _wheel_of(self, source: PackageFile, platform: Platform) -> str | None:
+    def _wheel_of(self, source: PackageFile, platform: Platform) -> Path | None:
         """Builds a package without a wheel here, since a host without an index cannot get the tools for that."""
         python = self._resolution.python
         target = Target(python, platform)
-        if target.wheel_for(source, os.listdir(self._downloads)) is None:
+        settings = self._environment.builds.get(source.package, BuildSettings())
+        if settings.needs_environment:
+            return None
+        # A wheel must not be reused after its source or its settings have changed.
+        built = self._downloads / f"built-{short_hash((source, settings))}"
+        built.mkdir(exist_ok=True)
+        if target.wheel_for(source, os.listdir(built)) is None:
             self._tell(f"building {source.package}, which has no wheel")
             try:
-                package_files.build_wheel(self._downloads / source.name, local_interpreter(python), self._downloads)
+                build_wheel(self._downloads / source.name, local_interpreter(python), built, settings)
             except PackageProblem as problem:
                 self._tell(f"that failed here, so a host will try it:\n{without_credentials(str(problem))}")
-        return target.wheel_for(source, os.listdir(self._downloads))
+        name = target.wheel_for(source, os.listdir(built))
+        return built / name if name else None
 
     def _python_for(self, platform: Platform) -> list[Path]:
         python = self._resolution.python
@@ -119,7 +128,7 @@ class Fetcher:
     def _remove_all_but(self, names: dict[str, str]) -> None:
         """Removes the downloads of earlier versions of the project."""
         wanted = set(names).union(*(delivery.files for delivery in self._resolution.deliveries.values()))
-        for path in self._downloads.iterdir():
+        for path in [*self._downloads.iterdir(), *self._downloads.glob("built-*/*.whl")]:
             if path.is_file() and path.name not in wanted:
                 path.unlink()
 

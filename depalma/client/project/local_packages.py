@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import ast
+import gzip
 import os
 import re
 import shutil
 import sys
+import tarfile
 import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import cached_property, partial
 from importlib.metadata import PathDistribution
 from pathlib import Path
@@ -19,7 +23,9 @@ from depalma.client.project.pip_index import pip_index_variables
 from depalma.client.project.request import ProjectError
 from depalma.client.project.snapshot import Snapshot
 from depalma.files.package_files import PackageProblem, run_tool, uv_program
+from depalma.model.projects import BuildSettings
 
+_ARCHIVE_TIME = 10**9  #: Any fixed time will do, but wheels cannot hold one before 1980.
 _BUILD_FILES = ("pyproject.toml", "setup.py", "setup.cfg", "requirements.txt")
 
 
@@ -34,21 +40,29 @@ class LocalPackages:
         self._credentials = credentials
         shutil.rmtree(entry.generated, ignore_errors=True)
 
-    def prepare(self, package: Package) -> Package | None:
+    def prepare(self, package: Package, settings: BuildSettings) -> Package | None:
         """Returns a package with files that hosts can install; None if it goes with the source, as one of `own`."""
         if "vcs" in package:
-            return self._of_repository(package)
+            return self._of_repository(package, settings)
         if "directory" not in package:
             return package
         directory = Path(package["directory"]["path"], package["directory"].get("subdirectory", "")).resolve()
         for name in _BUILD_FILES:
             self._watched.watch(directory / name)
-        if self._add_as_source(package["name"], directory):
-            return None
+        has_settings = settings != BuildSettings()
+        try:
+            if self._add_as_source(package["name"], directory):
+                return None
+        except PackageProblem:
+            if not has_settings:  # With settings, a host tries again, and reports what is still wrong.
+                raise
 
         # The package has compiled parts, so any edit may need a new build.
         built = self._entry.directory / "built" / package["name"]
-        self._build(directory, built)
+        if has_settings:
+            _pack(directory, [found.name for found in Snapshot(directory).files], package["name"], built)
+        else:
+            self._build(directory, built)
         for found in Snapshot(directory).files:
             self._watched.watch(directory / found.name)
         return _with_files(package, built)
@@ -91,13 +105,13 @@ class LocalPackages:
         file.write_bytes(text.encode())
         return file
 
-    def _of_repository(self, package: Package) -> Package:
+    def _of_repository(self, package: Package, settings: BuildSettings) -> Package:
         vcs = package["vcs"]
         url, commit = vcs.get("url") or vcs.get("path", ""), vcs.get("commit-id", "")
         if vcs.get("type") != "git" or not re.fullmatch("[0-9a-f]+", commit):
             raise ProjectError(f"{package['name']} comes from a repository, but not from a commit of Git")
         # Builds are seldom reproducible, so building the same commit again would make another environment.
-        built = self._entry.directory / "built" / short_hash((package["name"], commit, self._python))
+        built = self._entry.directory / "built" / short_hash((package["name"], commit, self._python, settings))
         if not built.exists():
             variables = {"GIT_TERMINAL_PROMPT": "0"}
             if self._credentials.has_login(url):  # Other users could read the login on a command line.
@@ -111,16 +125,16 @@ class LocalPackages:
                 git("fetch", "origin", commit)  # The commit of a pull request is on no branch.
                 git("checkout", commit)
                 git("submodule", "update", "--init", "--recursive")
-                self._build(Path(clone, vcs.get("subdirectory", "")), built)
+                if settings == BuildSettings():
+                    self._build(Path(clone, vcs.get("subdirectory", "")), built)
+                else:
+                    names = git("ls-files", "-z", "--recurse-submodules").split("\0")[:-1]
+                    _pack(Path(clone), names, package["name"], built)
         return _with_files(package, built)
 
     def _build(self, source: Path, target: Path) -> None:
-        partial_build = target.with_name("partial")
-        for directory in (target, partial_build):
-            shutil.rmtree(directory, ignore_errors=True)
-        words = ["--sdist", "--wheel", "--python", self._interpreter]
-        self._uv(source, "build", *words, "--out-dir", partial_build)
-        partial_build.rename(target)
+        with _new_directory(target) as directory:
+            self._uv(source, "build", "--sdist", "--wheel", "--python", self._interpreter, "--out-dir", directory)
 
     def _uv(self, directory: Path, *words: str | Path) -> None:
         run_tool(uv_program(), "--directory", directory, *words, variables=pip_index_variables(self._watched))
@@ -158,9 +172,38 @@ def _import_paths(installation: Path, directory: Path) -> tuple[str, ...] | None
     return tuple(sorted(path.relative_to(directory).as_posix() for path in paths)) or (".",)
 
 
+def _pack(source: Path, names: list[str], package: str, target: Path) -> None:
+    """Writes an archive for a host to build. Making a source distribution would already need the build's packages."""
+
+    def without_traces(member: tarfile.TarInfo) -> tarfile.TarInfo:
+        member.uid, member.gid, member.uname, member.gname, member.mtime = 0, 0, "", "", _ARCHIVE_TIME
+        return member
+
+    with _new_directory(target) as directory:
+        # Equal files must give equal bytes, or each resolution would make a new environment.
+        file = directory / f"{package}-source.tar.gz"
+        with gzip.GzipFile(file, "wb", mtime=0) as stream, tarfile.open(fileobj=stream, mode="w") as archive:
+            for name in sorted(names):
+                archive.add(source / name, f"{package}/{name}", recursive=False, filter=without_traces)
+
+
+@contextmanager
+def _new_directory(target: Path) -> Iterator[Path]:
+    """Yields an empty directory, which takes the place of `target` once it is complete."""
+    incomplete = target.with_name(".partial")
+    for directory in (target, incomplete):
+        shutil.rmtree(directory, ignore_errors=True)
+    incomplete.mkdir(parents=True)
+    yield incomplete
+    incomplete.rename(target)
+
+
 def _with_files(package: Package, built: Path) -> Package:
-    (wheel,) = built.glob("*.whl")
     result: Package = {key: package[key] for key in ("name", "marker") if key in package}
+    wheel = next(built.glob("*.whl"), None)
+    if wheel is None:
+        subdirectory = package.get("vcs", {}).get("subdirectory", "")
+        return result | {"archive": {"path": str(next(built.glob("*.tar.gz"))), "subdirectory": subdirectory}}
     result |= {"version": wheel.name.split("-")[1], "wheels": [{"path": str(wheel)}]}
     if not wheel.name.endswith("-none-any.whl"):  # Hosts of other platforms build their own.
         result["sdist"] = {"path": str(next(built.glob("*.tar.gz")))}

@@ -7,21 +7,21 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
-from urllib.parse import urlsplit
+from urllib.parse import unquote, urlsplit
 from urllib.request import url2pathname
 
 import tomli_w
 from packaging.utils import canonicalize_name
 
 from depalma.client.project.request import ProjectError, parse_toml
-from depalma.files.package_files import Target
-from depalma.model.environments import Platform
+from depalma.files.package_files import is_needed
 
 #: A table of `[[packages]]`.
 Package = dict[str, Any]
 #: The other keys do not change what is installed, and may name private indexes.
-_KEPT_KEYS = ("name", "version", "marker", "wheels", "sdist", "archive", "directory", "vcs")
-_MACHINES = ("x86_64", "aarch64", "ppc64le", "s390x", "riscv64", "armv7l")
+_USED_KEYS = ("name", "version", "marker", "wheels", "sdist", "archive", "directory", "vcs")
+#: Markers have no words for true and false, so these stand in.
+ALWAYS, NEVER = "os_name != ''", "os_name == ''"
 
 
 def read_lock(text: str, base: Path, python: str, where: object) -> list[Package]:
@@ -29,16 +29,15 @@ def read_lock(text: str, base: Path, python: str, where: object) -> list[Package
     document = parse_toml(text, where)
     if not str(document.get("lock-version")).startswith("1."):
         raise ProjectError(f'{where} is not a lock that can be read: it needs lock-version = "1.0"')
-    targets = [Target(python, Platform(machine, "musl")) for machine in _MACHINES]  # No marker asks for the libc.
     packages = []
     try:
         for given in document.get("packages", ()):
-            package = {key: given[key] for key in _KEPT_KEYS if key in given}
+            package = {key: given[key] for key in _USED_KEYS if key in given}
             package["name"] = canonicalize_name(package["name"])
             if "marker" in package:
                 package["marker"] = _with_default_groups(package["marker"], document.get("default-groups", ()))
             # Tasks get the hosts' own Depalma, which matches their agent.
-            if package["name"] != "depalma" and any(target.needs(package.get("marker", "")) for target in targets):
+            if package["name"] != "depalma" and is_needed(package.get("marker", ""), python):
                 _make_paths_absolute(package, base)
                 packages.append(package)
     except (KeyError, TypeError, ValueError, AttributeError) as error:
@@ -52,7 +51,7 @@ def _with_default_groups(marker: str, groups: list[str]) -> str:
     def decided(condition: re.Match[str]) -> str:
         is_chosen = condition["kind"] == "dependency_groups" and condition["name"] in groups
         holds = is_chosen != bool(condition["negated"])
-        return "os_name != ''" if holds else "os_name == ''"  # Markers have no words for true and false.
+        return ALWAYS if holds else NEVER
 
     condition = r"""["'](?P<name>[^"']*)["']\s+(?P<negated>not\s+)?in\s+(?P<kind>extras|dependency_groups)"""
     return re.sub(condition, decided, marker)
@@ -77,14 +76,19 @@ def file_entries(package: Package) -> Iterator[dict[str, Any]]:
     yield from (package[key] for key in ("sdist", "archive") if key in package)
 
 
+def file_name(entry: dict[str, Any]) -> str:
+    """Returns the name of a wheel or an archive."""
+    return str(entry.get("name") or os.path.basename(entry.get("path") or unquote(urlsplit(entry["url"]).path)))
+
+
 def overlaid(base: list[Package], added: list[Package]) -> list[Package]:
     """Returns the packages of both. As with `uv run --with`, an added one wins where the versions differ."""
-    # `torch 2.5.0` of PyPI must not replace the project's `2.5.0+cu121`, nor any release its own source.
+    # `torch 2.5.0` of PyPI must not replace the project's `2.5.0+cu121`. Directories and repositories always stay.
     releases = {_release(package) for package in base}
     own = {package["name"] for package in base if "directory" in package or "vcs" in package}
     changed = {package["name"] for package in added if _release(package) not in releases} - own
-    kept = [package for package in base if package["name"] not in changed]
-    return kept + [package for package in added if package["name"] in changed]
+    unchanged = [package for package in base if package["name"] not in changed]
+    return unchanged + [package for package in added if package["name"] in changed]
 
 
 def _release(package: Package) -> tuple[str, str]:

@@ -15,18 +15,23 @@ from depalma.client.project.request import ProjectError
 _MINOR_VERSIONS = range(8, 30)
 
 
-def choose_python(asked: str, directories: Sequence[Path], requires: object, watched: WatchedFiles) -> str:
+def choose_python(
+    asked: str, directories: Sequence[Path], requires: object, watched: WatchedFiles, environment: Path | None = None
+) -> str:
     """Returns the version that was `asked` for, or that of `.python-version` or `.venv`, or one that fits.
 
-    `directories` are the project's, and those above it in its workspace. Errors: ConfigError.
+    `directories` are the project's, and those above it in its workspace. `requires` may have alternatives, which
+    `||` separates. `environment` is the project's virtual environment, if that is not `.venv`. Errors: ConfigError.
     """
     try:
-        allowed = SpecifierSet(str(requires or ""))
+        allowed = [SpecifierSet(one) for one in str(requires or "").split("||")]
     except InvalidSpecifier:
         raise ProjectError(f'requires-python is {requires!r}, but must be like ">=3.12"') from None
     # If any patch release of a version fits, then the first, the last, or one that the text names does.
-    patches = {"0", "99", *re.findall(r"3\.[0-9]+\.([0-9]+)", str(allowed))}
-    fitting = [minor for minor in _MINOR_VERSIONS if any(f"3.{minor}.{patch}" in allowed for patch in patches)]
+    patches = {"0", "99", *re.findall(r"3\.[0-9]+\.([0-9]+)", str(requires))}
+    fitting = [
+        minor for minor in _MINOR_VERSIONS if any(f"3.{minor}.{patch}" in one for patch in patches for one in allowed)
+    ]
     if not fitting:
         raise ProjectError(f"requires-python is {requires!r}, which no Python from 3.{_MINOR_VERSIONS[0]} on fits")
 
@@ -36,7 +41,7 @@ def choose_python(asked: str, directories: Sequence[Path], requires: object, wat
         return asked
     for directory in directories:
         file = directory / ".python-version"
-        # The file may also name an environment of pyenv, which tells no version.
+        # The file may also name an environment of pyenv, and then has no version.
         pinned = re.search(r"(?m)^\s*(?:c?python[-@]?)?(3\.([0-9]+)(?:\.[0-9]+)?t?)\b", watched.text(file))
         if pinned and int(pinned[2]) not in fitting:
             raise ProjectError(
@@ -44,8 +49,8 @@ def choose_python(asked: str, directories: Sequence[Path], requires: object, wat
             )
         if pinned:
             return pinned[1]
-    for directory in directories:
-        used = re.search(r"(?m)^version(?:_info)? = 3\.([0-9]+)", watched.text(directory / ".venv" / "pyvenv.cfg"))
+    for prefix in filter(None, [environment, *(directory / ".venv" for directory in directories)]):
+        used = re.search(r"(?m)^version(?:_info)? = 3\.([0-9]+)", watched.text(prefix / "pyvenv.cfg"))
         if used and int(used[1]) in fitting:
             return f"3.{used[1]}"
     # The caller's own version is preferred, since functions cannot be sent to another version.

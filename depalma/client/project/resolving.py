@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import os
 import re
 import tempfile
 import time
@@ -11,15 +10,18 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
+from msgspec.structs import replace
+
 from depalma.client.project.cache import CacheEntry, Resolution, WatchedFiles
-from depalma.client.project.credentials import Credentials, public_url, without_credentials
+from depalma.client.project.credentials import public_url, without_credentials
 from depalma.client.project.local_packages import LocalPackages
-from depalma.client.project.lock import file_entries, lock_text
+from depalma.client.project.lock import Package, file_entries, lock_text
 from depalma.client.project.request import ProjectError, ProjectRequest
 from depalma.client.project.sources import Resolver
+from depalma.client.project.uv_settings import build_settings
 from depalma.files.package_files import PackageProblem
 from depalma.model.environments import Platform
-from depalma.model.projects import CondaPackage, Environment
+from depalma.model.projects import BuildSettings, CondaPackage, Environment
 
 #: Without a lock, new releases are looked for after this time.
 _UNLOCKED_S = 86400.0
@@ -38,11 +40,12 @@ def resolve(request: ProjectRequest, entry: CacheEntry, platforms: Sequence[Plat
 
 def _resolve(request: ProjectRequest, entry: CacheEntry, resolver: Resolver) -> Resolution:
     locked = resolver.packages()
-    credentials = Credentials(resolver.watched.fingerprints, [*request.packages, request.script_metadata or ""])
-    local = LocalPackages(entry, resolver.python, resolver.watched, credentials)
-    packages = [package for package in map(local.prepare, locked) if package is not None]
+    local = LocalPackages(entry, resolver.python, resolver.watched, resolver.credentials())
+    packages, builds = _for_hosts(locked, local, resolver.uv_settings)
 
     private = _PrivateParts(resolver.watched)
+    for index in resolver.indexes:
+        private.take_from_url(index)
     for package in packages:
         for file in file_entries(package):
             private.take_from(file)
@@ -54,14 +57,38 @@ def _resolve(request: ProjectRequest, entry: CacheEntry, resolver: Resolver) -> 
     return Resolution(
         watched=resolver.watched.fingerprints,
         expires_at=None if resolver.is_locked else time.time() + _UNLOCKED_S,
-        environment=Environment(python=resolver.python, pylock=lock_text(packages) if packages else "", conda=conda),
-        packages_from=" and ".join(filter(None, [os.path.basename(resolver.source), *added])),
+        environment=Environment(
+            python=resolver.python, pylock=lock_text(packages) if packages else "", conda=conda, builds=builds
+        ),
+        packages_from=" and ".join(filter(None, [resolver.source_name, *added])),
         package_count=len({package["name"] for package in packages}) + max(map(len, conda.values()), default=0),
         python=resolver.python,
         own_packages=local.own,
         local_files=private.files,
         private_urls=private.urls,
+        platforms=[one.conda_name for one in resolver.platforms if one.libc != "musl"],
+        warnings=resolver.warnings,
     )
+
+
+def _for_hosts(
+    locked: list[Package], local: LocalPackages, uv_settings: dict[str, Any]
+) -> tuple[list[Package], dict[str, BuildSettings]]:
+    """Returns the packages that hosts install, and the settings of those that they may have to build."""
+    packages, builds = [], {}
+    for original in locked:
+        settings = build_settings(uv_settings, original["name"])
+        package = local.prepare(original, settings)
+        if package is None:
+            continue
+        packages.append(package)
+        settings = replace(settings, subdirectory=package.get("archive", {}).get("subdirectory", ""))
+        if "archive" in package and "vcs" in original and "version" in original:  # The archive has no tags of Git.
+            version = {"SETUPTOOLS_SCM_PRETEND_VERSION": original["version"]}
+            settings = replace(settings, variables=version | settings.variables)
+        if settings != BuildSettings() and {"sdist", "archive"} & package.keys():
+            builds[package["name"]] = settings
+    return packages, builds
 
 
 class _PrivateParts:

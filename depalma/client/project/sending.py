@@ -162,9 +162,10 @@ class SentProject:
         return [Platform(one.machine, one.libc) for one in needs.platforms] or [likely_platform()]
 
     def _lacks_a_platform(self, resolution: Resolution) -> bool:
-        """Unlike uv, micromamba solves only for the platforms that it is told."""
-        conda = resolution.environment.conda
-        return bool(conda) and any(one.conda_name not in conda for one in self._platforms() if one.libc != "musl")
+        """Returns whether the cluster has a new platform. Conda packages were chosen only for those that it had."""
+        if not resolution.environment.conda:
+            return False
+        return any(one.conda_name not in resolution.platforms for one in self._platforms() if one.libc != "musl")
 
     def _resolve(self, entry: CacheEntry) -> Resolution:
         from depalma.client.project.resolving import resolve
@@ -195,6 +196,8 @@ class SentProject:
         return delivery
 
     def _send_environment(self, resolution: Resolution, entry: CacheEntry) -> None:
+        for warning in resolution.warnings:
+            self._cluster.tell(f"warning: {warning}")
         paths = self._delivery(resolution, entry).files | resolution.local_files
         files = [Found(name=name, status=os.stat(path), path=os.path.realpath(path)) for name, path in paths.items()]
         self.project = replace(

@@ -6,13 +6,15 @@ Nothing here writes a lock or an environment into the user's directory.
 from __future__ import annotations
 
 import glob
+import html
 import os
 import platform
 import re
 import shlex
 import sys
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -22,18 +24,34 @@ from packaging.version import VERSION_PATTERN
 
 from depalma.client.project import conda
 from depalma.client.project.cache import WatchedFiles
+from depalma.client.project.credentials import Credentials
 from depalma.client.project.installed import installed_in
-from depalma.client.project.lock import Package, lock_text, overlaid, read_lock
+from depalma.client.project.lock import Package, file_entries, file_name, lock_text, overlaid, read_lock
+from depalma.client.project.managers import pixi
+from depalma.client.project.managers.pdm import PdmLock
+from depalma.client.project.managers.pins import Pin, PinnedLock, keep_locked_files
+from depalma.client.project.managers.pipenv import PipenvLock
+from depalma.client.project.managers.poetry import PoetryLock
+from depalma.client.project.managers.tool import unusable
 from depalma.client.project.pip_index import pip_index_variables
 from depalma.client.project.python_version import choose_python
 from depalma.client.project.request import INSTALLED, ProjectError, ProjectRequest, parse_toml, table_at
-from depalma.files.package_files import PackageProblem, run_tool, uv_program
+from depalma.client.project.uv_settings import read_settings, settings_for_hosts
+from depalma.errors import ConfigError
+from depalma.files.package_files import PackageProblem, is_needed, run_tool, uv_program
 from depalma.model.environments import Platform
 from depalma.model.projects import CondaPackage
 
 _INCLUDED_FILE = (
     r"(?m)^\s*(?P<option>-r|-c|-f|--requirement|--constraint|--find-links)[ \t=]*(?P<name>\S.*?)(?:\s+#.*|[ \t]*)$"
 )
+_PINNED_LOCKS: dict[str, Callable[[Path, WatchedFiles], PinnedLock]] = {
+    "poetry.lock": PoetryLock,
+    "pdm.lock": PdmLock,
+    "Pipfile.lock": PipenvLock,
+}
+#: The files that only their own tool can resolve, with that tool and its lock.
+_NEED_A_LOCK = {"Pipfile": ("pipenv", "Pipfile.lock"), "pixi.toml": ("pixi", "pixi.lock")}
 
 
 class Resolver:
@@ -46,19 +64,30 @@ class Resolver:
         self.watched = WatchedFiles()
         self.python = request.python
         self.conda: dict[str, tuple[CondaPackage, ...]] = {}
-        self.is_locked = False  #: the versions do not depend on when it is resolved
+        self.is_locked = False  #: resolving again later would give the same versions
+        self.indexes: list[str] = []  #: those of another tool's lock, with their logins
+        self.warnings: list[str] = []
+        self._requirements = ""  #: the text of all requirements files that were read
         self._request = request
         self._added = list(request.packages)
         self._scratch = scratch
-        self._platforms = platforms
+        self.platforms = platforms
         self._from_conda: dict[str, str] = {}
         #: where uv runs, and so finds its settings
         self._directory = Path(request.root or scratch)
-        if os.path.basename(request.packages_from) in ("uv.lock", "pyproject.toml"):
+        if os.path.basename(request.packages_from) in (
+            "uv.lock",
+            "pyproject.toml",
+            "pixi.lock",
+            *_PINNED_LOCKS,
+            *_NEED_A_LOCK,
+        ):
             self._directory = Path(request.packages_from).parent
         self._pyproject = self._read_pyproject()
         self._workspace = self._find_workspace()
+        self.uv_settings = read_settings(self._workspace, self.watched)
         self.source = request.packages_from or self._find_source()  #: a file or INSTALLED; empty if there is none
+        self.source_name = os.path.basename(self.source)  #: for the user, and for `model/missing_modules.py`
 
     def packages(self) -> list[Package]:
         """Returns the packages of the project and those that were added. It also sets `python` and `conda`."""
@@ -67,8 +96,14 @@ class Resolver:
             if not self.python:
                 raise ProjectError(f"packages cannot be added, because {self.source} has no Python")
             self.is_locked = False
-            packages = overlaid(packages, self._compile(self._added, preferred=packages))
+            added = self._compile([*self._special_builds(packages), *self._added], preferred=packages)
+            packages = overlaid(packages, added)
         return packages
+
+    def credentials(self) -> Credentials:
+        """Returns the logins in all that was read so far."""
+        texts = [*self._request.packages, self._request.script_metadata or "", *self.indexes]
+        return Credentials(self.watched.fingerprints, texts)
 
     # ------------------------------------------------------------ finding
 
@@ -96,20 +131,32 @@ class Resolver:
         return workspace
 
     def _find_source(self) -> str:
+        others = [self._directory / name for name in ("pylock.toml", "pixi.lock", *_PINNED_LOCKS, "conda-lock.yml")]
+        locks = [path for path in (self._workspace / "uv.lock", *others) if self.watched.watch(path)]
+        for unused in locks[1:]:
+            if unused.name != "pylock.toml":  # Beside `uv.lock`, it is an export of that.
+                self.warnings.append(f"{locks[0].name} is used, not {unused.name}. To choose one, give it to --project")
+        if locks:
+            return str(locks[0])
+        if table_at(self._pyproject, "tool", "pixi"):
+            raise unusable(self._directory / "pyproject.toml", "there is no pixi.lock", "Run `pixi lock`")
+
         project = table_at(self._pyproject, "project")
-        names = ["pylock.toml", "requirements.txt", "environment.yml", "environment.yaml"]
+        names = ["requirements.txt", "environment.yml", "environment.yaml", *_NEED_A_LOCK]
         # A pyproject.toml often has only the settings of tools, while another file lists the packages.
         if project.get("dependencies") or "dependencies" in project.get("dynamic", ()):
-            names.insert(1, "pyproject.toml")
-        elif project or "build-system" in self._pyproject:
+            names.insert(0, "pyproject.toml")
+        elif project or "build-system" in self._pyproject or table_at(self._pyproject, "tool", "poetry"):
             names.append("pyproject.toml")
-        candidates = [self._workspace / "uv.lock", *(self._directory / name for name in names)]
+        candidates = [self._directory / name for name in names]
         if "setuptools" in self.watched.text(self._directory / "setup.py"):
             candidates.append(self._directory / "setup.py")
         return next((str(path) for path in candidates if self.watched.watch(path)), "")
 
-    def _choose_python(self, requires: object) -> None:
-        self.python = choose_python(self.python, [self._directory, self._workspace], requires, self.watched)
+    def _choose_python(self, requires: object, environment: Path | None = None) -> None:
+        self.python = choose_python(
+            self.python, [self._directory, self._workspace], requires, self.watched, environment
+        )
 
     @property
     def _is_package(self) -> bool:
@@ -124,6 +171,16 @@ class Resolver:
             return self._of_script(file, self._request.script_metadata)
         if self.source == INSTALLED:
             return self._of_installed()
+        if file.name in _NEED_A_LOCK:
+            tool, self.source_name = _NEED_A_LOCK[file.name]
+            if not self.watched.watch(file.with_name(self.source_name)):
+                raise unusable(file, f"there is no {self.source_name}", f"Run `{tool} lock`")
+            file = file.with_name(self.source_name)
+        if file.name in ("pixi.lock", *_PINNED_LOCKS):
+            self.is_locked = True
+            return self._of_pixi(file) if file.name == "pixi.lock" else self._of_pinned_lock(file)
+        if file.name == "conda-lock.yml":
+            raise unusable(file, "Depalma does not read this format", "Solve anew with --project environment.yml")
         if file.suffix in (".yml", ".yaml"):
             return self._with_itself(self._of_conda(file))
         if file.name == "uv.lock":
@@ -141,18 +198,34 @@ class Resolver:
         if file.name in ("pyproject.toml", "setup.py"):
             return self._of_pyproject(file)
         if file.suffix not in (".txt", ".in"):
-            known = "uv.lock, pylock.toml, pyproject.toml, requirements.txt or environment.yml"
+            known = "uv.lock, poetry.lock, pylock.toml, pyproject.toml, requirements.txt or environment.yml"
             raise ProjectError(f"{file} is not a project; give its directory, or a file like {known}")
         return self._with_itself(self._compile([f"-r {file}"]))
 
     def _of_pyproject(self, file: Path) -> list[Package]:
+        self._note_other_tool(file)
         default_groups = table_at(self._pyproject, "tool", "uv").get("default-groups", ["dev"])
         groups = table_at(self._pyproject, "dependency-groups")
-        options = [f"--group={name}" for name in groups if default_groups == "all" or name in default_groups]
+        options = [
+            f"--group=pyproject.toml:{name}" for name in groups if default_groups == "all" or name in default_groups
+        ]
         extras = self._take_extras()
         if self._is_package or file.name == "setup.py":
             return self._compile([f"-e .[{','.join(extras)}]" if extras else "-e ."], *options)
         return self._compile([], str(file), *options, *(f"--extra={extra}" for extra in extras))
+
+    def _note_other_tool(self, file: Path) -> None:
+        """Warns if a project without a lock has settings of Poetry or PDM, which uv does not read."""
+        for tool, name in (("poetry", "Poetry"), ("pdm", "PDM")):
+            table = table_at(self._pyproject, "tool", tool)
+            if table.keys() - {"build", "version"}:  # These two are for PDM's build backend, which any tool can use.
+                self.source_name = f"pyproject.toml ({name})"
+            if "dependencies" in table and "project" not in self._pyproject and not self._is_package:
+                raise unusable(file, f"only {name} can resolve it", f"Run `{tool} lock`")
+            if table.keys() & {"group", "dev-dependencies", "source", "resolution"}:
+                self.warnings.append(
+                    f"the groups and sources of [tool.{tool}] are used only with {tool}.lock, which `{tool} lock` makes"
+                )
 
     def _take_extras(self) -> list[str]:
         """Takes `.[gpu]` out of the added packages: the project's own extras are resolved together with it."""
@@ -160,10 +233,14 @@ class Resolver:
         self._added = [requirement for requirement in self._added if requirement not in own]
         return re.findall(r"\w[\w.-]*", " ".join(own))
 
-    def _with_itself(self, packages: list[Package]) -> list[Package]:
-        """Adds the project's own package, which a list of its requirements seldom names."""
-        name = table_at(self._pyproject, "project").get("name")
-        if not (name and self._is_package and self.python):
+    def _with_itself(self, packages: list[Package], name: str | None = None) -> list[Package]:
+        """Adds the project's own package, which a list of its requirements seldom names.
+
+        Another tool gives its `name`, which is empty if there is no such package. Otherwise uv's rule applies.
+        """
+        if name is None and self._is_package:
+            name = table_at(self._pyproject, "project").get("name")
+        if not (name and self.python):
             return packages
         itself = {"name": canonicalize_name(name), "directory": {"path": str(self._directory)}}
         return [*(package for package in packages if package["name"] != itself["name"]), itself]
@@ -174,8 +251,13 @@ class Resolver:
         lock = script.with_name(f"{script.name}.lock")
         has_lock = self.watched.watch(lock)
         self._directory = script.parent
-        # uv reads only plain UTF-8 files. The original is needed if paths are relative to it.
-        if not script.is_file() or not (has_lock or table_at(document, "tool", "uv")):
+        self.uv_settings = read_settings(script.parent, self.watched) | table_at(document, "tool", "uv")
+        if not (has_lock or table_at(document, "tool", "uv")):
+            requirements = document.get("dependencies", [])
+            if not isinstance(requirements, list) or not all(isinstance(one, str) for one in requirements):
+                raise ProjectError(f'the dependencies of {script.name} must be a list, such as ["numpy"]')
+            return self._compile(requirements)
+        if not script.is_file():  # uv cannot read a pipe again.
             script = self._scratch / "script.py"
             lines = ["/// script", *metadata.splitlines(), "///"]
             script.write_text("".join(f"# {line}\n" for line in lines), encoding="utf-8")
@@ -190,16 +272,82 @@ class Resolver:
         return self._compile(installed.requirements, "--no-deps", *(f"--torch-backend={one}" for one in backends))
 
     def _of_conda(self, file: Path) -> list[Package]:
-        solution = conda.solve(file, self.python, self._platforms, self.watched)
+        solution = conda.solve(file, self.python, self.platforms, self.watched)
         self.conda, self.python, self._from_conda = solution.packages, solution.python, solution.provided
+        if solution.has_variables:
+            self.warnings.append(f"the section 'variables' of {file.name} is not used; set them with --env")
         return self._compile(solution.pip, base=file.parent) if solution.pip else []
+
+    def _of_pixi(self, file: Path) -> list[Package]:
+        manifest = pixi.manifest_in(file.parent, self.watched)
+        with _reading(file):
+            locked = pixi.read(file, self.platforms, self.watched)
+        if self.python and self.python.split(".")[:2] != locked.python.split("."):
+            raise unusable(file, f"it does not have Python {self.python}", f"Run `pixi add python={self.python}`")
+        self.conda, self.python = locked.conda, locked.python
+        self._from_conda = conda.python_packages(locked.conda_records)
+        self.uv_settings |= pixi.uv_settings_of(manifest)
+        if any("activation" in table for table in (manifest, *table_at(manifest, "target").values())):
+            self.warnings.append("pixi's table [activation] is not used; set its variables with --env")
+        return locked.packages
+
+    def _of_pinned_lock(self, file: Path) -> list[Package]:
+        with _reading(file):
+            lock = _PINNED_LOCKS[file.name](file, self.watched)
+            self._choose_python(lock.requires_python, lock.environment())
+            pins = [pin for pin in lock.pins(self.python, self._take_extras()) if is_needed(pin.marker, self.python)]
+        packages = []
+        for indexes in dict.fromkeys(pin.indexes for pin in pins):
+            try:
+                packages += self._look_up(
+                    [pin for pin in pins if pin.indexes == indexes and pin.name != "depalma"], indexes
+                )
+            except PackageProblem as error:
+                remedy = (
+                    f"If the index needs a login, put it into ~/.netrc. If a package is gone, run `{lock.tool} update`"
+                )
+                raise unusable(file, f"its packages cannot be found:\n{error}", remedy) from None
+        with _reading(file):
+            keep_locked_files(packages, lock, file)
+        return self._with_itself(packages, lock.own_name)
+
+    def _look_up(self, pins: list[Pin], indexes: tuple[str, ...]) -> list[Package]:
+        """Has uv find the files of exactly these packages."""
+        find_links = sorted({url for pin in pins for url in pin.find_links})
+        self.indexes += [*indexes, *find_links]
+        variables = {}
+        if indexes:  # They go into variables, since other users could read their logins on a command line.
+            *first, last = indexes
+            variables = {"UV_DEFAULT_INDEX": last} | ({"UV_INDEX": " ".join(first)} if first else {})
+        lines = [*(f"--find-links {url}" for url in find_links), *(pin.line for pin in pins)]
+        # Searching further indexes is safe here, because only files with the lock's hashes are accepted.
+        options = ["--no-deps", "--no-sources", "--generate-hashes", "--index-strategy=unsafe-first-match"]
+        return self._compile(lines, *options, indexes=variables)
+
+    def _special_builds(self, packages: list[Package]) -> list[str]:
+        """Returns a line of requirements that offers the project's builds such as `torch 2.5.1+cu121` to uv.
+
+        Without it, an added package that needs torch would bring the dependencies of PyPI's build.
+        """
+        credentials, links = self.credentials(), []
+        for package in packages:
+            for file in file_entries(package) if "+" in package.get("version", "") else ():
+                url = credentials.with_login(file["url"]) if "url" in file else Path(file["path"]).as_uri()
+                links.append(f'<a href="{html.escape(url)}">{html.escape(file_name(file))}</a>\n')
+        page = self._scratch / "builds.html"
+        page.write_text("".join(links), encoding="utf-8")
+        return [f"--find-links {page.as_uri()}"] if links else []
 
     # ------------------------------------------------------------ uv
 
-    def _uv(self, *words: str | Path, requirements: Sequence[str] = ()) -> str:
+    def _uv(
+        self, *words: str | Path, requirements: Sequence[str] = (), indexes: Mapping[str, str] | None = None
+    ) -> str:
         variables = {"UV_FROZEN": "0"}  # With UV_FROZEN set, uv would accept a stale lock.
         if "--locked" not in words:  # With another index, uv would take a lock for stale.
-            variables |= pip_index_variables(self.watched, [*requirements, self._request.script_metadata or ""])
+            variables |= indexes or pip_index_variables(
+                self.watched, [*requirements, self._request.script_metadata or ""]
+            )
         return run_tool(uv_program(), "--directory", self._directory, *words, variables=variables)
 
     def _export(self, lock: Path | None, requires: object, *options: str) -> list[Package]:
@@ -219,17 +367,32 @@ class Resolver:
         return read_lock(text, self._directory, self.python, "the lock that uv has made")
 
     def _compile(
-        self, lines: Sequence[str], *options: str, preferred: Sequence[Package] = (), base: Path | None = None
+        self,
+        lines: Sequence[str],
+        *options: str,
+        preferred: Sequence[Package] = (),
+        base: Path | None = None,
+        indexes: Mapping[str, str] | None = None,
     ) -> list[Package]:
-        """Resolves the lines of a requirements file in `base`. What conda provides is left out of the result."""
+        """Resolves the lines of a requirements file in `base`. What conda provides is left out of the result.
+
+        `indexes` are variables of uv that replace the usual indexes.
+        """
         requirements = self._plain_copy("\n".join(lines), base or self._directory, ())
         # uv keeps the versions that its output file has already, wherever they fit.
         versions = self._from_conda | {one["name"]: one["version"] for one in preferred if "version" in one}
-        pins = [{"name": name, "version": version.partition("+")[0]} for name, version in versions.items()]
+        pins = [{"name": name, "version": version} for name, version in versions.items()]
         output = self._scratch / "pylock.toml"
         output.write_text(lock_text([pin for pin in pins if _is_version(pin["version"])]), encoding="utf-8")
         words = ["--quiet", "--universal", "--python-version", self.python.rstrip("t"), "--python", sys.executable]
-        self._uv("pip", "compile", *words, "--output-file", output, requirements, *options, requirements=lines)
+        # uv takes `environments` only from a project, so it gets a project with a copy of the user's settings.
+        settings = Path(tempfile.mkdtemp(dir=self._scratch), "pyproject.toml")
+        settings.write_text(settings_for_hosts(self.uv_settings, self.python, self._requirements), encoding="utf-8")
+        words += ["--project", str(settings.parent), "--output-file", str(output)]
+        try:
+            self._uv("pip", "compile", *words, requirements, *options, requirements=lines, indexes=indexes)
+        except PackageProblem as error:  # uv's hint names a flag, which users cannot pass through Depalma.
+            raise PackageProblem(re.sub(r"--index-strategy\s+", "UV_INDEX_STRATEGY=", str(error))) from None
         packages = read_lock(output.read_text("utf-8"), self._scratch, self.python, "the lock that uv has made")
         return [one for one in packages if self._from_conda.get(one["name"], "") != one.get("version")]
 
@@ -251,10 +414,23 @@ class Resolver:
             copy = self._plain_copy(self.watched.text(file), file.parent, (*including, file))
             return f"{line['option']} {copy}"
 
+        self._requirements += f"{text}\n"
         # The copy has the name of the original, because uv's messages mention that name.
         target = Path(tempfile.mkdtemp(dir=self._scratch), including[-1].name if including else "packages.txt")
         target.write_text(re.sub(_INCLUDED_FILE, include, text.replace("\xa0", " ")) + "\n", encoding="utf-8")
         return target
+
+
+@contextmanager
+def _reading(lock: Path) -> Iterator[None]:
+    """Turns a missing key or a wrong type in another tool's lock into a ProjectError."""
+    try:
+        yield
+    except ConfigError:
+        raise
+    except (KeyError, TypeError, ValueError, AttributeError) as error:
+        reason = f"it is damaged, or has an unknown format ({type(error).__name__}: {error})"
+        raise unusable(lock, reason, "Make it anew with its own tool") from error
 
 
 def _is_version(text: str) -> bool:

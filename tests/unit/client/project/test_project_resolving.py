@@ -3,17 +3,22 @@
 from __future__ import annotations
 
 import configparser
+import contextlib
+import hashlib
 import json
+import random
 import sys
 import tomllib
 from pathlib import Path
 
 import msgspec
 import pytest
+from packaging.specifiers import SpecifierSet
 
 from depalma.client.project.cache import Resolution, cache_entry
 from depalma.client.project.fetching import Fetcher
 from depalma.client.project.lock import read_lock
+from depalma.client.project.managers.poetry import as_specifiers
 from depalma.client.project.request import ProjectError, ProjectRequest, layered, request_of, script_metadata
 from depalma.client.project.resolving import resolve
 from depalma.errors import ConfigError
@@ -32,6 +37,7 @@ from tests.support.user_projects import (
 )
 
 PLATFORMS = [Platform("x86_64", "glibc 2.36"), Platform("aarch64", "glibc 2.31")]
+OTHER_LOCKS = "poetry.lock", "pdm.lock", "Pipfile.lock", "pixi.lock"
 OLD_APPLE = {"apple": "1.0", "pie": "1.0"}
 
 
@@ -217,11 +223,17 @@ def test_credentials_are_used_here_and_are_not_in_the_environment(place, root, t
         ({"requirements.txt": "apple==7"}, "no version of apple==7"),
         ({"requirements.txt": "apple=1.0"}, "`requirements.txt`"),
         ({"requirements.txt": "-r gone.txt"}, "gone.txt, which does not exist"),
-        ({"requirements.txt": "window"}, "window 1.0 has no wheel"),
+        ({"requirements.txt": "window"}, "you require window"),
         ({"pyproject.toml": "[project"}, "pyproject.toml is not valid TOML"),
         ({"pyproject.toml": pyproject("lab").encode("utf-16")}, "save it as UTF-8"),
         ({"pyproject.toml": pyproject("lab"), ".python-version": "3.9"}, "asks for Python 3.9"),
         ({"pylock.toml": "lock-version = '1.0'\npackages = [3]"}, "cannot be read"),
+        ({"Pipfile": "[packages]"}, "Run `pipenv lock`"),
+        ({"pixi.toml": "[workspace]"}, "Run `pixi lock`"),
+        ({"pyproject.toml": pyproject("lab", "pie") + "[tool.pixi.workspace]"}, "Run `pixi lock`"),
+        ({"pyproject.toml": "[tool.poetry.dependencies]\npie = '*'"}, "Run `poetry lock`"),
+        ({"conda-lock.yml": "version: 1", "environment.yml": "name: lab"}, "--project environment.yml"),
+        *(({lock: "", "requirements.txt": "pie"}, f"{lock} cannot be used: it is damaged") for lock in OTHER_LOCKS),
         ({"environment.yml": "name: lab"}, "needs a list of packages"),
     ],
 )
@@ -312,3 +324,101 @@ def test_the_index_of_pip_is_used_unless_the_project_names_one(root, index, tmp_
     assert f"{index}/" in resolved().environment.pylock
     write(root, {"requirements.txt": "apple", "uv.toml": f'[[index]]\nurl = "{index}"\ndefault = true'})
     assert f"{index}/" in resolved().environment.pylock
+
+
+def test_old_pins_need_not_fit_later_pythons_or_other_systems(root, tmp_path):
+    needs = f"apple>=2; python_version > '{PYTHON}' or os_name == 'nt'"
+    make_wheel(tmp_path / "index/tart", "tart", "1.0", needs)
+    pins = ["tart", "apple==1.0"]
+    write(root, {"requirements.txt": "\n".join(pins), "pyproject.toml": pyproject("lab", *pins)})
+    script = ProjectRequest(packages_from=str(root / "a.py"), script_metadata=f"dependencies = {pins}")
+    for request in (request_of("."), request_of("requirements.txt"), request_of(None, pins), script):
+        assert versions(resolved(request)) == {"apple": "1.0", "tart": "1.0"}
+
+
+def test_the_settings_of_uv_apply_without_a_lock(root):
+    make_wheel(root / "vendor", "bought", "3.0")
+    settings = "[tool.uv]\nfind-links = ['vendor']\nconstraint-dependencies = ['apple<2']\n"
+    write(root, {"pyproject.toml": pyproject("lab", "pie", "bought") + settings})
+    assert versions(resolved()) == OLD_APPLE | {"bought": "3.0"}
+
+
+@pytest.mark.parametrize("locked", [True, False])
+def test_an_added_package_leaves_the_dependencies_of_a_special_build(locked, root, tmp_path):
+    make_wheel(tmp_path / "index/torch", "torch", "2.5", "apple==2.0", "pie")
+    make_wheel(tmp_path / "index/metrics", "metrics", "1.0", "torch")
+    make_wheel(tmp_path / "cuda/torch", "torch", "2.5+cu121", "apple==1.0")
+    with package_index(tmp_path / "cuda") as url:
+        settings = f"[tool.uv]\nindex = [{{name='cuda', url='{url}', explicit=true}}]\nsources.torch.index = 'cuda'"
+        write(root, {"pyproject.toml": pyproject("lab", "torch") + settings})
+        if locked:
+            uv(root, "lock")
+        found = versions(resolved(request_of(".", ["metrics"])))
+    assert found == {"apple": "1.0", "metrics": "1.0", "torch": "2.5+cu121"}
+
+
+def test_an_old_copy_in_the_index_of_pytorch_hides_no_release_but_a_private_package_does(root, index, tmp_path):
+    for path, version in (("whl/cu121", "2.0"), ("private", "0.5")):
+        make_wheel(tmp_path / "index" / path / "apple", "apple", "0.5")
+        write(root, {"requirements.txt": f"--extra-index-url {index}/{path}\napple"})
+        assert versions(resolved()) == {"apple": version}
+    write(root, {"requirements.txt": f"--extra-index-url {index}/private\napple==2.0"})
+    with pytest.raises(ProjectError, match="UV_INDEX_STRATEGY=unsafe-best-match"):
+        resolved()
+
+
+@pytest.fixture
+def poetry_lock(root, tmp_path, monkeypatch) -> str:
+    """A project that Poetry 2.5 has locked, on a machine without Poetry."""
+    monkeypatch.setenv("PATH", str(tmp_path))
+    wheel, _newer = (make_wheel(tmp_path / "index/six", "six", version) for version in ("1.15.0", "1.16.0"))
+    lock = f"""
+[[package]]
+name = "six"
+version = "1.15.0"
+groups = ["main"]
+files = [{{file = "{wheel.name}", hash = "sha256:{hashlib.sha256(wheel.read_bytes()).hexdigest()}"}}]
+[metadata]
+python-versions = ">=3.9"
+content-hash = "79a1567670b3594ff089fbbb22bcb4bb3c39cc5a6b475734eefc4c7d465b8525"
+"""
+    write(root, {"poetry.lock": lock, "pyproject.toml": pyproject("lab", "six>=1.15.0").replace("3.11", "3.9")})
+    return lock
+
+
+def test_the_lock_of_poetry_2_needs_no_poetry_but_other_locks_need_their_tool(poetry_lock, root):
+    write(root, {"pdm.lock": "[metadata]"})
+    resolution = resolved()
+    assert versions(resolution) == {"six": "1.15.0"}
+    assert "poetry.lock is used, not pdm.lock" in resolution.warnings[0]
+    with pytest.raises(ProjectError, match="Install pdm"):
+        resolved(request_of("pdm.lock"))
+    write(root, {"poetry.lock": poetry_lock.replace('groups = ["main"]', "")})
+    with pytest.raises(ProjectError, match="`poetry lock` of Poetry 2 converts it"):
+        resolved()
+
+
+def test_a_file_that_was_replaced_after_locking_is_refused(poetry_lock, tmp_path):
+    make_wheel(tmp_path / "index/six", "six", "1.15.0", "pie")
+    with pytest.raises(ProjectError, match=r"no file of six 1\.15\.0 has the hash that was locked"):
+        resolved()
+
+
+def test_a_damaged_lock_of_poetry_gives_no_other_version(poetry_lock, root):
+    rng = random.Random(1)
+    for _ in range(30):
+        lines = poetry_lock.splitlines()
+        at = rng.randrange(len(lines))
+        lines[at] = rng.choice(["", *(f"{lines[at].partition('=')[0]}= {value}" for value in ("1", "[1]", "{}"))])
+        write(root, {"poetry.lock": "\n".join(lines)})
+        with contextlib.suppress(ProjectError):
+            assert versions(resolved()) in ({}, {"six": "1.15.0"})
+
+
+@pytest.mark.parametrize(
+    ("constraint", "minors"),
+    [("^3.11", [11, 12]), ("~3.11.2", [11]), ("3.10.* || >= 3.12 <4", [10, 12]), ("3.11.4", [11]), ("*", [10, 11, 12])],
+)
+def test_the_notation_of_poetry_for_pythons(constraint, minors):
+    allowed = [SpecifierSet(one) for one in as_specifiers(constraint).split("||")]
+    assert [minor for minor in (10, 11, 12) if any(f"3.{minor}.4" in one for one in allowed)] == minors

@@ -1,0 +1,101 @@
+"""Has PDM read a `pdm.lock`."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Any
+
+from packaging.utils import canonicalize_name
+
+from depalma.client.project.cache import WatchedFiles
+from depalma.client.project.credentials import with_login
+from depalma.client.project.local_packages import local_interpreter
+from depalma.client.project.lock import file_name
+from depalma.client.project.managers.pins import LockedFile, Pin, configuration_directory, exported_pins
+from depalma.client.project.managers.tool import ask, unusable
+from depalma.client.project.request import table_at
+
+#: Without these, PDM would make an environment in the user's directory, and look for a new release of itself.
+_ONLY_READ = {"PDM_USE_VENV": "0", "PDM_CHECK_UPDATE": "0"}
+
+
+class PdmLock:
+    """A `PinnedLock` with what `pdm sync` installs: all groups that were locked."""
+
+    tool = "pdm"
+
+    def __init__(self, file: Path, watched: WatchedFiles) -> None:
+        self._file = file
+        self._watched = watched
+        self._lock = watched.toml(file)
+        pyproject = watched.toml(file.with_name("pyproject.toml"))
+        self._settings = table_at(pyproject, "tool", "pdm")
+        project = table_at(pyproject, "project")
+        targets = self._lock["metadata"].get("targets") or [{"requires_python": project.get("requires-python", "")}]
+        on_linux = [target for target in targets if "linux" in target.get("platform", "linux")]
+        if not on_linux:
+            raise unusable(file, "it was not made for Linux", "Run `pdm lock --platform linux --append`")
+        self.requires_python = " || ".join(target["requires_python"] for target in on_linux)
+        is_package = self._settings.get("distribution", self._settings.get("package-type") != "application")
+        self.own_name: str = project.get("name", "") if is_package else ""
+
+    def environment(self) -> Path | None:
+        interpreter = self._watched.text(self._file.with_name(".pdm-python")).strip()
+        return (self._file.parent / interpreter).parent.parent if interpreter else None
+
+    def files(self) -> Iterator[LockedFile]:
+        for package in self._lock.get("package", ()):
+            for file in package.get("files", ()):
+                yield LockedFile(package["name"], file.get("file") or file_name(file), file["hash"])
+
+    def pins(self, python: str, extras: Sequence[str]) -> list[Pin]:
+        for extra in extras:
+            if canonicalize_name(extra) not in map(canonicalize_name, self._lock["metadata"].get("groups", ())):
+                raise unusable(self._file, f"it lacks the extra {extra!r}", f"Run `pdm lock --group {extra}`")
+        variables = _ONLY_READ | {"PDM_PYTHON": local_interpreter(python), "PDM_LOCKFILE": str(self._file)}
+        ask(self._file, "pdm", "lock", "--check", variables=variables)
+        text = ask(self._file, "pdm", "export", "--no-hashes", "--expandvars", variables=variables)
+
+        urls: dict[str, list[str]] = {"index": [], "find_links": []}
+        for source in self._sources():
+            login = (os.path.expandvars(source.get(key, "")) for key in ("username", "password"))
+            url = source["url"].replace("file:///${PROJECT_ROOT}", self._file.parent.as_uri())
+            urls[source.get("type", "index")].append(with_login(os.path.expandvars(url), *login))
+        indexes, find_links = tuple(urls["index"]), tuple(urls["find_links"])
+        pins = map(self._with_local_version, exported_pins(text))
+        return [pin._replace(indexes=indexes, find_links=find_links) for pin in pins]
+
+    def _with_local_version(self, pin: Pin) -> Pin:
+        """Restores the end of a version such as `2.5.1+cu121`, which the export drops."""
+        release = pin.requirement.partition("===")[2]
+        versions = {
+            package.get("marker", ""): package["version"]
+            for package in self._lock["package"]
+            if release
+            and canonicalize_name(package["name"]) == pin.name
+            and package["version"].split("+")[0] == release
+        }
+        if not versions:
+            return pin
+        return pin._replace(requirement=f"{pin.name}==={versions.get(pin.marker) or max(versions.values())}")
+
+    def _sources(self) -> list[dict[str, Any]]:
+        """Returns the project's sources together with those of `pdm config`, which the export leaves out."""
+        sources: dict[str, dict[str, Any]] = {"pypi": {}}
+        of_user = Path(os.environ.get("PDM_CONFIG_FILE") or configuration_directory("pdm") / "config.toml")
+        for file in (of_user, self._file.with_name("pdm.toml")):
+            for key, value in table_at(self._watched.toml(file), "pypi").items():
+                if isinstance(value, dict):
+                    sources.setdefault(key, {}).update(value)
+                else:
+                    sources["pypi"][key] = value
+        for key in ("url", "username", "password"):
+            if value := os.environ.get(f"PDM_PYPI_{key.upper()}"):
+                sources["pypi"][key] = value
+        for source in self._settings.get("source", ()):
+            sources[source["name"]] = sources.pop(source["name"], {}) | source
+        if len(sources) > 1 and "url" not in sources["pypi"]:  # Its place in the order matters then.
+            sources["pypi"]["url"] = ask(self._file, "pdm", "config", "pypi.url", variables=_ONLY_READ)
+        return [source for source in sources.values() if "url" in source]

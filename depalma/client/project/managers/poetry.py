@@ -1,0 +1,153 @@
+"""Reads a `poetry.lock`. Poetry 2 has no export without a plugin, but its lock states all groups and markers."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+import re
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Any
+
+from packaging.utils import canonicalize_name
+
+from depalma.client.project.cache import WatchedFiles
+from depalma.client.project.credentials import with_login
+from depalma.client.project.lock import ALWAYS, NEVER
+from depalma.client.project.managers.pins import LockedFile, Pin, configuration_directory, exported_pins
+from depalma.client.project.managers.tool import ask, unusable
+from depalma.client.project.request import ProjectError, table_at
+
+
+class PoetryLock:
+    """A `PinnedLock` with what `poetry install` installs: all groups that are not optional."""
+
+    tool = "poetry"
+
+    def __init__(self, file: Path, watched: WatchedFiles) -> None:
+        self._file = file
+        self._watched = watched
+        self._lock = watched.toml(file)
+        self._packages = self._lock.get("package", [])
+        self._pyproject = watched.toml(file.with_name("pyproject.toml"))
+        self._settings = table_at(self._pyproject, "tool", "poetry")
+        self.requires_python = as_specifiers(self._lock["metadata"]["python-versions"])
+        self.own_name = self._own_name()
+
+    def _own_name(self) -> str:
+        name: str = table_at(self._pyproject, "project").get("name") or self._settings.get("name", "")
+        if not self._settings.get("package-mode", True) or not {"project", "build-system"} & self._pyproject.keys():
+            return ""
+        # Many projects are only scripts, and are installed with `--no-root`. Poetry cannot build those.
+        module = canonicalize_name(name).replace("-", "_")
+        places = [self._file.parent / top / f"{module}{suffix}" for top in (".", "src") for suffix in ("", ".py")]
+        backend = table_at(self._pyproject, "build-system").get("build-backend", "poetry")
+        if "packages" in self._settings or not backend.startswith("poetry") or any(map(Path.exists, places)):
+            return name
+        for place in places:
+            self._watched.watch(place)
+        return ""
+
+    def environment(self) -> Path | None:
+        try:
+            return Path(ask(self._file, "poetry", "env", "info", "--path"))
+        except ProjectError:  # Poetry is not installed, or has made no environment yet.
+            return None
+
+    def files(self) -> Iterator[LockedFile]:
+        for package in self._packages:
+            before_version_2 = table_at(self._lock, "metadata", "files").get(package["name"], ())
+            for file in package.get("files", before_version_2):
+                yield LockedFile(package["name"], file["file"], file["hash"])
+
+    def pins(self, python: str, extras: Sequence[str]) -> list[Pin]:
+        declared = {*table_at(self._pyproject, "dependency-groups"), *table_at(self._settings, "group")}
+        declared |= {"main", "dev"} if "dev-dependencies" in self._settings else {"main"}
+        groups = sorted(name for name in declared if not table_at(self._settings, "group", name).get("optional"))
+        if not all("groups" in package for package in self._packages):
+            return self._exported(groups, extras)
+        if self._lock["metadata"]["content-hash"] != self._content_hash():
+            raise unusable(self._file, "it is out of date, because pyproject.toml has changed", "Run `poetry lock`")
+        for extra in extras:
+            if canonicalize_name(extra) not in map(canonicalize_name, self._lock.get("extras", ())):
+                raise ProjectError(f"{self._file} has no extra {extra!r}")
+
+        pins = []
+        for package in self._packages:
+            given = package.get("markers", {})  # It is one marker for all groups, or a table with one for each.
+            chosen = [name for name in package["groups"] if canonicalize_name(name) in map(canonicalize_name, groups)]
+            markers = [given if isinstance(given, str) else given.get(name, "") for name in chosen]
+            if markers:
+                marker = " or ".join(f"({one})" for one in markers) if all(markers) else ""
+                pins.append(self._pin(package)._replace(marker=_with_extras(marker, extras)))
+        return pins
+
+    def _exported(self, groups: list[str], extras: Sequence[str]) -> list[Pin]:
+        """Has Poetry 1 read its lock, which does not say who needs a package."""
+        remedy = "The lock is of Poetry 1: `poetry lock` of Poetry 2 converts it, and keeps its versions"
+        options = [f"--only={','.join(groups)}", *(f"--extras={extra}" for extra in extras)]
+        text = ask(self._file, "poetry", "export", "--without-hashes", *options, remedy=remedy)
+        indexes = {pin.requirement: pin.indexes for pin in map(self._pin, self._packages)}
+        return [pin._replace(indexes=indexes.get(pin.requirement, pin.indexes)) for pin in exported_pins(text)]
+
+    def _pin(self, package: dict[str, Any]) -> Pin:
+        name, source = canonicalize_name(package["name"]), package.get("source")
+        release = f"{name}==={package['version']}"
+        if source is None:
+            return Pin(release)
+        url = source["url"]
+        if source["type"] == "legacy":
+            return Pin(release, indexes=(with_login(url, *self._login(source["reference"])),))
+        if source["type"] == "git":
+            url = url if "://" in url else f"ssh://{url.replace(':', '/', 1)}"  # It may be `git@server:path`.
+            url = f"git+{url}@{source['resolved_reference']}"
+        elif source["type"] in ("directory", "file"):
+            url = (self._file.parent / url).resolve().as_uri()
+        subdirectory = f"#subdirectory={source['subdirectory']}" if "subdirectory" in source else ""
+        return Pin(f"{name} @ {url}{subdirectory}")
+
+    def _login(self, source: str) -> tuple[str, str]:
+        directory = Path(os.environ.get("POETRY_CONFIG_DIR") or configuration_directory("pypoetry"))
+        stored = table_at(self._watched.toml(directory / "auth.toml"), "http-basic", source)
+        prefix = f"POETRY_HTTP_BASIC_{re.sub('[^A-Z0-9]', '_', source.upper())}_"
+        user, password = (os.environ.get(prefix + key.upper(), stored.get(key, "")) for key in ("username", "password"))
+        # With a password in the keyring, the file has only the name. That must not hide an entry of `.netrc`.
+        return (user, password) if password or not stored else ("", "")
+
+    def _content_hash(self) -> str:
+        """Returns Poetry's hash of `pyproject.toml`. Poetry keeps it stable, since a change would outdate all locks."""
+        project = table_at(self._pyproject, "project")
+        project_keys = ("requires-python", "dependencies", "optional-dependencies")
+        standard = {"project": {key: project[key] for key in project_keys if key in project}}
+        if not re.search(r"@generated by Poetry 2\.[012]\.", self._watched.text(self._file)):
+            standard["dependency-groups"] = table_at(self._pyproject, "dependency-groups")
+        standard = {key: table for key, table in standard.items() if table}
+
+        first_keys = ("dependencies", "source", "extras", "dev-dependencies")
+        own = {key: self._settings[key] for key in (*first_keys, "group") if key in self._settings}
+        content = standard | {"tool": {"poetry": own}} if standard else dict.fromkeys(first_keys) | own
+        return hashlib.sha256(json.dumps(content, sort_keys=True).encode()).hexdigest()
+
+
+def _with_extras(marker: str, extras: Sequence[str]) -> str:
+    """Decides the conditions of a marker on the project's extras."""
+
+    def decided(condition: re.Match[str]) -> str:
+        is_chosen = canonicalize_name(condition["name"]) in map(canonicalize_name, extras)
+        return ALWAYS if is_chosen == (condition["operator"] == "==") else NEVER
+
+    return re.sub(r"""\bextra\s*(?P<operator>[=!]=)\s*["'](?P<name>[^"']*)["']""", decided, marker)
+
+
+def as_specifiers(constraint: str) -> str:
+    """Translates Poetry's notation for versions of Python, such as `^3.10`, into the standard one."""
+
+    def specifier(operator: str, version: str) -> str:
+        if operator in ("^", "~"):
+            fixed = version.split(".")[: 1 if operator == "^" else 2]
+            return f">={version.removesuffix('.*')},=={'.'.join(fixed)}.*"
+        return f"=={version}" if operator in ("", "=") else operator + version
+
+    alternatives = [re.findall(r"([<>=!~^]*)\s*([0-9][\w.*]*)", one) for one in re.split(r"\|+", constraint)]
+    return " || ".join(",".join(specifier(*part) for part in parts) for parts in alternatives)
