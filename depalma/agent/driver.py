@@ -26,7 +26,7 @@ from depalma.agent.code.log_replay import CodeLogReplay
 from depalma.agent.code.reconciler import CodeReconciler
 from depalma.agent.core import events as ev
 from depalma.agent.core.agent_core import STOP_GRACE_S, AgentCore
-from depalma.agent.core.disk_use import needs_blob, needs_home
+from depalma.agent.core.disk_use import may_wait_for_room, needs_blob, needs_home
 from depalma.agent.exec_sessions import ExecSessions
 from depalma.agent.files.agent_directory import ReportJournal, empty_directory
 from depalma.agent.files.attempt_inputs import AttemptInputs
@@ -283,7 +283,13 @@ class Agent:
         )
         tails = OutputTails(self._runner.output, self._blobs)
         self._task_data = TaskData(
-            self._blobs, self._code_reconciler.sync, self._staging, tails, self._settings.max_blob_bytes, self.deliver
+            self._blobs,
+            self._code_reconciler.sync,
+            self._staging,
+            tails,
+            self._settings.max_blob_bytes,
+            self.deliver,
+            partial(may_wait_for_room, self._core),
         )
 
     def _make_request_handlers(self) -> None:

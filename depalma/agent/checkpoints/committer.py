@@ -16,7 +16,7 @@ from depalma.agent.attempt_listener import AttemptListener, Running
 from depalma.agent.checkpoints.directory import CheckpointDirectory, Listing, NotReady
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.core.events import LocalAttempt, WarnUser
-from depalma.agent.files.blob_transfer import BlobTransfer, BlobUnavailable
+from depalma.agent.files.blob_transfer import BlobTransfer, BlobUnavailable, NoRoomYet
 from depalma.agent.files.staging import StagingDirectory, name_of
 from depalma.agent.host.host_facts import printable
 from depalma.agent.runner import Runner
@@ -75,6 +75,8 @@ class Committer(AttemptListener):
             # is not believed, since it would make all later commits look like repeats.
             await self._commit(attempt, self._live_directory(attempt), min(asked_ns, _now_ns()))
         except CheckpointFailed as error:
+            if ref in self._commits and ref in self._core.attempts:  # The program may ignore the answer.
+                self._warn(self._core.attempts[ref], str(error))
             return printable(str(error))
         return ""
 
@@ -164,7 +166,7 @@ class Committer(AttemptListener):
         return True
 
     def _warn(self, attempt: LocalAttempt, problem: str) -> None:
-        """Tells the user of a problem for which no process waits. An empty problem withdraws the warning."""
+        """Tells the user that a commit has failed. An empty problem withdraws the warning."""
         text = problem and f"the checkpoint was not committed: {problem}"
         self._runner.emit(WarnUser(attempt.ref, "checkpoint", text))
 
@@ -196,8 +198,7 @@ class Committer(AttemptListener):
                 if not at_exit and not self._runs(attempt):  # the scratch directory may be the next task's by now
                     raise CheckpointFailed("the task has ended")
                 blob = await self._blobs.adopt(archive)
-                with self._blobs.cache.pinned(blob.digest):
-                    await self._store(attempt, Checkpoint(blob.digest, blob.size_bytes, taken_ns, at_exit))
+                await self._store_or_discard(attempt, Checkpoint(blob.digest, blob.size_bytes, taken_ns, at_exit))
                 self._blobs.spare(blob.digest)  # the task has the files themselves
                 self._blobs.cache.evict()
             except (BlobUnavailable, OSError) as error:
@@ -209,11 +210,33 @@ class Committer(AttemptListener):
             self._warn(attempt, "")
             self._runner.emit(WarnUser(attempt.ref, "checkpoint files", left_out_text("the checkpoint", left_out)))
 
+    async def _store_or_discard(self, attempt: LocalAttempt, checkpoint: Checkpoint) -> None:
+        cache = self._blobs.cache
+        try:
+            with cache.pinned(checkpoint.digest):
+                await self._store(attempt, checkpoint)
+        except (BlobUnavailable, CheckpointFailed):
+            # The next commit packs the directory again, so refused archives would only pile up.
+            cache.drop({checkpoint.digest} - cache.durable)
+            raise
+
+    async def _try_upload(self, attempt: LocalAttempt, checkpoint: Checkpoint) -> str:
+        """The last state of an attempt waits while the store is full. A running task goes on, and commits later."""
+        while True:
+            try:
+                return await self._blobs.try_upload(checkpoint.digest)
+            except NoRoomYet as error:
+                if not checkpoint.at_exit or attempt.is_cancelled:
+                    raise
+                self._warn(attempt, f"it waits for room, because {error}")
+            await asyncio.sleep(_AGAIN_S)
+            self._attempt(attempt.ref)
+
     async def _store(self, attempt: LocalAttempt, checkpoint: Checkpoint) -> None:
         refusals = 0
         while True:
             lease_before = self._core.leases.until_s
-            problem = await self._blobs.try_upload(checkpoint.digest)
+            problem = await self._try_upload(attempt, checkpoint)
             if not problem:
                 answer = await self._ask_leader(attempt, checkpoint)
                 problem = answer.problem

@@ -411,6 +411,7 @@ class AgentCore:
             if attempt is not None and frame.warn:
                 self._evict(attempt, frame.outcome, frame.reason, warnings.lead_time_s(attempt), now)
             elif attempt is not None:
+                attempt.is_cancelled |= frame.outcome == "cancelled"
                 self._end(attempt, frame.outcome, frame.reason)
             elif ref not in self.pending and ref not in self._remembered:
                 # The assignment has not arrived. If it still does, only a returned attempt may start.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from depalma.agent.core.agent_core import AgentCore
+from depalma.model import AttemptRef
 from depalma.model.digests import is_chunked
 
 
@@ -23,3 +24,8 @@ def needs_home(core: AgentCore, user: str) -> bool:
     keys = (executor.key for executor in core.executors.by_id.values())
     has_kept_worker = any(key is not None and key.kept is not None and key.proven_user == user for key in keys)
     return has_kept_worker or any(attempt.job.template.proven_user == user for attempt in core.attempts.values())
+
+
+def may_wait_for_room(core: AgentCore, ref: AttemptRef) -> bool:
+    """Returns whether the results of an ended attempt are still wanted, however long the store stays full."""
+    return ref in core.attempts and not core.attempts[ref].is_cancelled

@@ -327,7 +327,8 @@ class LocalAttempt:
 
     __slots__ = (
         "announced", "argument", "asked_lease_s", "assigned_s", "commits_at_exit", "deciding_exits", "executor",
-        "forced_outcome", "gpu_use", "grace_s", "idle_in_gang_s", "job", "last_values", "missing_needs", "notice",
+        "forced_outcome", "gpu_use", "grace_s", "idle_in_gang_s", "is_cancelled", "job", "last_values",
+        "missing_needs", "notice",
         "outliving", "polls", "ports", "reason", "ref", "state", "warnings", "was_used", "worker_key",
     )  # fmt: skip
 
@@ -347,6 +348,7 @@ class LocalAttempt:
         self.announced = False  #: it was reported as started
         self.asked_lease_s = 0.0  #: the lease of its own that it has, or that was asked for on this connection
         self.outliving: OutlivingCommand | None = None  #: what the monitor has of it for the next agent
+        self.is_cancelled = False  #: the leader has cancelled it, perhaps only after its process had ended
         self.forced_outcome = ""  #: it was told to end, and this is to be reported; `forget` = report nothing
         self.reason = ""  #: why
         self.grace_s: float = job.spec.grace_s  #: between SIGTERM and SIGKILL

@@ -93,6 +93,8 @@ def after_upload(attempt: LocalAttempt, report: Report, event: ev.Uploaded) -> R
         )
     elif event.outputs is not None:
         report = msgspec.structs.replace(report, outputs=event.outputs)
+    if attempt.is_cancelled and (event.error or event.checkpoint_problem):  # It has stopped waiting for room.
+        report = msgspec.structs.replace(report, outcome="cancelled", error_code="")
     if event.tail is not None:
         report = msgspec.structs.replace(report, tail=event.tail)
     if event.directory is not None:

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from depalma.agent.code.log_replay import CodeLogReplay
 from depalma.agent.core import events as ev
-from depalma.agent.files.blob_transfer import BlobLost, BlobTransfer, BlobUnavailable
+from depalma.agent.files.blob_transfer import BlobLost, BlobTransfer, BlobUnavailable, NoRoomYet
 from depalma.agent.files.fetch_faults import fault_of
 from depalma.agent.files.output_tails import OutputTails
 from depalma.agent.files.staging import StagingDirectory
@@ -19,12 +19,14 @@ from depalma.agent.host.host_facts import printable
 from depalma.archive import ArchiveError
 from depalma.errors import DepalmaError
 from depalma.files.names import left_out_text
-from depalma.model import Payload
-from depalma.model.digests import is_digest
+from depalma.model import AttemptRef, Payload
+from depalma.model.digests import is_chunked, is_digest
 from depalma.model.old_wording import BLOB_IS_LOST
 
 log = logging.getLogger(__name__)
 
+#: How often a finished task asks whether the store has room for it by now.
+_ROOM_AGAIN_S = 2.0
 _FETCH_FOR_S = 30.0
 _LOST_AGAIN_S = 2.0
 _LOST_REMEMBERED = 10_000
@@ -41,7 +43,9 @@ class TaskData:
         tails: OutputTails,
         max_blob_bytes: int,
         deliver: Callable[[ev.AnyEvent], None],
+        may_wait_for_room: Callable[[AttemptRef], bool],
     ) -> None:
+        self._may_wait_for_room = may_wait_for_room
         self._blobs = blobs
         self._code = code
         self._staging = staging
@@ -82,20 +86,25 @@ class TaskData:
 
     async def upload(self, action: ev.Upload, checkpoint_problem: str = "") -> None:
         """Uploads a result and output files, however long it takes, and the end of the output if that is possible."""
+        with contextlib.ExitStack() as pins:  # Nothing may evict or free the blobs before the report names them.
+            await self._upload(action, checkpoint_problem, pins)
+        if action.outputs or action.digest:
+            self.evict()
+
+    async def _upload(self, action: ev.Upload, checkpoint_problem: str, pins: contextlib.ExitStack) -> None:
         problem, code = "", ""
         outputs: Payload | None = None
         result: Payload | None = None
         try:
-            if action.outputs and not checkpoint_problem:  # That problem fails the attempt, so its files stay here.
-                outputs = await self._store_outputs(action)
-            if action.digest:  # last, since a blob that no report names is not kept for long
-                result = await self._store_result(action)
-            if outputs is not None:
-                self._staging.note_outputs_stored(action.attempt)
+            # A problem with the checkpoint fails the attempt, so its files stay here.
+            outputs, result = await self._store(action, pins, with_outputs=not checkpoint_problem)
         except ArchiveError as error:
             problem, code = f"the output files cannot be kept: {error}", "bad_outputs"
         except (BlobUnavailable, OSError) as error:
             problem = f"the result was lost: {error}"
+            if action.directory and not action.digest:
+                fetch = f"depalmactl result {action.attempt[0]}.{action.attempt[1]} --all --output DIR"
+                problem = f"the output files cannot be stored, but `{fetch}` gets them from the host: {error}"
         if action.digest and result is None:
             with contextlib.suppress(OSError):
                 self._result_file(action).unlink()
@@ -109,7 +118,45 @@ class TaskData:
             ev.Uploaded(action.attempt, printable(problem), outputs, code, tail, directory, checkpoint_problem, result)
         )
 
-    async def _store_outputs(self, action: ev.Upload) -> Payload | None:
+    async def _store(
+        self, action: ev.Upload, pins: contextlib.ExitStack, *, with_outputs: bool
+    ) -> tuple[Payload | None, Payload | None]:
+        """Returns the output files and the result. Errors: ArchiveError, BlobUnavailable, OSError."""
+        durable = []
+        outputs = await self._adopt_outputs(action) if action.outputs and with_outputs else None
+        if outputs is not None:
+            pins.enter_context(self._blobs.cache.pinned(outputs.digest))
+            durable.append(outputs.digest)
+        result = await self._adopt_result(action) if action.digest else None
+        if result is not None:
+            pins.enter_context(self._blobs.cache.pinned(result.digest))
+            if action.durable or not is_chunked(result.digest):
+                durable.append(result.digest)
+        await self._make_durable(action, durable)
+        if outputs is not None:
+            self._staging.note_outputs_stored(action.attempt)
+        return outputs, result
+
+    async def _make_durable(self, action: ev.Upload, digests: list[str]) -> None:
+        """Waits while the store is full. Each try offers all blobs, which renews the grace period of the first."""
+        has_warned = False
+        try:
+            while True:
+                try:
+                    for digest in digests:
+                        await self._blobs.upload(digest)
+                    return
+                except NoRoomYet as error:
+                    if not self._may_wait_for_room(action.attempt):
+                        raise
+                    has_warned, text = True, f"the task has ended, and its results wait for room: {error}"
+                    self._deliver(ev.WarnUser(action.attempt, "room", text))
+                await asyncio.sleep(_ROOM_AGAIN_S)
+        finally:
+            if has_warned:
+                self._deliver(ev.WarnUser(action.attempt, "room", ""))
+
+    async def _adopt_outputs(self, action: ev.Upload) -> Payload | None:
         """Returns None if no file matches. Errors: ArchiveError, BlobUnavailable, OSError."""
         any_size = self._blobs.cluster_takes_chunks
         packed, left_out = await asyncio.to_thread(
@@ -117,16 +164,16 @@ class TaskData:
         )
         if left_out:
             self._deliver(ev.WarnUser(action.attempt, "output files", left_out_text("the outputs", left_out)))
-        return await self._blobs.add(packed) if packed else None
+        return await self._blobs.adopt(packed) if packed else None
 
     def _result_file(self, action: ev.Upload) -> Path:
         return self._blobs.cache.directory.with_name("out") / action.digest
 
-    async def _store_result(self, action: ev.Upload) -> Payload:
+    async def _adopt_result(self, action: ev.Upload) -> Payload:
         """Errors: BlobUnavailable, OSError."""
         if action.size_bytes > self._max_blob_bytes and not self._blobs.cluster_takes_chunks:
             raise BlobUnavailable(
                 f"the result has {action.size_bytes} bytes pickled; allowed: {self._max_blob_bytes} (the setting "
                 "max_blob_bytes), until all masters and agents run Depalma 0.4"
             )
-        return await self._blobs.add(self._result_file(action), action.durable)
+        return await self._blobs.adopt(self._result_file(action), action.durable)
