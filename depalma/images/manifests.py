@@ -24,6 +24,8 @@ _MAX_DOCUMENT_BYTES = 8 << 20
 #: An index may list further indexes, so the number of manifests that are read needs a bound.
 _MAX_MANIFESTS = 64
 _RETRY_PAUSES_S = (0.0, 1.0)
+#: An image is pinned for these while no host is connected.
+_LIKELY_MACHINES = ("aarch64", "x86_64")
 #: The names that `uname -m` has for Go's architectures, where they differ.
 _MACHINES = {"amd64": "x86_64", "arm64": "aarch64", "386": "i686", "arm": "armv7l", "loong64": "loongarch64"}
 
@@ -100,13 +102,14 @@ class ImageSource(ABC):
         """Yields the bytes of a part of the image, unverified."""
 
     def describe(self, digest: str, machines: Collection[str]) -> Image:
-        """Returns the image for those of the machines that it supports. Without machines, it is for all."""
+        """Returns the image for those of the machines that it supports."""
+        machines = machines or _LIKELY_MACHINES
         found: dict[str, PlatformImage] = {}
         for platform in self.platforms(digest, machines):
             found.setdefault(platform.machine, platform)  # The specification prefers the first.
-        wanted = [found[name] for name in sorted(found) if _is_wanted(name, machines)]
+        wanted = [found[name] for name in sorted(found) if name in machines]
         if not wanted:
-            made_for, hosts = ", ".join(found) or "other platforms", ", ".join(machines) or "Linux"
+            made_for, hosts = ", ".join(found) or "other platforms", ", ".join(machines)
             raise ImageError(f"the image {self.name} is made for {made_for}, but the hosts have {hosts}")
         image = Image(self.name, digest, tuple(wanted))
         if problem := image_problem(image):
@@ -131,7 +134,7 @@ class ImageSource(ABC):
             elif manifest.manifests is None:
                 raise ImageError(f"{self.name} is neither an OCI image nor one of Docker's schema 2")
             for entry in manifest.manifests or ():
-                if entry.platform is None or _is_wanted(entry.platform.machine, machines):
+                if entry.platform is None or entry.platform.machine in machines:
                     pending.append(entry.digest)
                 elif entry.platform.os != "unknown":  # Attestations have no platform.
                     yield PlatformImage(entry.platform.machine)
@@ -158,10 +161,6 @@ class ImageSource(ABC):
                 if pause_s is None:
                     raise
                 time.sleep(pause_s)
-
-
-def _is_wanted(machine: str, machines: Collection[str]) -> bool:
-    return machine in machines if machines else "/" not in machine
 
 
 def verified(pieces: Pieces, layer: Layer) -> Iterator[bytes]:

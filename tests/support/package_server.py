@@ -117,6 +117,10 @@ class _Handler(BaseHTTPRequestHandler):
             self.end_headers()
             self.wfile.write(contents)
 
+    def do_HEAD(self) -> None:
+        self.send_response(200)  # It names no `Accept-Ranges`, so uv downloads the whole wheel.
+        self.end_headers()
+
     def log_message(self, format: str, *arguments: object) -> None:
         pass
 

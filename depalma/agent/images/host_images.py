@@ -20,6 +20,7 @@ from depalma.agent.images.installation import ImageInstallation
 from depalma.agent.images.orders import ARCHIVE
 from depalma.agent.images.runtime import ImageRuntime
 from depalma.agent.projects.directory import EnvironmentDirectory
+from depalma.agent.sandboxes.task_directories import TaskDirectories
 from depalma.images.errors import ImageError
 from depalma.images.registry import Registry
 from depalma.model import protocol
@@ -70,7 +71,9 @@ class HostImages:
         percent = {key: installation.percent() for key, installation in self._installations.items()}
         return protocol.ImageList(tuple(self._layer_bytes), percent)
 
-    async def install(self, order: protocol.InstallImage, network: Mapping[str, str]) -> None:
+    async def install(
+        self, order: protocol.InstallImage, task_directories: TaskDirectories, network: Mapping[str, str]
+    ) -> None:
         """Errors: as `ImageInstallation.run`."""
         key, directory = order.key, self._directory
         of_user = EnvironmentDirectory(self._root, user_of(key))
@@ -83,6 +86,7 @@ class HostImages:
                 self._runtime,
                 self._commands,
                 self._blobs,
+                task_directories,
                 work=work,
                 own=of_user.own,
                 network=network,

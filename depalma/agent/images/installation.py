@@ -24,6 +24,7 @@ from depalma.agent.images.orders import ORDER, PROGRESS, ROOT, UnpackOrder
 from depalma.agent.images.runtime import ImageRuntime
 from depalma.agent.monitor.image_roots import ROOT_SUFFIX
 from depalma.agent.projects.directory import EXIT_CODES
+from depalma.agent.sandboxes.task_directories import TaskDirectories
 from depalma.agent.sandboxes.untrusted_files import open_regular
 from depalma.errors import DepalmaError
 from depalma.model.environments import FailureKind, user_of
@@ -58,6 +59,7 @@ class ImageInstallation:
         runtime: ImageRuntime,
         commands: HostCommands,
         blobs: BlobTransfer,
+        task_directories: TaskDirectories,
         *,
         work: Path,
         own: Path,
@@ -70,6 +72,7 @@ class ImageInstallation:
         self._runtime = runtime
         self._commands = commands
         self._blobs = blobs
+        self._task_directories = task_directories
         self._work = work
         self._own = own
         self._stem = f"{own}/image-{work.name}"  #: of its files in `own`
@@ -187,9 +190,12 @@ class ImageInstallation:
         if done.exit_code == CANNOT_ENTER:
             needs = "images need user namespaces, Linux 5.11, and the agent's directory on a local disk"
             raise NotInstalled("host", f"{done.output.strip().removeprefix('depalma: ')} ({needs})")
+        if done.exit_code and not done.output:  # The sandbox has not started, or the process was killed.
+            raise NotInstalled("host", f"{command[0]} cannot be run in the image: {done.reason}")
         return done
 
     async def _run_in_sandbox(self, argv: list[str], variables: dict[str, str], timeout_s: float) -> HostCommandResult:
+        self._task_directories.prepare(self._user)  # The agent removes the directory of a user who has no process.
         output = Path(f"{self._stem}.log")
         return await self._commands.run(
             argv, output, cwd=self._own, variables=variables, timeout_s=timeout_s, user=self._user

@@ -208,7 +208,7 @@ class ProjectEnvironments:
         connection = self._connections
         try:
             self._task_directories.prepare(user_of(order.key))  # This refuses users who may run nothing here.
-            await self._images.install(order, _network_variables())
+            await self._images.install(order, self._task_directories, _network_variables())
         except NotInstalled as error:
             return Failure(error.kind, str(error))
         except Interrupted as error:
