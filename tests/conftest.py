@@ -49,6 +49,8 @@ if _cas := ssl.get_default_verify_paths().cafile:
 os.environ["SSL_CERT_FILE"] = os.devnull
 # Tests of projects use the Pythons of this machine.
 os.environ["UV_PYTHON_DOWNLOADS"] = "never"
+# The agents of tests take no locks at the logind of the machine that runs them.
+os.environ["DBUS_SYSTEM_BUS_ADDRESS"] = f"unix:path={os.devnull}"
 # Containers set it and users do not; it would hide what goes wrong with buffered streams.
 os.environ.pop("PYTHONUNBUFFERED", None)
 

@@ -43,6 +43,7 @@ class Session:
 
     def __init__(self, host):
         self.host, self.offers, self.killed, self.frames = host, {}, {}, []
+        self.faults = {}
         self.send = self.frames.append
 
     async def ask(self, question):

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from depalma.agent.core.worker_key import WorkerKey
+from depalma.agent.monitor import messages as msg
 from depalma.agent.workers.forkserver_client import ForkServerClient, ForkServerClients
 from depalma.agent.workers.worker_handle import WorkerHandle
 from tests.support.fake_leader import wait_until
@@ -21,10 +22,13 @@ class Link:
     """Takes down what the monitor is told."""
 
     def __init__(self) -> None:
-        self.said: list[tuple[Any, ...]] = []
+        self.said: list[object] = []
 
-    def send(self, message: tuple[Any, ...], fd: int = -1) -> None:
+    def send(self, message: object, fd: int = -1) -> None:
         self.said.append(message)
+
+    def adopt(self, message: msg.Adopt, user: str) -> None:
+        self.send(message)
 
     def flush(self) -> None:
         pass
@@ -60,7 +64,7 @@ async def test_a_worker_that_is_adopted_late_is_suspended_and_ends_as_it_was_tol
         second.stopped = True
         end.send(marshal.dumps(("forked", 2, 4711, 99)))
         await wait_until(lambda: 2 not in server.asked, "the worker")
-        assert link.said == [("adopt", 7, 4711, 99), ("suspend", 7, "job"), ("kill", 7, 0.0)]
+        assert link.said == [msg.Adopt(7, 4711, 99), msg.Suspend(7, "job"), msg.Kill(7, 0.0)]
     finally:
         servers.forget_all()
         for handle in (first, second):
@@ -87,7 +91,7 @@ async def test_a_worker_of_which_was_said_that_it_is_there_is_not_started_again(
 
         servers.ended(server)
 
-        assert link.said == [("adopt", second.key, 4711, 99)]
+        assert link.said == [msg.Adopt(second.key, 4711, 99)]
         assert spawned == [first, third]
     finally:
         servers.forget_all()
@@ -109,7 +113,7 @@ async def test_what_is_no_answer_costs_the_process_and_not_the_agent() -> None:
         for data in (*garbage, marshal.dumps(("ready",))):
             end.send(data)
         await wait_until(lambda: server.ready, "its word")
-        assert link.said == [("kill", 5, 0.0)] * len(garbage)
+        assert link.said == [msg.Kill(5, 0.0)] * len(garbage)
     finally:
         servers.forget_all()
         first.close()
