@@ -6,6 +6,7 @@ Nothing is buffered, so the last values survive a kill. Nothing is waited for, s
 from __future__ import annotations
 
 import os
+from collections.abc import Mapping
 from contextlib import suppress
 from functools import lru_cache
 from typing import SupportsFloat
@@ -17,15 +18,21 @@ from depalma.model.nesting import own_attempt
 _descriptors: list[int] = []
 
 
-def report(**values: SupportsFloat) -> None:
+def report(metrics: Mapping[str, SupportsFloat] | None = None, /, **values: SupportsFloat) -> None:
     """Tells the cluster how far this task is, and any other numbers: `depalma.report(progress=0.4, loss=0.31)`.
 
-    `progress` goes from 0 to 1, and gives a bar with an estimated end. Each name gets a curve, and its last value stays
-    with the task. A call takes a few microseconds, so a loop may make one at every step. Outside a task it only checks
-    its arguments. Errors: TypeError for a value that is no number; ValueError for a name with a space or `=`.
+    `progress` goes from 0 to 1, and gives a bar with an estimated end. Each other name gets a curve with `step` as its
+    axis, and its last value stays with the task. Names may also come in a dict: `report({"val/loss": 0.4}, step=7)`.
+    A call takes a few microseconds, so a loop may make one at every step. Outside a task it only checks its arguments.
+    Errors: TypeError for a value that is no number; ValueError for a name with a space or `=`.
     """
+    if metrics is not None:
+        if not isinstance(metrics, Mapping):
+            raise TypeError(f"report takes a dict or keywords such as loss=0.3, but got {type(metrics).__name__}")
+        values = {**metrics, **values}
+    line_format = _line_format(*values)
     try:
-        line = _line_format(*values) % tuple(values.values())
+        line = line_format % tuple(values.values())
     except TypeError:
         kinds = ", ".join(f"{name}={type(value).__name__}" for name, value in values.items())
         raise TypeError(f"report takes one number for each name, but got {kinds}") from None
@@ -39,6 +46,8 @@ def report(**values: SupportsFloat) -> None:
 @lru_cache(maxsize=256)
 def _line_format(*names: str) -> bytes:
     for name in names:
+        if not isinstance(name, str):
+            raise TypeError(f"report: the name {name!r} must be a str")
         if name.split() != [name] or "=" in name or len(name.encode()) > MAX_NAME_BYTES:
             raise ValueError(f"report: the name {name!r} must have 1 to {MAX_NAME_BYTES} bytes, and no space or '='")
     return " ".join(name.replace("%", "%%") + "=%.17g" for name in names).encode() + b"\n"

@@ -2,21 +2,41 @@
 
 from __future__ import annotations
 
+from typing import NamedTuple, TypeVar
+
 from msgspec import Struct
 
 from depalma.model.cards import CardUse
 
 #: The name under which a task reports how far it is, from 0 to 1.
 PROGRESS = "progress"
+#: The name under which a task reports the step that its other numbers belong to.
+STEP = "step"
+#: The names that curves are drawn against, the preferred one first. Each is a field of `Reading`.
+AXES = (STEP, PROGRESS)
 #: A curve is thinned to at most this many points.
 MAX_POINTS = 256
 #: Most tasks whose curves one request asks for.
 MAX_CURVE_TASKS = 20
+#: Most attempts whose curves fit into one frame together with their positions.
+MAX_ATTEMPTS_IN_FRAME = 50
 
 #: The last value of each name. None stands for NaN and infinity, which JSON does not have.
 LastValues = tuple[tuple[str, float | None], ...]
 #: A time in seconds, and the value then.
 Point = tuple[float, float]
+
+
+class Reading(NamedTuple):
+    """A reported value, with the step and the progress that its attempt had reported by then, if any."""
+
+    seconds: float
+    value: float
+    step: float | None
+    progress: float | None
+
+
+_AnyPoint = TypeVar("_AnyPoint", Point, Reading)
 
 
 class TaskSample(Struct, frozen=True, array_like=True, gc=False):
@@ -42,6 +62,21 @@ class AttemptCurves(Struct, array_like=True, gc=False):
     curves: dict[str, list[Point]] = {}
     cpus: list[Point] = []
     memory_bytes: list[Point] = []
+    #: The step and the progress of each point in `curves`. They stand apart because release 0.4 reads only pairs there.
+    positions: dict[str, list[tuple[float | None, float | None]]] = {}
+    has_checkpoint: bool = False  #: the attempt was started with a checkpoint
+
+    def readings(self, name: str) -> list[Reading]:
+        """Returns the points of a curve with their positions. An agent of release 0.4 has recorded no positions."""
+        points = self.curves.get(name, [])
+        positions = self.positions.get(name) or [(None, None)] * len(points)
+        return [Reading(*point, *position) for point, position in zip(points, positions, strict=False)]
+
+    def extend(self, name: str, added: list[Reading]) -> None:
+        """Appends to a curve, and thins the curve if it has become too long."""
+        readings = thinned(self.readings(name) + added)
+        self.curves[name] = [(reading.seconds, reading.value) for reading in readings]
+        self.positions[name] = [(reading.step, reading.progress) for reading in readings]
 
 
 class Progress(Struct, frozen=True):
@@ -79,10 +114,14 @@ class TaskProgress(Struct, frozen=True):
     host: str
     argument: str
     progress: Progress
+    attempt: int = 0  #: the number of its latest attempt, which the times are of
+    started_at: float | None = None
+    finished_at: float | None = None
+    array_index: int | None = None  #: as in `TaskView`
 
 
 class Sweep(Struct, frozen=True):
-    """A page of the tasks that have reported."""
+    """A page of the tasks of a job, with what they have reported."""
 
     names: list[str]
     total: int
@@ -90,13 +129,23 @@ class Sweep(Struct, frozen=True):
     tasks: list[TaskProgress]
 
 
+class CurveLine(Struct, frozen=True):
+    """The curves of an attempt and of those that resumed it. Times leave out the waits between these attempts."""
+
+    attempts: list[int]
+    curves: dict[str, list[Reading]]
+    cpus: list[Point]
+    memory_bytes: list[Point]
+
+
 class TaskCurves(Struct, frozen=True):
-    """The curves of one task, over all its attempts. Times are seconds since its first start."""
+    """The curves of one task: all attempts in a row, in seconds since its first start, and as the lines of a chart."""
 
     task: str
     curves: dict[str, list[Point]]
     cpus: list[Point]
     memory_bytes: list[Point]
+    lines: list[CurveLine] = []  #: one for each time that the task started afresh, oldest first
 
 
 class JobCurves(Struct, frozen=True):
@@ -106,17 +155,18 @@ class JobCurves(Struct, frozen=True):
     missing: list[str]  #: hosts that did not answer
 
 
-def thinned(points: list[Point]) -> list[Point]:
+def thinned(points: list[_AnyPoint]) -> list[_AnyPoint]:
     """Returns at most MAX_POINTS of a curve: both ends, and the lowest and highest point of equal spans of time.
 
     So a spike stays visible however often a growing curve is thinned.
     """
     if len(points) <= MAX_POINTS:
         return points
-    begin, end = min(points)[0], max(points)[0]
+    times = [point[0] for point in points]
+    begin, end = min(times), max(times)
     span_s = (end - begin) / (MAX_POINTS // 3) or 1.0  # leaves a third of the room for new points
     spans: dict[int, list[int]] = {}
-    for place, (at, _) in enumerate(points):
+    for place, at in enumerate(times):
         spans.setdefault(int((at - begin) / span_s), []).append(place)
     kept = {0, len(points) - 1}
     for places in spans.values():

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+from bisect import bisect_right
+from collections import defaultdict
 from math import isfinite
 
 from msgspec import Struct, field
 
 from depalma.agent.gpus.use import GpuRecord
 from depalma.model.in_task import MAX_NAME_BYTES
-from depalma.model.progress import MAX_POINTS, PROGRESS, AttemptCurves, LastValues, Point, thinned
+from depalma.model.progress import AXES, MAX_POINTS, PROGRESS, STEP, AttemptCurves, LastValues, Point, Reading
 
-#: Names that an attempt may have beside `progress`. Further ones are ignored.
+#: Names that an attempt may have beside `step` and `progress`. Further ones are ignored.
 MAX_NAMES = 16
 #: An end that is further away says nothing: ten years.
 _LONGEST_S = 3e8
@@ -36,15 +38,23 @@ class AttemptRecord(Struct):
     def take(self, lines: bytes, at: float, running_s: float) -> None:
         """Takes whole lines that were written between `read_at` and `at`, when it has run for `running_s`."""
         since = min(at, self.read_at)
-        for name, numbers in parse(lines).items():
-            is_full = len(self.values) - (PROGRESS in self.values) >= MAX_NAMES
-            if is_full and name != PROGRESS and name not in self.values:
+        split_lines = lines.splitlines()
+        columns = _parse(split_lines)
+        steps, fractions = columns.get(STEP, _Column()), columns.get(PROGRESS, _Column())
+        last_step, last_fraction = self.values.get(STEP), self.values.get(PROGRESS)
+        for name, column in columns.items():
+            is_full = len(self.values.keys() - AXES) >= MAX_NAMES
+            if is_full and name not in AXES and name not in self.values:
                 continue
-            self.values[name] = numbers[-1] if isfinite(numbers[-1]) else None
-            points = _spread(list(filter(isfinite, numbers)), since, at)
-            self.series.curves[name] = thinned(self.series.curves.get(name, []) + points)
-            if name == PROGRESS and points:
-                self._note_progress(running_s, points[-1][1])
+            self.values[name] = _finite(column.numbers[-1])
+            gap_s = (at - since) / len(split_lines)  # Lines have no times, so they are spread evenly.
+            readings = [
+                Reading(since + (line + 1) * gap_s, value, steps.at(line, last_step), fractions.at(line, last_fraction))
+                for line, value in column.sample()
+            ]
+            self.series.extend(name, readings)
+            if name == PROGRESS and readings:
+                self._note_progress(running_s, readings[-1].value)
 
     def _note_progress(self, running_s: float, fraction: float) -> None:
         # The speed is not counted from 0: a task may load for minutes, or resume from a checkpoint at 80 %.
@@ -63,25 +73,42 @@ class AttemptRecord(Struct):
         return total_s if total_s < _LONGEST_S else None
 
 
-def parse(lines: bytes) -> dict[str, list[float]]:
+class _Column(Struct):
+    """The numbers of one name in a batch of lines, and the index of the line that each number is on."""
+
+    numbers: list[float] = []
+    lines: list[int] = []
+
+    def at(self, line: int, before: float | None) -> float | None:
+        """Returns the last number up to and including a line. `before` is the last number of earlier batches."""
+        count = bisect_right(self.lines, line)
+        return _finite(self.numbers[count - 1]) if count else before
+
+    def sample(self) -> list[tuple[int, float]]:
+        """Returns the finite numbers with their lines. Of very many, it returns the extremes and an even sample."""
+        places = [place for place, number in enumerate(self.numbers) if isfinite(number)]
+        if len(places) > MAX_POINTS:
+            extremes = min(places, key=self.numbers.__getitem__), max(places, key=self.numbers.__getitem__)
+            places = sorted({*places[:: 1 + len(places) // MAX_POINTS], places[-1], *extremes})
+        return [(self.lines[place], self.numbers[place]) for place in places]
+
+
+def _parse(lines: list[bytes]) -> dict[str, _Column]:
     """Returns the numbers of each name, from words such as `loss=0.31`. All other words are ignored."""
-    numbers: dict[bytes, list[float]] = {}
-    for word in lines.split():
-        name, _, text = word.partition(b"=")
-        if text and 0 < len(name) <= MAX_NAME_BYTES:
-            try:
-                number = float(text)
-            except ValueError:
-                continue
-            numbers.setdefault(name, []).append(number)
-    return {name.decode(errors="replace"): found for name, found in numbers.items()}
+    columns: defaultdict[bytes, _Column] = defaultdict(_Column)
+    for index, line in enumerate(lines):
+        for word in line.split():
+            name, _, text = word.partition(b"=")
+            if text and 0 < len(name) <= MAX_NAME_BYTES:
+                try:
+                    number = float(text)
+                except ValueError:
+                    continue
+                column = columns[name]
+                column.numbers.append(number)
+                column.lines.append(index)
+    return {name.decode(errors="replace"): column for name, column in columns.items()}
 
 
-def _spread(numbers: list[float], since: float, until: float) -> list[Point]:
-    """Lines have no times, so they are spread evenly over the span. Of very many, the extremes and a sample count."""
-    if not numbers:
-        return []
-    sample = range(0, len(numbers), 1 + len(numbers) // MAX_POINTS)
-    places = {*sample, len(numbers) - 1, numbers.index(min(numbers)), numbers.index(max(numbers))}
-    step_s = (until - since) / len(numbers)
-    return [(since + (place + 1) * step_s, numbers[place]) for place in sorted(places)]
+def _finite(number: float) -> float | None:
+    return number if isfinite(number) else None

@@ -29,7 +29,7 @@ from depalma.agent.sampler import AttemptPids, Sampler
 from depalma.model import AttemptRef
 from depalma.model.features import Capability
 from depalma.model.in_task import REPORT_SUFFIX, report_file_name
-from depalma.model.progress import AttemptCurves, TaskSample, thinned
+from depalma.model.progress import MAX_ATTEMPTS_IN_FRAME, AttemptCurves, TaskSample, thinned
 from depalma.model.protocol import AskCurves, CurvesAnswer, FromAgent, Samples, Welcome
 from depalma.monitor import boottime
 
@@ -99,7 +99,9 @@ class ProgressTracker(AttemptListener):
             # Only a command that outlives its agent can have been followed by an earlier agent.
             saved = files.load(self._runner.output.root, attempt.ref) if attempt.outliving else None
             lines_file = self._spool_of(attempt.job.template.proven_user) / report_file_name(attempt.ref)
-            self._followed[attempt.ref] = _Followed(saved or AttemptRecord(now - running_s), lines_file, now)
+            record = saved or AttemptRecord(now - running_s)
+            record.series.has_checkpoint |= bool(attempt.argument.checkpoint)
+            self._followed[attempt.ref] = _Followed(record, lines_file, now)
         return self._followed[attempt.ref]
 
     def gpu_record(self, attempt: ev.LocalAttempt, running_s: float) -> GpuRecord:
@@ -184,6 +186,8 @@ class ProgressTracker(AttemptListener):
         for ref in question.attempts:
             record = self._followed[ref].record if ref in self._followed else files.load(self._runner.output.root, ref)
             found.append(record.series if record else AttemptCurves())
+        if len(found) > MAX_ATTEMPTS_IN_FRAME:  # Only a master of release 0.4 asks for more, and it ignores positions.
+            found = [replace(series, positions={}) for series in found]
         return CurvesAnswer(question.request, tuple(found))
 
     # ------------------------------------------------------------ when they end

@@ -6,52 +6,72 @@ import asyncio
 from collections.abc import Iterable
 
 from aiohttp import web
+from msgspec.structs import replace
 
 from depalma.api.context import Api
 from depalma.api.problems import Problem, bad_field
-from depalma.api.request_parsing import integer
+from depalma.api.request_parsing import integer, query_flag
 from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.api.views.job import argument_text
 from depalma.api.views.parameters import PAGE_QUERY, page_of, text_of, with_job
 from depalma.event_loop import Slices, in_slices
 from depalma.leader.task_failures import FailureReader
 from depalma.model import AttemptRef, TaskView
+from depalma.model.curve_lines import RecordedAttempt, lines_of
 from depalma.model.progress import (
+    MAX_ATTEMPTS_IN_FRAME,
     MAX_CURVE_TASKS,
     AttemptCurves,
     JobCurves,
     Point,
+    Progress,
     Sweep,
     TaskCurves,
     TaskProgress,
     thinned,
 )
 from depalma.state.jobs import Job
-from depalma.state.queries.progress import ranking
+from depalma.state.queries.progress import ranking, ranking_of_all
 from depalma.state.queries.views import task_view
 
 #: Clients ask again after a second.
 _ANSWER_S = 0.8
-#: Most attempts whose curves one request asks the hosts for, which bounds the size of their frames.
+#: Most attempts whose curves one request asks the hosts for.
 _MAX_ATTEMPTS = 100
 
 
 @with_job
 async def sweep(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
-    """Lists the tasks that have reported, sorted by one of their values."""
+    """Lists the tasks that have reported, or all tasks, sorted by one of their values."""
     sort, page = text_of(request.query, "sort", is_name=False) or "index", page_of(request)
     name = sort.removeprefix("-")
-    ranked = await in_slices(ranking(api.state, job, name, page.stop, descending=sort.startswith("-")))
+    with_all = query_flag(request, "all")
+    rank = ranking_of_all if with_all else ranking
+    ranked = await in_slices(rank(api.state, job, name, page.stop, descending=sort.startswith("-")))
     if ranked.names and name not in ("index", *ranked.names):
         raise bad_field("sort", sort, f"index, {', '.join(ranked.names)}; with a minus before it for descending order")
     rows, reader, slices = [], FailureReader(api.services.blobs), Slices()
     for index in ranked.first[page]:
         view = task_view(api.state, job, index)
-        if view.progress is not None:
-            argument = await argument_text(reader, job, index)
-            rows.append(TaskProgress(view.id, index, view.state, view.host, argument, view.progress))
+        if with_all or view.progress is not None:
+            rows.append(_row(view, await argument_text(reader, job, index)))
         await slices.pause_if_due()
     return api.reply(request, Sweep(ranked.names, ranked.total, page.start, rows))
+
+
+def _row(view: TaskView, argument: str) -> TaskProgress:
+    return TaskProgress(
+        task=view.id,
+        index=view.index,
+        state=view.state,
+        host=view.host,
+        argument=argument,
+        progress=view.progress or Progress(None, None, {}),
+        attempt=view.attempt,
+        started_at=view.started_at,
+        finished_at=view.finished_at,
+        array_index=view.array_index,
+    )
 
 
 @with_job
@@ -64,17 +84,36 @@ async def curves(api: Api, request: web.Request, job: Job) -> web.StreamResponse
         started = [attempt for attempt in view.attempts if attempt.state != "returned"]
         for attempt in started[-(_MAX_ATTEMPTS // len(views)) :]:
             by_host.setdefault(attempt.host, []).append((job.id, view.index, attempt.number))
-    ask = api.services.sessions.queries.curves
-    answers = await asyncio.gather(*(ask(host, tuple(refs), _ANSWER_S) for host, refs in by_host.items()))
-    found: dict[AttemptRef, AttemptCurves] = {}
-    for refs, answer in zip(by_host.values(), answers, strict=True):
-        found.update(zip(refs, answer, strict=False))
+    found = await _ask_hosts(api, by_host)
     tasks = []
     for view in views:
-        tasks.append(_joined(view, [found[ref] for ref in sorted(found) if ref[1] == view.index], name))
+        recorded = [
+            RecordedAttempt(attempt.number, attempt.started_at, found[ref])
+            for attempt in view.attempts
+            if (ref := (job.id, view.index, attempt.number)) in found
+        ]
+        lines = await in_slices(lines_of(recorded))
+        if name:
+            lines = [replace(line, curves={name: line.curves.get(name, [])}) for line in lines]
+        tasks.append(replace(_joined(view, [attempt.series for attempt in recorded], name), lines=lines))
         await asyncio.sleep(0)
-    missing = sorted(host for host, refs in by_host.items() if refs[0] not in found)
+    missing = sorted(host for host, refs in by_host.items() if any(ref not in found for ref in refs))
     return api.reply(request, JobCurves(tasks, missing))
+
+
+async def _ask_hosts(api: Api, by_host: dict[str, list[AttemptRef]]) -> dict[AttemptRef, AttemptCurves]:
+    """Returns the curves of the attempts whose hosts answer in time."""
+    questions = [
+        (host, tuple(refs[start : start + MAX_ATTEMPTS_IN_FRAME]))
+        for host, refs in by_host.items()
+        for start in range(0, len(refs), MAX_ATTEMPTS_IN_FRAME)
+    ]
+    ask = api.services.sessions.queries.curves
+    answers = await asyncio.gather(*(ask(host, refs, _ANSWER_S) for host, refs in questions))
+    found: dict[AttemptRef, AttemptCurves] = {}
+    for (_, refs), answer in zip(questions, answers, strict=True):
+        found.update(zip(refs, answer, strict=False))
+    return found
 
 
 async def _wanted_tasks(api: Api, request: web.Request, job: Job) -> list[int]:
@@ -92,7 +131,7 @@ async def _wanted_tasks(api: Api, request: web.Request, job: Job) -> list[int]:
 
 
 def _joined(view: TaskView, attempts: list[AttemptCurves], only_name: str) -> TaskCurves:
-    """Puts the curves of a task's attempts one after the other, so that they go on when it has moved."""
+    """Puts the curves of a task's attempts one after the other, on the time since its first start."""
     starts = [attempt.started_at for attempt in view.attempts if attempt.started_at is not None]
 
     def join(parts: Iterable[list[Point]]) -> list[Point]:
@@ -111,7 +150,7 @@ def _joined(view: TaskView, attempts: list[AttemptCurves], only_name: str) -> Ta
 
 ROUTES = (
     Route("GET", "/v1/jobs/{job}/progress", Permission.OUTPUT, sweep, Mode.READ,
-          "List the last values that a job's tasks have reported", query=PAGE_QUERY | {"sort"}, returns=Sweep),
+          "List the last values that a job's tasks have reported", query=PAGE_QUERY | {"sort", "all"}, returns=Sweep),
     Route("GET", "/v1/jobs/{job}/curves", Permission.OUTPUT, curves, Mode.READ,
           "Show what tasks have reported and used over time", query=READ_QUERY | {"tasks", "name"}, returns=JobCurves),
 )  # fmt: skip

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from math import inf
 from typing import NamedTuple
 
@@ -125,15 +125,15 @@ def time_left_s(state: ClusterState, job: Job, now: float) -> float | None:
 
 
 class Ranking(NamedTuple):
-    """The tasks of a job that have reported."""
+    """The first tasks of a job in some order, and the names that its tasks have reported."""
 
     names: list[str]
     total: int
-    first: list[int]  #: indices
+    first: Sequence[int]  #: indices
 
 
 def ranking(state: ClusterState, job: Job, name: str, most: int, *, descending: bool = False) -> Steps[Ranking]:
-    """Sorts them by a value, or by `index`. Tasks without that value come last."""
+    """Sorts the tasks that have reported by a value, or by `index`. Tasks without that value come last."""
     names: dict[str, None] = {}
     best: list[tuple[float, int]] = []
     total = 0
@@ -154,6 +154,21 @@ def ranking(state: ClusterState, job: Job, name: str, most: int, *, descending: 
         del best[most:]
         yield
     return Ranking(list(names), total, [index for _, index in best])
+
+
+def ranking_of_all(state: ClusterState, job: Job, name: str, most: int, *, descending: bool = False) -> Steps[Ranking]:
+    """Does the same for all tasks of a job. In an order by value, those that have reported nothing come last."""
+    reported = yield from ranking(state, job, name, most, descending=descending)
+    indices = range(job.first, job.first + job.total)
+    if name == "index":
+        return Ranking(reported.names, job.total, (indices[::-1] if descending else indices)[:most])
+    first, listed = list(reported.first), set(reported.first)
+    for batch in batches(indices):
+        if len(first) >= most:
+            break
+        first += [index for index in batch if index not in listed]
+        yield
+    return Ranking(reported.names, job.total, first[:most])
 
 
 def _last_values(state: ClusterState, job: Job) -> Iterator[tuple[int, LastValues]]:

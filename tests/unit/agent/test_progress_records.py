@@ -35,11 +35,48 @@ def test_numbers_arrive_exactly(lines_file):
     assert take(lines_file, AttemptRecord(0)) == {**values, "diverged": None}
 
 
+def test_each_value_belongs_to_the_step_of_its_call_or_else_to_the_last_one(lines_file):
+    record = AttemptRecord(0)
+    depalma.report({"val/loss": 9})
+    depalma.report({"val/loss": 8}, step=10, progress=0.5)
+    depalma.report(step=20, metrics=1)
+    take(lines_file, record)
+    depalma.report({"val/loss": 7})
+    depalma.report({"val/loss": float("nan"), "step": 30})
+    depalma.report({"val/loss": 6, "step": 40})
+    take(lines_file, record)
+    readings = [reading[1:] for reading in record.series.readings("val/loss")]
+    assert readings == [(9, None, None), (8, 10, 0.5), (7, 20, 0.5), (6, 40, 0.5)]
+
+
+def test_values_keep_their_steps_when_a_curve_is_thinned_and_names_run_out():
+    rng, record, step = random.Random(1), AttemptRecord(0), 0
+    record.take(b" ".join(b"x%d=0" % number for number in range(MAX_NAMES + 1)) + b"\n", 0, 0)
+    for second in range(1, 30):
+        steps = range(step, step := step + rng.randrange(1, 900))
+        record.take(b"".join(b"x0=%d step=%d\n" % (one % 97, one) for one in steps), second, second)
+        record.read_at = second
+    readings = record.series.readings("x0")[1:]
+    assert 100 < len(readings) < MAX_POINTS
+    assert all(reading.value == reading.step % 97 for reading in readings)
+    assert readings[-1].step == record.values["step"] == step - 1
+
+
+def test_a_record_of_release_0_4_is_continued():
+    record = msgspec.convert({"read_at": 1, "series": [{"loss": [(1, 5)]}, [], []]}, AttemptRecord)
+    record.take(b"step=7 loss=4\n", 2, 2)
+    assert record.series.readings("loss") == [(1, 5, None, None), (2, 4, 7, None)]
+
+
 def test_bad_arguments_are_named_even_outside_a_task():
     with pytest.raises(TypeError, match="phase=str"):
         depalma.report(loss=1, phase="train")
     with pytest.raises(ValueError, match="'a b'"):
         depalma.report(**{"a b": 1})
+    with pytest.raises(TypeError, match="a dict or keywords"):
+        depalma.report(0.5)
+    with pytest.raises(TypeError, match="name 3 must be a str"):
+        depalma.report({3: 0.5})
 
 
 def test_a_full_disk_does_not_fail_the_task_and_the_agent_follows_no_link(lines_file):
