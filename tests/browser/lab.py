@@ -28,7 +28,7 @@ _TRAIN = r"""
 for epoch in $(seq 24); do
   printf '\033[1mepoch %2d\033[0m  loss \033[36m0.%03d\033[0m\n' "$epoch" $((900 / epoch))
   [ $((epoch % 8)) != 0 ] || printf '\033[32msaved\033[0m checkpoint-%d.pt\n' "$epoch"
-  echo "progress=${epoch}e-2 loss=$((900 / epoch))e-3" >&3; sleep "$1"
+  echo "step=$epoch progress=${epoch}e-2 loss=$((900 / epoch))e-3" >&3; sleep "$1"
   [ "$epoch" != 20 ] || echo "UserWarning: the learning rate is very small" >&2
 done
 exec sleep 3600
@@ -38,7 +38,7 @@ echo step,loss > loss.csv
 for step in $(seq 20); do
   loss=$((9000 / (10 + step * $1)))
   printf '%d,0.%03d\n' "$step" "$loss" >> loss.csv
-  printf 'progress=%de-2 loss=0.%03d accuracy=0.%03d\n' $((step * 5)) "$loss" $((990 - loss)) >&3
+  printf 'step=%d00 progress=%de-2 loss=0.%03d accuracy=0.%03d\n' "$step" $((step * 5)) "$loss" $((990 - loss)) >&3
   points="$points $((step * 20)),$((200 - loss / 5))"
   sleep "$2"
 done

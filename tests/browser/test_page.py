@@ -133,6 +133,8 @@ def act(page: Page, opener: Locator, **fields: str) -> str:
     dialog = page.locator("dialog")
     for name, text in fields.items():
         field = dialog.locator(f"[name={name}]")
+        if dialog.locator(f"details:not([open]) [name={name}]").count():
+            dialog.get_by_text("More options").click()
         field.select_option(text) if name == "role" else field.fill(text)
     [shown] = check_commands(dialog)
     dialog.locator(".primary").press("Enter")
@@ -245,7 +247,7 @@ def test_an_address_that_leads_nowhere_says_so(page: Page) -> None:
         "/hosts/ws99": "no host 'ws99'",
         "/jobs?sort=colour&offset=x": "colour",
         "/jobs/3/why?memory=much&at=x": "“much” is not a size",
-        "/time?at=1e99&span=x": "Rewind",
+        "/time?at=1e99&span=x": "Cluster history",
         "/jobs/1/why": "No task of this job waits",
         "/time?at=5": "1970",
     }.items():
@@ -546,12 +548,12 @@ def test_a_running_task_has_a_bar_and_curves_of_what_it_reports_and_uses(page: P
     expect(page.locator("figcaption")).to_contain_text(["loss0.037", "CPUs", "of 64 MiB"])
     expect(page.locator(".vitals")).to_contain_text("Memory in use")
     page.locator(".curve .plot").first.hover()
-    expect(page.locator("figcaption").first).to_contain_text("after")
+    expect(page.locator(".readout td")).to_have_text(["2.0", "0.075", "at 12"])
 
 
 def test_the_tasks_of_a_sweep_stand_side_by_side_and_are_sorted_by_a_number(page: Page) -> None:
     visit(page, "/jobs/5")
-    table = page.get_by_role("table", name="Reported numbers")
+    table = page.get_by_role("table", name="Tasks")
     expect(page.locator(".curve", has_text="loss").locator("g")).to_have_count(4)
 
     button(table, "loss").click()
@@ -559,6 +561,97 @@ def test_the_tasks_of_a_sweep_stand_side_by_side_and_are_sorted_by_a_number(page
     expect(table.locator("[data-title=loss]")).to_have_text(["0.042", "0.081", "0.128", "0.3"])
     expect(table.locator("code")).to_have_text(["10", "5", "3", "1"])
     assert "depalmactl show 5 --sort loss" in check_commands(page)
+
+
+def test_a_chart_is_enlarged_scaled_and_read_and_a_row_lights_its_line(page: Page) -> None:
+    visit(page, "/jobs/5")
+    chart = page.locator(".curve", has_text="loss")
+    expect(chart.locator(".ticks > *")).to_have_text(["0", "500", "1K", "1.5K", "2K", "Step"])
+    row(page, "5.2").hover()
+    expect(chart.locator(".lit")).to_have_attribute("data-line", "5.2")
+    width = chart.evaluate("(chart) => chart.clientWidth")
+
+    button(page.get_by_role("group", name="Axis"), "Progress").click()
+    button(page, "Log scale for loss").click()
+    expect(chart.locator(".scale span")).to_have_text(["0.05", "0.1", "0.2", "0.5"])
+    button(page, "Enlarge loss").click()
+
+    expect(page).to_have_url(re.compile("axis=progress&log=loss&large=loss"))
+    assert chart.evaluate("(chart) => chart.clientWidth") > 2 * width
+    chart.locator(".plot").hover()
+    expect(chart.locator(".readout tr")).to_contain_text(["0.45at 50%", "0.225", "0.15", "0.081"])
+
+
+def test_any_range_gets_a_few_ticks_with_different_labels(page: Page) -> None:
+    rng = random.Random(5)
+    ends = [rng.choice([-1, 1, 1]) * 10 ** rng.uniform(-span, span) for span in (1, 9, 308) for _ in range(100)]
+    ranges = [sorted(rng.sample(ends, 2)) for _ in ends] + [[0, 0], [5e-324, 1e-323], [-1.7e308, 1.7e308]]
+    ranges += [sorted([end, end * (1 - 10 ** -rng.uniform(0, 17))]) for end in ends]
+    unreadable = """async (ranges) => {
+      const {linearScale, logScale, tickText} = await import("/ui/static/core/scale.js");
+      const isGood = ({ticks, share}, ends) => ticks.length > 0 && ticks.length < 9
+        && new Set(ticks.map(tickText)).size === ticks.length
+        && [...ticks, ...ends].every((value) => Math.abs(share(value) - 0.5) < 0.501);
+      return ranges.filter((ends) =>
+        !isGood(linearScale(...ends, 5, {rounded: true}), ends) || (ends[0] > 0 && !isGood(logScale(...ends, 5), ends)));
+    }"""
+
+    assert page.evaluate(unreadable, ranges) == []
+
+
+def test_a_retried_sweep_lists_each_task_once_and_continues_the_curve_of_what_resumed(page: Page, lab: Lab) -> None:
+    script = """case $DEPALMA_TASK_INDEX.$DEPALMA_ATTEMPT in
+      [01].1) steps="1 2 3" code=1;;  0.2) steps="4 5";;  2.*) echo why > notes.txt; exit 1;;  *) steps="1 2 3 4";;
+    esac
+    for step in $steps; do echo step=$step accuracy=0.5 val/cross_entropy=$((60 / step)) >&3; done; exit ${code:-0}"""
+    with lab.cluster.client() as client:
+        job = client.command(["sh", "-c", script], array=4).wait(60)
+        job.retry()
+        [resumed] = job.wait(60).curves(0).tasks[0].lines
+    assert [reading.step for reading in resumed.curves["accuracy"]] == [1, 2, 3, 4, 5]
+
+    visit(page, f"/jobs/{job.id}?sort=val/cross_entropy")
+
+    expect(page.locator(".notice.warn")).to_contain_text("3 of 4 tasks succeeded")
+    expect(page.locator(".curve").first.locator("g")).to_have_count(4)
+    expect(page.locator("g:has([data-dashed=true])").first).to_have_attribute("data-line", f"{job.id}.1, attempt 1")
+    expect(page.locator(".sweep tbody a[href*=tasks]")).to_have_text([f"{job.id}.{index}" for index in (0, 1, 3, 2)])
+    expect(page.locator("[data-title=Task]", has_text=f"{job.id}.3")).to_have_count(1)
+    expect(page.locator(".preview")).to_have_text("why")
+    page.set_viewport_size(PHONE)
+    expect(page.locator("[data-title='val/cross_entropy']").first).to_be_visible()
+    assert page.locator(".sweep .table").evaluate("(table) => table.scrollWidth <= table.clientWidth")
+    page.get_by_label("Sort by").select_option("accuracy")
+    expect(page.locator("[data-title=accuracy]").first).to_be_visible()
+
+
+def test_a_failed_job_offers_the_files_that_it_left(page: Page, lab: Lab) -> None:
+    script = "echo first > a.txt; seq 400000 > 'größe 1.log'; echo last > z.txt; ln -s /nowhere link; exit 1"
+    job = lab.submit("leaves", "sh", "-c", script)
+    visit(page, f"/jobs/{job}")
+
+    for name, text in {"a.txt": "first", "z.txt": "last"}.items():
+        button(page, name).click()
+        expect(page.locator(".preview")).to_have_text(text)
+    with page.expect_download() as download:
+        button(page, "Download größe 1.log").click()
+
+    assert download.value.path().read_text().split() == list(map(str, range(1, 400_001)))
+    expect(page.locator("main")).to_contain_text("Not shown: link")
+    assert f"depalmactl result {job}.0 --all --output results" in check_commands(page)
+
+
+def test_the_menu_fits_a_low_window_and_a_phone_folds_the_filters(page: Page) -> None:
+    visit(page, "/audit")
+    expect(page.get_by_role("link", name="Audit log")).to_be_visible()
+    expect(button(page, "Sign out")).to_be_in_viewport(ratio=1)
+    page.set_viewport_size(PHONE)
+    visit(page, "/jobs")
+    expect(page.get_by_label("Tag", exact=True)).to_be_hidden()
+
+    button(page, "Filters").click()
+
+    expect(page.get_by_label("Tag", exact=True)).to_be_visible()
 
 
 def test_a_graph_shows_the_states_of_its_jobs_and_leads_to_them(page: Page) -> None:
@@ -796,7 +889,7 @@ def test_users_are_shown_and_offered_what_they_may(own_page: Page, lab: Lab) -> 
     page = own_page
     offers = page.locator("main button[title]:not([aria-label]), main tbody input, main button.large")
     sign_in(page, lab.url("m3"), lab.tokens["vera"])
-    expect(page.get_by_role("link", name="Users")).to_have_count(0)
+    expect(page.get_by_role("link", name="Users", include_hidden=True)).to_have_count(0)
     for view in ("/jobs", "/jobs/1", "/tasks/2.0", "/queue", "/schedules", "/code/2", "/hosts/h1", "/masters"):
         visit(page, view)
         assert offers.all_text_contents() + page.get_by_role("alert").all_text_contents() == [], view

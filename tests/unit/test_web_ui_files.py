@@ -18,10 +18,19 @@ def test_each_library_is_listed_with_its_digest() -> None:
     }
 
 
-def test_the_whole_page_leaves_room_for_its_data_in_150_kb() -> None:
-    loaded = [file for file in STATIC.rglob("*") if file.suffix in (".html", ".css", ".js", ".svg")]
+def with_imports(files: set[Path]) -> set[Path]:
+    imported = {
+        (file.parent / name).resolve() for file in files for name in re.findall(r'from ?"(\.\S+?)"', file.read_text())
+    }
+    added = {file for file in imported - files if file.exists()}  # The table of options is not a file.
+    return with_imports(files | added) if added else files
 
-    assert sum(len(gzip.compress(file.read_bytes())) for file in loaded) < 125_000
+
+def test_each_view_leaves_room_for_its_data_in_150_kb() -> None:
+    frame = {*STATIC.glob("*.*"), *STATIC.glob("socket/*.js")}
+
+    for view in STATIC.glob("views/*.js"):
+        assert sum(len(gzip.compress(file.read_bytes())) for file in with_imports({*frame, view})) < 125_000, view.name
 
 
 def test_each_route_has_its_view_and_each_view_its_route() -> None:

@@ -57,27 +57,27 @@ export async function loadTheRest() {
   document.documentElement.dataset.complete = true;
 }
 
-/** Returns the groups of the menu; an entry is `[text, path, icon]`. */
+/** Returns the everyday entries of the menu, and the others. An entry is `[text, path, icon]`. */
 export function menuFor(me) {
-  const work = [
+  const everyday = [
     ["Overview", "/", "overview"],
     ["Jobs", "/jobs", "jobs"],
     ["Queue", "/queue", "queue"],
-    ["Schedules", "/schedules", "calendar"],
     ["Data sets", "/data", "data"],
-    ["Code", "/code", "code"],
-  ];
-  const machines = [
     ["Hosts", "/hosts", "host"],
     ["GPUs", "/gpus", "gpu"],
-    ["My workstation", "/workstation", "home"],
+  ];
+  const others = [
+    ["Schedules", "/schedules", "calendar"],
+    ["Lend my computer", "/workstation", "home"],
+    ["Cluster history", "/time", "rewind"],
+    ["Installed code", "/code", "code"],
     ["Masters", "/masters", "masters"],
-    ["Rewind", "/time", "rewind"],
   ];
   const administration = [
     ["Users", "/users", "person"],
     ["Audit log", "/audit", "record"],
     ["Webhooks", "/webhooks", "send"],
   ];
-  return me?.admin ? [work, machines, administration] : [work, machines];
+  return [everyday, me?.admin ? [...others, ...administration] : others];
 }

@@ -91,6 +91,7 @@ const Setting = ({ label, store }) => html`
 function Side({ me, path, skip }) {
   const [open, setOpen] = useState(false);
   const section = `/${path.split("/")[1].replace("tasks", "jobs")}`;
+  const [everyday, others] = menuFor(me);
   const entry = ([text, to, icon]) => html`
     <li>
       <a href=${href(to)} aria-current=${to === section ? "page" : null}>
@@ -112,15 +113,13 @@ function Side({ me, path, skip }) {
           <${Icon} name="menu" />
         </button>
         <div class="menu">
-          <nav aria-label="Views" onClick=${() => setOpen(false)}>
+          <nav aria-label="Views" onClick=${({ target }) => target.closest("a, button") && setOpen(false)}>
             ${me && html`<${Launchers} me=${me} />`}
-            ${menuFor(me).map(
-              (group) => html`
-                <ul>
-                  ${group.map(entry)}
-                </ul>
-              `,
-            )}
+            <ul>${everyday.map(entry)}</ul>
+            <details open=${others.some(([, to]) => to === section)}>
+              <summary>More</summary>
+              <ul>${others.map(entry)}</ul>
+            </details>
           </nav>
           <div class="settings">
             <button class="plain" onClick=${() => overlay.set("help")}>Shortcuts<kbd>?</kbd></button>

@@ -1,6 +1,7 @@
 // Makes a job of a command line or a script. A script is sent among the job's inputs, as `depalmactl submit` does it.
 
 import { dataUrl } from "./api.js";
+import { quote } from "./text.js";
 
 // `SCRIPT_START` of model/jobs.py. The masters leave these words out when they show the command.
 const SCRIPT_START = ["/bin/sh", "-c", '. "$DEPALMA_SCRATCH/.depalma/start"'];
@@ -35,14 +36,18 @@ export const isScript = (text, file) => Boolean(file) || text.trim().includes("\
 /** Whether a script asks for something in its comments, which only `depalmactl` reads. */
 export const hasDirectives = (text) => /^#(SBATCH|DEPALMA| \/\/\/ script)\b/m.test(text);
 
-/** Returns the fields of a job that runs the text. `file` is the name of the file that it came from, if any. */
-export async function programOf(text, file) {
-  if (!isScript(text, file)) return { argv: ["bash", "-c", text.trim()] };
+/**
+ * Returns the fields of a job that runs the text. `file` is the name of the file that it came from, if any.
+ * A browser cannot lock an environment as `--with` does, so each task installs the `packages` for itself.
+ */
+export async function programOf(text, file, packages) {
+  const install = packages.length ? `pip install -q ${packages.map(quote).join(" ")} || exit; ` : "";
+  if (!isScript(text, file)) return { argv: ["bash", "-c", install + text.trim()] };
   const name = (file || "script").replace(/[^\w.-]/g, "_").slice(-80);
   const suffix = Object.keys(BY_SUFFIX).find((ending) => name.toLowerCase().endsWith(`.${ending}`));
   const interpreter = /^\s*#! *(\S.*)/.exec(text)?.[1] ?? BY_SUFFIX[suffix] ?? "bash";
   const inputs = await archiveOf({
-    ".depalma/start": `exec ${interpreter} "$DEPALMA_SCRATCH/.depalma/script/${name}" "$@"\n`,
+    ".depalma/start": `${install}exec ${interpreter} "$DEPALMA_SCRATCH/.depalma/script/${name}" "$@"\n`,
     [`.depalma/script/${name}`]: text,
   });
   return { argv: [...SCRIPT_START, name], inputs };

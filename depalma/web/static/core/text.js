@@ -14,7 +14,8 @@ export function visible(text) {
   return kept.replace(HIDDEN, (character) => `‹U+${hex(character.charCodeAt(0), 4)}›`);
 }
 
-function quote(word) {
+/** Returns a word as a shell takes it literally. */
+export function quote(word) {
   if (/^[\w@%+:,./-][\w@%+=:,./-]*$/.test(word)) return word;
   if (word.search(HIDDEN) < 0 && !/[\t\n]/.test(word)) return `'${word.replaceAll("'", "'\\''")}'`;
   const escaped = (character) => Array.from(new TextEncoder().encode(character), (byte) => `\\x${hex(byte, 2)}`);

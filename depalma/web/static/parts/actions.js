@@ -1,8 +1,8 @@
 // Changes to the cluster. Each asks first, in a dialog that shows the same change as a `depalmactl` command.
 //
 // An action is {title, verb, about, danger, lead, fields, command(values), run(values)}. `lead` is a component above
-// the fields, and `short` fields stand side by side. `run` may return {message, warnings} to report, or
-// {secret, message} for something that is shown once.
+// the fields. `short` fields stand side by side, and `rare` ones are folded away. `run` may return {message, warnings}
+// to report, or {secret, message} for something that is shown once.
 
 import { html, useEffect, useId, useLayoutEffect, useRef, useState } from "../core/html.js";
 import { Store, useStore } from "../core/store.js";
@@ -97,16 +97,19 @@ function Form({ action, close }) {
     event.preventDefault();
     event.currentTarget.requestSubmit();
   };
-  const field = (one) => html`
+  const field = ({ rare, ...one }) => html`
     <${Field} ...${one} value=${values[one.name]} onValue=${(text) => change({ [one.name]: text })} />
   `;
+  const [common, folded] = [fields.filter(({ rare }) => !rare), fields.filter(({ rare }) => rare)];
   if (result)
     return html`<${Secret} result=${result} close=${close} />`;
   return html`
     <form class="stack" onSubmit=${submit} onKeyDown=${press}>
       ${action.about && html`<p class="muted">${action.about}</p>`}
       ${action.lead && html`<${action.lead} values=${values} change=${change} />`}
-      ${fields.length > 0 && html`<div class="fields">${fields.map(field)}</div>`}
+      ${common.length > 0 && html`<div class="fields">${common.map(field)}</div>`}
+      ${folded.length > 0 &&
+      html`<details><summary>More options</summary><div class="fields">${folded.map(field)}</div></details>`}
       <${Command} text=${action.command(values)} />
       <${Problem} error=${error} />
       <div class="row end">

@@ -36,6 +36,7 @@ const STROKES = {
   search: "M7 2a5 5 0 1 0 0 10A5 5 0 0 0 7 2zM10.7 10.7 14 14",
   plus: "M8 3v10M3 8h10",
   menu: "M2 4h12M2 8h12M2 12h12",
+  enlarge: "M9.5 2.5h4v4M13.5 2.5l-4 4M6.5 13.5h-4v-4M2.5 13.5l4-4",
   up: "M4 10l4-4 4 4",
   down: "M4 6l4 4 4-4",
 };

@@ -22,6 +22,9 @@ export function elapsed(since, until) {
   return until ? duration(until - since) : html`<${Elapsed} since=${since} />`;
 }
 
+/** The run time of a job leaves out the time in which none of its tasks ran, such as the wait for a retry. */
+export const runTime = (job) => elapsed(job.started_at && job.started_at + (job.paused_s ?? 0), job.finished_at);
+
 export const jobTitle = (job) => job.name || job.command.slice(0, 200);
 
 export const reasonOf = (job) => capital(job.reason.replace(/^(task \S+) timed_out/, "$1 timed out"));
@@ -51,6 +54,6 @@ export const JOB = {
   priority: { title: "Priority", sort: "priority", class: "figure minor muted", cell: (job) => job.priority },
   submitted: { title: "Submitted", sort: "id", class: "figure minor muted", cell: (job) => when(job.submitted_at) },
   ended: { title: "Ended", sort: "finished", class: "figure minor muted", cell: (job) => when(job.finished_at) },
-  ran: { title: "Run time", class: "figure minor muted", cell: (job) => elapsed(job.started_at, job.finished_at) },
+  ran: { title: "Run time", class: "figure minor muted", cell: runTime },
   waited: { title: "Waited", class: "figure minor muted", cell: (job) => elapsed(job.submitted_at, job.started_at) },
 };

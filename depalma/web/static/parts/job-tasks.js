@@ -55,14 +55,15 @@ export function TaskMap({ job, query }) {
 /** In an array with gaps, a task's number is not its index. */
 const taskName = (task) => [taskLink(task.id), task.array_index != null && ` (index ${task.array_index})`];
 
-const COLUMNS = [
-  { title: "Task", cell: taskName },
-  { title: "State", cell: (task) => html`<${State} state=${task.state} />` },
-  { title: "Host", cell: (task) => hostLink(task.host) },
-  { title: "Attempts", class: "figure minor muted", cell: (task) => task.attempt },
-  { title: "Started", class: "figure minor muted", cell: (task) => when(task.started_at) },
-  { title: "Run time", class: "figure muted", cell: (task) => elapsed(task.started_at, task.finished_at) },
-];
+/** The columns that tables of tasks choose from. */
+export const TASK = {
+  name: { title: "Task", cell: taskName },
+  state: { title: "State", cell: (task) => html`<${State} state=${task.state} />` },
+  host: { title: "Host", cell: (task) => hostLink(task.host) },
+  attempts: { title: "Attempts", class: "figure minor muted", cell: (task) => task.attempt },
+  started: { title: "Started", class: "figure minor muted", cell: (task) => when(task.started_at) },
+  ran: { title: "Run time", class: "figure muted", cell: (task) => elapsed(task.started_at, task.finished_at) },
+};
 const STATES = [
   ["", "All"],
   [RUNNING.join(), "Running"],
@@ -74,7 +75,7 @@ export function TaskList({ job, query }) {
   const after = query.after ?? (query.first > 0 ? query.first - 1 : null);
   const view = useView(`/v1/jobs/${job.id}/tasks`, { state: query.state, after, limit: 10 });
   const show = ({ tasks, more }) => html`
-    <${Table} label="Task list" columns=${COLUMNS} rows=${tasks} rowKey="id" empty="No such tasks." />
+    <${Table} label="Task list" columns=${Object.values(TASK)} rows=${tasks} rowKey="id" empty="No such tasks." />
     <${Onward} name="after" next=${more ? tasks.at(-1)?.index : null} />
   `;
   const states = html`<${Choice} name="state" label="State" options=${STATES} resets=${["after"]} />`;
@@ -106,7 +107,7 @@ export function TaskRows({ job }) {
     class: "fill minor",
     cell: (task) => html`<${Attempts} task=${task} since=${since} until=${until} />`,
   };
-  const columns = [...COLUMNS.slice(0, 3), timeline, COLUMNS.at(-1)];
+  const columns = [TASK.name, TASK.state, TASK.host, timeline, TASK.ran];
   return html`
     <${Card} title=${countOf(job.tasks.total, "task")} tools=${html`<${Counts} counts=${job.tasks} states=${COUNTED} />`}>
       ${loaded(view, ({ tasks }) => html`<${Table} label="Tasks" columns=${columns} rows=${tasks} rowKey="id" />`)}

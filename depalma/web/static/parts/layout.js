@@ -140,5 +140,5 @@ export const jobLink = (id, name) => html`
   </a>
 `;
 export const momentLink = (at) => html`
-  <a class="time" href=${href("/time", { at: Math.ceil(at) })} title="Rewind to this moment">${time(at)}</a>
+  <a class="time" href=${href("/time", { at: Math.ceil(at) })} title="Show the cluster at this moment">${time(at)}</a>
 `;

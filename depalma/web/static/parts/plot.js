@@ -1,37 +1,50 @@
-// Lines over the run time of tasks: a number that they report, or what they use.
+// A chart of a number that tasks report, or of what they use. Its size and its scale are part of the address.
 
-import { duration, figure } from "../core/format.js";
+import { duration, figure, percent } from "../core/format.js";
 import { html, useState } from "../core/html.js";
+import { address, setQuery } from "../core/router.js";
+import { linearScale, logScale, STEPS, tickText } from "../core/scale.js";
 import { Cursor, shareAt } from "./chart.js";
+import { Icon } from "./icon.js";
 import { Table } from "./table.js";
 
-/** The style sheet has so many looks of lines, which differ in colour or in their dashes. */
+/** The style sheet has this many colours for lines. */
 export const LOOKS = 10;
 
-export const Swatch = ({ look }) => html`
-  <svg class="swatch" viewBox="0 0 22 8" aria-hidden="true"><path class="line look-${look}" d="M1 4h20" /></svg>
+/** The horizontal axes. `place` is where a point of the API, `[seconds, value, step, progress]`, has that number. */
+export const AXES = {
+  step: { title: "Step", place: 2, format: figure, tick: tickText },
+  progress: { title: "Progress", place: 3, format: (x) => percent(100 * x), tick: (x) => `${tickText(100 * x)}%` },
+  time: { title: "Run time", place: 0, format: duration, tick: duration, stepFor: STEPS.time },
+};
+
+export const hasAxis = (points, axis) => points.some((point) => point[axis.place] != null);
+
+export const Swatch = ({ look, dashed }) => html`
+  <svg class="swatch" viewBox="0 0 22 8" aria-hidden="true">
+    <path class="line look-${look}" data-dashed=${dashed} d="M1 4h20" />
+  </svg>
 `;
 
 const nearest = (items, distance) => items.reduce((best, item) => (distance(item) < distance(best) ? item : best));
+const extent = (values) => [values.reduce((a, b) => Math.min(a, b)), values.reduce((a, b) => Math.max(a, b))];
 
-function rangeOf(values, limit, fromZero) {
-  const low = fromZero ? 0 : Math.min(...values);
-  const high = Math.max(...values, limit || -Infinity);
-  if (high === low) return { low: Math.min(0, 2 * low), high: low ? Math.max(0, 2 * high) : 1 };
-  if (fromZero) return { low, high };
-  // With round ends, the scale is easier to read and does not move with every report.
-  const step = 10 ** Math.floor(Math.log10((high - low) / 2));
-  return { low: Math.floor(low / step) * step, high: Math.ceil(high / step) * step };
+/** Returns whether a parameter of the address lists a chart, and a function that changes this. Titles have no spaces. */
+function switchOf(parameter, title) {
+  const titles = address.value.query[parameter]?.split(" ") ?? [];
+  const isOn = titles.includes(title);
+  const changed = isOn ? titles.filter((other) => other !== title) : [...titles, title];
+  return [isOn, () => setQuery({ [parameter]: changed.join(" ") })];
 }
 
-function Points({ title, lines, format }) {
+function Points({ title, lines, axis, format }) {
   const [open, setOpen] = useState(false);
   const columns = [
-    lines.length > 1 && { title: "Task", cell: (row) => row.name },
-    { title: "After", cell: (row) => duration(row.at) },
+    lines.length > 1 && { title: "Line", cell: (row) => row.name },
+    { title: axis.title, cell: (row) => axis.format(row.at) },
     { title: "Value", class: "figure", cell: (row) => format(row.value) },
   ];
-  const rows = () => lines.flatMap(({ name, points }) => points.map(([at, value]) => ({ name, at, value })));
+  const rows = () => lines.flatMap(({ name, points }) => points.map((point) => ({ name, ...point })));
   return html`
     <details onToggle=${(event) => setOpen(event.target.open)}>
       <summary>As a table</summary>
@@ -40,52 +53,112 @@ function Points({ title, lines, format }) {
   `;
 }
 
-/**
- * `lines` are `{name, look, points}`, and a point is `[seconds, value]`. The line named `lit` stands out.
- * `limit` is drawn as a dashed line.
- */
-export function Plot({ title, lines: given, format = figure, limit, fromZero, lit }) {
+/** Returns the point of each line that passes the pointer's position on the horizontal axis, the nearest first. */
+function pointsUnder(pointer, lines, x, y) {
+  const distance = ({ at, value }) => Math.hypot(x.share(at) - pointer.x, y.share(value) - pointer.y);
+  const found = lines.map((line) => ({ line, ...nearest(line.points, ({ at }) => Math.abs(x.share(at) - pointer.x)) }));
+  found.sort((one, other) => distance(one) - distance(other));
+  const passes = ({ line }) => {
+    const [first, last] = extent(line.points.map(({ at }) => at));
+    return first <= found[0].at && found[0].at <= last;
+  };
+  return found.filter(passes).slice(0, LOOKS);
+}
+
+function Readout({ points, axis, format, side }) {
+  const row = (point) => html`
+    <tr class=${point === points[0] ? "nearest" : null}>
+      <td><${Swatch} ...${point.line} />${point.line.name}</td>
+      <td class="figure">${format(point.value)}</td>
+      <td class="figure muted">at ${axis.format(point.at)}</td>
+    </tr>
+  `;
+  const rows = points.toSorted((one, other) => other.value - one.value).map(row);
+  return html`<div class="readout" style=${{ [side]: 0 }}><table><tbody>${rows}</tbody></table></div>`;
+}
+
+function Canvas({ lines, x, y, axis, format, tick, limit, lit }) {
   const [pointer, setPointer] = useState(null);
-  const lines = given.filter(({ points }) => points?.length);
-  if (!lines.length) return null;
-  const { low, high } = rangeOf(lines.flatMap(({ points }) => points.map(([, value]) => value)), limit, fromZero);
-  const until = Math.max(...lines.map(({ points }) => points.at(-1)[0])) || 1;
-  const x = (at) => at / until;
-  const y = (value) => (high - value) / (high - low);
-  const place = ([at, value]) => `${(100 * x(at)).toFixed(2)} ${(100 * y(value)).toFixed(2)}`;
-
-  const candidate = ({ name, points }) => {
-    const [at, value] = nearest(points, ([seconds]) => Math.abs(x(seconds) - pointer.x));
-    return { name, at, value, distance: Math.hypot(x(at) - pointer.x, y(value) - pointer.y) };
-  };
-  const pointed = pointer && nearest(lines.map(candidate), ({ distance }) => distance);
-  const alone = lines.length === 1;
-  let reading = alone ? format(lines[0].points.at(-1)[1]) + (limit ? ` of ${format(limit)}` : "") : "";
-  if (pointed) reading = `${alone ? "" : `${pointed.name}: `}${format(pointed.value)} after ${duration(pointed.at)}`;
-
   const move = (event) => {
-    const { top, height } = event.currentTarget.getBoundingClientRect();
-    setPointer({ x: shareAt(event), y: (event.clientY - top) / height });
+    const { bottom, height } = event.currentTarget.getBoundingClientRect();
+    setPointer({ x: shareAt(event), y: (bottom - event.clientY) / height });
   };
-  const draw = ({ name, look = 0, points }) => html`
-    <g key=${name} class="look-${look}" opacity=${(pointed?.name ?? lit ?? name) === name ? 1 : 0.2}>
-      <path class="line" d="M${points.map(place).join("L")}" />
-      <path class="line end" d="M${place(points.at(-1))}h.001" />
+  const pointed = pointer ? pointsUnder(pointer, lines, x, y) : [];
+  const litTask = pointed[0]?.line.task ?? lit;
+  const left = (at) => (100 * x.share(at)).toFixed(2);
+  const top = (value) => (100 - 100 * y.share(value)).toFixed(2);
+  const place = ({ at, value }) => `${left(at)} ${top(value)}`;
+  const dot = (point, look) => html`<path class="line end look-${look}" d="M${place(point)}h.001" />`;
+  // Where a task counts its steps from the beginning again, no stroke leads back.
+  const stroke = (point, index, points) => (point.at >= points[index - 1]?.at ? "L" : "M") + place(point);
+  const draw = ({ name, task, look, dashed, points }) => html`
+    <g key=${name} data-line=${name} class=${litTask && (litTask === task ? "lit" : "dimmed")}>
+      <path class="line look-${look}" data-dashed=${dashed} d=${points.map(stroke).join("")} />
+      ${dot(points.at(-1), look)}
     </g>
   `;
+  const grid = [...x.ticks.map((at) => `M${left(at)} 0v100`), ...y.ticks.map((value) => `M0 ${top(value)}h100`)];
   return html`
-    <figure class="curve">
-      <figcaption><b>${title}</b><span class="muted figure">${reading}</span></figcaption>
-      <div class="scale">${[high, (high + low) / 2, low].map((value) => html`<span>${format(value)}</span>`)}</div>
-      <div class="plot" onPointerMove=${move} onPointerLeave=${() => setPointer(null)}>
-        <svg viewBox="0 0 100 100" preserveAspectRatio="none" aria-hidden="true">
-          <path class="grid" d="M0 0h100M0 50h100M0 100h100" />
-          ${limit > 0 && html`<path class="grid limit" d="M${place([0, limit])}h100" />`} ${lines.map(draw)}
-        </svg>
-        ${pointed && html`<${Cursor} share=${x(pointed.at)} />`}
-      </div>
-      <div class="axis"><span>0s</span><span>${duration(until)}</span></div>
-      <${Points} title=${title} lines=${lines} format=${format} />
+    <div class="scale">${y.ticks.map((value) => html`<span style=${{ top: `${top(value)}%` }}>${tick(value)}</span>`)}</div>
+    <div class="plot" onPointerDown=${move} onPointerMove=${move} onPointerLeave=${() => setPointer(null)}>
+      <svg viewBox="0 0 100 100" preserveAspectRatio="none" aria-hidden="true">
+        <path class="grid" d=${grid.join("")} />
+        ${limit > 0 && html`<path class="grid limit" d="M0 ${top(limit)}h100" />`} ${lines.map(draw)}
+        ${pointed.map((point) => dot(point, point.line.look))}
+      </svg>
+      ${pointer &&
+      html`
+        <${Cursor} share=${x.share(pointed[0].at)} />
+        <${Readout} points=${pointed} axis=${axis} format=${format} side=${pointer.x > 0.5 ? "left" : "right"} />
+      `}
+    </div>
+    <div class="ticks">
+      ${x.ticks.map((at) => html`<span style=${{ left: `${left(at)}%` }}>${axis.tick(at)}</span>`)}
+      <p>${axis.title}</p>
+    </div>
+  `;
+}
+
+/**
+ * `lines` are `{name, task, look, dashed, points}`. They are drawn against `axis`, or against the time if they lack
+ * that axis. The lines of the task `lit` stand out. `use` is given for a resource: `{format, stepFor, limit}`.
+ */
+export function Plot({ title, lines: given, axis: wanted = AXES.time, use, lit }) {
+  const [isLog, switchLog] = switchOf("log", title);
+  const [isLarge, switchLarge] = switchOf("large", title);
+  const { format = figure, stepFor, limit } = use ?? {};
+  const axis = given.some(({ points }) => hasAxis(points, wanted)) ? wanted : AXES.time;
+  const placed = (points) => points.map((point) => ({ at: point[axis.place], value: point[1] }));
+  const fits = ({ at, value }) => at != null && (value > 0 || !isLog);
+  const lines = given.map((line) => ({ ...line, points: placed(line.points).filter(fits) })).filter((line) => line.points.length);
+  const [all, shown] = [given, lines].map((some) => some.flatMap(({ points }) => points));
+  if (!all.length) return null;
+
+  const canvas = () => {
+    const [first, last] = extent(shown.map(({ at }) => at));
+    const [low, high] = extent([...shown.map(({ value }) => value), ...(limit ? [limit] : [])]);
+    const intervals = isLarge ? 10 : 5;
+    const x = linearScale(first > last / 10 && axis !== AXES.time ? first : Math.min(0, first), last, 6, axis);
+    const y = isLog ? logScale(low, high, intervals) : linearScale(use ? 0 : low, high, intervals, { stepFor, rounded: true });
+    return html`<${Canvas} ...${{ lines, x, y, axis, format, limit, lit }} tick=${use ? format : tickText} />`;
+  };
+  const isOneTask = given.every(({ task }) => task === given[0].task);
+  return html`
+    <figure class=${isLarge ? "curve large" : "curve"}>
+      <figcaption>
+        <b>${title}</b>
+        <span class="muted figure">${isOneTask && format(all.at(-1)[1]) + (limit ? ` of ${format(limit)}` : "")}</span>
+        ${!use &&
+        html`<button class="toggle" aria-label="Log scale for ${title}" aria-pressed=${isLog} onClick=${switchLog}>Log</button>`}
+        <button class="toggle" title="Enlarge" aria-label="Enlarge ${title}" aria-pressed=${isLarge} onClick=${switchLarge}>
+          <${Icon} name="enlarge" />
+        </button>
+      </figcaption>
+      ${shown.length > 0 && canvas()}
+      ${isLog && all.some(([, value]) => value <= 0) && html`<small>Values of zero or less are left out.</small>`}
+      ${all.some((point) => point[axis.place] == null) &&
+      html`<small>Values without a ${axis.title.toLowerCase()} are left out.</small>`}
+      <${Points} title=${title} lines=${lines} axis=${axis} format=${format} />
     </figure>
   `;
 }

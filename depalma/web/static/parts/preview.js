@@ -1,10 +1,9 @@
 // Shows a result file. Nothing in it can run: it becomes text, or the source of an <img>, where even SVG is inert.
 
-import { dataUrl, request } from "../core/api.js";
+import { dataUrl } from "../core/api.js";
 import { parseCsv } from "../core/csv.js";
 import { size } from "../core/format.js";
 import { html, useEffect, useMemo, useState } from "../core/html.js";
-import { withQuery } from "../core/router.js";
 import { visible } from "../core/text.js";
 import { Empty, loaded } from "./layout.js";
 import { Table } from "./table.js";
@@ -17,8 +16,7 @@ const IMAGE = /\.(png|jpe?g|gif|webp|avif|bmp|svg)$/i;
 export const isImage = (name) => IMAGE.test(name);
 
 /** Returns `{image}`, `{text, cut}`, or a `{refusal}` that says why there is no preview. */
-async function contentOf(task, { name, size_bytes }) {
-  const read = async (limit) => (await request("GET", withQuery(`/v1/tasks/${task}/file`, { name, limit }))).content;
+async function contentOf({ name, size_bytes, read }) {
   if (!size_bytes) return { refusal: "This file is empty." };
   if (isImage(name)) {
     if (size_bytes > MAX_IMAGE_BYTES) return { refusal: `Images over ${size(MAX_IMAGE_BYTES)} have no preview.` };
@@ -26,7 +24,7 @@ async function contentOf(task, { name, size_bytes }) {
     // Not a blob: URL. Opened in a tab of its own, that would have the origin of this page.
     return { image: await dataUrl(new Blob([await read(MAX_IMAGE_BYTES)], { type })) };
   }
-  const text = new TextDecoder().decode(await read(MAX_TEXT_BYTES));
+  const text = await (await read(MAX_TEXT_BYTES)).text();
   if (text.includes("\0")) return { refusal: "This kind of file has no preview." };
   const cut = size_bytes > MAX_TEXT_BYTES;
   // Half a line would show half a number.
@@ -60,10 +58,10 @@ function asLines(name, { text, cut }) {
   `;
 }
 
-/** Give it a `key` that changes with the file. */
-export function Preview({ task, file }) {
+/** `file.read(limit)` returns a Blob. Give the preview a `key` that changes with the file. */
+export function Preview({ file }) {
   const [answer, setAnswer] = useState({});
-  useEffect(() => void contentOf(task, file).then((data) => setAnswer({ data }), (error) => setAnswer({ error })), []);
+  useEffect(() => void contentOf(file).then((data) => setAnswer({ data }), (error) => setAnswer({ error })), []);
   const broken = () => setAnswer({ data: { refusal: "This file is not an image that the browser can show." } });
   const show = (content) => {
     if (content.refusal) return html`<${Empty}>${content.refusal}<//>`;

@@ -2,22 +2,51 @@
 
 import { request, saveFile, useFetched } from "../core/api.js";
 import { size } from "../core/format.js";
-import { html, useState } from "../core/html.js";
+import { html, useEffect, useState } from "../core/html.js";
+import { listLeftFiles } from "../core/left-files.js";
 import { useView } from "../core/live.js";
 import { setQuery, withQuery } from "../core/router.js";
 import { ctl } from "../core/text.js";
 import { perform } from "./actions.js";
 import { Icon } from "./icon.js";
-import { Card, Empty, loaded } from "./layout.js";
+import { Card, Empty, loaded, Notes } from "./layout.js";
 import { isImage, Preview } from "./preview.js";
+import { FAILED } from "./state.js";
 import { Choice, Onward } from "./table.js";
 
 // A master has to unpack an archive to list it. For a large one, that waits until somebody asks.
 const LARGE_BYTES = 64 * 1024 * 1024;
+// A download is held in the browser's memory until it is whole.
+const MAX_DOWNLOAD_BYTES = 2 * 1024 ** 3;
+const [MAX_FILES, MAX_PROBLEMS, MAX_TASKS] = [1000, 5, 12];
 
-async function download(task, name) {
-  const { content } = await request("GET", withQuery(`/v1/tasks/${task}/file`, { name }));
-  saveFile(name.split("/").at(-1), [content]);
+async function download({ name, size_bytes, read }) {
+  if (size_bytes > MAX_DOWNLOAD_BYTES) throw new Error("This file is too large for the browser. Use the command above the list.");
+  saveFile(name.split("/").at(-1), [await read()]);
+}
+
+/** `parameter` is where the address names the chosen file. */
+function FileList({ task, files, more, query, parameter }) {
+  if (!files.length) return html`<${Empty}>There are no files to show.<//>`;
+  const chosen = files.find(({ name }) => name === query[parameter]) ?? files.find(({ name }) => isImage(name)) ?? files[0];
+  const entry = (file) => html`
+    <li key=${file.name}>
+      <button class="plain" aria-pressed=${file === chosen} onClick=${() => setQuery({ [parameter]: file.name })}>
+        <bdi>${file.name}</bdi>
+      </button>
+      <small class="figure">${size(file.size_bytes)}</small>
+      <button class="plain" aria-label="Download ${file.name}" onClick=${() => perform(() => download(file))}>
+        <${Icon} name="download" />
+      </button>
+    </li>
+  `;
+  return html`
+    <div class="files">
+      <ul aria-label="Files of task ${task}">${files.map(entry)}</ul>
+      <${Preview} key=${chosen.name} file=${chosen} />
+    </div>
+    ${more && html`<p class="note">There may be more files. The command above gets all of them.</p>`}
+  `;
 }
 
 function Browser({ task, packedBytes, query }) {
@@ -25,29 +54,58 @@ function Browser({ task, packedBytes, query }) {
   const view = useFetched(wanted && `/v1/tasks/${task}/files`);
   if (!wanted)
     return html`<${Empty}><button onClick=${() => setWanted(true)}>List the files (${size(packedBytes)})</button><//>`;
-  const show = ({ files, more }) => {
-    if (!files.length) return html`<${Empty}>The task left no files.<//>`;
-    const chosen = files.find(({ name }) => name === query.file) ?? files.find(({ name }) => isImage(name)) ?? files[0];
-    const entry = ({ name, size_bytes }) => html`
-      <li key=${name}>
-        <button class="plain" aria-pressed=${name === chosen.name} onClick=${() => setQuery({ file: name })}>
-          <bdi>${name}</bdi>
-        </button>
-        <small class="figure">${size(size_bytes)}</small>
-        <button class="plain" aria-label="Download ${name}" onClick=${() => perform(() => download(task, name))}>
-          <${Icon} name="download" />
-        </button>
-      </li>
-    `;
+  const read = async (name, limit) =>
+    new Blob([(await request("GET", withQuery(`/v1/tasks/${task}/file`, { name, limit }))).content]);
+  const readable = (file) => ({ ...file, read: (limit) => read(file.name, limit) });
+  const show = ({ files, more }) =>
+    html`<${FileList} task=${task} files=${files.map(readable)} more=${more} query=${query} parameter="file" />`;
+  return loaded(view, show);
+}
+
+/** Give it a `key` that changes with the task and its attempt. */
+function LeftBrowser({ task, query }) {
+  const [answer, setAnswer] = useState({});
+  useEffect(() => void listLeftFiles(task).then((data) => setAnswer({ data }), (error) => setAnswer({ error })), []);
+  if (answer.error) return html`<${Notes} notes=${[answer.error.message]} />`;
+  const show = (listed) => {
+    const files = listed.filter(({ problem }) => !problem);
+    const problems = listed.filter(({ problem }) => problem);
+    const notes = problems.slice(-MAX_PROBLEMS).map(({ name, problem }) => `Not shown: ${name} (${problem})`);
+    const more = files.length > MAX_FILES || problems.length > MAX_PROBLEMS;
     return html`
-      <div class="files">
-        <ul aria-label="Files of task ${task}">${files.map(entry)}</ul>
-        <${Preview} key=${chosen.name} task=${task} file=${chosen} />
-      </div>
-      ${more && html`<p class="note">There may be more files. The command above gets all of them.</p>`}
+      <${FileList} task=${task.id} files=${files.slice(0, MAX_FILES)} more=${more} query=${query} parameter="left" />
+      <${Notes} notes=${notes} />
     `;
   };
-  return loaded(view, show);
+  return loaded(answer, show);
+}
+
+const LeftCard = ({ id, task, query, children }) => html`
+  <${Card} title="Files left on ${task.host}" command=${ctl("result", id, "--all", "--output", "results")}>
+    ${children}
+    <${LeftBrowser} key="${task.id}.${task.attempt}" task=${task} query=${query} />
+  <//>
+`;
+
+/** The files of a task that are not among its results. For a task that has failed, these may be all it has. */
+export const TaskLeftFiles = ({ task, query }) =>
+  task.left_files && html`<${LeftCard} id=${task.id} task=${task} query=${query} />`;
+
+/** The same for the first tasks of a job that did not succeed. */
+export function JobLeftFiles({ job, query }) {
+  const state = job.tasks.failed + job.tasks.lost ? FAILED.join() : job.tasks.cancelled && "cancelled";
+  const { data } = useView(state && `/v1/jobs/${job.id}/tasks`, { state, limit: MAX_TASKS });
+  const tasks = data?.tasks.filter((task) => task.left_files) ?? [];
+  const task = tasks.find(({ id }) => id === query.left_by) ?? tasks[0];
+  if (!task) return null;
+  return html`
+    <${LeftCard} id=${job.id} task=${task} query=${query}>
+      <div class="row apart">
+        <${Choice} name="left_by" label="Left by" options=${tasks.map(({ id }) => [id, id])} value=${task.id} resets=${[]} />
+        ${data.more && html`<small>The files of further tasks are on their own pages.</small>`}
+      </div>
+    <//>
+  `;
 }
 
 const FilesCard = ({ id, children }) => html`
@@ -64,7 +122,7 @@ export const TaskFiles = ({ task, query }) =>
 
 /** The chosen file stays when another task is chosen, so that their results can be compared. */
 export function JobFiles({ job, query }) {
-  const { data } = useView(`/v1/jobs/${job.id}/files`, { after: query.files, limit: 12 });
+  const { data } = useView(`/v1/jobs/${job.id}/files`, { after: query.files, limit: MAX_TASKS });
   if (!data || !(data.tasks.length || query.files)) return null;
   const options = data.tasks.map(({ task }) => [task, task]);
   const { task, size_bytes } = data.tasks.find((one) => one.task === query.of) ?? data.tasks[0] ?? {};

@@ -1,8 +1,9 @@
 // Submitting a command or a script, and submitting a job again.
 
 import { post } from "../core/api.js";
-import { size } from "../core/format.js";
+import { parseList, size } from "../core/format.js";
 import { html, useRef, useState } from "../core/html.js";
+import { useView } from "../core/live.js";
 import { href, navigate } from "../core/router.js";
 import { hasDirectives, isScript, programOf } from "../core/script-job.js";
 import { ctl, flags } from "../core/text.js";
@@ -11,6 +12,17 @@ import { OPTIONS, optionsForm, optionWords, parseOptions, REQUESTS } from "./job
 import { Notice, Problem } from "./layout.js";
 
 const MAX_SCRIPT_BYTES = 1024 * 1024;
+/** The options that most jobs need, in the order of the form. */
+const COMMON = ["cpus", "memory", "gpus", "timeout", "name", "output"];
+
+/** Puts the common fields first, and folds away the others unless they have a value. */
+function commonFirst(fields) {
+  const others = fields.filter(({ name }) => !COMMON.includes(name)).map((field) => ({ ...field, rare: !field.value }));
+  return [...COMMON.flatMap((name) => fields.filter((field) => field.name === name)), ...others];
+}
+
+/** Packages are separated by commas or spaces, but `a[b,c] >= 1, <2` is one package. */
+const parsePackages = (text = "") => text.replace(/\s*([<>=!~]+)\s*/g, "$1").match(/(\[.*?\]|,(?=[<>=!~])|[^\s,])+/g) ?? [];
 
 async function readScript(file) {
   if (file.size > MAX_SCRIPT_BYTES) throw new Error(`The file is larger than ${size(MAX_SCRIPT_BYTES)}.`);
@@ -32,7 +44,7 @@ function Program({ values: { text = "", file }, change }) {
     <${Field}
       name="text"
       label=${file ? `Script ${file}` : "Command or script"}
-      rows="5"
+      rows="3"
       required
       value=${text}
       onValue=${(typed) => change({ text: typed, file: typed && file })}
@@ -50,6 +62,34 @@ function Program({ values: { text = "", file }, change }) {
         ${" command below in a terminal."}
       <//>
     `}
+  `;
+}
+
+function PackagesAndData({ values: { packages = "", data = "" }, change }) {
+  const names = useView("/v1/data").data?.data_sets.map(({ name }) => name) ?? [];
+  return html`
+    <div class="fields">
+      <${Field}
+        name="packages"
+        label="Python packages"
+        placeholder="Such as numpy, scipy>=1.14"
+        hint="Each task installs them with pip."
+        short
+        value=${packages}
+        onValue=${(typed) => change({ packages: typed })}
+      />
+      <${Field}
+        name="data"
+        label="Data sets"
+        placeholder=${names.length ? `Such as ${names.slice(0, 2).join(", ")}` : "None"}
+        hint="Each is a directory of the same name."
+        list="data-sets"
+        short
+        value=${data}
+        onValue=${(typed) => change({ data: typed })}
+      />
+      <datalist id="data-sets">${names.map((name) => html`<option value=${name} />`)}</datalist>
+    </div>
   `;
 }
 
@@ -79,39 +119,42 @@ export function submitJob(me) {
   return {
     title: "Submit a job",
     verb: "Submit",
-    lead: Program,
-    fields: [
+    lead: (form) => html`<${Program} ...${form} /><${PackagesAndData} ...${form} />`,
+    fields: commonFirst([
       ...fields,
       { name: "array", label: "Array", placeholder: "Such as 0-9", short: true },
       { name: "hosts", label: "Hosts at once", placeholder: "1", short: true },
-    ],
-    command({ text = "", file, array, hosts, ...values }) {
+    ]),
+    command({ text = "", file, array, hosts, packages, data = "", ...values }) {
       const program = isScript(text, file) ? [file || "SCRIPT"] : ["--", "bash", "-c", text.trim() || "COMMAND"];
-      return ctl("submit", optionWords(edited(values)), flags({ array, hosts }), program);
+      const others = flags({ with: parsePackages(packages), data: parseList(data), array, hosts });
+      return ctl("submit", optionWords(edited(values)), others, program);
     },
-    async run({ text, file, array, hosts, ...values }) {
+    async run({ text, file, array, hosts, packages, data = "", ...values }) {
       if (!text.trim()) throw new Error("Type a command, or open a script.");
       const tasks = { ...parseArray(array.trim()), ...parseHosts(hosts.trim(), array.trim()) };
       const options = { ...parseOptions(edited(values)), ...tasks };
-      return opened(await post("/v1/jobs", { kind: "command", ...(await programOf(text, file)), ...options }));
+      if (data) options.data = parseList(data).map((name) => ({ name }));
+      const program = await programOf(text, file, parsePackages(packages));
+      return opened(await post("/v1/jobs", { kind: "command", ...program, ...options }));
     },
   };
 }
 
 export function submitLike(job) {
   const { fields, edited } = optionsForm([...REQUESTS, "name", "tag"], job);
-  const line = { name: "line", label: "Another command", placeholder: job.command_line.slice(0, 200) };
-  const argvOf = (values) => (values.line?.trim() ? ["bash", "-c", values.line.trim()] : undefined);
+  const line = { name: "line", label: "Command", rows: 2, required: true, value: job.command_line };
+  const editedLine = (values) => (values.line?.trim() === job.command_line.trim() ? undefined : values.line?.trim());
   return {
     title: `Run job ${job.id} again`,
     verb: "Submit",
     about: "This submits a new job with the same code, files and variables. It does not wait for other jobs.",
-    fields: job.kind === "command" ? [line, ...fields] : fields,
+    fields: job.kind === "command" ? [line, ...commonFirst(fields)] : commonFirst(fields),
     command: (values) =>
-      ctl("submit", "--like", job.id, optionWords(edited(values)), argvOf(values) ? ["--", argvOf(values)] : []),
+      ctl("submit", "--like", job.id, optionWords(edited(values)), editedLine(values) ? ["--", editedLine(values)] : []),
     async run(values) {
-      const changes = { ...parseOptions(edited(values)), argv: argvOf(values) };
-      return opened(await post(`/v1/jobs/${job.id}/like`, { changes }));
+      const copy = { changes: parseOptions(edited(values)), command_line: editedLine(values) };
+      return opened(await post(`/v1/jobs/${job.id}/like`, copy));
     },
   };
 }

@@ -26,14 +26,15 @@ function Heading({ column, sort }) {
  * A column is `{title, cell(row), sort, class}`; one that is false is left out. Its classes: `figure` is aligned
  * right, `fill` takes the room that is left, `prose` wraps, `minor` is not shown on a phone. There the cells of a
  * `stacked` table flow into several lines, without headings but for `named` ones. `onPoint` is told the row that
- * the pointer is on.
+ * has the pointer or the focus.
  */
 export function Table({ label, columns, rows, rowKey, sort, stacked, onPoint, empty = "None." }) {
   if (!rows.length)
     return html`<${Empty}>${empty}<//>`;
   const shown = columns.filter(Boolean);
+  const pointing = (row) => onPoint && (() => onPoint(row));
   const line = (row, index) => html`
-    <tr key=${rowKey ? row[rowKey] : index} onPointerEnter=${onPoint && (() => onPoint(row))}>
+    <tr key=${rowKey ? row[rowKey] : index} onPointerEnter=${pointing(row)} onfocusin=${pointing(row)}>
       ${shown.map((column) => html`<td class=${column.class} data-title=${column.title}>${column.cell(row)}</td>`)}
     </tr>
   `;
@@ -45,7 +46,7 @@ export function Table({ label, columns, rows, rowKey, sort, stacked, onPoint, em
             ${shown.map((column) => html`<${Heading} column=${column} sort=${sort} />`)}
           </tr>
         </thead>
-        <tbody onPointerLeave=${onPoint && (() => onPoint(null))}>${rows.map(line)}</tbody>
+        <tbody onMouseLeave=${pointing(null)} onfocusout=${pointing(null)}>${rows.map(line)}</tbody>
       </table>
     </div>
   `;

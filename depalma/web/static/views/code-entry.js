@@ -129,7 +129,7 @@ export default function CodeEntry({ id, query, me }) {
   return html`
     <${Page}
       title="Entry ${id}${view.data ? ` · ${view.data.name}` : ""}"
-      above=${[["Code", "/code"]]}
+      above=${[["Installed code", "/code"]]}
       command=${ctl("code", "diff", id, flags({ from: query.from }))}
       actions=${me.admin && view.data && html`<${ActionButton} action=${rollBack(Number(id))}>Roll back to this<//>`}
     >

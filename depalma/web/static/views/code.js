@@ -40,7 +40,7 @@ export default function Code() {
     <${Pager} total=${total} />
   `;
   return html`
-    <${Page} title="Code" about="What every host installs, entry by entry." command="depalmactl code ls">
+    <${Page} title="Installed code" about="What every host installs, entry by entry." command="depalmactl code ls">
       <${Card}>${loaded(useView("/v1/code-log", { offset: offsetOf() }), show)}<//>
     <//>
   `;

@@ -106,7 +106,7 @@ export default function Host({ id, query, me }) {
         <//>
         <${Card}
           title="History"
-          tools=${html`<a href=${href("/time", { host: id })}>Rewind</a>`}
+          tools=${html`<a href=${href("/time", { host: id })}>Cluster history</a>`}
           command=${ctl("events", "--cluster", "--host", id)}
         >
           ${loaded(history, ({ marks }) => html`<${Marks} marks=${marks} />`)}

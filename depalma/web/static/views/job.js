@@ -7,7 +7,7 @@ import { href } from "../core/router.js";
 import { ctl } from "../core/text.js";
 import { ActionButton } from "../parts/actions.js";
 import { Chart, runningTotal } from "../parts/chart.js";
-import { Sweep, TaskCurves } from "../parts/curves.js";
+import { Sweep } from "../parts/curves.js";
 import { removeJob } from "../parts/job-removal.js";
 import { controlJobs, editJob, JOB_CONTROL, retryJobs } from "../parts/job-actions.js";
 import { jobTitle, reasonOf } from "../parts/job-columns.js";
@@ -15,13 +15,16 @@ import { Asked, Details, Vitals } from "../parts/job-facts.js";
 import { JobGraph } from "../parts/job-graph.js";
 import { Ports } from "../parts/job-ports.js";
 import { FEW_TASKS, TaskList, TaskMap, TaskRows } from "../parts/job-tasks.js";
-import { Card, hostLink, loaded, Notice, Page, taskLink, Warnings } from "../parts/layout.js";
+import { Card, Command, hostLink, loaded, Notice, Page, taskLink, Warnings } from "../parts/layout.js";
 import { outageNotice } from "../parts/outage.js";
-import { Output } from "../parts/output.js";
-import { JobFiles, TaskFiles } from "../parts/result-files.js";
-import { doneTasks, FINAL, shownState, State, wordOf } from "../parts/state.js";
+import { JobFiles, JobLeftFiles } from "../parts/result-files.js";
+import { doneTasks, FAILED, FINAL, shownState, State, wordOf } from "../parts/state.js";
 import { submitLike } from "../parts/submit.js";
 import { Table } from "../parts/table.js";
+import { TaskWork } from "../parts/task-work.js";
+
+/** Nobody pages through the table of a larger sweep to find a task, so such a sweep also has the map. */
+const PAGED_TASKS = 100;
 
 const EXAMPLES = [
   { title: "Task", cell: ({ task }) => taskLink(task) },
@@ -147,13 +150,31 @@ const Callout = ({ text, children, ...look }) => html`
   <//>
 `;
 
+/** How a job has failed, and what helps. A job of which most tasks have succeeded says that first. */
+function Failure({ job, me }) {
+  const { succeeded, total } = job.tasks;
+  const isMostlyGood = succeeded > total / 2;
+  const canRetry = job.asked && me.mayControl(job) && JOB_CONTROL.retry.fits(job);
+  const summary = total > 1 ? `${number(succeeded)} of ${count(total, "task")} succeeded. ` : "";
+  // The output of a single task follows right below, so its last lines are not repeated here.
+  const stderr = total > 1 && !isMostlyGood && job.failure?.stderr;
+  const advice = ({ purpose, command }) => html`<div class="row">${capital(purpose)}: <${Command} text=${command} /></div>`;
+  return html`
+    <${Notice} tone=${isMostlyGood ? "warn" : "bad"}>
+      <div class="failure">
+        <p class="clamp"><b>${summary || reasonOf(job)}</b>${summary && reasonOf(job)}</p>
+        ${stderr && html`<pre>${stderr}</pre>`}
+        ${job.advice?.map(advice)}
+        <div class="row">${canRetry && html`<${Remedy} job=${job} />`}</div>
+      </div>
+    <//>
+  `;
+}
+
 /** Why the job waits or has failed, and what can be done about it. */
 function Verdict({ job, me }) {
-  if (FINAL.includes(job.state) && job.state !== "cancelled" && job.reason) {
-    const canRetry = job.asked && me.mayControl(job) && JOB_CONTROL.retry.fits(job);
-    const remedy = canRetry && html`<${Remedy} job=${job} />`;
-    return html`<${Callout} tone=${job.state === "succeeded" ? "idle" : "bad"} text=${reasonOf(job)}>${remedy}<//>`;
-  }
+  if (FAILED.includes(job.state) && job.reason) return html`<${Failure} job=${job} me=${me} />`;
+  if (job.state === "succeeded" && job.reason) return html`<${Callout} tone="idle" text=${reasonOf(job)} />`;
   const text = job.verdict || job.reason;
   if (!text && !job.tasks.queued) return null;
   const look = job.never_starts ? { tone: "bad" } : { tone: "idle", icon: job.state === "cancelled" ? "stop" : "clock" };
@@ -168,13 +189,7 @@ function OnlyTask({ job, query }) {
   const task = useView(`/v1/jobs/${job.id}/tasks`, { limit: FEW_TASKS }).data?.tasks[0];
   // The verdict has only the last line of a traceback, or of what an installer said.
   const error = task?.error.trim().includes("\n") && html`<${Card} title="Error"><pre>${task.error}</pre><//>`;
-  if (!task?.attempt) return error;
-  return html`
-    ${error}
-    <${TaskCurves} job=${job} task=${task} />
-    <${Output} task=${task} query=${query} />
-    <${TaskFiles} task=${task} query=${query} />
-  `;
+  return [error, task?.attempt > 0 && html`<${TaskWork} job=${job} task=${task} query=${query} />`];
 }
 
 function Actions({ job, me }) {
@@ -199,6 +214,7 @@ function Body({ job, query, me }) {
   const single = job.tasks.total === 1;
   const hasFailures = job.tasks.failed + job.tasks.lost > 0 && !(single && kept);
   const large = job.tasks.total > FEW_TASKS;
+  const isSweep = me.mayRead(job) && !single && Boolean(job.progress);
   return html`
     <${Verdict} job=${job} me=${me} />
     ${outages.slice(0, 3).map(outageNotice)}
@@ -213,23 +229,24 @@ function Body({ job, query, me }) {
     <${Vitals} job=${job} />
     <${Ports} job=${job} />
     ${(job.after?.length > 0 || job.dependents?.length > 0) && html`<${JobGraph} job=${job} />`}
-    ${large && html`<${TaskMap} job=${job} query=${query} />`}
+    ${job.tasks.total > (isSweep ? PAGED_TASKS : FEW_TASKS) && html`<${TaskMap} job=${job} query=${query} />`}
     ${kept && single && html`<${OnlyTask} job=${job} query=${query} />`}
-    ${me.mayRead(job) && !single && job.progress && html`<${Sweep} job=${job} query=${query} />`}
+    ${isSweep && html`<${Sweep} job=${job} query=${query} />`}
     <div class="columns">
       <div class="stack">
         ${me.mayRead(job) && hasFailures && html`<${Failures} job=${job} />`}
-        <${large ? TaskList : TaskRows} job=${job} query=${query} />
-        ${single && html`<${Asked} job=${job} />`}
+        ${!isSweep && html`<${large ? TaskList : TaskRows} job=${job} query=${query} />`}
+        ${(single || isSweep) && html`<${Asked} job=${job} />`}
         ${job.started_at && doneTasks(job.tasks) > 0 && html`<${Usage} job=${job} />`}
       </div>
       <div class="stack">
         <${Details} job=${job} />
-        ${!single && html`<${Asked} job=${job} />`}
+        ${!single && !isSweep && html`<${Asked} job=${job} />`}
         ${large && html`<${Timeline} job=${job} />`}
       </div>
     </div>
     ${kept && !single && html`<${JobFiles} job=${job} query=${query} />`}
+    ${kept && !single && !job.removed && html`<${JobLeftFiles} job=${job} query=${query} />`}
   `;
 }
 

@@ -31,19 +31,25 @@ function Filters({ query, me, states = {} }) {
   const mine = () => setQuery({ user: isMine ? null : me.name, offset: null });
   // Jobs of earlier days are mostly in the archive.
   const resets = { archive: 1, offset: null };
+  // A phone shows the rarer filters only on request, or if the address has one of them.
+  const [unfolded, unfold] = useState([...FILTERS, "archive", "ended_since", "until"].some((name) => query[name]));
+  const rare = unfolded ? "row" : "row minor";
   return html`
     <div class="row" role="search">
       <${Filter} name="q" label="Search jobs" wide />
       ${me.name && html`<button class="toggle" aria-pressed=${isMine} onClick=${mine}>Mine</button>`}
-      ${FILTERS.map((name) => html`<${Filter} name=${name} label=${capital(name)} />`)}
-      <label class="row">
-        <input type="checkbox" checked=${Boolean(query.archive)} onChange=${archive} />
-        Include the archive
-      </label>
+      <button class="phone-only" aria-expanded=${unfolded} onClick=${() => unfold(!unfolded)}>Filters</button>
+      <div class=${rare}>
+        ${FILTERS.map((name) => html`<${Filter} name=${name} label=${capital(name)} />`)}
+        <label class="row">
+          <input type="checkbox" checked=${Boolean(query.archive)} onChange=${archive} />
+          Include the archive
+        </label>
+      </div>
     </div>
-    <div class="row apart">
+    <div class="row apart job-states">
       <${Choice} name="state" label="State" options=${[["", "All"], ...Object.entries(GROUPS).map(option)]} />
-      <div class="row">
+      <div class=${rare}>
         <${MomentField} label="From" name="ended_since" day="00:00:00" resets=${resets} />
         <${MomentField} label="To" name="until" day="23:59:59" resets=${resets} />
       </div>

@@ -114,7 +114,7 @@ export default function Overview() {
         </div>
         <div class="stack">
           <${Card} title="Hosts" tools=${html`<a href=${href("/hosts")}>All hosts</a>`}><${AllHosts} /><//>
-          <${Card} title="Activity" tools=${html`<a href=${href("/time")}>Rewind</a>`}><${Activity} /><//>
+          <${Card} title="Activity" tools=${html`<a href=${href("/time")}>Cluster history</a>`}><${Activity} /><//>
           <${Card} title="Events" command="depalmactl events --cluster"><${Events} /><//>
         </div>
       </div>

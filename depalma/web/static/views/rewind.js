@@ -126,7 +126,7 @@ export default function Rewind({ query }) {
   const link = html`<${CopyButton} text=${location.origin + href("/time", { ...query, at })}>Link to this second<//>`;
   return html`
     <${Page}
-      title="Rewind"
+      title="Cluster history"
       about="The cluster at ${dateTime(at)} ${zone.value}"
       command=${ctl("events", "--at", `@${at}`, flags({ host }))}
       actions=${link}

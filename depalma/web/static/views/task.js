@@ -7,15 +7,13 @@ import { useView } from "../core/live.js";
 import { href } from "../core/router.js";
 import { ctl } from "../core/text.js";
 import { checkpointFact } from "../parts/checkpoint.js";
-import { TaskCurves } from "../parts/curves.js";
 import { gpuUseText } from "../parts/gpu-use.js";
 import { elapsed } from "../parts/job-columns.js";
 import { Card, Facts, hostLink, loaded, momentLink, Notice, Page, Warnings, when } from "../parts/layout.js";
 import { outageNotice } from "../parts/outage.js";
-import { Output } from "../parts/output.js";
-import { TaskFiles } from "../parts/result-files.js";
 import { Reported, State, WAITING } from "../parts/state.js";
 import { PagedTable } from "../parts/table.js";
+import { TaskWork } from "../parts/task-work.js";
 
 function Attempts({ task }) {
   const columns = [
@@ -75,13 +73,7 @@ export default function Task({ id, query, me }) {
       <//>
     `}
     ${job && !readable && html`<${Notice} tone="idle" icon="lock">You may not read the output of this job.<//>`}
-    ${readable &&
-    task.attempt > 0 &&
-    html`
-      <${TaskCurves} job=${job} task=${task} />
-      <${Output} task=${task} query=${query} />
-      <${TaskFiles} task=${task} query=${query} />
-    `}
+    ${readable && task.attempt > 0 && html`<${TaskWork} job=${job} task=${task} query=${query} />`}
     <div class="columns">
       <${Attempts} task=${task} />
       <${Details} task=${task} readable=${readable} />

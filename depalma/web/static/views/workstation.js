@@ -170,7 +170,7 @@ export default function Workstation({ query, me }) {
     html`<${Choice} name="host" label="Workstation" fallback=${name} options=${me.hosts.map((one) => [one, one])} />`;
   return html`
     <${Page}
-      title=${!name || me.hosts.includes(name) ? "My workstation" : `Workstation ${name}`}
+      title=${!name || me.hosts.includes(name) ? "Lend my computer" : `Workstation ${name}`}
       actions=${mine}
       badge=${host && html`<${HostState} host=${host} />`}
       about=${host && reasonOf(host)}
