@@ -6,7 +6,8 @@ docs_dir: build/manual # see docs/_site/collect_pages.py
 
 theme:
   font: false # the site loads nothing from other servers
-  icon: {logo: material/server-network}
+  logo: images/icon.svg # that of the web UI, which collect_pages.py copies
+  favicon: images/icon.svg
   features: [navigation.tabs, navigation.sections, navigation.footer, content.code.copy, search.highlight]
   palette:
     - media: "(prefers-color-scheme: light)"

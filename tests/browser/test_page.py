@@ -270,6 +270,16 @@ def test_a_job_names_what_failed_with_its_argument_and_gives_its_files(page: Pag
     assert download.value.path().read_text() == "rendered frame-0003.exr\n"
 
 
+def test_the_list_of_tasks_is_filtered_by_several_states(page: Page, lab: Lab) -> None:
+    visit(page, "/jobs/1")
+
+    button(page, "Failed").click()
+
+    expect(page.get_by_role("table", name="Task list").locator("[data-title=Task]")).to_have_text(["1.7", "1.11"])
+    listed = lab.call("GET", "/v1/jobs/1/tasks?state=succeeded,failed&after=5&limit=3")
+    assert ([task["index"] for task in listed["tasks"]], listed["more"]) == ([6, 7, 8], True)
+
+
 def test_a_map_of_a_million_tasks_zooms_to_one(page: Page, lab: Lab) -> None:
     job = lab.submit("million", count=1_000_000, hold=True)
     visit(page, f"/jobs/{job}")
@@ -592,8 +602,8 @@ def test_any_range_gets_a_few_ticks_with_different_labels(page: Page) -> None:
       const isGood = ({ticks, share}, ends) => ticks.length > 0 && ticks.length < 9
         && new Set(ticks.map(tickText)).size === ticks.length
         && [...ticks, ...ends].every((value) => Math.abs(share(value) - 0.5) < 0.501);
-      return ranges.filter((ends) =>
-        !isGood(linearScale(...ends, 5, {rounded: true}), ends) || (ends[0] > 0 && !isGood(logScale(...ends, 5), ends)));
+      return ranges.filter((ends) => !isGood(linearScale(...ends, 5, {rounded: true}), ends)
+        || (ends[0] > 0 && !isGood(logScale(...ends, 5), ends)));
     }"""
 
     assert page.evaluate(unreadable, ranges) == []
@@ -623,6 +633,15 @@ def test_a_retried_sweep_lists_each_task_once_and_continues_the_curve_of_what_re
     assert page.locator(".sweep .table").evaluate("(table) => table.scrollWidth <= table.clientWidth")
     page.get_by_label("Sort by").select_option("accuracy")
     expect(page.locator("[data-title=accuracy]").first).to_be_visible()
+
+
+def test_a_task_without_steps_continues_its_curve_from_a_checkpoint(lab: Lab) -> None:
+    script = "if [ -e saved/model ]; then echo loss=1 >&3; else echo loss=2 >&3; touch saved/model; exit 85; fi"
+    with lab.cluster.client() as client:
+        job = client.command(["sh", "-c", script], checkpoint="saved", checkpoint_exit_code=85)
+        [line] = job.wait(60).curves().tasks[0].lines
+
+    assert (line.attempts, [reading.value for reading in line.curves["loss"]]) == ([1, 2], [2, 1])
 
 
 def test_a_failed_job_offers_the_files_that_it_left(page: Page, lab: Lab) -> None:
@@ -897,7 +916,7 @@ def test_users_are_shown_and_offered_what_they_may(own_page: Page, lab: Lab) -> 
 
     visit(page, "/jobs/1")
     sign_in(page, lab.url("m3"), lab.tokens["ann"], "/jobs/1")  # a link pasted into the open tab
-    expect(offers).to_have_text(["Run again", "Retry"])
+    expect(offers).to_have_text(["Run again", "Retry", "Remove files"])
     for view in ("/jobs/2", "/hosts/h2", "/workstation?host=h2"):
         visit(page, view)
         assert offers.all_text_contents() == [], view

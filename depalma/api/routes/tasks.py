@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import heapq
+from itertools import islice
 from typing import cast
 
 from aiohttp import web
@@ -9,7 +11,7 @@ from msgspec.structs import replace
 
 from depalma.api.blob_download import send_file
 from depalma.api.context import Api, now
-from depalma.api.problems import Problem, shown
+from depalma.api.problems import Problem, bad_field, shown
 from depalma.api.request_parsing import integer, query_choice, query_integer, query_wait_s
 from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.api.routes.archived_jobs import archive_line, or_archived, output_gone, result_gone
@@ -53,14 +55,24 @@ async def of_job(api: Api, request: web.Request) -> web.StreamResponse:
 
 async def of_archived(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
     """Lists tasks of a live or archived job, by index."""
-    state = cast(TaskState | None, query_choice(request, "state", STATES) or None)
     after = query_integer(request, "after", -1, least=-1)
     limit = query_integer(request, "limit", 1000, least=1, most=MAX_PAGE)
-    views = task_views(api.state, job, state, after, limit + 1)
+    by_state = [task_views(api.state, job, state, after, limit + 1) for state in _wanted_states(request)]
+    views = islice(heapq.merge(*by_state, key=lambda view: view.index), limit + 1)
     found = await api.services.compute(listed(_with_outage(api, job, view) for view in views))
     version = api.state.version
     tasks = await with_failures(api.state, api.services.blobs, found[:limit])
     return api.reply(request, TaskList(await api.rows(request, tasks), len(found) > limit), version=version)
+
+
+def _wanted_states(request: web.Request) -> set[TaskState | None]:
+    """Returns the states that `state` lists with commas. None stands for any state."""
+    if "state" not in request.query:
+        return {None}
+    states = set(request.query["state"].split(","))
+    if not states.issubset(STATES):
+        raise bad_field("state", request.query["state"], ", ".join(STATES))
+    return cast(set[TaskState | None], states)
 
 
 def _with_outage(api: Api, job: Job, view: TaskView) -> TaskView:

@@ -23,7 +23,8 @@ export function elapsed(since, until) {
 }
 
 /** The run time of a job leaves out the time in which none of its tasks ran, such as the wait for a retry. */
-export const runTime = (job) => elapsed(job.started_at && job.started_at + (job.paused_s ?? 0), job.finished_at);
+export const runTime = (job) =>
+  elapsed(job.started_at && job.started_at + (job.paused_s ?? 0), job.finished_at ?? job.paused_since);
 
 export const jobTitle = (job) => job.name || job.command.slice(0, 200);
 

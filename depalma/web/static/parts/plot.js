@@ -10,6 +10,8 @@ import { Table } from "./table.js";
 
 /** The style sheet has this many colours for lines. */
 export const LOOKS = 10;
+/** This many values under the pointer fit into a chart. */
+const [READOUT_ROWS, LARGE_READOUT_ROWS] = [10, 16];
 
 /** The horizontal axes. `place` is where a point of the API, `[seconds, value, step, progress]`, has that number. */
 export const AXES = {
@@ -62,7 +64,7 @@ function pointsUnder(pointer, lines, x, y) {
     const [first, last] = extent(line.points.map(({ at }) => at));
     return first <= found[0].at && found[0].at <= last;
   };
-  return found.filter(passes).slice(0, LOOKS);
+  return found.filter(passes);
 }
 
 function Readout({ points, axis, format, side }) {
@@ -77,13 +79,13 @@ function Readout({ points, axis, format, side }) {
   return html`<div class="readout" style=${{ [side]: 0 }}><table><tbody>${rows}</tbody></table></div>`;
 }
 
-function Canvas({ lines, x, y, axis, format, tick, limit, lit }) {
+function Canvas({ lines, x, y, axis, format, tick, limit, lit, isLarge }) {
   const [pointer, setPointer] = useState(null);
   const move = (event) => {
     const { bottom, height } = event.currentTarget.getBoundingClientRect();
     setPointer({ x: shareAt(event), y: (bottom - event.clientY) / height });
   };
-  const pointed = pointer ? pointsUnder(pointer, lines, x, y) : [];
+  const pointed = pointer ? pointsUnder(pointer, lines, x, y).slice(0, isLarge ? LARGE_READOUT_ROWS : READOUT_ROWS) : [];
   const litTask = pointed[0]?.line.task ?? lit;
   const left = (at) => (100 * x.share(at)).toFixed(2);
   const top = (value) => (100 - 100 * y.share(value)).toFixed(2);
@@ -92,7 +94,7 @@ function Canvas({ lines, x, y, axis, format, tick, limit, lit }) {
   // Where a task counts its steps from the beginning again, no stroke leads back.
   const stroke = (point, index, points) => (point.at >= points[index - 1]?.at ? "L" : "M") + place(point);
   const draw = ({ name, task, look, dashed, points }) => html`
-    <g key=${name} data-line=${name} class=${litTask && (litTask === task ? "lit" : "dimmed")}>
+    <g key=${name} data-line=${name} class=${litTask === task ? "lit" : lit && "dimmed"}>
       <path class="line look-${look}" data-dashed=${dashed} d=${points.map(stroke).join("")} />
       ${dot(points.at(-1), look)}
     </g>
@@ -138,9 +140,11 @@ export function Plot({ title, lines: given, axis: wanted = AXES.time, use, lit }
     const [first, last] = extent(shown.map(({ at }) => at));
     const [low, high] = extent([...shown.map(({ value }) => value), ...(limit ? [limit] : [])]);
     const intervals = isLarge ? 10 : 5;
-    const x = linearScale(first > last / 10 && axis !== AXES.time ? first : Math.min(0, first), last, 6, axis);
+    // A training that goes on from the checkpoint of another job should fill its chart too.
+    const beginsLate = axis !== AXES.time && first > last / 10;
+    const x = linearScale(beginsLate ? first : Math.min(0, first), last, 5, axis);
     const y = isLog ? logScale(low, high, intervals) : linearScale(use ? 0 : low, high, intervals, { stepFor, rounded: true });
-    return html`<${Canvas} ...${{ lines, x, y, axis, format, limit, lit }} tick=${use ? format : tickText} />`;
+    return html`<${Canvas} ...${{ lines, x, y, axis, format, limit, lit, isLarge }} tick=${use ? format : tickText} />`;
   };
   const isOneTask = given.every(({ task }) => task === given[0].task);
   return html`

@@ -1,7 +1,7 @@
 // Submitting a command or a script, and submitting a job again.
 
 import { post } from "../core/api.js";
-import { parseList, size } from "../core/format.js";
+import { capital, parseList, size } from "../core/format.js";
 import { html, useRef, useState } from "../core/html.js";
 import { useView } from "../core/live.js";
 import { href, navigate } from "../core/router.js";
@@ -72,7 +72,7 @@ function PackagesAndData({ values: { packages = "", data = "" }, change }) {
       <${Field}
         name="packages"
         label="Python packages"
-        placeholder="Such as numpy, scipy>=1.14"
+        placeholder="Such as numpy"
         hint="Each task installs them with pip."
         short
         value=${packages}
@@ -107,9 +107,9 @@ function parseHosts(text, array) {
   return { hosts: Number(text), count: Number(text) };
 }
 
-function opened({ id, warning }) {
+function opened({ id, warning, note }) {
   navigate(href(`/jobs/${id}`));
-  return { message: `Job ${id} was submitted.`, warnings: warning ? [warning] : [] };
+  return { message: `Job ${id} was submitted.`, warnings: [warning, note].filter(Boolean).map(capital) };
 }
 
 export function submitJob(me) {
