@@ -47,6 +47,7 @@ HOMES = {
     "uv": ("files/package_files.py",),
     "packaging": ("files/package_files.py", "files/package_builds.py", "client/project/"),
     "tomli_w": ("client/project/", "files/package_builds.py"),
+    **dict.fromkeys(("backports", "compression"), ("agent/images/layers.py",)),
     "urllib3": ("files/package_downloads.py",),
     "pyfastcdc": ("files/chunking.py",),
     "distributed": ("integrations/dask.py", "integrations/dask_processes.py"),

@@ -25,7 +25,15 @@ INSTALLED = "installed"
 #: The keys of `[tool.depalma]` that Python programs use too. `with` and `packages` mean the same.
 PROJECT_KEYS = ("project", "with", "packages", "python", "image")
 #: A directory with one of these is the top of a project.
-_PROJECT_FILES = ("pyproject.toml", "pylock.toml", "requirements.txt", "environment.yml", "environment.yaml")
+_PROJECT_FILES = (
+    "pyproject.toml",
+    "pylock.toml",
+    "requirements.txt",
+    "environment.yml",
+    "environment.yaml",
+    "Pipfile",
+    "pixi.toml",
+)
 _ARCHIVE_ENDINGS = (".tar", ".tar.gz", ".tgz", ".tar.xz", ".tar.bz2")
 #: As in PEP 723, but blanks at the end of a line do not hide the block.
 _SCRIPT_METADATA = r"(?m)^# /// script[ \t]*\n(?P<lines>(?:^#(?: .*)?\n)*)^# ///[ \t]*$"

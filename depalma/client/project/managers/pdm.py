@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
-from packaging.utils import canonicalize_name
+from packaging.utils import canonicalize_name, parse_wheel_filename
 
 from depalma.client.project.cache import WatchedFiles
 from depalma.client.project.credentials import with_login
@@ -48,7 +48,7 @@ class PdmLock:
     def files(self) -> Iterator[LockedFile]:
         for package in self._lock.get("package", ()):
             for file in package.get("files", ()):
-                yield LockedFile(package["name"], file.get("file") or file_name(file), file["hash"])
+                yield LockedFile(package["name"], _name_of(file), file["hash"])
 
     def pins(self, python: str, extras: Sequence[str]) -> list[Pin]:
         for extra in extras:
@@ -68,18 +68,17 @@ class PdmLock:
         return [pin._replace(indexes=indexes, find_links=find_links) for pin in pins]
 
     def _with_local_version(self, pin: Pin) -> Pin:
-        """Restores the end of a version such as `2.5.1+cu121`, which the export drops."""
+        """Restores the end of a version such as `2.5.1+cu121`, which PDM has only in the names of files."""
         release = pin.requirement.partition("===")[2]
-        versions = {
-            package.get("marker", ""): package["version"]
+        wheels = [
+            (package.get("marker", "") == pin.marker, parse_wheel_filename(name)[1])
             for package in self._lock["package"]
-            if release
-            and canonicalize_name(package["name"]) == pin.name
-            and package["version"].split("+")[0] == release
-        }
-        if not versions:
-            return pin
-        return pin._replace(requirement=f"{pin.name}==={versions.get(pin.marker) or max(versions.values())}")
+            if canonicalize_name(package["name"]) == pin.name and package.get("version") == release
+            for name in map(_name_of, package.get("files", ()))
+            if "+" in name and name.endswith(".whl")
+        ]
+        # A lock for several platforms may list a release twice. Then the entry with the pin's marker wins.
+        return pin._replace(requirement=f"{pin.name}==={max(wheels)[1]}") if wheels else pin
 
     def _sources(self) -> list[dict[str, Any]]:
         """Returns the project's sources together with those of `pdm config`, which the export leaves out."""
@@ -99,3 +98,7 @@ class PdmLock:
         if len(sources) > 1 and "url" not in sources["pypi"]:  # Its place in the order matters then.
             sources["pypi"]["url"] = ask(self._file, "pdm", "config", "pypi.url", variables=_ONLY_READ)
         return [source for source in sources.values() if "url" in source]
+
+
+def _name_of(file: dict[str, str]) -> str:
+    return file.get("file") or file_name(file)  # With the strategy `static_urls`, it has a URL instead.
