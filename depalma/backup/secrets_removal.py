@@ -64,7 +64,7 @@ def _cleared(name: object, value: Any) -> Any:
             return value and HIDDEN
         case dict() if name == "env":
             return {}
-        case tuple() if name == "argv":
+        case tuple() if name in ("argv", "warnings"):
             return value and (HIDDEN,)
         case Struct():
             return replace(value, **_cleared("", asdict(value)))

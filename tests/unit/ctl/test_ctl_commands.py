@@ -123,7 +123,7 @@ NEEDS_CLUSTER = {
 WRITES = {
     "submit", "map", "run", "cancel", "code add", "master add", "master set", "master remove", "master transfer", "ui",
     "host revoke",
-    "host lost", "data rm",
+    "host lost", "data rm", "rm",
     "host add", "host set", "host remove", "host drain", "host undrain", "host invite", "group set", "group add",
     "group remove", "code retry", "code rollback", "code run", "webhook add", "webhook set", "webhook remove",
     "webhook replay", "webhook test", "user add", "user set", "user token", "user revoke", "user remove",
