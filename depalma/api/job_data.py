@@ -1,4 +1,4 @@
-"""Gives submitted jobs the versions of their data sets, and checks the output files that they take from other jobs."""
+"""Gives submitted jobs the versions of their data sets, and checks the files that they take from other jobs."""
 
 from __future__ import annotations
 
@@ -12,6 +12,8 @@ from depalma.api.permissions import refusal
 from depalma.api.problems import Problem, bad_field
 from depalma.api.submission import prepare_payload
 from depalma.event_loop import Slices
+from depalma.leader.job_outputs import MAX_SOURCE_TASKS, NO_FILES, files_of
+from depalma.model.features import Capability
 from depalma.model.data_sets import DataSet
 from depalma.model.jobs import DataVersion, JobSpec, takes_job_outputs
 from depalma.state.cluster_state import ClusterState
@@ -54,7 +56,7 @@ async def spec_with_data_versions(api: Api, spec: JobSpec, graph: Sequence[JobSp
     """Does the same for one job."""
     for dependency in spec.after:
         if dependency.files:
-            _check_has_outputs(api, dependency.job, graph)
+            await _check_has_files(api, dependency.job, graph)
     return replace(spec, data=tuple([await _version_of(api, wanted) for wanted in spec.data]))
 
 
@@ -62,20 +64,21 @@ def _takes_data(spec: JobSpec) -> bool:
     return bool(spec.data) or takes_job_outputs(spec)
 
 
-def _check_has_outputs(api: Api, job_id: int, graph: Sequence[JobSpec]) -> None:
-    """Says at once, and not after the wait, that a job keeps no files. Unknown and foreign jobs are refused later."""
+async def _check_has_files(api: Api, job_id: int, graph: Sequence[JobSpec]) -> None:
+    """Refuses a job that is already known to have no files. Unknown and foreign jobs are refused later."""
     job = api.state.jobs.get(job_id)
     if job is not None and api.caller.may_read(job):
         if job.removed:
             raise Problem("job_removed", f"inputs: the files of job {job_id} were removed")
-        source, name = job.spec, str(job_id)
+        source = job.spec
+        if not source.outputs and job.state() == "succeeded" and job.total <= MAX_SOURCE_TASKS and not files_of(job):
+            raise Problem("bad_field", f"inputs: job {job_id} {NO_FILES}")
     elif -len(graph) <= job_id < 0:
         source = graph[-1 - job_id]
-        name = source.name or str(job_id)
     else:
         return
-    if not source.outputs:
-        raise Problem("bad_field", f"inputs: job {name} keeps no output files; it has to name them, as with --output")
+    if not source.outputs:  # An older leader would start the tasks without any files.
+        await api.features.require(Capability.JOB_FILES)
 
 
 async def _version_of(api: Api, wanted: DataVersion) -> DataVersion:

@@ -40,6 +40,7 @@ STATUS: dict[str, int] = {
     "body_timeout": 408,
     "rejected": 409,
     "not_finished": 409,
+    "not_packed": 409,
     "events_gone": 410,
     "too_large": 413,
     "unsupported_encoding": 415,

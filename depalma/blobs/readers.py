@@ -101,7 +101,7 @@ class Readers:
             self._blobs.hosts.locations.is_allowed(name, digest)
             or digest in map(digest_of, host.installing)
             or digest in blobs_of_code(state)
-            or any(digest in self._referenced.of_job(job) for job in self._jobs_read_on(host))
+            or any(digest in self._referenced.of_job(job) for job in self.jobs_read_on(host))
         )
 
     async def is_needed_by(self, name: str, digest: str) -> bool:
@@ -115,7 +115,7 @@ class Readers:
         """Lets a host read a blob that the leader has made for it, and that no job names."""
         await self.receipts.issue(f"host {name}", digest)
 
-    def _jobs_read_on(self, host: Host) -> set[int]:
+    def jobs_read_on(self, host: Host) -> set[int]:
         """Returns the jobs that have tasks on a host, and those whose results these tasks get."""
         jobs = self._blobs.state().jobs
         found = set(host.by_job).union(*(jobs_read_by(jobs[job].spec) for job in host.by_job))

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import sys
 from pathlib import Path
 
 from depalma.archive import ArchiveError
 from depalma.client.api_call import ApiCall
-from depalma.client.calls import send, typed
+from depalma.client.calls import send, typed, wait_job
 from depalma.client.http.transport import segment
 from depalma.client.old_masters import masters_lack
 from depalma.client.task_archives import warn_of_left_out
@@ -17,6 +18,9 @@ from depalma.files import links
 from depalma.files.tree_packing import TreePacker, scan
 from depalma.model.data_sets import DataSetAdded, DataSetView
 from depalma.model.features import Capability
+
+#: The leader answers within this time, also while hosts are still packing.
+_PACKING_ANSWER_S = 20.0
 
 
 def add(name: str, directory: Path, progress: bool | None) -> ApiCall[DataSetAdded]:
@@ -44,6 +48,33 @@ def add(name: str, directory: Path, progress: bool | None) -> ApiCall[DataSetAdd
         size_bytes=packer.size_bytes,
         sent_bytes=sent_bytes,
         changed=former is None or former.tree != tree,
+    )
+
+
+def add_from_job(name: str, job: int) -> ApiCall[DataSetAdded]:
+    """Waits for a job, and has the cluster store its files as the next version of a data set. Errors: Rejected."""
+    former = yield from _version_to_replace(name)
+    while True:
+        try:
+            answer = yield from send("POST", f"/v1/data/{segment(name)}/from-job", {"job": job}, wait_s=_PACKING_ANSWER_S)
+        except Rejected as error:
+            if error.code == "not_found":
+                raise masters_lack(Capability.JOB_FILES, "a data set from a job") from error
+            if error.code != "not_finished":
+                raise
+            yield from wait_job(job, timeout_s=None)
+        else:
+            if not answer["pending"]:
+                break
+    if answer["warning"] and sys.stderr is not None:
+        sys.stderr.write(f"depalma: {answer['warning']}\n")
+    return DataSetAdded(
+        name=name,
+        version=answer["version"],
+        files=answer["files"],
+        size_bytes=answer["size_bytes"],
+        sent_bytes=0,
+        changed=former is None or former.version != answer["version"],
     )
 
 

@@ -1,4 +1,4 @@
-"""Tells the inputs that name jobs (`job:42`) from those that name local files."""
+"""Reads how inputs and data sets are written: a local path, `job:42`, `NAME=PATH`."""
 
 from __future__ import annotations
 
@@ -7,11 +7,13 @@ import posixpath
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
+from depalma.model.jobs import DataVersion
+
 _PREFIX = "job:"
 
 
 class JobInput(NamedTuple):
-    """The output files of a job, as an input of another."""
+    """The files of a job, as an input of another."""
 
     job: str  #: as it was written: an id, `last`, or a name in a graph
     directory: str  #: where tasks find them
@@ -32,8 +34,20 @@ def split_inputs(given: Any) -> Inputs:
         if not isinstance(entry, str | os.PathLike):
             raise ValueError(f"inputs: {entry!r:.80} given; allowed: a list of paths, or of PATH=NAME, or of job:ID")
         source, _, directory = str(entry).partition("=")
-        if isinstance(entry, str) and source.startswith(_PREFIX) and not any(map(os.path.exists, (entry, source))):
+        if names_job(entry) and names_job(source):
             inputs.jobs.append(JobInput(source.removeprefix(_PREFIX), posixpath.normpath(directory)))
         else:
             inputs.paths.append(entry)
     return inputs
+
+
+def names_job(given: object) -> bool:
+    """Returns whether something is a text such as `job:42`, and no file has that name."""
+    return isinstance(given, str) and given.startswith(_PREFIX) and not os.path.exists(given)
+
+
+def data_version(text: str) -> DataVersion:
+    """Reads `NAME` or `NAME=PATH`. The leader checks both."""
+    name, equals, path = text.partition("=")
+    path = posixpath.normpath(path.replace(os.sep, "/")) if equals else name
+    return DataVersion(name, path="" if path == name else path)

@@ -53,7 +53,8 @@ _CACHED_DIRECTORIES = 50
 _CHUNK = struct.Struct("<32sI")  #: hash and size
 
 #: Package files are stored without modes and times, so that every download of them gives the same tree.
-Purpose = Literal["data set", "snapshot", "packages"]
+#: The files of a job are packed by an agent from a temporary directory, so their hashes are not cached.
+Purpose = Literal["data set", "snapshot", "packages", "files of a job"]
 
 
 def scan(
@@ -204,7 +205,8 @@ class TreePacker:
     def _date_directories(self) -> None:
         """Gives each directory the time of its newest entry.
 
-        Its own time changes with every file that a snapshot ignores, and a changed snapshot needs new workers.
+        Its own time changes with every file that a snapshot ignores, and a changed snapshot needs new workers. The
+        directories of a job's files were made just now, and adding the same job again is to give no new version.
         """
         newest_ns: dict[str, int] = {}
         for name in sorted(self._hashed, reverse=True):
@@ -221,7 +223,7 @@ class TreePacker:
 
     def lay_out(self, base: Tree | None = None) -> Manifest:
         """Returns the manifest. Without the former version as `base`, equal entries give an equal one."""
-        if self._purpose == "snapshot":
+        if self._purpose in ("snapshot", "files of a job"):
             self._date_directories()
         files = [self._hashed[name] for name in sorted(self._hashed)]
         entries = [hashed.entry for hashed in files]
@@ -256,7 +258,8 @@ class TreePacker:
         manifest = Manifest.of(chunks())
         packs = {name: pack for name, pack in self._cache.packs.items() if name in self._listings}
         self._cache = _Cache(files, packs, manifest.digest)
-        _save(self._cache_file, self._cache)  # before the upload, so that an interrupted one need not hash again
+        if self._purpose != "files of a job":
+            _save(self._cache_file, self._cache)  # before the upload, so that an interrupted one need not hash again
         return manifest
 
     def _changes_since(self, base: Tree) -> list[Entry]:

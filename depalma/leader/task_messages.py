@@ -15,7 +15,7 @@ from depalma.leader.agent_session import AgentSession
 from depalma.leader.context import LeaderContext
 from depalma.leader.data_locations import DataLocations
 from depalma.leader.hidden_gpus import hides_gpus, may_have_gpus, with_gpus_hidden
-from depalma.leader.job_outputs import job_outputs_for
+from depalma.leader.job_outputs import for_older_agent, job_outputs_for
 from depalma.leader.source_results import TABLE_LIMIT_BYTES, with_results, with_table_as_blob
 from depalma.leader.task_blobs import AGENT_TOO_OLD, blobs_named, needs_chunks
 from depalma.model import INLINE_LIMIT_BYTES, AttemptRef, Payload, faults
@@ -191,7 +191,9 @@ class TaskMessages:
         state, job_id = self._context.state, job.id
         self.data_locations.note(session.host, data_of(job.spec))
         job_outputs = job_outputs_for(state, job.spec)
-        self.data_locations.note(session.host, [output.digest for output in job_outputs])
+        if session.facts.feature_level < Capability.JOB_FILES:
+            job_outputs = for_older_agent(job_outputs, session.host)
+        self.data_locations.note(session.host, [output.digest for output in job_outputs if output.digest])
         user = job.spec.user if job.submitted_by else ""
         token = task_token(self._context.secrets.raft_secret, job_id, job.submitted_at)
         spec = replace(job.spec, sources=()) if job.spec.sources else job.spec  # each task is sent with its own

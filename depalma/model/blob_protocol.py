@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 from msgspec import Struct
 
 from depalma.model.manifests import MAX_MANIFEST_BYTES
@@ -14,6 +16,10 @@ INTERRUPTED = "upload_interrupted"
 #: A client asks for a new introduction after `LEG_S`. A host honours a ticket for `TICKET_S`, so that is how long a
 #: transfer can outlive its user's access.
 LEG_S, TICKET_S = 10.0, 20.0
+#: A host protects what it has packed of a job's files for this long after the leader's last question about it.
+PACKED_FOR_S = 60.0
+#: The error codes for files of a job that no longer exist, and for those that cannot be packed at the moment.
+FILES_GONE, NOT_PACKED = "output_gone", "not_packed"
 
 # ---------------------------------------------------------------- over HTTP
 
@@ -54,6 +60,24 @@ class Holders(Struct, frozen=True):
     peers: list[Peer]  #: if there are none, the masters send or relay the blob
     ticket: str  #: proves to any master that the leader has allowed it
     follower: str = ""  #: the base URL of a master that has the blob and does not lead
+
+
+class LeftFilesWanted(Struct, frozen=True, forbid_unknown_fields=True):
+    """An agent asks for an archive of the files that a job has left on a host."""
+
+    job: int
+    host: str
+
+
+class Packed(Struct, frozen=True):
+    """A blob that a host has made of a job's files."""
+
+    digest: str = ""
+    size_bytes: int = 0
+    files: int = 0  #: This field and the next one are set only for a data set.
+    files_bytes: int = 0
+    warning: str = ""  #: names what was left out
+    pending: bool = False  #: the host is still at work: ask again
 
 
 # ---------------------------------------------------------------- leader → agent, on the WebSocket for blobs
@@ -149,6 +173,34 @@ class RemoveLeftFiles(_Message, frozen=True):
     jobs: list[int]
 
 
+class LeftBy(NamedTuple):
+    """The files that an attempt has left, and their directory among all files of its job."""
+
+    attempt: tuple[int, int, int]
+    directory: str
+
+
+class PackLeftFiles(_Message, frozen=True):
+    """Make an archive of these files. The reply has `packed`."""
+
+    left: tuple[LeftBy, ...]
+
+
+class PackDataSet(_Message, frozen=True):
+    """Make a tree of these files and of the contents of archives. The reply has `packed`."""
+
+    left: tuple[LeftBy, ...]
+    archives: tuple[tuple[str, str], ...]  #: the digest and the directory of each
+    compact: bool
+
+
+class UploadPacked(_Message, frozen=True):
+    """Upload a tree, which has been found to fit into its user's quota. The reply has `packed`."""
+
+    digest: str
+    made_by: PackDataSet
+
+
 Order = (
     Ping
     | Listen
@@ -164,6 +216,9 @@ Order = (
     | AskUse
     | MeasureFiles
     | RemoveLeftFiles
+    | PackLeftFiles
+    | PackDataSet
+    | UploadPacked
 )
 
 
@@ -197,6 +252,7 @@ class Reply(_Message, frozen=True):
     in_use: list[str] = []
     files: FileSizes | None = None
     written: list[int] = []
+    packed: Packed | None = None
 
 
 class Holding(Struct, frozen=True, array_like=True, gc=False):

@@ -17,6 +17,9 @@ from depalma.agent.files.trees import FETCH_FOR_S, HostTrees
 from depalma.agent.host.host_facts import printable
 from depalma.archive import ArchiveError
 from depalma.errors import DepalmaError
+from depalma.agent.files.left_file_fetcher import LeftFileFetcher
+from depalma.files.names import left_out_text
+from depalma.model.protocol import JobOutput
 from depalma.model import AttemptRef
 from depalma.model.jobs import trees_of
 from depalma.model.old_wording import NOT_STAGED
@@ -49,6 +52,7 @@ class AttemptInputs:
         self._blobs = blobs
         self._staging = staging
         self._deliver = deliver
+        self._left_files = LeftFileFetcher(blobs)
         self.trees = HostTrees(root, blobs, self._attempts_with_tree, self._on_tree_removed)
 
     async def prepare(self, need: str) -> None:
@@ -89,7 +93,7 @@ class AttemptInputs:
         for data in spec.data:
             digest = data.tree.digest if data.tree else ""
             with _errors_about(f"data set {data.name}", digest):
-                files.data_sets[data.name] = await self.trees.have(
+                files.data_sets[data.path or data.name] = await self.trees.have(
                     digest, template.proven_user, f"data {data.name}", attempt.ref
                 )
         with contextlib.ExitStack() as pins:
@@ -102,14 +106,31 @@ class AttemptInputs:
                 with _errors_about(f"the output files of job {output.job}", output.digest):
                     if output.problem:
                         raise ArchiveError(output.problem)
-                    files.job_outputs.append(OutputsOfJob(output.job, await fetched(output.digest), output.directory))
+                    digest = await self._fetch_left(output, attempt.ref, pins) if output.left_on else output.digest
+                    if digest:
+                        placing = output.directory, output.at_top, output.is_optional
+                        files.job_outputs.append(OutputsOfJob(output.job, await fetched(digest), *placing))
             with _errors_about("the input files", spec.inputs.digest if spec.inputs else ""):
                 files.inputs = await fetched(spec.inputs.digest) if spec.inputs else None
-                await asyncio.to_thread(self._staging.place_files, files, attempt.ref)
+                if left_out := await asyncio.to_thread(self._staging.place_files, files, attempt.ref):
+                    self._deliver(ev.WarnUser(attempt.ref, "input files", left_out_text("the inputs", left_out)))
             if spec.checkpoint:
                 with _errors_about("the checkpoint", attempt.argument.checkpoint):
                     archive = await fetched(attempt.argument.checkpoint) if attempt.argument.checkpoint else None
                     await asyncio.to_thread(self._staging.place_checkpoint, archive, attempt.ref, spec.checkpoint)
+
+    async def _fetch_left(self, output: JobOutput, ref: AttemptRef, pins: contextlib.ExitStack) -> str:
+        """Returns the digest of the files that a job has left on a host; empty if the attempt does without them."""
+        try:
+            packed = await self._left_files.fetch(output.job, output.left_on, pins)
+            digest, warning = packed.digest, packed.warning
+        except DepalmaError as error:
+            if not output.is_optional:
+                raise
+            digest, warning = "", f"the task runs without the unnamed files: {error}"
+        if warning:
+            self._deliver(ev.WarnUser(ref, f"files of job {output.job}", printable(f"job:{output.job}: {warning}")))
+        return digest
 
     def _attempts_with_tree(self, digest: str, user: str) -> set[AttemptRef]:
         jobs = {attempt.job for attempt in self._core.attempts.values() if attempt.job.template.proven_user == user}

@@ -12,6 +12,7 @@ import aiohttp
 import msgspec
 
 from depalma.agent.files.blob_transfer import BlobTransfer, BlobUnavailable
+from depalma.agent.files.job_packer import JobPacker
 from depalma.agent.files.user_files import UserFiles
 from depalma.blobs.chunked_files import RESUMABLE_S
 from depalma.blobs.errors import BadBlob, UnknownBlob, Unreachable
@@ -45,6 +46,7 @@ class BlobLink:
         user_files: UserFiles | None = None,
     ) -> None:
         self._user_files = user_files
+        self._packer = JobPacker(user_files.output, blobs) if user_files else None
         self._host = host
         self._blobs = blobs
         self._cache = blobs.cache
@@ -73,12 +75,16 @@ class BlobLink:
                     connection.cancel()
                     await asyncio.wait([connection])
         finally:
+            if self._packer:
+                self._packer.close()
             await self._blobs.close()
 
     async def _tend_cache(self) -> None:
         scrub_at = time.monotonic() + _SCRUB_S
         while True:
             await asyncio.sleep(_REPORT_S)
+            if self._packer:
+                self._packer.forget_unwanted()
             self._cache.chunked.remove_parts(RESUMABLE_S)
             self._cache.evict()  # the owner may have filled the disk
             is_due = time.monotonic() >= scrub_at
@@ -182,6 +188,8 @@ class BlobLink:
                 return Reply(files=await self._user_files.sizes())
             case protocol.RemoveLeftFiles() if self._user_files:
                 await self._user_files.remove_left_files(order.jobs)
+            case protocol.PackLeftFiles() | protocol.PackDataSet() | protocol.UploadPacked() if self._packer:
+                return await self._packer.reply_to(order)
         return Reply()
 
     async def _keep(self, digest: str, size_bytes: int) -> None:

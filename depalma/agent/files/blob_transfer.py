@@ -28,7 +28,7 @@ from depalma.files.chunking import manifest_of
 from depalma.model import Payload
 from depalma.model.blob_protocol import Holders, UploadState
 from depalma.model.digests import is_chunked, is_digest
-from depalma.model.manifests import CHUNKED_FROM_BYTES, Manifest, chunk_hash
+from depalma.model.manifests import CHUNKED_FROM_BYTES, Bytes, Manifest, chunk_hash
 from depalma.security.trust import Trust, verifying
 
 __all__ = ["BlobLost", "BlobTransfer", "BlobUnavailable", "NoRoomYet"]
@@ -162,8 +162,7 @@ class BlobTransfer:
             with contextlib.suppress(TimeoutError):  # without the link, the leader cannot name other hosts
                 await asyncio.wait_for(self.is_linked.wait(), _LONGEST_PAUSE_S)
         leader = self._leader()
-        asked = self._blobs_at(f"{leader}/v1/agent/blobs")
-        answer = await asked.request("POST", f"{digest}/sources", json={"avoid": sorted(failed)})
+        answer = await self.ask_leader(f"blobs/{digest}/sources", {"avoid": sorted(failed)})
         holders = msgspec.json.decode(answer, type=Holders)
         if holders.peers:
             used = {peer.host: self.peers.blobs_of(peer) for peer in holders.peers}
@@ -180,6 +179,10 @@ class BlobTransfer:
         if self._files.sizes.get(digest, 0) >= CHUNKED_FROM_BYTES:
             log.info("blob %s was fetched from %s", digest[:12], ", ".join(sorted(used.keys() - errors)))
         return "; ".join(map(str, errors.values()))
+
+    async def ask_leader(self, path: str, question: object) -> Bytes:
+        """Posts JSON to a route below /v1/agent, and returns the answer. Errors: BadBlob, UnknownBlob."""
+        return await self._blobs_at(f"{self._leader()}/v1/agent").request("POST", path, json=question)
 
     def _leader(self) -> str:
         return self._masters()[0]

@@ -20,7 +20,7 @@ from collections.abc import Callable, Collection, Iterator
 from functools import lru_cache
 from itertools import accumulate
 from pathlib import Path
-from urllib.parse import quote
+from urllib.parse import quote, unquote_to_bytes
 
 import msgspec
 from msgspec.structs import replace
@@ -28,7 +28,8 @@ from msgspec.structs import replace
 from depalma.agent.files import scratch_walk
 from depalma.agent.files.agent_directory import read_slice, remove_tree
 from depalma.files import links
-from depalma.files.walker import Found, shared_inode
+from depalma.files.walker import Found, look_at, shared_inode
+from depalma.files.writer import Attributes, BadEntry, DirectoryWriter
 from depalma.model import AttemptRef
 from depalma.model.working_directory import LEFT_INDEX, UNNAMED_REMOVED, DirectoryReport, LeftoverFile
 
@@ -36,6 +37,10 @@ ENDING = ".files"
 _OURS = (".depalma/exit", ".depalma/steps/")  #: the FIFO of ctl/interactive.py, and the state of srun
 _MOST_FILES = 100_000
 _LISTED, _NAME_CHARACTERS = 5, 100
+
+
+class Incomplete(Exception):
+    """This host does not have all files that an attempt has left."""
 
 
 def directory_of(output: Path, ref: AttemptRef) -> Path:
@@ -151,6 +156,43 @@ def _move(entry: Found, target: Path, number: int, former_path: str) -> Leftover
     return LeftoverFile(
         name, entry.status.st_size, bool(mode & 0o100), mode=mode & 0o777, modified_ns=entry.status.st_mtime_ns
     )
+
+
+def restore(output: Path, ref: AttemptRef, target: Path) -> dict[str, str]:
+    """Gives the files of an attempt their names again, as hard links below `target`. Errors: Incomplete, OSError.
+
+    Returns the names of what was never kept, such as pipes, with the reasons.
+    """
+    directory, whose = directory_of(output, ref), f"the files that task {ref[0]}.{ref[1]} left"
+    advice = "run that job again, and name its files with --output"
+    target.mkdir(exist_ok=True)
+    writer, left_out = DirectoryWriter(target), {}
+    try:
+        ended_ns = (directory / "index").stat().st_mtime_ns
+        for number, file in enumerate(_index(directory)):
+            name = os.fsdecode(unquote_to_bytes(file.path))
+            if file.path == "*":
+                raise Incomplete(f"not all of {whose} are kept ({file.problem}); {advice}")
+            if file.link:
+                writer.add_link(name, os.fsdecode(unquote_to_bytes(file.link)), ended_ns)
+            elif file.problem:
+                left_out[name] = file.problem
+            else:
+                _add_file(writer, look_at(name, f"{directory}/{number}"), file.size_bytes)
+        writer.finish()
+    except FileNotFoundError:
+        raise Incomplete(f"{whose} have been removed; {advice}") from None
+    except (BadEntry, ValueError) as error:
+        raise Incomplete(f"{whose} are damaged ({error}); {advice}") from error
+    return left_out
+
+
+def _add_file(writer: DirectoryWriter, found: Found, size_bytes: int) -> None:
+    status = found.status
+    if not stat.S_ISREG(status.st_mode) or status.st_size != size_bytes:  # A power failure may have cut it short.
+        raise BadEntry(found.name, "it has changed since")
+    if not writer.share_file(found.name, Attributes(status.st_mode), size_bytes, found.path):
+        writer.add_copies([found])
 
 
 def read(directory: Path, stream: str, offset: int, limit_bytes: int) -> tuple[bytes, int]:

@@ -57,11 +57,13 @@ class PackedOutputs(NamedTuple):
 
 
 class OutputsOfJob(NamedTuple):
-    """An archive with output files of another job, and the directory for them."""
+    """An archive with files of another job. The other fields are those of `JobOutput`."""
 
     job: int
     archive: Path
     directory: str
+    at_top: bool = False
+    is_optional: bool = False
 
 
 class InputFiles(Struct, kw_only=True):
@@ -71,7 +73,7 @@ class InputFiles(Struct, kw_only=True):
     start_in: str = ""  #: the directory of the snapshot in which the task starts, and finds the others
     inputs: Path | None = None  #: an archive
     job_outputs: list[OutputsOfJob] = []
-    data_sets: dict[str, Path] = {}
+    data_sets: dict[str, Path] = {}  #: by the path at which the task finds each
 
 
 class StagingDirectory:
@@ -92,8 +94,11 @@ class StagingDirectory:
             remove_tree(self._root)
         self._root.mkdir(mode=0o700, parents=True, exist_ok=True)
 
-    def place_files(self, files: InputFiles, ref: AttemptRef) -> None:
-        """Makes the scratch directory of an attempt. Errors: ArchiveError, OSError."""
+    def place_files(self, files: InputFiles, ref: AttemptRef) -> dict[str, str]:
+        """Makes the scratch directory of an attempt. Errors: ArchiveError, OSError.
+
+        Returns the optional files of other jobs that were left out, with the reasons.
+        """
         target = self._root / name_of(ref)
         remove_tree(target)
         with tempfile.TemporaryDirectory(prefix=".", dir=self._root) as name:
@@ -102,11 +107,13 @@ class StagingDirectory:
             if files.source is not None:
                 copy_snapshot(str(files.source), walker.walk(str(files.source)), f"{building}/scratch")
             merging.merge(building / "given", building / "scratch", replaces_equal=True)
+            left_out = _add_optional(files, building / "scratch", building / "next")
             (building / "scratch").rename(target)
         target.chmod(0o700)
         # Unlike msgspec, `json` can hold names that are not UTF-8.
         versions = list(map(_version, walker.walk(str(target))))
         self._given_file(ref).write_text(json.dumps([versions, files.source is not None]))
+        return left_out
 
     def _given_file(self, ref: AttemptRef) -> Path:
         return self._root / f"{name_of(ref)}.given"
@@ -234,7 +241,7 @@ class StagingDirectory:
 
 
 def _gather(files: InputFiles, top: Path, spare: Path) -> None:
-    """Makes the directory `top` with all but the source, by way of the unused path `spare`.
+    """Makes the directory `top` with all but the source and the optional files, by way of the unused path `spare`.
 
     Each archive is unpacked by itself and then merged, so that none is written through a link of another.
     """
@@ -245,17 +252,36 @@ def _gather(files: InputFiles, top: Path, spare: Path) -> None:
         task_files.unpack(files.inputs, start)
         if files.start_in and os.path.lexists(start / SCRIPT_DIRECTORY):
             (start / SCRIPT_DIRECTORY).rename(top / SCRIPT_DIRECTORY)
-    for job, archive, directory in files.job_outputs:
-        task_files.unpack(archive, spare / directory)
-        in_the_way = next(merging.conflicts(spare, start), None)
-        if in_the_way is not None:
-            name = str(in_the_way.relative_to(start))
-            raise ArchiveError(f"job {job} and another input both have {name!r}; keep them apart with job:{job}=NAME")
+    for output in files.job_outputs:
+        if not output.is_optional:
+            _unpack(output, spare, files.start_in)
+            if in_the_way := next(merging.conflicts(spare, top), None):
+                clash = f"job {output.job} and another input both have {os.path.relpath(in_the_way, start)!r}"
+                raise ArchiveError(f"{clash}; keep them apart with job:{output.job}=NAME")
+            merging.merge(spare, top)
+    for path, tree in files.data_sets.items():
+        (spare / path).parent.mkdir(parents=True)
+        (spare / path).symlink_to(tree)
+        if any(merging.conflicts(spare, start)):
+            raise ArchiveError(f"{path!r} is both an input and a data set")
         merging.merge(spare, start)
-    for name, tree in files.data_sets.items():
-        if os.path.lexists(start / name):
-            raise ArchiveError(f"{name!r} is both an input and a data set")
-        (start / name).symlink_to(tree)
+
+
+def _add_optional(files: InputFiles, top: Path, spare: Path) -> dict[str, str]:
+    """Adds the optional files where nothing else has their names, so that a stray log cannot fail a pipeline."""
+    left_out = {}
+    for output in files.job_outputs:
+        if output.is_optional:
+            _unpack(output, spare, files.start_in)
+            for name in [path.relative_to(top) for path in merging.conflicts(spare, top)]:
+                left_out[str(name)] = f"an unnamed file of job {output.job} that the project or an input has too"
+                _remove(spare / name)
+            merging.merge(spare, top)
+    return left_out
+
+
+def _unpack(output: OutputsOfJob, top: Path, start_in: str) -> None:
+    task_files.unpack(output.archive, top / ("" if output.at_top else start_in) / output.directory)
 
 
 def _remove(directory: Path) -> None:

@@ -22,7 +22,7 @@ class UserFiles:
 
     def __init__(self, output: Path, homes: Homes) -> None:
         self._homes = homes
-        self._output = output
+        self.output = output
         self._left_bytes: dict[int, int] = {}
         self._good_until_s = 0.0
         self._one_at_a_time = asyncio.Lock()
@@ -36,7 +36,7 @@ class UserFiles:
 
     def _measure_left_files(self) -> None:
         began_s, left_bytes = time.thread_time(), Counter[int]()
-        for directory in self._output.glob(f"*/*{leftover_files.ENDING}"):
+        for directory in self.output.glob(f"*/*{leftover_files.ENDING}"):
             if directory.parent.name.isdecimal():
                 left_bytes[int(directory.parent.name)] += leftover_files.disk_bytes_of(str(directory), str(directory))
         self._left_bytes = dict(left_bytes)
@@ -48,7 +48,7 @@ class UserFiles:
         def remove() -> None:
             for job in jobs:
                 self._left_bytes.pop(job, None)
-                for directory in list(self._output.glob(f"{job}/*{leftover_files.ENDING}")):
+                for directory in list(self.output.glob(f"{job}/*{leftover_files.ENDING}")):
                     remove_tree(directory)
 
         async with self._one_at_a_time:

@@ -17,11 +17,14 @@ from depalma.api.routes.chunks import chunked_digest_in
 from depalma.api.routes.task_streams import require_upgrade
 from depalma.blobs.host_links import HostLink
 from depalma.http_server import abort
-from depalma.model.blob_protocol import MAX_MESSAGE_BYTES, Call, Holders, HoldersWanted, Holdings, Reply
+from depalma.model.blob_protocol import MAX_MESSAGE_BYTES, Call, Holders, HoldersWanted, Holdings, Reply, LeftFilesWanted, Packed
+from depalma.leader.job_outputs import MAX_SOURCE_TASKS, files_of
+from depalma.leader.job_packing import pack_left_files
 from depalma.model.protocol import HOST_HEADER
 from depalma.state.hosts import Host
 
 _WANTED = BodyDecoder(HoldersWanted)
+_LEFT_FILES = BodyDecoder(LeftFilesWanted)
 _from_agent: msgspec.msgpack.Decoder[Holdings | Reply] = msgspec.msgpack.Decoder(Holdings | Reply)
 
 
@@ -72,9 +75,23 @@ async def holders(api: Api, request: web.Request) -> web.StreamResponse:
     return api.reply(request, Holders(peers, ticket_for(api, host.name, digest), follower))
 
 
+async def left_files(api: Api, request: web.Request) -> web.StreamResponse:
+    """Has the files that a job has left on one host packed, for a host whose tasks take them as inputs."""
+    wanted: LeftFilesWanted = await api.parsed(request, _LEFT_FILES)
+    reader, blobs, job = _host_of(api, request), api.services.blobs, api.state.jobs.get(wanted.job)
+    if job is None or job.total > MAX_SOURCE_TASKS or job.id not in blobs.readers.jobs_read_on(reader):
+        raise Problem("not_authorised", f"no task of host {reader.name} needs the files of job {wanted.job}")
+    left = files_of(job).left.get(wanted.host)
+    if not left:
+        raise Problem("output_gone", f"job {job.id} has no files on host {shown(wanted.host)}")
+    return api.reply(request, await pack_left_files(blobs.hosts, wanted.host, left, reader.name))
+
+
 ROUTES = (
     Route("GET", "/v1/agent/blobs", Permission.AGENT, connect, Mode.LEADER,
           "Connect an agent's blobs (WebSocket)", query=frozenset({"incarnation"}), other_statuses=(101,)),
     Route("POST", "/v1/agent/blobs/{digest}/sources", Permission.AGENT, holders, Mode.WRITE,
           "Ask where a host may fetch a blob", body=_WANTED, returns=Holders),
+    Route("POST", "/v1/agent/left-files", Permission.AGENT, left_files, Mode.WRITE,
+          "Ask for the files that a job has left on a host", body=_LEFT_FILES, returns=Packed),
 )  # fmt: skip

@@ -13,6 +13,10 @@ from depalma.api.problems import Problem
 from depalma.api.request_parsing import BodyDecoder, idempotency_key, query_choice
 from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.api.submission import prepare_payload
+from depalma.blobs.errors import BadBlob
+from depalma.leader.job_outputs import MAX_SOURCE_TASKS, NO_FILES, JobFiles, files_of
+from depalma.leader.job_packing import store_data_set
+from depalma.model.features import Capability
 from depalma.model import Payload
 from depalma.model.data_sets import DataSet, DataSetView
 from depalma.state.commands import Applied
@@ -28,6 +32,18 @@ class DataSetToAdd(Struct, frozen=True, forbid_unknown_fields=True):
     size_bytes: int = 0
 
 
+class JobToAdd(Struct, frozen=True, forbid_unknown_fields=True):
+    job: int
+
+
+class JobAdded(Struct, frozen=True):
+    pending: bool = False  #: hosts are still at work: repeat the request
+    version: int = 0
+    files: int = 0
+    size_bytes: int = 0
+    warning: str = ""  #: names what was left out
+
+
 class VersionAdded(Struct, frozen=True):
     version: int
 
@@ -41,11 +57,17 @@ class DataSetList(Struct, frozen=True):
 
 
 _ADD = BodyDecoder(DataSetToAdd)
+_ADD_JOB = BodyDecoder(JobToAdd)
 
 
 async def add(api: Api, request: web.Request) -> web.StreamResponse:
     """Adds a data set, or its next version."""
-    wanted: DataSetToAdd = await api.parsed(request, _ADD)
+    applied = await _add(api, request, await api.parsed(request, _ADD))
+    assert isinstance(applied.value, int)
+    return api.reply(request, VersionAdded(applied.value), status=201, version=applied.version)
+
+
+async def _add(api: Api, request: web.Request, wanted: DataSetToAdd) -> Applied:
     user = await _owner_to_change(api, wanted.name)
     request_id = idempotency_key(request)
     command = AddDataSet(request_id, wanted.name, user, wanted.tree, wanted.files, wanted.size_bytes, now())
@@ -53,9 +75,51 @@ async def add(api: Api, request: web.Request) -> web.StreamResponse:
     if wrong is not None:
         raise Problem(wrong.code, wrong.message)
     tree = await prepare_payload(wanted.tree, "tree", api.services.blobs)
-    applied = await _execute_and_free(api, replace(command, tree=tree, at=now()))
+    return await _execute_and_free(api, replace(command, tree=tree, at=now()))
+
+
+async def add_from_job(api: Api, request: web.Request) -> web.StreamResponse:
+    """Adds the files of a job as a data set, or as its next version."""
+    wanted: JobToAdd = await api.parsed(request, _ADD_JOB)
+    name = request.match_info["name"]
+    await _check_can_add(api, name, Capability.JOB_FILES)
+    try:
+        tree = await store_data_set(api.services.blobs, _files_to_add(api, wanted.job), api.caller)
+    except BadBlob as error:
+        raise Problem(error.code, f"the files of job {wanted.job} cannot be stored: {error}") from error
+    if tree.pending:
+        return api.reply(request, JobAdded(pending=True), status=202)
+    applied = await _add(api, request, DataSetToAdd(name, Payload(digest=tree.digest), tree.files, tree.files_bytes))
     assert isinstance(applied.value, int)
-    return api.reply(request, VersionAdded(applied.value), status=201, version=applied.version)
+    added = JobAdded(version=applied.value, files=tree.files, size_bytes=tree.files_bytes, warning=tree.warning)
+    return api.reply(request, added, status=201, version=applied.version)
+
+
+def _files_to_add(api: Api, job_id: int) -> JobFiles:
+    """Returns the named outputs of a job, or else all its other files. Errors: Problem."""
+    job = api.state.jobs.get(job_id)
+    if job is None:
+        raise Problem("unknown_job", f"there is no job {job_id}, or its files are no longer kept")
+    if not api.caller.may_read(job):
+        raise refusal(f"job {job_id} is not yours, so you may not read its files; ask its user or an administrator")
+    if job.removed:
+        raise Problem("job_removed", f"the files of job {job_id} were removed")
+    if job.state() != "succeeded":
+        why = f"job {job_id} has not succeeded ({job.state()}), so its files may be incomplete"
+        raise Problem("rejected" if job.is_final else "not_finished", why)
+    if job.total > MAX_SOURCE_TASKS:
+        raise Problem("rejected", f"a data set can have the files of at most {MAX_SOURCE_TASKS:,} tasks")
+    files = files_of(job)
+    if not files:
+        raise Problem("rejected", f"job {job_id} {NO_FILES}")
+    return replace(files, left={}) if files.outputs else files
+
+
+async def _check_can_add(api: Api, name: str, capability: int) -> None:
+    if wrong := name_problem("name", name):
+        raise Problem(wrong.code, wrong.message)
+    await api.features.require(capability)
+    await _owner_to_change(api, name)
 
 
 async def listing(api: Api, request: web.Request) -> web.StreamResponse:
@@ -70,11 +134,7 @@ async def show(api: Api, request: web.Request) -> web.StreamResponse:
     """Shows a data set to somebody who may read it. With `intent=add`, refuses what adding it would refuse."""
     name = request.match_info["name"]
     if query_choice(request, "intent", ("add",)):
-        wrong = name_problem("name", name)
-        if wrong is not None:
-            raise Problem(wrong.code, wrong.message)
-        await api.features.require(AddDataSet.since)
-        await _owner_to_change(api, name)
+        await _check_can_add(api, name, AddDataSet.since)
     data_set = find_data_set(api.state, name)
     check_reader(api.caller, data_set)
     return api.reply(request, _view(api, data_set))
@@ -125,6 +185,8 @@ def _view(api: Api, data_set: DataSet) -> DataSetView:
 ROUTES = (
     Route("POST", "/v1/data", Permission.SUBMIT, add, Mode.WRITE, "Add a data set, or a version of your own",
           body=_ADD, returns=VersionAdded, status=201),
+    Route("POST", "/v1/data/{name}/from-job", Permission.SUBMIT, add_from_job, Mode.WRITE,
+          "Add the files of a job as a data set", body=_ADD_JOB, returns=JobAdded, status=201, other_statuses=(202,)),
     Route("GET", "/v1/data", Permission.VIEW, listing, Mode.READ, "List data sets", query=READ_QUERY,
           returns=DataSetList),
     Route("GET", "/v1/data/{name}", Permission.SUBMIT, show, Mode.READ, "Show a data set that you may read",

@@ -7,6 +7,8 @@ from pathlib import Path
 import click
 import msgspec
 
+from depalma.ctl import ids
+from depalma.ctl.render.job_ending import FINAL
 from depalma.ctl.command import SubGroup
 from depalma.ctl.render.output import Column, Row, show_rows, show_value
 from depalma.ctl.render.text_format import ago, clean, count, listed, size
@@ -37,21 +39,34 @@ def data() -> None:
     """Manage data sets: directories that are stored in the cluster, and that tasks read with --data NAME."""
 
 
-@data.command("add", examples=("depalmactl data add images ~/datasets/images", "depalmactl data add images . -o json"))
+@data.command("add", examples=("depalmactl data add images ~/datasets/images", "depalmactl data add tokens job:42"))
 @click.argument("name", metavar="NAME")
-@click.argument("directory", metavar="DIR", type=click.Path(exists=True, file_okay=False, path_type=Path))
+@click.argument("directory", metavar="DIR|job:JOB", type=click.Path(file_okay=False))
 @click.pass_obj
-def data_add(session: CliSession, name: str, directory: Path) -> None:
-    """Store a directory as a data set, or as its next version.
+def data_add(session: CliSession, name: str, directory: str) -> None:
+    """Store a directory, or the files of a job, as a data set, or as its next version.
 
     Only what has changed is sent. After an interruption, run the same command again to resume. Jobs that are already
     submitted keep their version.
+
+    job:42 waits for that job, and takes its outputs, or else its checkpoint and the files that it left. They do not
+    pass through this machine.
     """
     from depalma.client import data_sets
+    from depalma.client.job_inputs import names_job
 
-    added = session.run(data_sets.add(name, directory, False if session.quiet else None))
+    if names_job(directory):
+        job = ids.job_id(session, ids.JOB.convert(directory.partition(":")[2], None, None))
+        if session.get(f"/v1/jobs/{job}")["state"] not in FINAL:
+            session.narrate(f"waiting for job {job} to end")
+        added, origin = session.run(data_sets.add_from_job(name, job)), f"from job {job}"
+    elif Path(directory).is_dir() and directory:
+        added = session.run(data_sets.add(name, Path(directory), False if session.quiet else None))
+        origin = f"sent {size(added.sent_bytes)}"
+    else:
+        raise click.BadParameter(f"Directory {directory!r} does not exist.", param_hint="'DIR'")
     contents = f"version {added.version}, {count(added.files, 'file')}, {size(added.size_bytes)}"
-    outcome = f"sent {size(added.sent_bytes)}" if added.changed else "nothing has changed"
+    outcome = origin if added.changed else "nothing has changed"
     _tell(session, msgspec.to_builtins(added), f"data set {name}: {contents}; {outcome}")
 
 
@@ -100,7 +115,7 @@ def data_rm(session: CliSession, name: str) -> None:
 
 
 def _tell(session: CliSession, value: Row, line: str) -> None:
-    """Prints a value for programs, or a line for people."""
+    """Prints a value for programs, or a line for users."""
     if session.structured or session.output == "name":
         show_value(session, value, [], key="name")
     else:

@@ -47,6 +47,8 @@ def _product_name(state: ClusterState, job: Job, index: int, digest: str) -> Ste
         maker = state.jobs.get(dependency.job) if dependency.files else None
         if maker is not None and digest in maker.done.blobs():
             return DataName(f"the output files of job {maker.id}", "submit both jobs anew", is_shared=True)
+        if maker is not None and maker.resumption is not None and digest in maker.resumption.blobs():
+            return DataName(f"the checkpoint of job {maker.id}", "submit both jobs anew", is_shared=True)
     for sources in batches(job.sources.of_task(index - job.first) if job.sources else ()):
         for source in sources:
             outcome = outcome_of(state, source)

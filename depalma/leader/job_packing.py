@@ -1,0 +1,100 @@
+"""Has hosts pack the files of a job (agent/files/job_packer.py). Callers repeat a call while its result is pending.
+
+The leader remembers nothing between two calls, so the next leader can take the repeat.
+Errors of all functions: BadBlob, with the code FILES_GONE if a later try cannot help.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+
+from msgspec.structs import replace
+
+from depalma.api.caller import Caller
+from depalma.blobs.errors import BadBlob, Unreachable
+from depalma.blobs.host_links import HostLink, HostLinks
+from depalma.blobs.service import BlobService
+from depalma.leader.job_outputs import JobFiles
+from depalma.model.blob_protocol import (
+    FILES_GONE,
+    NOT_PACKED,
+    POLL_S,
+    LeftBy,
+    Order,
+    PackDataSet,
+    Packed,
+    PackLeftFiles,
+    UploadPacked,
+)
+from depalma.model.features import Capability, release_of_level
+
+_PENDING = Packed(pending=True)
+_NEW_ENOUGH = f"Depalma {release_of_level(Capability.JOB_FILES)}"
+
+
+async def pack_left_files(links: HostLinks, host: str, left: list[LeftBy], reader: str) -> Packed:
+    """Returns an archive of the files that attempts have left on a host, and lets the host `reader` fetch it."""
+    packed = await _ask(links, host, PackLeftFiles(tuple(left)))
+    if packed.digest:
+        links.locations.allow(reader, packed.digest)
+    return packed
+
+
+async def store_data_set(blobs: BlobService, files: JobFiles, caller: Caller) -> Packed:
+    """Returns a tree of a job's files once it is stored as if the caller had uploaded it."""
+    links = blobs.hosts
+    await links.wait_for_hosts()
+    packer = _packing_host(links, files)
+    elsewhere = await asyncio.gather(
+        *(pack_left_files(links, host, left, packer) for host, left in files.left.items() if host != packer)
+    )
+    if any(packed.pending for packed in elsewhere):
+        return _PENDING
+    archives = (*files.outputs, *files.checkpoints, *((packed.digest, ".") for packed in elsewhere))
+    for digest, _ in archives:
+        links.locations.allow(packer, digest)
+    compact = links.state().lowest_level() >= Capability.COMPACT_FILES
+    order = PackDataSet(tuple(files.left.get(packer, ())), archives, compact)
+    tree = await _ask(links, packer, order)
+    if tree.pending:
+        return _PENDING
+    if await blobs.admission.admit_upload(caller, tree.digest, tree.size_bytes):
+        if (await _ask(links, packer, UploadPacked(tree.digest, order))).pending:
+            return _PENDING
+    else:  # The caller's share of the masters is used up.
+        try:
+            await asyncio.wait_for(blobs.copies.ensure(tree.digest, tree.size_bytes), POLL_S)
+        except TimeoutError:
+            return _PENDING
+    await blobs.readers.note_upload(caller, tree.digest)
+    return replace(tree, warning=next((packed.warning for packed in (tree, *elsewhere) if packed.warning), ""))
+
+
+def _packing_host(links: HostLinks, files: JobFiles) -> str:
+    """Chooses a host that is likely to have the files, by facts that do not change while it works."""
+    if files.left:
+        return max(files.left, key=lambda host: len(files.left[host]))
+    usable = [link for link in links.connected() if links.understands(link, Capability.JOB_FILES)]
+    if not usable:
+        raise BadBlob(f"no connected host has {_NEW_ENOUGH} or newer, which is needed to pack them", code=NOT_PACKED)
+
+    def fitness(link: HostLink) -> tuple[bool, int, str]:
+        return link.host in files.hosts, link.budget_bytes, link.host
+
+    return max(usable, key=fitness).host
+
+
+async def _ask(links: HostLinks, name: str, order: Order) -> Packed:
+    host = links.state().hosts.get(name)
+    if host is None:
+        raise BadBlob(f"host {name}, which had them, has left the cluster", code=FILES_GONE)
+    if host.state in ("lost", "down") or host.is_silent:
+        raise BadBlob(f"host {name}, which has them, does not answer; try again when it is back", code=NOT_PACKED)
+    if host.feature_level < Capability.JOB_FILES:
+        raise BadBlob(f"host {name} needs {_NEW_ENOUGH} to pass them on", code=FILES_GONE)
+    if link := links.of(name):
+        with contextlib.suppress(Unreachable):
+            return (await link.call(order, POLL_S)).packed or _PENDING
+    await links.wait_for_hosts()  # The host connects again in a moment, or else is noticed to be silent.
+    return _PENDING

@@ -1,0 +1,176 @@
+"""One job's files become the inputs of the next one, or a data set, without passing through the client."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from depalma import Client, LocalCluster
+from depalma.client import blobs
+from depalma.errors import JobFailed, Rejected
+from tests.support.directories import write_files
+from tests.system.calm import START_S, STEADY
+
+Call = Callable[..., Any]
+
+
+@pytest.fixture(scope="module")
+def cluster(start_cluster: Callable[..., LocalCluster], wait_until: Call) -> Iterator[LocalCluster]:
+    settings = {**STEADY, "max_blob_bytes": 10 * 2**20, "others": "list"}
+    made = start_cluster(masters=3, agents=2, slots=2, settings=settings, start_s=START_S)
+    with made, made.client() as client:
+        wait_until(lambda: client._run(blobs.takes_chunks()))
+        yield made
+
+
+@pytest.fixture(autouse=True)
+def _own_cache(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+
+
+def finished(client: Client, line: str, **options: Any) -> int:
+    job = client.command(["sh", "-c", line], **options).wait(60)
+    list(job.results())
+    return job.id
+
+
+def run(client: Client, line: str, **options: Any) -> str:
+    return client.job(finished(client, line, **options)).logs().strip()
+
+
+def left_by(cluster: LocalCluster, job: int) -> Path:
+    (directory,) = Path(cluster.directory).glob(f"**/output/{job}/*.files")
+    return directory
+
+
+def test_unnamed_files_arrive_as_they_were_left(client: Client) -> None:
+    look = "stat -c '%N %a %h %y' d/a d/hard; cat latest"
+    make = "mkdir d; echo 1 >d/a; chmod 750 d/a; ln d/a d/hard; ln -s d/a latest"
+    first = client.command(["sh", "-c", f"{make}; {look}"], on_host="h1", hold=True)
+    takers = [client.command(["sh", "-c", look], inputs=f"job:{first.id}", on_host=host) for host in ("h1", "h2")]
+
+    first.release()
+
+    assert [job.wait(60).logs() for job in takers] == [first.logs()] * 2
+
+
+def test_the_files_of_several_hosts_are_joined(client: Client) -> None:
+    job = finished(client, "echo $DEPALMA_TASK_INDEX >n", hosts=2)
+
+    added, again = (client.add_data("parts", f"job:{job}") for _ in range(2))
+
+    assert (added.files, added.size_bytes, added.changed, again.changed) == (2, 4, True, False)
+    assert run(client, "cat in/?/n parts/?/n", inputs=f"job:{job}=in", data="parts").split() == ["0", "1"] * 2
+
+
+@pytest.mark.parametrize(
+    ("outputs", "as_input", "as_data"), [([], "ckpt log out", "ckpt log out"), (["out"], "log out", "out")]
+)
+def test_a_checkpoint_is_taken_only_without_outputs(
+    client: Client, outputs: list[str], as_input: str, as_data: str
+) -> None:
+    job = finished(client, "head -c 2000000 /dev/urandom >ckpt/w; touch log out", checkpoint="ckpt", outputs=outputs)
+    client.add_data("made", f"job:{job}")
+
+    assert run(client, "echo *", inputs=f"job:{job}") == as_input
+    assert run(client, "cd made; echo *", data="made") == as_data
+
+
+def test_stray_files_beside_outputs_fail_no_pipeline(cluster: LocalCluster, client: Client, ctl: Call) -> None:
+    jobs = [finished(client, f"echo {name} | tee {name} >log", outputs=[name]) for name in "abc"]
+    shutil.rmtree(left_by(cluster, jobs[2]))
+
+    done = ctl("run", *(f"--input=job:{job}" for job in jobs), "cat a b c log")
+
+    assert done.stdout.split() == ["a", "b", "c", "a"]
+    assert f"'log' (an unnamed file of job {jobs[1]}" in done.stderr
+    assert f"the files that task {jobs[2]}.0 left have been removed" in done.stderr
+
+
+@pytest.mark.parametrize(
+    ("harm", "cause"), [(shutil.rmtree, "have been removed"), (lambda left: os.truncate(left / "0", 1), "are damaged")]
+)
+def test_files_that_the_host_has_lost_are_an_error(cluster: LocalCluster, client: Client, harm: Call, cause: str) -> None:
+    job = finished(client, "echo tokens >train.bin")
+    harm(left_by(cluster, job))
+
+    with pytest.raises(JobFailed, match=f"{cause}.*--output"):
+        run(client, "true", inputs=f"job:{job}")
+    with pytest.raises(Rejected, match=cause):
+        client.add_data("lost", f"job:{job}")
+
+
+def test_jobs_without_usable_files_are_refused(client: Client) -> None:
+    empty = client.command(["true"], hold=True)
+    taker = client.command(["true"], inputs=f"job:{empty.id}")
+    failed = client.command(["sh", "-c", "touch half; false"])
+    empty.release()
+
+    for job, cause in {empty.id: "has left none", failed.id: "has not succeeded", 9999: "there is no job"}.items():
+        with pytest.raises(Rejected, match=cause):
+            client.add_data("nothing", f"job:{job}")
+    with pytest.raises(JobFailed, match="has left none"):
+        list(taker.wait(60).results())
+
+
+def test_a_data_set_outlives_its_job(client: Client, ctl: Call) -> None:
+    job = finished(client, "echo 1 >a; ln -s /nowhere away")
+
+    told = ctl("data", "add", "feats", "job:last").stderr
+    client.remove_jobs(job)
+
+    assert "version 1, 1 file" in told
+    assert "'away' (a link to '/nowhere')" in told
+    assert run(client, "cat feats/a", data="feats") == "1"
+    with pytest.raises(Rejected, match="were removed"):
+        client.add_data("feats", f"job:{job}")
+
+
+def test_rights_and_quotas_are_those_of_an_upload(cluster: LocalCluster, client: Client, ctl: Call) -> None:
+    with (
+        Client(cluster.masters, token=client.add_user("ann").token) as ann,
+        Client(cluster.masters, token=client.add_user("bob").token) as bob,
+    ):
+        small, large = finished(ann, "echo secret >a"), finished(ann, "head -c 3000000 /dev/urandom >a")
+        ctl("order", "quota", "user", "ann", "storage=1M")
+        ann.add_data("anns", f"job:{small}")
+
+        assert run(ann, "cat a anns/a", inputs=f"job:{small}", data="anns") == "secret\nsecret"
+        with pytest.raises(Rejected, match="the quota is"):
+            ann.add_data("anns", f"job:{large}")
+        with pytest.raises(Rejected, match="not yours"):
+            bob.add_data("bobs", f"job:{small}")
+        with pytest.raises(Rejected, match="not yours"):
+            bob.command(["true"], inputs=f"job:{small}")
+
+
+def test_a_data_set_stands_at_any_path_that_is_free(client: Client, tmp_path: Path) -> None:
+    client.add_data("raw", write_files(tmp_path / "data", {"raw": b"1"}))
+
+    assert run(client, "cat a/b/raw c/raw", data=["raw=./a/b/", "raw=c"]) == "11"
+    for data in (["raw=/data"], ["raw=../up"], ["raw="], ["raw", "raw=raw/inner"]):
+        with pytest.raises(Rejected, match=r"data\.path"):
+            client.command(["true"], data=data)
+    with pytest.raises(JobFailed, match="both an input and a data set"):
+        run(client, "true", data="raw=data/raw/below", inputs=[tmp_path / "data"])
+
+
+def test_both_ways_survive_the_leader(cluster: LocalCluster, client: Client, wait_until: Call) -> None:
+    job = finished(client, "head -c 30000000 /dev/urandom >large; cksum <large", on_host="h1")
+    blob_directory = left_by(cluster, job).parents[2] / "blobs"
+    shutil.rmtree(blob_directory / "packing", ignore_errors=True)
+
+    with ThreadPoolExecutor() as pool:
+        adding = pool.submit(client.add_data, "large", f"job:{job}")
+        taking = pool.submit(run, client, "cksum <large", inputs=f"job:{job}", on_host="h2")
+        wait_until((blob_directory / "packing").exists)
+        cluster.kill(cluster.leader())
+
+    assert adding.result().version == 1
+    assert taking.result() == run(client, "cksum <large/large", data="large") == client.job(job).logs().strip()
