@@ -13,8 +13,8 @@ from depalma.api.problems import Problem, bad_field
 from depalma.api.submission import prepare_payload
 from depalma.event_loop import Slices
 from depalma.leader.job_outputs import MAX_SOURCE_TASKS, NO_FILES, files_of
-from depalma.model.features import Capability
 from depalma.model.data_sets import DataSet
+from depalma.model.features import Capability
 from depalma.model.jobs import DataVersion, JobSpec, takes_job_outputs
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AddSchedule, AnyCommand, SubmitGraph, SubmitJob

@@ -473,11 +473,11 @@ class AsyncTaskHandle(TaskOutcome):
         """Returns what the function returned (a command: its exit code). Errors: see `TaskHandle.result`."""
         return value_of(self.job_id, *await self._download())
 
-    async def outputs(self, folder: str | os.PathLike[str] | None = None) -> Path:
+    async def outputs(self, folder: str | os.PathLike[str] | None = None, *, force: bool = False) -> Path:
         """Returns the directory with the files that the task was asked to keep. See `TaskHandle.outputs`."""
         from depalma.client.task_archives import fetch_outputs  # loads tarfile
 
-        return await self._client._run_in_thread(fetch_outputs(self.id, folder))
+        return await self._client._run_in_thread(fetch_outputs(self.id, folder, force=force))
 
     async def _download(self) -> result_download.Downloaded:
         return await self._client._run(result_download.download(self.job_id, self._result))

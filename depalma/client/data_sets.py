@@ -56,7 +56,9 @@ def add_from_job(name: str, job: int) -> ApiCall[DataSetAdded]:
     former = yield from _version_to_replace(name)
     while True:
         try:
-            answer = yield from send("POST", f"/v1/data/{segment(name)}/from-job", {"job": job}, wait_s=_PACKING_ANSWER_S)
+            answer = yield from send(
+                "POST", f"/v1/data/{segment(name)}/from-job", {"job": job}, wait_s=_PACKING_ANSWER_S
+            )
         except Rejected as error:
             if error.code == "not_found":
                 raise masters_lack(Capability.JOB_FILES, "a data set from a job") from error

@@ -84,12 +84,14 @@ class TaskHandle(TaskOutcome):
         """
         return value_of(self.job_id, *self._core.download(self.job_id, self._result))
 
-    def outputs(self, folder: str | os.PathLike[str] | None = None) -> Path:
+    def outputs(self, folder: str | os.PathLike[str] | None = None, *, force: bool = False) -> Path:
         """Returns the directory with the files that the task was asked to keep: `folder`, which must be new or empty,
-        or a new temporary one. Errors: Rejected (no_outputs), ArchiveError, FileExistsError."""
+        or a new temporary one. With `force`, `folder` may have files, and those of the same names are replaced.
+
+        Errors: Rejected (no_outputs), ArchiveError, FileExistsError."""
         from depalma.client.task_archives import fetch_outputs  # loads tarfile
 
-        return self._core.run(fetch_outputs(self.id, folder))
+        return self._core.run(fetch_outputs(self.id, folder, force=force))
 
 
 class JobHandle(JobHandleMethods, Caller, Generic[R]):

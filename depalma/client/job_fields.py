@@ -16,10 +16,10 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from depalma.client.job_inputs import split_inputs
+from depalma.client.job_inputs import data_version, split_inputs
 from depalma.client.login import login_name
 from depalma.model.arrays import MAX_HOSTS, Array, on_hosts, parse_array
-from depalma.model.jobs import MAX_TASKS, OPTIONS, Alternative, DataVersion, Dependency
+from depalma.model.jobs import MAX_TASKS, OPTIONS, Alternative, Dependency
 from depalma.model.nesting import JOB_USER, parent_variables
 from depalma.model.quantities import Ambiguous, SizeRange, parse_size, parse_size_range
 from depalma.model.signals import SignalOption, parse_signal_option
@@ -236,7 +236,7 @@ _BY_KEYWORD: dict[str, Callable[[str, Any], Any]] = {
     "after": _dependencies, "after_each": _dependencies, "alternatives": _alternatives, "array": _array,
     "checkpoint": _checkpoint, "cwd": _absolute, "gang": _gang, "hosts": _hosts, "memory": _memory, "signal": _signal,
     "stdout": path_text, "stderr": path_text,
-    "data": lambda name, given: tuple(map(DataVersion, dict.fromkeys(texts(name, given)))),
+    "data": lambda name, given: tuple(dict.fromkeys(map(data_version, texts(name, given)))),
     "env": lambda name, given: {str(key): str(value) for key, value in _mapping(name, given).items()},
     "ports": lambda name, given: tuple(dict.fromkeys(texts(name, given))),
     "terminal": lambda _, given: "detached" if given else "",

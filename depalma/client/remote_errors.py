@@ -8,7 +8,7 @@ import re
 import sys
 from functools import partial
 
-from depalma.model import missing_modules
+from depalma.model import missing_modules, read_only_data
 from depalma.shipping import exception_parts, installed, merging_keys, results
 from depalma.shipping.exception_parts import add_note, set_field
 from depalma.shipping.results import Data
@@ -36,6 +36,10 @@ def remote_exception(data: Data, host: str, traceback: str) -> BaseException | N
             )
         if is_new and (advice := _advice_on_futures(error, traceback)):
             add_note(error, advice)
+        if is_new and (
+            advice := read_only_data.advice(f"{type(error).__module__}: {exception_parts.message_of(error)}")
+        ):
+            add_note(error, f"Hint: {advice}.")
     if python != results.PYTHON:
         add_note(errors[0], f"{host} runs Python {python}, this program Python {results.PYTHON}.")
     return errors[0]

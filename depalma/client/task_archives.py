@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import sys
 import tempfile
 from collections.abc import Sequence
@@ -17,7 +18,7 @@ from depalma.client.api_call import ApiCall
 from depalma.client.http.transport import Request, segment
 from depalma.client.transfer_bar import TransferBar
 from depalma.errors import Rejected
-from depalma.files import names, task_files
+from depalma.files import merging, names, task_files
 from depalma.model import Payload, TaskView
 from depalma.model.manifests import chunk_hash, is_chunked
 
@@ -59,22 +60,22 @@ def upload_inputs(packed: IO[bytes], progress: bool | None = None) -> ApiCall[Pa
         return (yield from blobs.upload(packed, bar))
 
 
-def fetch_outputs(task: str, directory: str | os.PathLike[str] | None) -> ApiCall[Path]:
+def fetch_outputs(task: str, directory: str | os.PathLike[str] | None, *, force: bool = False) -> ApiCall[Path]:
     """Fetches the output files of a task. Errors: those of `fetch_archive`; Rejected (unknown_task, no_outputs)."""
     view = yield from _view_of(task)
     if view.outputs is None:
         hint = f"; for those that it left on its host: depalmactl result {task} --output DIR" if view.left_files else ""
         raise Rejected(f"task {task} has no output files{hint}", code="no_outputs")
-    return (yield from fetch_archive(view.outputs, directory))
+    return (yield from fetch_archive(view.outputs, directory, force=force))
 
 
-def fetch_checkpoint(task: str, directory: str | os.PathLike[str] | None) -> ApiCall[Path]:
+def fetch_checkpoint(task: str, directory: str | os.PathLike[str] | None, *, force: bool = False) -> ApiCall[Path]:
     """Fetches the newest checkpoint of a task. Errors: those of `fetch_archive`; Rejected (no_checkpoint)."""
     view = yield from _view_of(task)
     if view.checkpoint is None:
         raise Rejected(f"task {task} has no committed checkpoint", code="no_checkpoint")
     archive = Payload(digest=view.checkpoint.digest, size_bytes=view.checkpoint.size_bytes)
-    return (yield from fetch_archive(archive, directory))
+    return (yield from fetch_archive(archive, directory, force=force))
 
 
 def _view_of(task: str) -> ApiCall[TaskView]:
@@ -83,15 +84,27 @@ def _view_of(task: str) -> ApiCall[TaskView]:
 
 
 def fetch_archive(
-    archive: Payload, directory: str | os.PathLike[str] | None, progress: bool | None = None
+    archive: Payload, directory: str | os.PathLike[str] | None, progress: bool | None = None, *, force: bool = False
 ) -> ApiCall[Path]:
     """Unpacks a stored archive into a new or empty directory, by default a temporary one, and returns that.
 
+    With `force`, the directory may have files, and those of the same names are replaced.
     Errors: ArchiveError, FileExistsError, Rejected.
     """
     target = Path(tempfile.mkdtemp(prefix="depalma-outputs-") if directory is None else directory)
+    if force and target.is_dir():
+        fetched = merging.hidden_place_for(target, "fetched")
+        shutil.rmtree(fetched, ignore_errors=True)  # A program that was killed may have left it.
+        try:
+            yield from fetch_archive(archive, fetched, progress)
+            merging.replace_files(fetched, target.resolve())
+        finally:
+            shutil.rmtree(fetched, ignore_errors=True)
+        return target
     if target.exists() and (not target.is_dir() or any(target.iterdir())):
-        raise FileExistsError(f"{target}: it is there, and not empty; name a new directory")
+        raise FileExistsError(
+            f"{target}: it is there, and not empty; name a new directory, or use --force (force=True)"
+        )
     if not is_chunked(archive.digest):
         data = bytearray()
         yield from blobs.download(archive, data.extend)

@@ -43,6 +43,15 @@ def merge(source: Path, target: Path, *, replaces_equal: bool = False) -> None:
         source.rename(target)
 
 
+def replace_files(source: Path, target: Path) -> None:
+    """Merges like `merge`, but refuses beforehand to replace a directory. Errors: FileExistsError, OSError."""
+    for path in conflicts(source, target):
+        if path.is_dir() and not (path.is_symlink() and (source / path.relative_to(target)).is_symlink()):
+            kind = "a link to a directory" if path.is_symlink() else "a directory"
+            raise FileExistsError(f"{path} is {kind}, and only files are replaced; remove it, or name a new directory")
+    merge(source, target)
+
+
 def _is_directory(path: Path) -> bool:
     return not path.is_symlink() and path.is_dir()
 

@@ -57,6 +57,8 @@ class Capability:
     USER_AGENT = LEVEL_0_4  #: a client sends this header, which is all that masters learn about its release
 
     CARD_TRAITS = LEVEL_0_5  #: a card has its index for CUDA, and may be a MIG instance or in exclusive mode
+    DATA_PATHS = LEVEL_0_5  #: a job says where its tasks find a data set
+    JOB_FILES = LEVEL_0_5  #: hosts pack the files of a job, also unnamed ones, for other jobs and for data sets
     FREEING = LEVEL_0_5  #: masters and hosts say which blobs are in use, so that the others can be deleted at once
     JOB_REMOVAL = LEVEL_0_5  #: `rm` frees the files, results and checkpoints of a job
     STORAGE_QUOTAS = LEVEL_0_5  #: quotas limit stored bytes, and hosts report their budgets and the files of users

@@ -72,6 +72,7 @@ class DataVersion(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields
     version: int = 0
     tree: Payload | None = None
     user: str = ""  #: whose data set it is
+    path: str = ""  #: since 0.5: where tasks find it; empty = under its name
 
 
 class Alternative(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True, kw_only=True):
@@ -193,7 +194,7 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     #: an archive (task_files.py), unpacked into the scratch directory before the start
     inputs: Annotated[Payload | None, Option("--input PATH[=NAME]", "texts", "files", nested=False,
         help="A file or directory to put into the scratch directory first. job:42 waits for that job, and brings its "
-        "output files.")] = None
+        "files.")] = None
     outputs: Annotated[tuple[str, ...], Option("--output GLOB", "texts", "files", label="Result files",
         form="Such as *.png", nested=False,
         help="Keep these files when a task ends. Get them with `result --output`.")] = ()
@@ -281,8 +282,8 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
             "A version such as 3.12 only replaces the project's version."),
         Option("--no-project", "switch", "packages", keyword="no_project", since=LEVEL_0_4,
             help="Ignore the project of [tool.depalma], and a script's metadata.")] = None
-    data: Annotated[tuple[DataVersion, ...], Option("--data NAME", "texts", "files", since=LEVEL_0_4,
-        help="A data set, which tasks find as the read-only directory NAME.")] = ()
+    data: Annotated[tuple[DataVersion, ...], Option("--data NAME[=PATH]", "texts", "files", since=LEVEL_0_4,
+        help="A data set, which tasks find as the read-only directory NAME, or at PATH.")] = ()
     #: the command runs on a terminal: `attached` starts with its first user and ends with them, unless they detach
     terminal: Annotated[Literal["", "attached", "detached"], Option(kind="switch", since=LEVEL_0_4)] = ""
     idle_s: Annotated[float, Option("--idle TIME", "duration", "limits", range=_ANY_TIME, since=LEVEL_0_4,
@@ -327,6 +328,8 @@ def spec_level(spec: JobSpec) -> int:
 
     A field at its default is not encoded, so only options that are used count.
     """
+    if spec.data and any(data.path for data in spec.data):
+        return Capability.DATA_PATHS
     for level, fields_of in _FIELDS_BY_LEVEL.items():
         if fields_of(spec) != _DEFAULTS_BY_LEVEL[level]:
             return level

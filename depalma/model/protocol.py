@@ -325,12 +325,15 @@ class Assignment(Struct, frozen=True, array_like=True, gc=False):
 
 
 class JobOutput(Struct, frozen=True, array_like=True, gc=False):
-    """The output files of a task, which are inputs of another job."""
+    """Files of one job that are inputs of another."""
 
     job: int
     digest: str = ""  #: of their archive
     directory: str = ""  #: where they are unpacked
     problem: str = ""  #: instead of these: why the files cannot be had, so that the tasks which need them fail
+    at_top: bool = False  #: `directory` is relative to the scratch directory, not to where in it the task starts
+    left_on: str = ""  #: instead of a digest: the host on which the job has left the files without naming them
+    is_optional: bool = False  #: the task gets a warning, and does not fail, if the files are gone or in the way
 
 
 class JobTemplate(Struct, frozen=True, array_like=True, gc=False):

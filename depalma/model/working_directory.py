@@ -55,6 +55,8 @@ class JobDirectories(Struct, frozen=True):
     first_tasks: dict[str, LeftoverFiles]
     tasks_with_killed: int = 0  #: tasks that succeeded while processes of them still ran
     first_killed: dict[str, str] = {}  #: the first of these tasks, each with its `error`
+    has_outputs: bool = False  #: the cluster has named output files of some task
+    has_checkpoint: bool = False
 
 
 def left_files(report: DirectoryReport | None) -> LeftoverFiles | None:

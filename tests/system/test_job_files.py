@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import os
 import shutil
+import sqlite3
+import sys
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +18,7 @@ from depalma import Client, LocalCluster
 from depalma.client import blobs
 from depalma.errors import JobFailed, Rejected
 from tests.support.directories import write_files
+from tests.support.user_projects import write
 from tests.system.calm import START_S, STEADY
 
 Call = Callable[..., Any]
@@ -96,7 +100,9 @@ def test_stray_files_beside_outputs_fail_no_pipeline(cluster: LocalCluster, clie
 @pytest.mark.parametrize(
     ("harm", "cause"), [(shutil.rmtree, "have been removed"), (lambda left: os.truncate(left / "0", 1), "are damaged")]
 )
-def test_files_that_the_host_has_lost_are_an_error(cluster: LocalCluster, client: Client, harm: Call, cause: str) -> None:
+def test_files_that_the_host_has_lost_are_an_error(
+    cluster: LocalCluster, client: Client, harm: Call, cause: str
+) -> None:
     job = finished(client, "echo tokens >train.bin")
     harm(left_by(cluster, job))
 
@@ -159,6 +165,65 @@ def test_a_data_set_stands_at_any_path_that_is_free(client: Client, tmp_path: Pa
             client.command(["true"], data=data)
     with pytest.raises(JobFailed, match="both an input and a data set"):
         run(client, "true", data="raw=data/raw/below", inputs=[tmp_path / "data"])
+
+
+def test_the_steps_of_a_project_find_their_data_and_each_other(client: Client, ctl: Call, tmp_path: Path) -> None:
+    write(
+        tmp_path, {".gitignore": "*.csv\ncache", "data/raw/a.csv": "new", "data/raw/.gitkeep": "", "train.bin": "old"}
+    )
+    client.add_data("table", tmp_path / "data/raw")
+    step = ("run", "--project", ".", "--python", sys.executable)
+
+    ctl("-q", *step, "true")
+    prepare = ctl(*step, "--data", "table=data/raw", "cat data/raw/a.csv >train.bin")
+    train = ctl(*step, "--input", "job:last", "cat train.bin")
+
+    assert train.stdout == "new"
+    assert "left out: cache/, data/raw/a.csv. To send" in prepare.stderr
+    assert "left out" not in train.stderr
+
+
+@pytest.mark.parametrize(("module", "cause"), [("lab.two", "member of the workspace"), ("lab.local", "leaves out")])
+def test_a_missing_module_is_blamed_on_its_cause(ctl: Call, tmp_path: Path, module: str, cause: str) -> None:
+    write(tmp_path, {".gitignore": "local.py\ncache", "lab/one.py": "", "lab/local.py": ""})
+
+    told = ctl("run", "--project", ".", "--python", sys.executable, f"python -c 'import {module}'", code=1).stderr
+
+    assert cause in told
+    assert (".gitignore" in told) == (module == "lab.local")
+
+
+def test_run_says_how_to_get_files_and_force_replaces_them(ctl: Call, tmp_path: Path) -> None:
+    write(tmp_path, {"model": "old", "ckpt/w": "old", "ckpt/mine": "mine", "other/model/precious": ""})
+
+    told = ctl("run", "--output", "model", "--checkpoint", "ckpt", "printf new | tee model >ckpt/w").stderr
+    assert "--force" in ctl("result", "last", "--output", ".", code=1).stderr
+    ctl("result", "last", "--output", ".", "--force")
+    ctl("result", "last", "--checkpoint", "--output", "ckpt", "--force")
+
+    assert "get the output files with: depalmactl result" in told
+    assert "get the checkpoint with: depalmactl result" in told
+    assert [(tmp_path / name).read_text() for name in ("model", "ckpt/w", "ckpt/mine")] == ["new", "new", "mine"]
+    assert "is a directory" in ctl("result", "last", "--output", "other", "--force", code=1).stderr
+
+
+def test_sqlite_gets_advice_that_works(cluster: LocalCluster, client: Client, ctl: Call, tmp_path: Path) -> None:
+    with closing(sqlite3.connect(write(tmp_path / "db", {"a": ""}) / "a")) as database:
+        database.executescript("pragma journal_mode=wal; create table t as select 7")
+    client.add_data("db", tmp_path / "db")
+
+    def read(path: str) -> object:
+        return sqlite3.connect(path, uri=True).execute("select * from t").fetchone()
+
+    # In a sandbox even root cannot write to a data set.
+    with Client(cluster.masters, token=client.add_user("cy").token) as user:
+        assert list(user.map(read, ["file:db/a?immutable=1"], data="db").results()) == [(7,)]
+        job = user.map(read, ["db/a"], data="db")
+        with pytest.raises(JobFailed) as caught:
+            list(job.results())
+
+    assert "immutable=1" in str(caught.value.__cause__.__notes__)
+    assert "immutable=1" in ctl("wait", str(job.id), code=1).stderr
 
 
 def test_both_ways_survive_the_leader(cluster: LocalCluster, client: Client, wait_until: Call) -> None:

@@ -12,17 +12,17 @@ from depalma.agent.core import events as ev
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.files.blob_transfer import BlobTransfer
 from depalma.agent.files.fetch_faults import fault_of
+from depalma.agent.files.left_file_fetcher import LeftFileFetcher
 from depalma.agent.files.staging import InputFiles, OutputsOfJob, StagingDirectory
 from depalma.agent.files.trees import FETCH_FOR_S, HostTrees
 from depalma.agent.host.host_facts import printable
 from depalma.archive import ArchiveError
 from depalma.errors import DepalmaError
-from depalma.agent.files.left_file_fetcher import LeftFileFetcher
 from depalma.files.names import left_out_text
-from depalma.model.protocol import JobOutput
 from depalma.model import AttemptRef
 from depalma.model.jobs import trees_of
 from depalma.model.old_wording import NOT_STAGED
+from depalma.model.protocol import JobOutput
 
 log = logging.getLogger(__name__)
 

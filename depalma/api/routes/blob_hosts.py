@@ -9,6 +9,7 @@ import msgspec
 from aiohttp import WSMsgType, web
 
 from depalma.api.context import Api
+from depalma.api.job_packing import pack_left_files
 from depalma.api.problems import Problem, shown
 from depalma.api.request_parsing import BodyDecoder
 from depalma.api.route import Mode, Permission, Route
@@ -17,9 +18,17 @@ from depalma.api.routes.chunks import chunked_digest_in
 from depalma.api.routes.task_streams import require_upgrade
 from depalma.blobs.host_links import HostLink
 from depalma.http_server import abort
-from depalma.model.blob_protocol import MAX_MESSAGE_BYTES, Call, Holders, HoldersWanted, Holdings, Reply, LeftFilesWanted, Packed
 from depalma.leader.job_outputs import MAX_SOURCE_TASKS, files_of
-from depalma.leader.job_packing import pack_left_files
+from depalma.model.blob_protocol import (
+    MAX_MESSAGE_BYTES,
+    Call,
+    Holders,
+    HoldersWanted,
+    Holdings,
+    LeftFilesWanted,
+    Packed,
+    Reply,
+)
 from depalma.model.protocol import HOST_HEADER
 from depalma.state.hosts import Host
 

@@ -8,6 +8,7 @@ from msgspec.structs import asdict, replace
 
 from depalma.api.context import Api, now
 from depalma.api.job_data import check_reader, find_data_set
+from depalma.api.job_packing import store_data_set
 from depalma.api.permissions import refusal
 from depalma.api.problems import Problem
 from depalma.api.request_parsing import BodyDecoder, idempotency_key, query_choice
@@ -15,10 +16,9 @@ from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.api.submission import prepare_payload
 from depalma.blobs.errors import BadBlob
 from depalma.leader.job_outputs import MAX_SOURCE_TASKS, NO_FILES, JobFiles, files_of
-from depalma.leader.job_packing import store_data_set
-from depalma.model.features import Capability
 from depalma.model import Payload
 from depalma.model.data_sets import DataSet, DataSetView
+from depalma.model.features import Capability
 from depalma.state.commands import Applied
 from depalma.state.commands.data_sets import AddDataSet, RemoveDataSet
 from depalma.state.handlers.data_sets import data_set_problem

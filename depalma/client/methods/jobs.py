@@ -164,16 +164,19 @@ class JobHandleMethods:
         return (yield from self._latest_view())
 
     @file_method
-    def checkpoint(self, directory: str | os.PathLike[str] | None = None, index: int | None = None) -> ApiCall[Path]:
+    def checkpoint(
+        self, directory: str | os.PathLike[str] | None = None, index: int | None = None, *, force: bool = False
+    ) -> ApiCall[Path]:
         """Returns a directory with the newest checkpoint of a task (default: the first), whatever its state is.
 
-        `directory` must be new or empty. Errors: Rejected (no_checkpoint), ArchiveError, FileExistsError.
+        `directory` must be new or empty, unless `force` allows replacing its files.
+        Errors: Rejected (no_checkpoint), ArchiveError, FileExistsError.
         """
         from depalma.client.task_archives import fetch_checkpoint  # loads tarfile
 
         if index is None:
             index, _ = yield from self._indices()
-        return (yield from fetch_checkpoint(f"{self.id}.{index}", directory))
+        return (yield from fetch_checkpoint(f"{self.id}.{index}", directory, force=force))
 
     @api_method
     def tasks(self, state: str | None = None) -> ApiCall[list[TaskView]]:

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import os
+import posixpath
 import re
 import stat
 import subprocess
 from collections import Counter
+from collections.abc import Iterable
 from functools import lru_cache
 from pathlib import Path
 from typing import NamedTuple
@@ -22,12 +24,18 @@ from depalma.model.ignore_rules import IgnoreFile, checked_patterns
 MAX_BYTES = 256 << 20
 MAX_FILES = 100_000
 _NAMED_PARTS = 5
+#: The line about what was left out has so many names. More than `_MOST_ALIKE` similar files count as one pattern.
+_NAMED_LEFT_OUT, _MOST_ALIKE = 20, 3
 _OWN_IGNORE_FILE = ".depalmaignore"
 #: setuptools-scm and hatch-vcs write a `_version.py` that Git ignores, and without which the package does not import.
 _JUNK = IgnoreFile((
     ".git", ".hg/", ".svn/", ".jj/", "__pycache__/", "*.pyc", "*.egg-info/", ".venv", ".tox/", ".nox/", ".pixi/",
     ".*_cache/", ".ipynb_checkpoints/", "node_modules/", ".DS_Store", ".*.swp", "*~", ".#*", "/.depalma/",
     "/.depalma-packages/", "!_version.py",
+))  # fmt: skip
+#: What else is not worth a word when it is left out. Programs do miss `node_modules`, since no host installs it.
+_CACHES = IgnoreFile((
+    ".cache/", ".hypothesis/", ".coverage", ".idea/", ".vscode/", ".pdm-python", ".pdm-build/", "!node_modules/",
 ))  # fmt: skip
 _SECRET_FILES = IgnoreFile((
     "*.env", ".env.*", ".envrc", ".netrc", "_netrc", ".pypirc", ".npmrc", ".condarc", ".pgpass", ".git-credentials",
@@ -56,6 +64,7 @@ class Snapshot:
     def __init__(self, root: Path) -> None:
         self.files: list[Found] = []
         self.secrets: list[str] = []  #: the names that were left out only because they look like secrets
+        self.ignored: list[str] = []  #: the other ones, apart from caches; those of directories end with a slash
         self.special: dict[str, str] = {}  #: the pipes, sockets and devices that were left out, and what each is
         self._root = root
         # By directory, the ignore files that apply in it; the nearest comes first.
@@ -75,17 +84,28 @@ class Snapshot:
         if left_out is None:
             left_out = _JUNK.leaves_out(name, is_directory)
         if left_out is None:
-            left_out = _decide(self._git_rules[parent], name, is_directory) or self._is_private(name, is_directory)
+            left_out = _decide(self._git_rules[parent], name, is_directory)
+            if not left_out and self._is_private(name, is_directory):
+                return True
+        if left_out and not self._is_cache(name, is_directory):
+            self.ignored.append(f"{name}/" if is_directory else name)
         if is_directory and not left_out:
             path, cut = f"{self._root}/{name}", len(name) + 1
             self._own_rules[name] = _read(f"{path}/{_OWN_IGNORE_FILE}", cut=cut) + self._own_rules[parent]
             self._git_rules[name] = _read(f"{path}/.gitignore", cut=cut) + self._git_rules[parent]
-        return left_out
+        return bool(left_out)
+
+    def _is_cache(self, name: str, is_directory: bool) -> bool:
+        listed = _decide([_Rules(_CACHES), _Rules(_JUNK)], name, is_directory)
+        return listed or (is_directory and self._is_environment(name))
+
+    def _is_environment(self, name: str) -> bool:
+        return any(os.path.exists(f"{self._root}/{name}/{sign}") for sign in ("pyvenv.cfg", "conda-meta"))
 
     def _is_private(self, name: str, is_directory: bool) -> bool:
         """Returns whether it belongs to this machine alone: a Python environment, or a secret."""
         if is_directory:
-            if any(os.path.exists(f"{self._root}/{name}/{sign}") for sign in ("pyvenv.cfg", "conda-meta")):
+            if self._is_environment(name):
                 return True
             is_secret = name.rpartition("/")[2] in _SECRET_DIRECTORIES
         else:
@@ -106,8 +126,31 @@ class Snapshot:
         for part in largest:
             lines.append(f"  {f'{counts[part]:,} files' if by_count else size_text(sizes[part]):>12}  {part}")
         lines.append(f"List what is not source in {_OWN_IGNORE_FILE}. If tasks need it, store it once with")
-        lines.append("`depalmactl data add NAME DIRECTORY`, and submit with `--data NAME`")
+        lines.append("`depalmactl data add NAME DIRECTORY`, and submit with `--data NAME=DIRECTORY`")
         return ProjectError("\n".join(lines))
+
+
+def left_out_line(snapshots: Iterable[Snapshot]) -> str:
+    """Returns a line that names what tasks will not find, and how to send it; empty if there is nothing."""
+    names: list[str] = []
+    for snapshot in snapshots:
+        names += [f"{name} (as a secret)" for name in _with_patterns(snapshot.secrets)]
+        names += _with_patterns(snapshot.ignored)
+    if not names:
+        return ""
+    names.sort(key=lambda name: (name.rstrip("/").count("/"), name))
+    more = f" and {len(names) - _NAMED_LEFT_OUT} more" if len(names) > _NAMED_LEFT_OUT else ""
+    advice = f"To send one, add the line !PATH to {_OWN_IGNORE_FILE}"
+    if any(name.endswith("/") for name in names):
+        advice += "; for large data, use `depalmactl data add NAME PATH` and --data NAME=PATH"
+    return f"left out: {', '.join(names[:_NAMED_LEFT_OUT])}{more}. {advice}"
+
+
+def _with_patterns(names: list[str]) -> set[str]:
+    """Writes `logs/*.txt` for many such files, so that they do not crowd out the one that matters."""
+    patterns = {name: posixpath.join(posixpath.dirname(name), f"*{posixpath.splitext(name)[1]}") for name in names}
+    uses = Counter(pattern for pattern in patterns.values() if not pattern.endswith("*"))
+    return {pattern if uses[pattern] > _MOST_ALIKE else name for name, pattern in patterns.items()}
 
 
 def _bytes_of(found: Found) -> int:
@@ -162,14 +205,24 @@ class GitFacts(NamedTuple):
 
 def git_facts(root: Path) -> GitFacts:
     """Returns the commit of a directory, and whether it has changed or new files."""
-    if _repository_of(root) is None:
-        return GitFacts()
-    words = ["git", "--no-optional-locks", "status", "--porcelain=v2", "--branch", "--untracked-files=normal", "."]
-    try:
-        status = subprocess.run(words, cwd=root, stdin=subprocess.DEVNULL, capture_output=True, check=False).stdout
-    except OSError:  # Git is not installed.
-        return GitFacts()
+    status = _ask_git(root, "status", "--porcelain=v2", "--branch", "--untracked-files=normal", ".")
     commit = re.search(rb"# branch\.oid ([0-9a-f]+)", status)
     if commit is None:
         return GitFacts()
     return GitFacts(commit[1].decode(), any(not line.startswith(b"#") for line in status.splitlines()))
+
+
+def git_references(directory: Path) -> bytes:
+    """Returns the commit and the tags of the repository around a directory, from which tools derive a version."""
+    return _ask_git(directory, "show-ref", "--head", "--tags")
+
+
+def _ask_git(directory: Path, *words: str) -> bytes:
+    """Returns the output of a command; nothing outside of a repository, or if Git is not installed."""
+    if _repository_of(directory) is None:
+        return b""
+    argv = ["git", "--no-optional-locks", *words]
+    try:
+        return subprocess.run(argv, cwd=directory, stdin=subprocess.DEVNULL, capture_output=True, check=False).stdout
+    except OSError:
+        return b""

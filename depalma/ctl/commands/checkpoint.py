@@ -40,7 +40,9 @@ def checkpoint() -> None:
     in_task.checkpoint()
 
 
-def fetch_checkpoints(session: CliSession, job: int, index: int | None, directory: Path) -> None:
+def fetch_checkpoints(
+    session: CliSession, job: int, index: int | None, directory: Path, *, force: bool = False
+) -> None:
     """Unpacks the newest checkpoint of each task, and prints where it is. Errors: Failure."""
     from depalma.archive import ArchiveError
     from depalma.client.task_archives import fetch_archive
@@ -56,7 +58,7 @@ def fetch_checkpoints(session: CliSession, job: int, index: int | None, director
         target = directory if is_single else directory / str(task["index"])
         try:
             archive = Payload(digest=newest["digest"], size_bytes=newest["size_bytes"])
-            session.run(fetch_archive(archive, target, False if session.quiet else None))
+            session.run(fetch_archive(archive, target, False if session.quiet else None, force=force))
         except (ArchiveError, OSError) as error:
             raise Failure(f"{task['id']}: {error}", code="not_unpacked") from error
         if newest.get("is_last_state") is False:

@@ -8,8 +8,8 @@ import click
 import msgspec
 
 from depalma.ctl import ids
-from depalma.ctl.render.job_ending import FINAL
 from depalma.ctl.command import SubGroup
+from depalma.ctl.render.job_ending import FINAL
 from depalma.ctl.render.output import Column, Row, show_rows, show_value
 from depalma.ctl.render.text_format import ago, clean, count, listed, size
 from depalma.ctl.session import CliSession

@@ -38,6 +38,7 @@ from depalma.errors import Rejected
 @click.option("--all", "everything", is_flag=True, help="With --output: also files that the job did not name.")
 @click.option("--attempt", type=Whole(1), metavar="N", help="With --output: the files that an earlier attempt left.")
 @click.option("--checkpoint", is_flag=True, help="Get the newest checkpoint, into --output DIR or checkpoint-JOB.")
+@click.option("--force", is_flag=True, help="With --output or --checkpoint: replace files of the same names.")
 @click.option("--raw", is_flag=True, help="Write the pickled value of one task as it is.")
 @click.argument("target", type=ids.TARGET, metavar="JOB[.TASK]")
 @click.pass_obj
@@ -49,11 +50,12 @@ def result(
     everything: bool,
     attempt: int | None,
     checkpoint: bool,
+    force: bool,
 ) -> None:
     """Fetch the files of a job, or print what its function returned.
 
     --output saves the files that the job was asked to keep, or else those that its tasks left in their scratch
-    directories: those of one task in DIR, those of several in DIR/INDEX. Nothing is overwritten or unpickled.
+    directories: those of one task in DIR, those of several in DIR/INDEX. Only --force replaces files.
 
     Without it, the value of each task is printed on a line: its repr, or with -o json as JSON if it can be.
 
@@ -68,13 +70,17 @@ def result(
         if raw or everything or attempt:
             raise click.UsageError("--checkpoint does not go with --raw, --all or --attempt")
         name = f"checkpoint-{number}" if index is None else f"checkpoint-{number}.{index}"
-        fetch_checkpoints(session, number, index, Path(checked_output(folder or name)))
+        fetch_checkpoints(session, number, index, Path(checked_output(folder or name)), force=force)
         return
     if folder is not None:
-        _get_files(session, number, index, Path(checked_output(folder)), everything=everything, attempt=attempt)
+        _get_files(
+            session, number, index, Path(checked_output(folder)), everything=everything, attempt=attempt, force=force
+        )
         return
     if everything or attempt:
         raise click.UsageError("--all and --attempt are about files: add --output DIR")
+    if force:
+        raise click.UsageError("--force replaces files: add --output DIR")
     if raw:
         sys.stdout.buffer.write(_fetch(session, _only_task(session, number, index)))
         sys.stdout.buffer.flush()
@@ -97,7 +103,14 @@ def result(
 
 
 def _get_files(
-    session: CliSession, job: int, index: int | None, directory: Path, *, everything: bool, attempt: int | None
+    session: CliSession,
+    job: int,
+    index: int | None,
+    directory: Path,
+    *,
+    everything: bool,
+    attempt: int | None,
+    force: bool,
 ) -> None:
     """Unpacks the outputs of tasks and prints where they are. Errors: Failure if there are none."""
     from depalma.archive import ArchiveError
@@ -117,7 +130,7 @@ def _get_files(
         target = directory if alone else directory / str(task["index"])
         try:
             left_by = (attempt or task["attempt"]) if wants_left else None
-            _add_files(session, task["id"], outputs, left_by, target)
+            _add_files(session, task["id"], outputs, left_by, target, force=force)
         except (ArchiveError, OSError) as error:
             raise failures.Failure(f"{task['id']}: {error}", code="not_unpacked") from error
         except Rejected as error:
@@ -144,11 +157,12 @@ def _get_files(
 
 
 def _add_files(
-    session: CliSession, task: str, outputs: dict[str, Any] | None, left_by: int | None, target: Path
+    session: CliSession, task: str, outputs: dict[str, Any] | None, left_by: int | None, target: Path, *, force: bool
 ) -> None:
     """Adds a task's outputs, and the files that an attempt has left, to a directory: all of them or none.
 
-    Errors: FileExistsError if another file of the same name is there; ArchiveError, OSError, Rejected.
+    Errors: FileExistsError if another file of the same name is there, without `force`; ArchiveError, OSError,
+    Rejected.
     """
     import shutil
 
@@ -165,12 +179,12 @@ def _add_files(
         if left_by is not None:
             fetched.mkdir(parents=True, exist_ok=True)
             leftover_files.fetch(session, task, left_by, fetched)
-        in_the_way = next(merging.conflicts(fetched, target), None)
+        in_the_way = None if force else next(merging.conflicts(fetched, target), None)
         if in_the_way is not None:
             raise FileExistsError(
-                f"{in_the_way} exists and differs from the task's; remove it, or name a new directory"
+                f"{in_the_way} exists and differs from the task's; replace it with --force, or name a new directory"
             )
-        merging.merge(fetched, target)
+        merging.replace_files(fetched, target)
     finally:
         shutil.rmtree(fetched, ignore_errors=True)
 

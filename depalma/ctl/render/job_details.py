@@ -82,7 +82,7 @@ def asked_lines(job: Row) -> Lines:
         *((one["label"], _TEXT_OF.get(one["kind"], str)(one["value"])) for one in asked.get("options", ())),
         *(("Port", _port(job, name)) for name in asked.get("ports", ())),
         ("Inputs", inputs),
-        ("Data", listed(f"{data['name']} (version {data['version']})" for data in asked.get("data", ()))),
+        ("Data", listed(map(_data_text, asked.get("data", ())))),
         ("Outputs", shlex.join(asked.get("outputs", ()))),
         ("Runs after", listed(map(_dependency, job.get("after") or ()), limit=10)),
         ("Needed by", listed((f"job {other}" for other in job.get("dependents") or ()), limit=10)),
@@ -176,3 +176,8 @@ def reported_values(view: Row) -> Row:
     """Returns the last numbers of a task, except `progress`, which is drawn as a bar."""
     values = (view.get("progress") or {}).get("values") or {}
     return {name: value for name, value in values.items() if name != "progress"}
+
+
+def _data_text(data: Row) -> str:
+    place = f" at {data['path']}" if "path" in data else ""
+    return f"{data['name']} (version {data['version']}){place}"

@@ -6,6 +6,7 @@ import os
 import re
 import sys
 from collections.abc import Mapping
+from pathlib import Path
 from typing import Any
 
 from depalma.ctl.render.text_format import count
@@ -61,9 +62,30 @@ def missing_module_notes(session: CliSession, job: Mapping[str, Any]) -> list[st
     top = module.partition(".")[0]
     if any(os.path.exists(path) for path in (top, f"{top}.py", f"src/{top}")):
         if project and "source" in project:
-            return [f"{module} is missing: check that .gitignore or .depalmaignore does not leave it out"]
+            return [f"{module} is missing: {_why_not_imported(module)}"]
         return [f"{module} is missing on the host: submit with --project . to send this directory along"]
     package = requirement_for(module).partition("==")[0] or top
     if asked.get("image"):
         return [f"{module} is missing in the image: {advice(package, {}, in_python=job.get('kind') == 'function')}"]
     return [f"{module} is missing on the host: {advice(package, project, in_python=job.get('kind') == 'function')}"]
+
+
+def _why_not_imported(module: str) -> str:
+    """Explains the absence of a module whose top package is in the current directory."""
+    from depalma.client.project.snapshot import Snapshot
+    from depalma.errors import ConfigError
+
+    stem = module.replace(".", "/")
+    path = next(filter(os.path.exists, (f"{stem}.py", stem, f"src/{stem}.py", f"src/{stem}")), None)
+    if path is None:
+        return (
+            "this directory has no such module. If it belongs to another package, such as a member of the workspace, "
+            "add that package to the project's dependencies"
+        )
+    try:
+        is_sent = any(found.name == path for found in Snapshot(Path.cwd()).files)
+    except (ConfigError, OSError):
+        return f"check that {path} is part of the project"
+    if is_sent:
+        return f"{path} was sent, but is not on Python's path; make it a package in pyproject.toml, or set PYTHONPATH"
+    return f".gitignore or .depalmaignore leaves out {path}; a line that begins with ! in .depalmaignore sends it"

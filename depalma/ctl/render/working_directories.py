@@ -9,6 +9,7 @@ from typing import Any
 from depalma.ctl.render.projects import missing_module_notes
 from depalma.ctl.render.text_format import clean, count, listed, size
 from depalma.ctl.session import CliSession
+from depalma.model import read_only_data
 
 Row = Mapping[str, Any]
 SCRATCH = "a scratch directory"
@@ -16,7 +17,10 @@ _NOT_IN_SCRATCH = (
     f"{SCRATCH} begins empty: --project . sends this directory along, --input FILE sends one file, "
     "and --cwd . runs the job in this directory if the hosts share it"
 )
-_NOT_IN_SNAPSHOT = "a project is sent without the files that .gitignore or .depalmaignore list; --input FILE adds one"
+_NOT_IN_SNAPSHOT = (
+    "a project is sent without secrets, node_modules, and the files that .gitignore or .depalmaignore list; "
+    "--input FILE adds one"
+)
 _MISSING_FILE = r"No such file|cannot open|no makefile|\S/\S*: (command )?not found"
 
 
@@ -74,11 +78,22 @@ def _file_notes(session: CliSession, job: int, directories: Row) -> list[str]:
     return lines
 
 
+def _data_notes(session: CliSession, job: Row) -> list[str]:
+    """Returns advice if a job has failed because its data sets are read-only."""
+    failure = job.get("failure")
+    if not failure:
+        return []
+    asked = job.get("asked") or session.get(f"/v1/jobs/{job['id']}").get("asked") or {}
+    paths = [data.get("path") or data["name"] for data in asked.get("data", ())]
+    advice = read_only_data.advice(f"{failure.get('cause')}\n{failure.get('stderr')}", paths)
+    return [clean(advice)] if paths and advice else []
+
+
 def notes(session: CliSession, job: Row, directories: Row | None) -> list[str]:
     """Returns what a failed job lacked, where its tasks ran, and which files and processes they left behind."""
     if directories is None:
         return []
-    lines = missing_module_notes(session, job)
+    lines = missing_module_notes(session, job) + _data_notes(session, job)
     failure = job.get("failure") or {}
     if hosts := directories["not_shared_by"]:
         why = f"{clean(directories['submit_dir'])} is not shared, or tasks may not write to it"
@@ -86,6 +101,10 @@ def notes(session: CliSession, job: Row, directories: Row | None) -> list[str]:
     is_scratch = hosts or not (directories["cwd"] or directories["submit_dir"])
     if is_scratch and failure and re.search(_MISSING_FILE, f"{failure.get('cause')}\n{failure.get('stderr')}"):
         lines.append(_NOT_IN_SNAPSHOT if _has_snapshot(session.get(f"/v1/jobs/{job['id']}")) else _NOT_IN_SCRATCH)
+    if directories.get("has_outputs"):  # This field and the next one came with 0.5.
+        lines.append(f"get the output files with: depalmactl result {job['id']} --output DIR")
+    if directories.get("has_checkpoint"):
+        lines.append(f"get the checkpoint with: depalmactl result {job['id']} --checkpoint")
     if directories["tasks_with_files"]:
         lines += _file_notes(session, job["id"], directories)
     killed = directories.get("first_killed", {})  # since 0.4
@@ -100,7 +119,9 @@ def notes(session: CliSession, job: Row, directories: Row | None) -> list[str]:
 
 
 def tell_directories(session: CliSession, job: Row) -> None:
-    """Prints the notes of a job that has ended."""
+    """Prints the warnings and the notes of a job that has ended."""
+    for warning in job.get("warnings", ()):
+        session.warn(clean(warning))
     if not session.quiet:
         for line in notes(session, job, directories_of(session, job["id"])):
             session.narrate(line)

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping
+from itertools import pairwise
 
 from msgspec.structs import replace
 
@@ -362,7 +363,7 @@ def _files_problem(spec: JobSpec) -> CommandRejected | None:
 def _data_problem(spec: JobSpec) -> CommandRejected | None:
     """Refuses data sets and output files of other jobs that could not be put into a scratch directory."""
     names = [data.name for data in spec.data]
-    if len(names) > MAX_DATA_SETS_OF_JOB or len(set(names)) < len(names):
+    if len(names) > MAX_DATA_SETS_OF_JOB or len({(data.name, data.path) for data in spec.data}) < len(names):
         return bad_field("data", names, f"at most {MAX_DATA_SETS_OF_JOB} data sets, each of them once")
     for data in spec.data:
         wrong = name_problem("data", data.name) or text_problem("data.user", data.user)
@@ -371,14 +372,24 @@ def _data_problem(spec: JobSpec) -> CommandRejected | None:
             wrong = bad_digest("data.tree.digest", data.tree.digest)
         if wrong:
             return wrong
+    for data in spec.data:
+        if data.path and not _is_subdirectory(data.path):
+            return bad_field("data.path", data.path, "a relative path without '..', such as data/raw")
+    places = sorted(f"{data.path or data.name}/" for data in spec.data)
+    for outer, inner in pairwise(places):
+        if inner.startswith(outer):
+            return bad_field("data.path", inner, "a path outside of the job's other data sets")
     for dependency in spec.after:
         directory = dependency.files
         if directory and (dependency.each or dependency.when != "ok"):
             return bad_field("after.files", directory, "only where the whole job has to succeed")
-        is_below = {"", ".", ".."}.isdisjoint(directory.split("/")) and is_plain(directory) and len(directory) <= 200
-        if directory not in ("", ".") and not is_below:
+        if directory not in ("", ".") and not _is_subdirectory(directory):
             return bad_field("after.files", directory, "'.', or a path of up to 200 characters below that")
     return None
+
+
+def _is_subdirectory(path: str) -> bool:
+    return {"", ".", ".."}.isdisjoint(path.split("/")) and is_plain(path) and len(path) <= 200
 
 
 def _placement_problem(spec: JobSpec) -> CommandRejected | None:

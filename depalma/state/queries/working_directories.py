@@ -19,8 +19,10 @@ def directories_of(job: Job) -> Generator[None, None, JobDirectories]:
     first: dict[str, LeftoverFiles] = {}
     first_killed: dict[str, str] = {}
     tasks = tasks_with_killed = 0
-    for start in range(0, job.done.rows if submit_dir or job.done.has_directories else 0, _ROWS):
+    has_outputs = False
+    for start in range(0, job.done.rows if submit_dir or job.done.has_directories or job.spec.outputs else 0, _ROWS):
         for index, outcome, _, _ in job.done.attempts(start, start + _ROWS):
+            has_outputs |= outcome.outputs is not None
             has_run = outcome.exit_code is not None or outcome.signal is not None
             if submit_dir and has_run and not (outcome.directory and outcome.directory.in_submit_dir):
                 hosts.add(outcome.host)
@@ -33,4 +35,15 @@ def directories_of(job: Job) -> Generator[None, None, JobDirectories]:
                 if tasks_with_killed <= _NAMED:
                     first_killed[f"{job.id}.{index}"] = outcome.error
         yield
-    return JobDirectories(job.spec.cwd, submit_dir, tuple(sorted(hosts)), tasks, first, tasks_with_killed, first_killed)
+    has_checkpoint = job.resumption is not None and any(each.current for each in job.resumption.checkpoints.values())
+    return JobDirectories(
+        job.spec.cwd,
+        submit_dir,
+        tuple(sorted(hosts)),
+        tasks,
+        first,
+        tasks_with_killed,
+        first_killed,
+        has_outputs=has_outputs and not job.removed,
+        has_checkpoint=has_checkpoint and not job.removed,
+    )

@@ -171,7 +171,7 @@ export function Asked({ job: { id, asked, priority, tasks, finished_at } }) {
     "Image digest": code(asked.image?.digest),
     "Added packages": asked.image?.packages?.join(", "),
     ...projectFacts(asked.project ?? {}),
-    "Data sets": asked.data?.map(({ name, version }) => `${name}, version ${version}`).join("; "),
+    "Data sets": asked.data?.map((set) => `${set.name}, version ${set.version}${set.path ? ` at ${set.path}` : ""}`).join("; "),
     Inputs: asked.inputs_bytes && html`${tags(asked.inputs)}${size(asked.inputs_bytes)} packed`,
     "Result files": tags(asked.outputs),
   };

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from depalma.client.project.request import ProjectError
-from depalma.client.project.snapshot import GitFacts, Snapshot, git_facts
+from depalma.client.project.snapshot import GitFacts, Snapshot, git_facts, left_out_line
 from tests.support.user_projects import commit_all, git, write
 
 
@@ -71,3 +71,15 @@ def test_git_tells_the_commit_and_whether_there_are_changes(tmp_path):
     commit = commit_all(tmp_path)
     assert git_facts(tmp_path) == GitFacts(commit, is_dirty=False)
     assert git_facts(write(tmp_path, {"new.py": ""})) == GitFacts(commit, is_dirty=True)
+
+
+def test_one_line_names_what_is_left_out_apart_from_caches(tmp_path):
+    caches = ["venv/pyvenv.cfg", "a/__pycache__/b.pyc", ".mypy_cache/a", ".cache/a"]
+    write(tmp_path, {".gitignore": "venv\n.cache\n/data/\n.env\n*.log\nlocal.*"} | dict.fromkeys(caches, ""))
+    assert left_out_line([Snapshot(tmp_path)]) == ""
+
+    missed = ["data/a", ".env", "a.pem", "node_modules/a", "conf/local.yaml", *(f"{n}.log" for n in range(30))]
+    write(tmp_path, dict.fromkeys(missed, ""))
+
+    named = "*.log, .env, a.pem (as a secret), data/, node_modules/, conf/local.yaml"
+    assert left_out_line([Snapshot(tmp_path)]).startswith(f"left out: {named}. To send one")
