@@ -5,7 +5,7 @@ Their field names are a promise (docs/api.md). Times are seconds since the epoch
 
 from __future__ import annotations
 
-from typing import Any, Literal
+from typing import Literal
 
 from msgspec import Struct, field
 
@@ -51,7 +51,7 @@ class AskedOption(Struct, frozen=True):
     field: str  #: of the job's specification
     label: str
     kind: str  #: such as `duration`, `size`, `moment` or `switch`
-    value: Any
+    value: bool | int | float | str | tuple[int | str, ...] | dict[str, int] | None
 
 
 class Asked(Struct, frozen=True, kw_only=True):
