@@ -34,8 +34,8 @@ from depalma.model.ports import NOTEBOOK_TAG
 def notebook(ctx: click.Context, /, job: str | None, **_options: Any) -> None:
     """Start JupyterLab on the cluster with your project, and open it in a browser.
 
-    The project is that of the current directory, and --idle is 2h unless you change it. Notebooks and text files that
-    you save are stored in the cluster, and copied back into your directory.
+    The project is that of the current directory, and --idle is 2h unless you change it. What you save, and up to
+    100 MiB of what cells write, is stored in the cluster and copied back into your directory.
 
     Ctrl-C ends the job. If the terminal closes, it goes on. With JOB you return to it, and Ctrl-C only leaves.
     """
@@ -51,8 +51,13 @@ def notebook(ctx: click.Context, /, job: str | None, **_options: Any) -> None:
         number = _existing(session, job)
         presence = watching([number], way_back=f"depalmactl notebook {number}")
     connection = NotebookConnection(session, number, root)
-    with presence:
-        sys.exit(connection.attend())
+    try:
+        with presence:
+            code = connection.attend()
+    except SystemExit:  # This is how `presence` ends after a signal.
+        connection.look_once_more()
+        raise
+    sys.exit(code)
 
 
 def _existing(session: CliSession, text: str) -> int:

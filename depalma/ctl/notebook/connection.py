@@ -23,11 +23,13 @@ from depalma.client.task_archives import fetch_checkpoint
 from depalma.ctl.commands.ui import open_in_browser
 from depalma.ctl.follow_output import follow_task
 from depalma.ctl.forwarding import Narrator
+from depalma.ctl.notebook import earlier_files
 from depalma.ctl.notebook.on_host import TOKEN_VARIABLE
 from depalma.ctl.notebook.write_back import WriteBack
 from depalma.ctl.render.job_ending import FINAL, ending
 from depalma.ctl.render.output import print_document
 from depalma.ctl.render.text_format import clean
+from depalma.ctl.render.working_directories import offer_of
 from depalma.ctl.session import CliSession
 from depalma.ctl.waiting import WaitingNotice
 from depalma.errors import DepalmaError, NoLeader, Rejected
@@ -35,6 +37,7 @@ from depalma.model.ports import NOTEBOOK_PORT
 from depalma.model.views import ExecGranted
 
 _LOOK_EVERY_S = 1.0
+_MOST_NAMED = 20
 #: A browser has started within this time.
 _BROWSER_START_S = 60.0
 
@@ -54,15 +57,10 @@ class NotebookConnection:
         """Returns the exit code when the job is over. Errors: Rejected, KeyboardInterrupt."""
         view = self._session.get(f"/v1/jobs/{self._job}")
         if view["state"] not in FINAL:
-            try:
-                with self._cleanup:
-                    view = self._forward_until_final(view)
-            except KeyboardInterrupt:  # It often follows a save at once.
-                with suppress(DepalmaError):
-                    last_look = calls.get(f"/v1/jobs/{self._job}", {})
-                    self._fetch(api_call.run(last_look, self._session.connections.call))
-                raise
+            with self._cleanup:
+                view = self._forward_until_final(view)
         self._fetch(view)
+        self._name_left_out()
         self._session.narrate(ending(view))
         if view.get("archived"):
             self._session.warn("the job is in the archive, which does not keep its files")
@@ -70,6 +68,25 @@ class NotebookConnection:
             for line in ((view.get("failure") or {}).get("stderr") or "").splitlines():
                 click.echo(f"  {clean(line)}", err=True)
         return int(view["state"] in ("failed", "lost"))
+
+    def look_once_more(self) -> None:
+        """Fetches the files after an interruption, which often follows a save at once, or has ended the job."""
+        with suppress(DepalmaError, OSError):  # The laptop may be offline, or the terminal closed.
+            view = api_call.run(calls.get(f"/v1/jobs/{self._job}", {}), self._session.connections.call)
+            self._fetch(view)
+            if view["state"] in FINAL:
+                self._name_left_out()
+
+    def _name_left_out(self) -> None:
+        session, left_out = self._session, sorted(self._write_back.left_out.items())
+        for name, why in left_out[:_MOST_NAMED]:
+            session.warn(clean(f"not stored with the notebook: {name} ({why})"))
+        if len(left_out) > _MOST_NAMED:
+            session.warn(f"not stored with the notebook: {len(left_out) - _MOST_NAMED:,} more files")
+        task = session.get(f"/v1/tasks/{self._job}.0")
+        has_missed_last_commit = task.get("exit_code") != 0
+        if (left_out or has_missed_last_commit) and (offer := offer_of(session, task)):
+            session.narrate(f"on its host the notebook left {offer}")
 
     def _forward_until_final(self, view: dict[str, Any]) -> dict[str, Any]:
         session = self._session
@@ -154,13 +171,17 @@ class NotebookConnection:
                 warnings = list(
                     self._write_back.apply(self._session.run(fetch_checkpoint(f"{self._job}.0", directory)))
                 )
-        except (DepalmaError, OSError, msgspec.DecodeError) as error:
+        except (DepalmaError, OSError, ValueError, msgspec.DecodeError) as error:
             cause = error.strerror if isinstance(error, OSError) else error
             warnings = [f"the saved files are only in the cluster: {cause}"]
         else:
             if not self._fetched and self._write_back.handled:
                 self._session.narrate(f"saved files are copied to {self._write_back.root}")
             self._fetched = digest
+            try:
+                earlier_files.remember(self._write_back.root, self._write_back.copied)
+            except OSError as error:
+                warnings.append(f"the next notebook will lack the files that the project ignores: {error}")
         for warning in warnings:
             if warning not in self._warned:
                 self._warned.add(warning)

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import secrets
+import tempfile
 from pathlib import Path
 from typing import Any
 
 import click
 
 from depalma.client.project.request import default_options, layered, request_of
-from depalma.ctl.notebook import on_host
+from depalma.ctl.failures import Failure
+from depalma.ctl.notebook import earlier_files, on_host
+from depalma.ctl.render.text_format import clean, listed
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.job_options import build_spec, stage_files
 from depalma.ctl.spec.option_layers import combined, defaults_of
@@ -40,7 +43,8 @@ def _project_options(ctx: click.Context) -> dict[str, Any]:
 def notebook_spec(ctx: click.Context) -> dict[str, Any]:
     """Returns the job, after its files were uploaded. Errors: click.UsageError, Failure."""
     session: CliSession = ctx.obj
-    options = combined(ctx, {"idle_s": _IDLE_S, "tags": (NOTEBOOK_TAG,), "ports": (NOTEBOOK_PORT,)}, defaults_of(ctx))
+    usual = {"idle_s": _IDLE_S, "grace_s": on_host.GRACE_S, "tags": (NOTEBOOK_TAG,), "ports": (NOTEBOOK_PORT,)}
+    options = combined(ctx, usual, defaults_of(ctx))
     with project_errors():
         wanted = _project_options(ctx)
         request = request_of(**wanted)
@@ -53,7 +57,20 @@ def notebook_spec(ctx: click.Context) -> dict[str, Any]:
     spec = build_spec(session, argv, options, default_name="notebook", project=project, image=image)
     # The masters show the variables of a job to nobody, while its command line can be seen in `ps`.
     spec["env"] = spec.get("env", {}) | {on_host.TOKEN_VARIABLE: secrets.token_hex(24)}
-    if not options["cwd"]:
-        spec["checkpoint"] = _CHECKPOINT
-    stage_files(session, options, spec)
+    with tempfile.TemporaryDirectory() as earlier:
+        if not options["cwd"]:
+            spec["checkpoint"] = _CHECKPOINT
+            _gather_earlier_files(session, local_root(ctx), Path(earlier))
+            options["inputs"].append(f"{earlier}={on_host.EARLIER}")
+        stage_files(session, options, spec)
     return spec
+
+
+def _gather_earlier_files(session: CliSession, root: Path, target: Path) -> None:
+    try:
+        left_out = earlier_files.gather(root, target)
+    except OSError as error:
+        raise Failure(f"a file of an earlier notebook cannot be sent: {error}") from error
+    if left_out:
+        limit = f"the files of earlier notebooks exceed {on_host.MAX_WRITTEN_BYTES >> 20} MiB"
+        session.warn(clean(f"{limit}, so these are sent only if the project has them: {listed(left_out, limit=5)}"))

@@ -6,13 +6,18 @@ it also holds on another machine and after the job's end.
 
 from __future__ import annotations
 
+import json
 import shutil
 from collections.abc import Iterator
 from pathlib import Path, PureWindowsPath
 
 import msgspec
 
-from depalma.ctl.notebook.on_host import HISTORY, digest_of
+from depalma.ctl.notebook.on_host import HISTORY, WRITTEN, digest_of
+
+
+class _Written(msgspec.Struct):
+    left_out: dict[str, str]
 
 
 class WriteBack:
@@ -22,10 +27,14 @@ class WriteBack:
         self.root = root.resolve()
         self._job = job
         self.handled: dict[str, str] = {}  #: the digest of each file as of the last checkpoint
+        self.copied: set[str] = set()  #: the files that have got the job's version
+        self.left_out: dict[str, str] = {}  #: why the checkpoint lacks some files that cells have written
 
     def apply(self, checkpoint: Path) -> Iterator[str]:
-        """Yields warnings. Errors: OSError, msgspec.DecodeError, for a checkpoint without a valid history."""
+        """Yields warnings. Errors: OSError, ValueError, msgspec.DecodeError, for an invalid checkpoint."""
         history = msgspec.json.decode((checkpoint / HISTORY).read_bytes(), type=dict[str, list[str]])
+        if (checkpoint / WRITTEN).exists():  # Unlike msgspec, `json` can hold names that are not UTF-8.
+            self.left_out = msgspec.convert(json.loads((checkpoint / WRITTEN).read_bytes()), _Written).left_out
         # Deletions come first: where case is ignored, `A.ipynb` may have been renamed to the very same `a.ipynb`.
         for name, versions in sorted(history.items(), key=lambda entry: entry[1][-1:] != [""]):
             if not versions or not self._is_safe(name):
@@ -57,6 +66,7 @@ class WriteBack:
                 target.unlink(missing_ok=True)
         elif holds_nothing_else(target):
             _copy(saved, target)
+            self.copied.add(target.relative_to(self.root).as_posix())
         elif holds_nothing_else(beside):
             _copy(saved, beside)
             yield f"{target} was changed here too, so the job's version is in {beside.name}"

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import json
+import os
 import shutil
 from pathlib import Path
 
 import pytest
 
-from depalma.ctl.notebook.on_host import HISTORY, SavedFiles
+from depalma.ctl.notebook import on_host
+from depalma.ctl.notebook.on_host import HISTORY, SavedFiles, WrittenFiles
 from depalma.ctl.notebook.write_back import WriteBack
 
 
@@ -22,6 +24,19 @@ class Notebook:
         (self.laptop / "a.ipynb").write_text("original")
         shutil.copytree(self.laptop, self.host)
         self.saved = SavedFiles(self.host, self.checkpoint)
+        snapshot = shutil.copytree(self.laptop, top / "snapshot")
+        self.written = WrittenFiles(self.host, self.checkpoint, self.saved, [snapshot])
+
+    def run_cell(self, writes: dict[str, str], quiet_s: float = 0.0) -> dict[str, str]:
+        """Returns what the user is told is left out."""
+        for name, text in writes.items():
+            (self.host / name).parent.mkdir(exist_ok=True)
+            (self.host / name).write_text(text)
+        if self.written.search(quiet_s):
+            self.saved.update()
+        write_back = WriteBack(self.laptop, 42)
+        assert list(write_back.apply(self.checkpoint)) == []
+        return write_back.left_out
 
     def save(self, name: str, text: str) -> None:
         self.saved.track(name)
@@ -99,3 +114,32 @@ def test_a_checkpoint_reaches_neither_hidden_files_nor_any_outside_of_the_projec
     assert len(notebook.write_back()) == len(names)
     assert sorted(path.name for path in notebook.laptop.iterdir()) == ["a.ipynb", "link"]
     assert not (tmp_path / "b.py").exists()
+
+
+def test_files_of_cells_reach_the_laptop_and_the_next_host(notebook, tmp_path):
+    next_host = shutil.copytree(notebook.laptop, tmp_path / "next")
+    notebook.run_cell({"out": "temporary", "a.ipynb": "converted", "__pycache__/a.pyc": ""})
+    (notebook.host / "out").unlink()
+    assert notebook.run_cell({"out/table.csv": "1,2"}) == {}
+    assert not notebook.written.search(0.0), "nothing is committed twice"
+    SavedFiles(next_host, notebook.checkpoint).restore()
+    assert files(next_host) == files(notebook.laptop) == {"a.ipynb": "converted", "out/table.csv": "1,2"}
+
+
+def test_what_is_not_stored_is_named_and_crowds_out_nothing(notebook, monkeypatch):
+    monkeypatch.setattr(on_host, "MAX_WRITTEN_BYTES", 10)
+    notebook.save("a.ipynb", "longer than the limit")
+    os.mkfifo(notebook.host / "pipe")
+    many = {f"images/{number}": "" for number in range(1001)}
+    left_out = notebook.run_cell({"large": "x" * 8, "small": "123", ".cache/a": "", "\udcff": "", **many})
+    assert left_out.keys() == {"large", "pipe", "images/", ".cache", "\udcff"}
+    assert "an older version is stored" in notebook.run_cell({"small": "x" * 11})["small"]
+    assert files(notebook.laptop) == {"a.ipynb": "longer than the limit", "small": "123"}
+    (notebook.host / "small").unlink()
+    assert "large" not in notebook.run_cell({})
+
+
+def test_a_growing_log_is_stored_but_not_a_file_that_is_being_rewritten(notebook):
+    notebook.run_cell({"log": "1", "model": "whole"})
+    notebook.run_cell({"log": "12", "model": "ha", "a.ipynb": "ha"}, quiet_s=3600)
+    assert files(notebook.laptop) == {"a.ipynb": "original", "log": "12", "model": "whole"}
