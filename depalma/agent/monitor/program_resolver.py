@@ -13,6 +13,7 @@ import time
 from collections.abc import Callable
 from typing import NamedTuple
 
+from depalma.agent.monitor import attempt_packages
 from depalma.agent.monitor.fork_exec import ChildMessages, Program, SpawnError, append_to, enter
 from depalma.agent.monitor.messages import SENT_TERMINAL
 from depalma.agent.monitor.mounts import MayHang, Mounts
@@ -93,7 +94,8 @@ class ProgramResolver:
             if os.path.isfile(candidate):
                 if os.access(candidate, os.X_OK):
                     self.mounts.check_program(os.path.join(cwd or "/", os.fsdecode(candidate)))
-                    if not directory.startswith(b"/"):
+                    ends_with_attempt = os.fsdecode(directory).endswith(f"{attempt_packages.SUFFIX}/bin")
+                    if ends_with_attempt or not directory.startswith(b"/"):
                         return candidate
                     self._resolved[(name, path)] = (candidate, now + _RESOLVED_FOR_S)
                     return candidate

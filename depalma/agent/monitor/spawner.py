@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 from depalma.agent.monitor import (
+    attempt_packages,
     fork_exec,
     mounts,
     output_limit,
@@ -234,6 +235,7 @@ class SlotDirectories:
         self.trash = f"{root}/trash"
         self._open: dict[int, list[int]] = {}
         self._scratch_ready: set[int] = set()  #: slots with an empty one
+        self._packages_ready: set[int] = set()  #: slots with a place for packages
         self._trashed = 0
         for directory in (self.spool, self.scratch, self.trash):
             os.makedirs(directory, mode=0o700, exist_ok=True)
@@ -255,6 +257,9 @@ class SlotDirectories:
     def scratch_of(self, slot: int, inputs: str = "") -> str:
         """Returns the scratch directory of a slot, existing and empty; `inputs`: that directory, which it becomes."""
         path = f"{self.scratch}/{slot}"
+        if slot not in self._packages_ready:
+            attempt_packages.renew(path, self.trash)
+            self._packages_ready.add(slot)
         if slot not in self._scratch_ready:
             self._move_away(path)  # a monitor that was killed has left it, or it could not be moved before
         if inputs:
@@ -286,6 +291,8 @@ class SlotDirectories:
                     del self._open[slot]
                     self._keep(slot, pair, sizes_bytes, process.output_paths)
         finally:
+            if attempt_packages.is_used(f"{self.scratch}/{slot}"):
+                attempt_packages.renew(f"{self.scratch}/{slot}", self.trash)
             self._renew_scratch(slot, process.keep_scratch)
             process.left_files = slot not in self._scratch_ready
             if process.in_image:
@@ -399,7 +406,9 @@ class Spawner:
 
     def _environment(self, request: SpawnRequest | ExecRequest) -> dict[bytes, bytes]:
         known = self.environments.get(request.environment, {})
-        return {**self.defaults, **known, **request.variables, MARKER.encode(): marker(request.key).encode()}
+        whole = {**self.defaults, **known, **request.variables, MARKER.encode(): marker(request.key).encode()}
+        whole.update(attempt_packages.variables(whole))
+        return whole
 
     def _begin(self, process: SpawnedProcess, request: ProgramRequest, opened: list[int], *, pipes: bool) -> None:
         """Starts the process. With `pipes`, it does not get its output files themselves (`output_pipes.py`)."""

@@ -18,6 +18,7 @@ from pathlib import Path
 
 import depalma
 from depalma.agent.core.worker_key import WITHOUT_AGENT_PACKAGES
+from depalma.agent.monitor.attempt_packages import PIP_DIRECTORY, PIP_DIRECTORY_NAME, PIP_PYTHON
 from depalma.agent.projects.directory import EnvironmentDirectory, runtime_directory
 from depalma.agent.workers.messages import CALLER_PYTHON
 from depalma.model import JobSpec
@@ -41,8 +42,13 @@ class ProjectRuntime:
         try:  # At each start, because an upgrade moves the packages.
             for name, package in lent_packages().items():
                 replace_link(self._directory / name, package)
+            _provide_pip(self._directory / PIP_DIRECTORY_NAME)
         except OSError as error:
-            log.warning("tasks of projects may be unable to import Depalma: %s", error)
+            log.warning("tasks may be unable to import Depalma, or to run pip: %s", error)
+
+    def pip_variables(self, spec: JobSpec) -> dict[str, str]:
+        """Returns the variables that make pip install for one attempt. An image has its own pip and its own root."""
+        return {PIP_DIRECTORY: "" if spec.image else f"{self._directory}/{PIP_DIRECTORY_NAME}", PIP_PYTHON: ""}
 
     def worker_command(self, python: str, program: str, *arguments: str) -> list[str]:
         """Returns the command that runs one of Depalma's files with that Python, through the linked packages."""
@@ -104,3 +110,20 @@ def replace_link(path: Path, target: str) -> None:
     new.unlink(missing_ok=True)
     new.symlink_to(target)
     new.rename(path)
+
+
+def _provide_pip(directory: Path) -> None:
+    """Makes task_pip.py the module `pip` and the programs of that name."""
+    directory.mkdir(exist_ok=True)
+    spec = importlib.util.find_spec("pip")
+    if spec is not None and spec.submodule_search_locations:
+        replace_link(directory / "lent" / "pip", spec.submodule_search_locations[0])
+    script = f'#!/bin/sh\nexec "${{{PIP_PYTHON}:-python3}}" {shlex.quote(f"{directory}/module/pip.py")} "$@"\n'
+    module = Path(__file__).with_name("task_pip.py").read_bytes()
+    programs = dict.fromkeys(("bin/pip", "bin/pip3"), os.fsencode(script))
+    for name, data in {"module/pip.py": module, **programs}.items():
+        new = directory / ".new"
+        new.write_bytes(data)
+        new.chmod(0o755)
+        (directory / name).parent.mkdir(exist_ok=True)
+        new.rename(directory / name)

@@ -35,7 +35,7 @@ if "depalma" not in sys.modules:  # Started by file name.
     if package_root not in sys.path:
         sys.path.append(package_root)
 
-from depalma.agent.monitor import scratch_links
+from depalma.agent.monitor import attempt_packages, scratch_links
 from depalma.agent.workers import import_hook
 from depalma.agent.workers.baseline import Baseline
 from depalma.agent.workers.environment import Environment, add_python_path
@@ -73,6 +73,8 @@ _JOBS = 256  # many more than the agent counts on, see worker_handle.py
 _ITEM = struct.Struct("<2Q")
 #: Tracebacks leave out the frames of files whose names begin like this.
 _HIDDEN_FILES = (__file__, import_hook.__file__, coroutines.__file__, "<frozen importlib.")
+#: A shorter task cannot have run pip.
+_QUICKEST_PIP_S = 0.005
 
 
 class WorkerJob:
@@ -128,6 +130,7 @@ class Worker:
         self._log_levels = log_levels.CallerLevels()
         self._task_variables: dict[str, str] = {}  #: of the last task
         self._attempt_and_fence: tuple[int, int] | None = None  #: as the environment has them, if that is known
+        self._pip_variables: dict[str, str] = {}
         self._trashed = 0
         #: a time in the past: while the scratch directory has it, it is empty, which spares listing it
         self._empty_at_ns = int(time() - 3600) * 10**9 + self.pid
@@ -136,6 +139,7 @@ class Worker:
         self._groups = os.environ.pop("DEPALMA_CGROUPS", "")
         os.makedirs(self.scratch, mode=0o700, exist_ok=True)
         os.environ["DEPALMA_SCRATCH"] = self.scratch
+        attempt_packages.renew(self.scratch, f"{root}/trash")
         self._environment = Environment()
 
     def serve(self) -> None:
@@ -195,7 +199,7 @@ class Worker:
         if baseline is not None and not self._is_clean(change or baseline.restore()):
             return False
         self._await_exec_sessions()
-        return True
+        return took_s < _QUICKEST_PIP_S or self._has_no_packages()
 
     def _run_isolated(self, task: WorkerTask, job: WorkerJob, started_at: float) -> bool:
         """Runs a task in a process of its own. Returns whether this process may fork again."""
@@ -216,7 +220,11 @@ class Worker:
             self._tell(isolated.learnt)
         self._answer(task, outcome, isolated.usage, started_at)
         self._await_exec_sessions()
-        return self._preload(isolated, job)
+        return self._has_no_packages() and self._preload(isolated, job)
+
+    def _has_no_packages(self) -> bool:
+        """A worker whose task has run pip must end, since a module cannot be unloaded."""
+        return self._is_clean("the installed packages" if attempt_packages.is_used(self.scratch) else None)
 
     def _answer(self, task: WorkerTask, outcome: Outcome, usage: tuple[float, int] | None, started_at: float) -> None:
         wrote = False
@@ -277,6 +285,7 @@ class Worker:
     def _tell(self, found: list[tuple[str, str]]) -> None:
         tree = self._code_dir + "/"
         found = [(name, file) for name, file in found if not loading.is_shipped(name)]
+        found = [(name, file) for name, file in found if not file.startswith(attempt_packages.site_of(self.scratch))]
         if self._project is not None:  # A fork server outlasts edits of the project.
             found = [(name, file) for name, file in found if not file.startswith(self._project.top)]
         libraries = [name for name, file in found[:_MODULES] if not file.startswith(tree)]
@@ -322,10 +331,14 @@ class Worker:
         if SOURCE_TREE in job.environment:  # All jobs of a worker have the same snapshot.
             self._project = self._project or ProjectCopy(self.scratch, job.environment)
             job.environment.update(self._project.variables)
+        python_path = job.environment.get("PYTHONPATH", "")
+        if self._entered is None:  # All jobs of a worker have the same search paths.
+            self._pip_variables = _pip_variables(job.environment)
+        job.environment.update(self._pip_variables)
         self._environment.replace(self._task_variables, {})
         self._environment.replace(self._entered.environment if self._entered else {}, job.environment)
-        if self._entered is None:  # All jobs of a worker have the same PYTHONPATH.
-            add_python_path(job.environment.get("PYTHONPATH", ""), relative=False)
+        if self._entered is None:
+            add_python_path(f"{python_path}:{attempt_packages.site_of(self.scratch)}", relative=False)
         loading.enter(self.root, job.user_code, of_user=job.of_user)
         self._entered, self._task_variables = job, {}
         self._attempt_and_fence = None
@@ -410,6 +423,13 @@ class Worker:
                 os.rename(self.scratch, target)
         os.mkdir(self.scratch, 0o700)
         return True
+
+
+def _pip_variables(of_job: dict[str, str]) -> dict[str, str]:
+    """Returns the variables with which a function's `pip` installs for this worker alone."""
+    whole = {**os.environ, **of_job, "DEPALMA_SCRATCH": os.environ["DEPALMA_SCRATCH"]}
+    added = attempt_packages.variables({os.fsencode(name): os.fsencode(value) for name, value in whole.items()})
+    return {attempt_packages.PIP_PYTHON: sys.executable} | {name.decode(): os.fsdecode(added[name]) for name in added}
 
 
 def _with_lost_output(outcome: Outcome, reason: str) -> Outcome:
