@@ -30,6 +30,7 @@ from depalma.agent.core.disk_use import may_wait_for_room, needs_blob, needs_hom
 from depalma.agent.exec_sessions import ExecSessions
 from depalma.agent.files.agent_directory import ReportJournal, empty_directory
 from depalma.agent.files.attempt_inputs import AttemptInputs
+from depalma.agent.files.attempt_notes import AttemptNotes
 from depalma.agent.files.blob_link import BlobLink
 from depalma.agent.files.blob_transfer import BlobTransfer
 from depalma.agent.files.disk_space import Ballast, write_problem
@@ -297,7 +298,9 @@ class Agent:
         core, runner, session, sampler = self._core, self._runner, self._session, self._sampler
         self._progress = ProgressTracker(core, runner, sampler, session.send)
         self._gpus = GpuWatch(self._meter.gpus, sampler, self._progress, self.deliver, session.send)
-        self._leader_queries = LeaderQueries(self._host.name, runner, self._link, core, self._meter, session.send)
+        self._leader_queries = LeaderQueries(
+            self._host.name, runner, self._link, core, self._meter, self._staging, session.send
+        )
         self._exec_sessions = ExecSessions(runner, self._link, core, session.send_bulk)
         self._streams = Streams(core, self._exec_sessions, self._http, self._trust, self._spawn)
         self._idle_tasks = IdleTasks(core, self._progress, self._meter, self.deliver)
@@ -307,7 +310,7 @@ class Agent:
         self._task_requests = TaskRequests(core, self._committer, self._task_access, self.deliver)
         self._owner_watch = OwnerWatch(self._root, self.deliver, session.send)
         meters = self._progress, self._gpus, self._hanging, runner.scratch_meter
-        sampler.listeners = self._idle_tasks, self._committer, *meters
+        sampler.listeners = self._idle_tasks, self._committer, AttemptNotes(runner, self._staging), *meters
 
     async def _start_local_parts(self) -> None:
         """Starts the monitor, and finds out what the agent must know before it first connects to the leader."""

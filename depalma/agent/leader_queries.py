@@ -1,21 +1,24 @@
-"""Answers the leader's questions: about the processes of tasks, their output, recent load, installed modules."""
+"""Answers the leader's questions about processes of tasks, their output and files, recent load, installed modules."""
 
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
+from urllib.parse import unquote_to_bytes
 
 import msgspec
 
 from depalma.agent.core.agent_core import AgentCore
-from depalma.agent.files import leftover_files
+from depalma.agent.files import leftover_files, live_files
 from depalma.agent.files.output_search import search_output
 from depalma.agent.files.saved_output import SavedOutput
+from depalma.agent.files.staging import StagingDirectory
 from depalma.agent.gpus.watch import with_gpu_use
-from depalma.agent.host.host_facts import ProcessTable
+from depalma.agent.host.host_facts import ProcessTable, printable
 from depalma.agent.host.load_meter import LoadMeter
 from depalma.agent.monitor import messages as msg
 from depalma.agent.monitor.output_limit import beginning_bytes
@@ -33,10 +36,11 @@ from depalma.model.protocol import (
     Output,
     Processes,
 )
-from depalma.model.working_directory import ALL_REMOVED, LEFT_BYTES, LEFT_INDEX
+from depalma.model.working_directory import ALL_REMOVED, FILE_UNREADABLE, LEFT_BYTES, LEFT_INDEX, LIVE_FILE, LIVE_INDEX
 from depalma.shipping.installed_modules import installed_among
 
 _OUTPUT_BYTES = 1024 * 1024
+_LIVE = (LIVE_INDEX, LIVE_FILE)
 
 
 class LeaderQueries:
@@ -49,18 +53,21 @@ class LeaderQueries:
         link: MonitorLink,
         core: AgentCore,
         meter: LoadMeter,
+        staging: StagingDirectory,
         send: Callable[[Answer], None],
     ) -> None:
         self._runner = runner
         self._link = link
         self._core = core
         self._meter = meter
+        self._staging = staging
         self._send = send
         self._processes = ProcessTable(host)
         self._unsure: dict[int, tuple[AskOutput, Output]] = {}  #: by the ping whose answer makes it certain
         self._pings = 0
         # Threads of the loop's own pool may all be busy with large files.
         self._thread = ThreadPoolExecutor(1, "ps")
+        self._files_thread = ThreadPoolExecutor(1, "files")
 
     def ask(self, frame: AskLoadHistory | AskInstalled | AskOutput) -> None:
         """Takes a question."""
@@ -71,9 +78,7 @@ class LeaderQueries:
             looking = loop.run_in_executor(self._thread, installed_among, frame.modules, environments)
             looking.add_done_callback(lambda done: self._send(Installed(frame.request, done.result())))
         elif frame.stream in (LEFT_INDEX, LEFT_BYTES):
-            root = self._runner.output.root
-            reading = asyncio.get_running_loop().run_in_executor(self._thread, _read_left_files, frame, root)
-            reading.add_done_callback(lambda done: self._send(done.result()))
+            self._read_files(partial(self._read_left_files, frame), self._send)
         else:
             self._answer_output(frame)
 
@@ -91,8 +96,11 @@ class LeaderQueries:
         self._send(Processes(ask.request, tuple(told)))
 
     def _answer_output(self, ask: AskOutput) -> None:
-        """Reads output. A running attempt writes into the file of its slot or worker, which the next task gets at once.
-        So what was read there counts only if it is certain that the attempt had not ended by then."""
+        """Reads output, or the files of a running attempt.
+
+        A running attempt writes into the spools and the directory of its slot or worker, which the next task gets at
+        once. So what was read there counts only if it is certain that the attempt had not ended by then.
+        """
         ref = (ask.job, ask.task, ask.attempt)
         runner = self._runner
         slot, worker = runner.command_slot(ref), runner.worker_of(ref)
@@ -129,6 +137,9 @@ class LeaderQueries:
 
     def _send_saved(self, ask: AskOutput) -> None:
         output = self._runner.output
+        if ask.stream.startswith(_LIVE):
+            self._send(Output(ask.request, b"", 0, ended=True, error="the task is just starting or ending; ask again"))
+            return
 
         def send(answer: Output) -> None:
             gone = output.gone.get(ask.job) if answer.ended and not answer.size_bytes else None
@@ -137,7 +148,15 @@ class LeaderQueries:
         self._read(ask, output.final_stem((ask.job, ask.task, ask.attempt)), send, running=False)
 
     def _read(self, ask: AskOutput, stem: Path, then: Callable[[Output], None], *, running: bool) -> None:
-        ended = (ask.job, ask.task, ask.attempt) not in self._core.attempts
+        attempt = self._core.attempts.get((ask.job, ask.task, ask.attempt))
+        if ask.stream.startswith(_LIVE):
+            if attempt is None:
+                self._send_saved(ask)
+            else:
+                scratch, globs = self._runner.scratch_of(attempt), attempt.job.spec.outputs
+                self._read_files(partial(self._read_live_files, ask, scratch, globs), then)
+            return
+        ended = attempt is None
         stable_bytes = beginning_bytes(self._runner.output_limit_bytes)
         read = partial(_read_output, ask, stem, stable_bytes, running=running, ended=ended)
         may_take_long = ask.search is not None or ask.count_lines or ask.stream == "both"
@@ -147,9 +166,44 @@ class LeaderQueries:
         else:
             then(read())
 
+    def _read_files(self, read: Callable[[], Output], then: Callable[[Output], None]) -> None:
+        reading = asyncio.get_running_loop().run_in_executor(self._files_thread, read)
+        reading.add_done_callback(lambda done: then(done.result()))
+
+    def _read_left_files(self, ask: AskOutput) -> Output:
+        ref = ask.job, ask.task, ask.attempt
+        if ref not in self._core.attempts:  # The host may be back before its next sweep.
+            self._staging.keep_interrupted(ref)
+        directory = leftover_files.directory_of(self._runner.output.root, ref)
+        try:
+            return Output(ask.request, *leftover_files.read(directory, ask.stream, *_range_of(ask)), ended=True)
+        except FileNotFoundError:
+            problem = f"{ALL_REMOVED}: see output_keep_days and output_keep_bytes, and the room on its disk"
+        except (OSError, ValueError) as error:
+            problem = f"they cannot be read: {getattr(error, 'strerror', error)}"
+        return Output(ask.request, b"", 0, ended=True, error=problem)
+
+    def _read_live_files(self, ask: AskOutput, scratch: str, globs: tuple[str, ...]) -> Output:
+        try:
+            if ask.stream == LIVE_INDEX:
+                index = self._staging.live_index((ask.job, ask.task, ask.attempt), scratch, globs)
+                return Output(ask.request, index, len(index), ended=False)
+            name = os.fsdecode(unquote_to_bytes(ask.stream.removeprefix(LIVE_FILE)))
+            data, status = live_files.read(scratch, name, *_range_of(ask))
+            modified_ns = min(max(0, status.st_mtime_ns), 2**63 - 1)  # A task can set a time that no frame can hold.
+            return Output(ask.request, data, status.st_size, ended=False, modified_ns=modified_ns)
+        except OSError as error:
+            beginning = "they cannot be listed: " if ask.stream == LIVE_INDEX else FILE_UNREADABLE
+            return Output(ask.request, b"", 0, ended=False, error=printable(f"{beginning}{error.strerror or error}"))
+
+
+def _range_of(ask: AskOutput) -> tuple[int, int]:
+    """Returns the offset and the number of bytes to read."""
+    return max(0, ask.offset), min(max(0, ask.limit_bytes), _OUTPUT_BYTES)
+
 
 def _read_output(ask: AskOutput, stem: Path, stable_bytes: int, *, running: bool, ended: bool) -> Output:
-    offset = max(0, ask.offset)
+    offset, limit_bytes = _range_of(ask)
     try:
         output = SavedOutput(stem, ask.stream, stable_bytes, running=running)
         if ask.search is not None:
@@ -157,22 +211,8 @@ def _read_output(ask: AskOutput, stem: Path, stable_bytes: int, *, running: bool
             return Output(
                 ask.request, b"", output.size_bytes, ended, hits=tuple(hits), searched_to=searched_to, runs=()
             )
-        piece = output.read(offset, min(max(0, ask.limit_bytes), _OUTPUT_BYTES))
+        piece = output.read(offset, limit_bytes)
         lines = output.lines_before(offset, (ask.job, ask.task, ask.attempt)) if ask.count_lines else None
         return Output(ask.request, piece.data, output.size_bytes, ended, runs=piece.runs, lines_before=lines)
     except OSError as error:
         return Output(ask.request, b"", 0, ended=True, error=f"output cannot be read: {error.strerror}")
-
-
-def _read_left_files(ask: AskOutput, output: Path) -> Output:
-    directory = leftover_files.directory_of(output, (ask.job, ask.task, ask.attempt))
-    try:
-        piece = leftover_files.read(
-            directory, ask.stream, max(0, ask.offset), min(max(0, ask.limit_bytes), _OUTPUT_BYTES)
-        )
-        return Output(ask.request, *piece, ended=True)
-    except FileNotFoundError:
-        problem = f"{ALL_REMOVED}: see output_keep_days and output_keep_bytes, and the room on its disk"
-    except (OSError, ValueError) as error:
-        problem = f"they cannot be read: {getattr(error, 'strerror', error)}"
-    return Output(ask.request, b"", 0, ended=True, error=problem)

@@ -34,12 +34,14 @@ from depalma.agent.core.outcomes import bare_report
 from depalma.agent.core.worker_key import WorkerKey, environment_of
 from depalma.agent.files import project_source
 from depalma.agent.files.agent_directory import OutputFiles, cut, empty_directory
+from depalma.agent.files.interrupted_attempts import InterruptedAttempts
 from depalma.agent.files.scratch_meter import ScratchDirectories, ScratchMeter
 from depalma.agent.files.staging import name_of as name_of_attempt
 from depalma.agent.host.host_facts import printable
 from depalma.agent.images import tools as image_tools
 from depalma.agent.images.runtime import ImageRuntime, with_entry_point
 from depalma.agent.inheritance import Inheritance
+from depalma.agent.monitor import attempt_packages
 from depalma.agent.monitor import messages as msg
 from depalma.agent.monitor.channel import Message
 from depalma.agent.monitor.image_roots import ROOT_SUFFIX
@@ -130,6 +132,8 @@ class Runner:
         self.output_limit_bytes = output_limit_bytes
         self.result_limit_bytes = result_limit_bytes
         self.output = OutputFiles(root)
+        self.interrupted = InterruptedAttempts(root)
+        self.interrupted.put_aside({each.command.ref for each in inheritance.commands} if inheritance else ())
         at_work = {each.command.template.proven_user for each in inheritance.commands} if inheritance else ()
         self.directories = TaskDirectories(root, users_only=users_only, at_work=at_work)
         self.scratch_meter = ScratchMeter(self._scratch_directories)
@@ -203,6 +207,7 @@ class Runner:
             **environment_of(job.spec),
             **self.project_runtime.variables(job.spec, job.template.proven_user),
             **self.images.variables(job.spec),
+            **self.project_runtime.pip_variables(job.spec),
             "DEPALMA_JOB_ID": str(job.id),
             JOB_USER: job.spec.user,
             AGENT_SOCKET: self.socket_name,
@@ -638,10 +643,9 @@ class Runner:
             directory = self.scratch_meter.report(ref, left_files=True)
         trash = self.root / "trash" / f"w{handle.number}.{handle.key}"
         wrote = self.output.salvage(f"w{handle.number}", ref, trash)
-        for suffix, exists in ((COPY_SUFFIX, handle.worker_key.source), (ROOT_SUFFIX, handle.worker_key.image)):
-            if exists:
-                self.directories.of(handle.worker_key.proven_user).collect_slot(f"w{handle.number}{suffix}")
-                self.output.clear_scratch(f"w{handle.number}{suffix}", Path(f"{trash}{suffix}"))
+        for suffix in (COPY_SUFFIX, ROOT_SUFFIX, attempt_packages.SUFFIX):
+            self.directories.of(handle.worker_key.proven_user).collect_slot(f"w{handle.number}{suffix}")
+            self.output.clear_scratch(f"w{handle.number}{suffix}", Path(f"{trash}{suffix}"))
         exit_code, number = (None, -code) if code < 0 else (code, None)
         self.emit(
             WorkerEnded(
@@ -686,6 +690,7 @@ class Runner:
             self._forget_handle(handle)
         self.fork_servers.forget_all()
         self.directories.keep_left_output()
+        self.interrupted.put_aside(())
         for known in (self.workers, self.commands, self.queues, self._by_key, self._known_environments):
             known.clear()
         self._argument_files.clear()

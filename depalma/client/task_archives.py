@@ -13,7 +13,7 @@ from typing import IO
 import msgspec
 
 from depalma.archive import ArchiveError
-from depalma.client import blobs
+from depalma.client import blobs, host_files
 from depalma.client.api_call import ApiCall
 from depalma.client.http.transport import Request, segment
 from depalma.client.transfer_bar import TransferBar
@@ -64,7 +64,11 @@ def fetch_outputs(task: str, directory: str | os.PathLike[str] | None, *, force:
     """Fetches the output files of a task. Errors: those of `fetch_archive`; Rejected (unknown_task, no_outputs)."""
     view = yield from _view_of(task)
     if view.outputs is None:
-        hint = f"; for those that it left on its host: depalmactl result {task} --output DIR" if view.left_files else ""
+        hint = ""
+        if view.left_files:
+            loss = yield from host_files.loss_of(task)
+            advice = "" if loss is host_files.Loss.ALL else f"; `job.outputs(index={view.index})` fetches them"
+            hint = f" in the cluster; it left files on {view.host}{loss}{advice}"
         raise Rejected(f"task {task} has no output files{hint}", code="no_outputs")
     return (yield from fetch_archive(view.outputs, directory, force=force))
 

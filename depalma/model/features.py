@@ -60,6 +60,7 @@ class Capability:
     DATA_PATHS = LEVEL_0_5  #: a job says where its tasks find a data set
     JOB_FILES = LEVEL_0_5  #: hosts pack the files of a job, also unnamed ones, for other jobs and for data sets
     FREEING = LEVEL_0_5  #: masters and hosts say which blobs are in use, so that the others can be deleted at once
+    LIVE_FILES = LEVEL_0_5  #: a host hands out the files of a running attempt
     JOB_REMOVAL = LEVEL_0_5  #: `rm` frees the files, results and checkpoints of a job
     STORAGE_QUOTAS = LEVEL_0_5  #: quotas limit stored bytes, and hosts report their budgets and the files of users
     CHECKPOINT_ORIGINS = LEVEL_0_5  #: the state notes which attempt has left a version at its exit

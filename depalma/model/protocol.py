@@ -148,6 +148,7 @@ class Output(Frame, frozen=True, tag="output"):
     #: the lengths of the stretches of `data`, from stderr and stdout by turns; None from agents before 0.4
     runs: tuple[int, ...] | None = None
     lines_before: int | None = None  #: line feeds before the offset, if they were asked for and could be counted
+    modified_ns: int = 0  #: when the file of a running attempt was last changed
 
 
 class Samples(Frame, frozen=True, tag="samples"):

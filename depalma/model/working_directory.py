@@ -7,6 +7,10 @@ from msgspec import Struct
 #: Streams that a host has of an attempt besides its output: the list of its leftover files, and their bytes in that
 #: order.
 LEFT_INDEX, LEFT_BYTES = "left-index", "left-bytes"
+#: Streams of a running attempt: the list of its files, and one file, whose percent-encoded path follows.
+LIVE_INDEX, LIVE_FILE = "live-index", "live-file/"
+#: How a host begins its answer about one such file that it cannot hand out.
+FILE_UNREADABLE = "the file cannot be read: "
 #: How a host begins its answer when it has removed all files of an attempt.
 ALL_REMOVED = "none are kept (any more)"
 #: The `problem` of the last entry in the list when it has removed all but the named outputs.
@@ -43,6 +47,7 @@ class LeftoverFile(Struct, frozen=True, omit_defaults=True):
     link: str = ""  #: percent-encoded text of a link that stays inside the directory; clients make it despite `problem`
     modified_ns: int | None = None  #: None = not known
     same_file: str = ""  #: the `path` of an earlier hard link to the same file; the bytes are sent for both
+    named: bool = False  #: in the list of a running attempt: its job names the file as an output
 
 
 class JobDirectories(Struct, frozen=True):

@@ -16,6 +16,7 @@ from playwright.sync_api import Page, expect
 from chaos.waiting import wait_until
 from depalma import Client, Rejected
 from tests.browser.driver import chromium, sign_in
+from tests.support.package_server import wheel_of
 from tests.support.running_ctl import running_ctl
 from tests.support.separate_hosts import SeparateHosts, separate_hosts
 
@@ -24,6 +25,8 @@ URL = r"http://127\.0\.0\.1:\d+/lab\?token=\w{48}"
 CELLS = (
     "import model; answer = model.RATE * 6; print('first', answer)",
     "from depalma import Client; print('second', answer, Client().submit(pow, answer, 2).result())",
+    "%pip install --no-index late-1-py3-none-any.whl\nimport late; print('third', late.VALUE)",
+    "with open('table.csv', 'w') as table: print('fourth', table.write('from a cell'))",
 )
 #: What a user may have on the host must not open the notebook to others. The search for language servers is slow.
 HOST_CONFIG = {
@@ -90,6 +93,8 @@ def test_a_notebook_outlives_the_leader_its_host_and_its_job(lab, page):
     elsewhere.mkdir()
     (project / "model.py").write_text("RATE = 7\n")
     (project / "study.ipynb").write_text(json.dumps(NOTEBOOK))
+    (project / ".gitignore").write_text("*.csv\n")
+    (project / "late-1-py3-none-any.whl").write_bytes(wheel_of("late", "1", {"late.py": "VALUE = 5"}))
     (home / "token").touch(0o600)
     with lab.client() as admin:
         (home / "token").write_text(admin.add_user("ann").token)
@@ -110,6 +115,9 @@ def test_a_notebook_outlives_the_leader_its_host_and_its_job(lab, page):
         run_cell(page, 0, "first 42")
         lab.kill_leader()
         run_cell(page, 1, "second 42 1764")
+        run_cell(page, 2, "third 5")
+        run_cell(page, 3, "fourth 11")
+        wait_for_text(project / "table.csv", "from a cell")
         page.keyboard.press("Control+s")
         wait_for_text(project / "study.ipynb", "second 42 1764")
         assert not page.get_by_text("Jupyter news").count()
@@ -134,16 +142,20 @@ def test_a_notebook_outlives_the_leader_its_host_and_its_job(lab, page):
         contents = ctl.expect(URL).replace("/lab?", "/api/contents/{}?").format
         (project / "model.py").write_text("RATE = 'edited on the laptop'\n")
         assert page.request.put(contents("model.py"), data={"type": "file", "format": "text", "content": "RATE = 8"}).ok
-        # A checkpoint cannot hold names that differ only in case, and the user has to learn that.
-        twin = page.request.put(contents("Model.py"), data={"type": "file", "format": "text", "content": ""})
-        assert "only on this host" in twin.json()["message"]
-        assert page.request.delete(contents("Model.py")).ok
+        twin = {"type": "file", "format": "text", "content": "twin"}
+        assert page.request.put(contents("Model.py"), data=twin).ok
+        # The user has to learn of a save that the cluster has not got.
+        admin.exec(int(job), ["mkdir", ".notebooks/.depalma-new"])
+        assert "only on this host" in page.request.put(contents("Model.py"), data=twin).json()["message"]
+        admin.exec(int(job), ["rmdir", ".notebooks/.depalma-new"])
         assert page.request.patch(contents("study.ipynb"), data={"path": "final.ipynb"}).ok
         lose_host(lab, admin, task["host"])
         ctl.expect("now leads to")
         assert "second 42 1764" in page.request.get(contents("final.ipynb")).text()
         assert page.request.get(contents("study.ipynb")).status == 404
         assert page.request.get(contents("model.py")).json()["content"] == "RATE = 8"
+        assert page.request.get(contents("Model.py")).json()["content"] == "twin"
+        assert page.request.get(contents("table.csv")).json()["content"] == "from a cell"
         assert page.request.post(contents("").replace("contents/", "shutdown")).ok
         assert ctl.exit_code() == 0
         lab.network.link(task["host"], up=True)
@@ -152,3 +164,13 @@ def test_a_notebook_outlives_the_leader_its_host_and_its_job(lab, page):
 
     lab.ctl("notebook", job, env=env, cwd=elsewhere)
     assert "second 42 1764" in (elsewhere / "final.ipynb").read_text()
+
+    with running_ctl("notebook", *options, env=env, cwd=project) as ctl:
+        job = ctl.expect(r"job (\d+)")
+        ctl.expect(URL)
+        lab.ctl("exec", job, "--", "sh", "-c", "cp table.csv last.csv && truncate -s 101M huge", env=env)
+        ctl.process.send_signal(signal.SIGINT)
+        assert ctl.exit_code() == 128 + signal.SIGINT
+        assert "not stored with the notebook: huge (beyond the limit of 100 MiB" in ctl.output
+        assert f"depalmactl result {job}.0 --all" in ctl.output
+    assert (project / "last.csv").read_text() == "from a cell"

@@ -9,6 +9,7 @@ output/JOB/TASK.ATTEMPT.out|err     what attempts wrote
 output/JOB/TASK.ATTEMPT.order       see agent/monitor/output_order.py
 output/JOB/TASK.ATTEMPT.files/      see leftover_files.py
 output/JOB/tags output/gone         see retention.py
+running/                            see interrupted_attempts.py
 spool/ scratch/ trash/              of the slots and of the workers (see agent/monitor/spawner.py)
 blobs/cache/ blobs/out/             fetched arguments and functions; results to be uploaded
 blobs/packing/                      see job_packer.py

@@ -34,7 +34,7 @@ from depalma.model import AttemptRef
 from depalma.model.working_directory import LEFT_INDEX, UNNAMED_REMOVED, DirectoryReport, LeftoverFile
 
 ENDING = ".files"
-_OURS = (".depalma/exit", ".depalma/steps/")  #: the FIFO of ctl/interactive.py, and the state of srun
+OURS = (".depalma/exit", ".depalma/steps/")  #: the FIFO of ctl/interactive.py, and the state of srun
 _MOST_FILES = 100_000
 _LISTED, _NAME_CHARACTERS = 5, 100
 
@@ -68,7 +68,7 @@ def keep(
     with contextlib.suppress(OSError):
         for entry in _named_first(scratch, named):
             disk_bytes += entry.status.st_blocks * 512
-            if entry.name.startswith(_OURS) or is_elsewhere(entry):
+            if entry.name.startswith(OURS) or is_elsewhere(entry):
                 continue
             count, size_bytes = count + 1, size_bytes + entry.status.st_size
             if count <= _LISTED:
@@ -135,27 +135,33 @@ def _files_from(directory: Path, first: int) -> list[Path]:
     return [path for path in directory.iterdir() if path.name.isdecimal() and int(path.name) >= first]
 
 
-def _move(entry: Found, target: Path, number: int, former_path: str) -> LeftoverFile:
-    name, mode, path = quote(os.fsencode(entry.name)), entry.status.st_mode, f"{target}/{number}"
-    try:
-        if not number:
-            target.mkdir(mode=0o700, parents=True, exist_ok=True)
-        if stat.S_ISLNK(mode):
-            text = os.readlink(entry.path)
-            inside = links.target_of(entry.name, text, former_path)
-            link = "" if inside is None else quote(os.fsencode(links.safe_text(entry.name, text, inside)))
-            # Clients before 0.4 know no `link`, and without a `problem` would write an empty file.
-            return LeftoverFile(name, problem=f"a link to {text!a}", link=link)
-        if entry.problem:
-            return LeftoverFile(name, problem=entry.problem)
-        os.rename(entry.path, path)
-        if not mode & 0o400 and not os.path.islink(path):
-            os.chmod(path, 0o600)
-    except OSError as error:
-        return LeftoverFile(name, problem=str(error.strerror))
+def describe(entry: Found, former_path: str) -> LeftoverFile:
+    """Returns what the index says of a file."""
+    name, mode = quote(os.fsencode(entry.name)), entry.status.st_mode
+    if entry.link:
+        inside = links.target_of(entry.name, entry.link, former_path)
+        link = "" if inside is None else quote(os.fsencode(links.safe_text(entry.name, entry.link, inside)))
+        # Clients before 0.4 know no `link`, and without a `problem` would write an empty file.
+        return LeftoverFile(name, problem=f"a link to {entry.link!a}", link=link)
+    if entry.problem:
+        return LeftoverFile(name, problem=entry.problem)
     return LeftoverFile(
         name, entry.status.st_size, bool(mode & 0o100), mode=mode & 0o777, modified_ns=entry.status.st_mtime_ns
     )
+
+
+def _move(entry: Found, target: Path, number: int, former_path: str) -> LeftoverFile:
+    file, path = describe(entry, former_path), f"{target}/{number}"
+    try:
+        if not number:
+            target.mkdir(mode=0o700, parents=True, exist_ok=True)
+        if not file.problem:
+            os.rename(entry.path, path)
+            if not file.mode & 0o400 and not os.path.islink(path):
+                os.chmod(path, 0o600)
+    except OSError as error:
+        return LeftoverFile(file.path, problem=str(error.strerror))
+    return file
 
 
 def restore(output: Path, ref: AttemptRef, target: Path) -> dict[str, str]:

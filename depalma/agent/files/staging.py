@@ -3,6 +3,7 @@
 ```
 staged/JOB.TASK.ATTEMPT         its inputs, unpacked; becomes its scratch directory
 staged/JOB.TASK.ATTEMPT.given   JSON: the `_Version` of each input, also for an agent that takes the attempt over
+staged/JOB.TASK.ATTEMPT.named   JSON: the patterns of its outputs, in case it is interrupted
 staged/JOB.TASK.ATTEMPT.done    its scratch directory after it has ended, unless it is empty
 staged/JOB.TASK.ATTEMPT.outputs the archive of its output files, until the store has taken it
 ```
@@ -15,6 +16,7 @@ import json
 import os
 import re
 import tempfile
+import threading
 from collections.abc import Container, Iterable
 from pathlib import Path
 from typing import NamedTuple
@@ -23,7 +25,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from depalma.agent.checkpoints.directory import FileState
-from depalma.agent.files import leftover_files, scratch_walk
+from depalma.agent.files import leftover_files, live_files, scratch_walk
 from depalma.agent.files.agent_directory import remove_tree
 from depalma.agent.monitor import scratch_links
 from depalma.archive import ArchiveError
@@ -90,7 +92,10 @@ class StagingDirectory:
         self._stored: dict[AttemptRef, set[_Version]] = {}  #: outputs that it has
         self.kept_bytes = 0  #: of all files that attempts have left
         self._limit_bytes = limit_bytes
+        self._clearing: set[AttemptRef] = set()  #: attempts for which `keep_rest` is running
+        self._keeping_interrupted = threading.Lock()
         if not in_use:  # by the commands of an earlier agent
+            self.sweep(())
             remove_tree(self._root)
         self._root.mkdir(mode=0o700, parents=True, exist_ok=True)
 
@@ -194,8 +199,34 @@ class StagingDirectory:
 
     def keep_rest(self, ref: AttemptRef, known: DirectoryReport, globs: tuple[str, ...] = ()) -> DirectoryReport:
         """Keeps the files of an ended attempt that are neither stored nor inputs. `globs` name its outputs."""
-        found = self._clear(ref, self._named_files(ref, globs))
+        self._clearing.add(ref)
+        try:
+            found = self._clear(ref, self._named_files(ref, globs))
+        finally:
+            self._clearing.discard(ref)
         return replace(found, in_submit_dir=known.in_submit_dir, disk_bytes=max(known.disk_bytes, found.disk_bytes))
+
+    def note_named(self, ref: AttemptRef, globs: tuple[str, ...]) -> None:
+        """Writes down the patterns of an attempt's outputs for `keep_interrupted`. Errors: OSError."""
+        if globs:
+            (self._root / f"{name_of(ref)}.named").write_text(json.dumps(globs))
+
+    def keep_interrupted(self, ref: AttemptRef) -> None:
+        """Keeps the files of an attempt that has gone without `keep_rest`, if its directory is here."""
+        index = leftover_files.directory_of(self._output, ref) / "index"
+        with self._keeping_interrupted:
+            if ref in self._clearing or os.path.lexists(index) or not os.path.lexists(self.ended(ref)):
+                return
+            try:
+                globs = tuple(json.loads((self._root / f"{name_of(ref)}.named").read_bytes()))
+            except (OSError, ValueError):
+                globs = ()
+            self._stored.pop(ref, None)  # No report names that archive, so the cluster will delete it.
+            self._clear(ref, self._named_files(ref, globs))
+
+    def live_index(self, ref: AttemptRef, scratch: str, globs: tuple[str, ...]) -> bytes:
+        """Returns the list of the files that a running attempt has written. Errors: OSError."""
+        return live_files.index(scratch, globs, self._given(ref).includes, self._scratch)
 
     def _named_files(self, ref: AttemptRef, globs: tuple[str, ...]) -> set[str]:
         try:
@@ -220,7 +251,7 @@ class StagingDirectory:
         return found
 
     def sweep(self, live: Container[AttemptRef]) -> None:
-        """Removes the files of attempts that are not here any more.
+        """Clears away the attempts that are not here any more, and keeps what interrupted ones have written.
 
         Other names are of inputs that another thread is unpacking: they get their name when they are complete.
         """
@@ -233,10 +264,9 @@ class StagingDirectory:
         except OSError:  # a failed disk, which the health checks report
             return
         for directory in directories:
-            words = directory.name.removesuffix(".done").removesuffix(".outputs").removesuffix(".given").split(".")
-            if len(words) != 3 or not all(word.isdecimal() for word in words):
-                continue
-            if (int(words[0]), int(words[1]), int(words[2])) not in live:
+            ref = ref_of(re.sub(r"\.(done|outputs|given|named)$", "", directory.name))
+            if ref is not None and ref not in live and ref not in self._clearing:
+                self.keep_interrupted(ref)
                 _remove(directory)
 
 
@@ -303,3 +333,9 @@ def _versions(directory: str, files: Iterable[FileState]) -> set[_Version]:
 def name_of(ref: AttemptRef) -> str:
     """Returns `42.7.1`."""
     return ".".join(map(str, ref))
+
+
+def ref_of(name: str) -> AttemptRef | None:
+    """Returns the attempt that `name_of` gives this name; None for any other text."""
+    match = re.fullmatch(r"([0-9]+)\.([0-9]+)\.([0-9]+)", name)
+    return (int(match[1]), int(match[2]), int(match[3])) if match else None

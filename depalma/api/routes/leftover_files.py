@@ -1,6 +1,8 @@
-"""/v1/jobs/{job}/folders and /v1/tasks/{task}/left-files: where tasks ran, and the files that their hosts keep."""
+"""/v1/jobs/{job}/folders, /v1/tasks/{task}/left-files and live-files: where tasks run, and their files on hosts."""
 
 from __future__ import annotations
+
+from urllib.parse import quote
 
 from aiohttp import web
 
@@ -13,7 +15,10 @@ from depalma.api.routes.jobs import find_job
 from depalma.api.routes.logs import ASK_S, MAX_LOG_BYTES
 from depalma.api.routes.tasks import find_task, no_logs
 from depalma.event_loop import in_slices
-from depalma.model.working_directory import LEFT_BYTES, LEFT_INDEX, JobDirectories
+from depalma.model import AttemptRef
+from depalma.model.features import Capability
+from depalma.model.protocol import Output
+from depalma.model.working_directory import LEFT_BYTES, LEFT_INDEX, LIVE_FILE, LIVE_INDEX, JobDirectories
 from depalma.state.queries.views import task_view
 from depalma.state.queries.working_directories import directories_of
 
@@ -32,12 +37,40 @@ async def read(api: Api, request: web.Request) -> web.StreamResponse:
     host = next((one.host for one in task.attempts if one.number == number and one.finished_at is not None), "")
     if not host:
         raise Problem("log_unavailable", f"task {task.id} has no attempt {number} that has ended on a host")
+    return _piece(await _ask_host(api, host, (job.id, index, number), stream, offset), offset)
+
+
+async def read_live(api: Api, request: web.Request) -> web.StreamResponse:
+    """Returns the list of the files that a running attempt has written, or a piece of one file."""
+    job, index = find_task(api, request.match_info["task"])
+    task = task_view(api.state, job, index)
+    number, offset = query_integer(request, "attempt", task.attempt), query_integer(request, "offset", 0)
+    if number != task.attempt or task.state not in ("running", "suspended"):
+        raise Problem("log_unavailable", f"attempt {number} of task {task.id} is not running; ask for what it has left")
+    if api.state.hosts[task.host].feature_level < Capability.LIVE_FILES:
+        advice = f"upgrade it, or use: depalmactl exec {task.id} -- cat FILE"
+        raise Problem("log_unavailable", f"the agent of {task.host} hands out no files of running tasks; {advice}")
+    path = quote(request.query.get("path", ""), safe="/%", errors="surrogateescape")
+    answer = await _ask_host(api, task.host, (job.id, index, number), LIVE_FILE + path if path else LIVE_INDEX, offset)
+    response = _piece(answer, offset)
+    if path:
+        response.headers.update(
+            {"Depalma-Size": str(answer.size_bytes), "Depalma-Modified-Ns": str(answer.modified_ns)}
+        )
+    return response
+
+
+async def _ask_host(api: Api, host: str, ref: AttemptRef, stream: str, offset: int) -> Output:
     known = api.state.hosts.get(host)
     ask, patient = api.services.sessions.queries.output, known is not None and known.state not in ("lost", "down")
-    answer = await ask(host, (job.id, index, number), stream, offset, MAX_LOG_BYTES, ASK_S, patient=patient)
+    answer = await ask(host, ref, stream, offset, MAX_LOG_BYTES, ASK_S, patient=patient)
     if answer is None or answer.error:
         why = answer.error if answer is not None else "it does not answer; ask again when it is back"
-        raise Problem("log_unavailable", f"the files of task {task.id} on host {host}: {why}")
+        raise Problem("log_unavailable", f"the files of task {ref[0]}.{ref[1]} on host {host}: {why}")
+    return answer
+
+
+def _piece(answer: Output, offset: int) -> web.Response:
     ended = "true" if offset + len(answer.data) >= answer.size_bytes else "false"
     return web.Response(body=answer.data, headers={"Content-Type": "application/octet-stream", "Depalma-Ended": ended})
 
@@ -47,4 +80,6 @@ ROUTES = (
           "Show where tasks ran and what they left", query=READ_QUERY, returns=JobDirectories),
     Route("GET", "/v1/tasks/{task}/left-files", Permission.OUTPUT, or_archived(read, no_logs), Mode.READ,
           "Read the files left in a scratch directory", query=READ_QUERY | {"part", "attempt", "offset"}),
+    Route("GET", "/v1/tasks/{task}/live-files", Permission.OUTPUT, or_archived(read_live, no_logs), Mode.READ,
+          "Read the files of a running task", query=READ_QUERY | {"path", "attempt", "offset"}),
 )  # fmt: skip

@@ -164,6 +164,33 @@ class JobHandleMethods:
         return (yield from self._latest_view())
 
     @file_method
+    def outputs(
+        self,
+        directory: str | os.PathLike[str] | None = None,
+        index: int | None = None,
+        *,
+        everything: bool = False,
+        attempt: int | None = None,
+        force: bool = False,
+    ) -> ApiCall[Path]:
+        """Returns a directory with the files of a task (default: the first), as `depalmactl result --output` does.
+
+        A running task gives its files as they are now. That, and each file that is left out, causes a warning.
+        `everything` adds the files that `outputs=` does not name, and `attempt` asks for those of an earlier attempt.
+        Only `force` replaces files in `directory`.
+        Errors: Rejected (no_outputs, log_unavailable), ArchiveError, FileExistsError.
+        """
+        from depalma.client import result_files  # loads tarfile
+
+        if index is None:
+            index, _ = yield from self._indices()
+        return (
+            yield from result_files.fetch(
+                f"{self.id}.{index}", directory, everything=everything, attempt=attempt, force=force
+            )
+        )
+
+    @file_method
     def checkpoint(
         self, directory: str | os.PathLike[str] | None = None, index: int | None = None, *, force: bool = False
     ) -> ApiCall[Path]:

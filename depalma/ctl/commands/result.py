@@ -11,14 +11,14 @@ from typing import Any
 
 import click
 
-from depalma.ctl import failures, ids, leftover_files
+from depalma.ctl import failures, ids
 from depalma.ctl.command import command
 from depalma.ctl.commands.checkpoint import fetch_checkpoints
 from depalma.ctl.option_values import Whole
 from depalma.ctl.render.job_ending import FINAL
 from depalma.ctl.render.output import Column, is_read_at_terminal, print_document, print_json, show_rows
 from depalma.ctl.render.text_format import clean, count, moment
-from depalma.ctl.render.working_directories import tell_directories
+from depalma.ctl.render.working_directories import offer_of, tell_directories
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.job_options import checked_output
 from depalma.errors import Rejected
@@ -55,7 +55,8 @@ def result(
     """Fetch the files of a job, or print what its function returned.
 
     --output saves the files that the job was asked to keep, or else those that its tasks left in their scratch
-    directories: those of one task in DIR, those of several in DIR/INDEX. Only --force replaces files.
+    directories: those of one task in DIR, those of several in DIR/INDEX. A running task gives its files as they are
+    now. Only --force replaces files.
 
     Without it, the value of each task is printed on a line: its repr, or with -o json as JSON if it can be.
 
@@ -114,7 +115,12 @@ def _get_files(
 ) -> None:
     """Unpacks the outputs of tasks and prints where they are. Errors: Failure if there are none."""
     from depalma.archive import ArchiveError
+    from depalma.client import result_files
 
+    def warn(text: str) -> None:
+        session.warn(clean(text))
+
+    progress = False if session.quiet else None
     view = session.get(f"/v1/jobs/{job}")
     if view.get("archived"):
         why = f"the job finished at {moment(view['finished_at'])} and is in the archive only"
@@ -122,29 +128,25 @@ def _get_files(
     alone = index is not None or view["tasks"]["total"] == 1
     rows, is_complete = [], True
     for task in ids.tasks(session, job, index):
-        is_earlier = attempt not in (None, task["attempt"])
-        outputs = None if is_earlier else task.get("outputs")
-        wants_left = is_earlier or (task.get("left_files") and (everything or not outputs))
-        if not (outputs or wants_left):
-            continue
         target = directory if alone else directory / str(task["index"])
         try:
-            left_by = (attempt or task["attempt"]) if wants_left else None
-            _add_files(session, task["id"], outputs, left_by, target, force=force)
+            saving = result_files.save(
+                task, target, warn, everything=everything, attempt=attempt, force=force, progress=progress
+            )
+            if session.run(saving):
+                rows.append({"task": task["id"], "folder": str(target)})
         except (ArchiveError, OSError) as error:
             raise failures.Failure(f"{task['id']}: {error}", code="not_unpacked") from error
         except Rejected as error:
             if alone or error.code != "log_unavailable":
                 raise
-            session.warn(clean(str(error)))  # the hosts of other tasks may be there
+            warn(str(error))  # The hosts of other tasks may be there.
             is_complete = False
-            continue
-        if task["state"] != "succeeded":
-            session.warn(f"task {task['id']} has not succeeded ({task['state']}): its files may be incomplete")
-        rows.append({"task": task["id"], "folder": str(target)})
     if not rows and is_complete:
         where = f"job {job}" if index is None else f"task {job}.{index}"
         why = "it has left none in a scratch directory" if view["state"] in FINAL else f"the job is {view['state']}"
+        if view["state"] == "running":
+            why = "it is running, and has written none into a scratch directory so far"
         raise failures.Failure(f"{where} has no output files: {why}; see: depalmactl show {job}", code="no_outputs")
     columns = (Column("TASK", lambda row: row["task"]), Column("DIRECTORY", lambda row: row["folder"]))
     if is_read_at_terminal(session):
@@ -154,39 +156,6 @@ def _get_files(
         show_rows(session, rows, columns, key="task")
     if not is_complete:
         sys.exit(failures.FAILED)
-
-
-def _add_files(
-    session: CliSession, task: str, outputs: dict[str, Any] | None, left_by: int | None, target: Path, *, force: bool
-) -> None:
-    """Adds a task's outputs, and the files that an attempt has left, to a directory: all of them or none.
-
-    Errors: FileExistsError if another file of the same name is there, without `force`; ArchiveError, OSError,
-    Rejected.
-    """
-    import shutil
-
-    from depalma.client.task_archives import fetch_archive
-    from depalma.files import merging
-    from depalma.model import Payload
-
-    target = target.resolve()
-    fetched = merging.hidden_place_for(target, task)
-    shutil.rmtree(fetched, ignore_errors=True)  # of a command that was killed
-    try:
-        if outputs:
-            session.run(fetch_archive(Payload(**outputs), fetched, False if session.quiet else None))
-        if left_by is not None:
-            fetched.mkdir(parents=True, exist_ok=True)
-            leftover_files.fetch(session, task, left_by, fetched)
-        in_the_way = None if force else next(merging.conflicts(fetched, target), None)
-        if in_the_way is not None:
-            raise FileExistsError(
-                f"{in_the_way} exists and differs from the task's; replace it with --force, or name a new directory"
-            )
-        merging.replace_files(fetched, target)
-    finally:
-        shutil.rmtree(fetched, ignore_errors=True)
 
 
 def _only_task(session: CliSession, job: int, index: int | None) -> str:
@@ -209,8 +178,10 @@ def _fetch(session: CliSession, task: str) -> bytes:
             raise
         view = session.get(f"/v1/tasks/{task}")
         advice = f"what a command wrote is in: depalmactl logs {task}"
-        if view.get("outputs") or view.get("left_files"):
+        if view.get("outputs"):
             advice = f"get its files with: depalmactl result {view['job']} --output DIR"
+        elif offer := offer_of(session, view):
+            advice = f"it left {offer}"
         raise Rejected(f"{error} ({advice})", code=error.code) from error
 
 
@@ -251,5 +222,7 @@ def _print_one(session: CliSession, entry: dict[str, Any], *, alone: bool) -> No
         click.echo(clean(entry["repr"]) if not alone else entry["repr"])
     else:
         message = entry.get("error") or f"not over yet ({entry['state']})"
+        if entry["state"] == "running":
+            message += "; --output DIR fetches its files as they are now"
         text = "\n".join(clean(line) for line in message.splitlines())
         click.echo(f"{entry['task']} {entry['state']}: {text}", err=True)

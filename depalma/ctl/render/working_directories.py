@@ -54,20 +54,21 @@ def offer_of(session: CliSession, task: Row) -> str | None:
     """Returns the files that a task has left and, unless they are gone, how to get them; None if it has left none."""
     if not task.get("left_files"):
         return None
-    from depalma.ctl.leftover_files import Loss, loss_of
+    from depalma.client.host_files import Loss, loss_of
 
-    loss = loss_of(session, task["id"])
+    loss = session.run(loss_of(task["id"]))
     advice = "" if loss is Loss.ALL else f"; get them with: depalmactl result {task['id']} --all --output DIR"
     return f"{files_text(task['left_files'])}{loss}{advice}"
 
 
 def _file_notes(session: CliSession, job: int, directories: Row) -> list[str]:
-    from depalma.ctl.leftover_files import Loss, loss_of
+    from depalma.client.host_files import Loss, loss_of
 
     lines: list[str] = []
     losses: set[Loss] = set()
     for task, left in directories["first_tasks"].items():
-        loss = Loss.NONE if Loss.UNKNOWN in losses else loss_of(session, task)  # A silent host costs seconds each time.
+        # A silent host costs seconds each time.
+        loss = Loss.NONE if Loss.UNKNOWN in losses else session.run(loss_of(task))
         losses.add(loss)
         lines.append(f"task {task} left in its scratch directory: {files_text(left)}{loss}")
     if more := directories["tasks_with_files"] - len(directories["first_tasks"]):

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from depalma.agent.files.agent_directory import OutputFiles
+from depalma.agent.files.staging import StagingDirectory
 from depalma.agent.leader_queries import LeaderQueries
 from depalma.model.protocol import AskOutput
 
@@ -28,12 +29,12 @@ class Host:
         self.answered = False  #: the worker has sent the answer, which is not read yet
         self.pings: list[int] = []
         self.told: list[Any] = []
-        self.live = {REF}
+        self.live = {REF: object()}
         link: Any = SimpleNamespace(send=lambda order: self.pings.append(order.number), flush=lambda: None)
         runner: Any = self
         meter: Any = None
         core: Any = SimpleNamespace(attempts=self.live)
-        self.queries = LeaderQueries("h", runner, link, core, meter, self.told.append)
+        self.queries = LeaderQueries("h", runner, link, core, meter, StagingDirectory(root, 0), self.told.append)
 
     def command_slot(self, ref: Any) -> int | None:
         return self.slot if ref == REF else None
