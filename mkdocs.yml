@@ -62,6 +62,7 @@ nav:
           - jobs/stopping.md
           - files.md
           - data.md
+          - hugging-face.md
           - checkpoints.md
           - interactive.md
           - gpus.md

@@ -41,6 +41,7 @@ HOMES = {
         "security/certificates.py",
     ),
     "asyncssh": ("agent/ssh/server.py", "agent/ssh/sessions.py"),
+    "huggingface_hub": ("client/hub/program.py",),
     "pynvml": ("agent/gpus/nvml_probe.py",),
     "pathspec": ("model/ignore_rules.py",),
     "blake3": ("model/manifests.py",),

@@ -32,7 +32,7 @@ from depalma.agent.core.events import (
 )
 from depalma.agent.core.outcomes import bare_report
 from depalma.agent.core.worker_key import WorkerKey, environment_of
-from depalma.agent.files import project_source
+from depalma.agent.files import hub_cache, project_source
 from depalma.agent.files.agent_directory import OutputFiles, cut, empty_directory
 from depalma.agent.files.interrupted_attempts import InterruptedAttempts
 from depalma.agent.files.scratch_meter import ScratchDirectories, ScratchMeter
@@ -223,6 +223,8 @@ class Runner:
     def task_variables(self, attempt: LocalAttempt, scratch: str) -> dict[bytes, bytes]:
         """Returns the variables of a command, or of what a user runs in a task, that differ from task to task."""
         variables, spec = task_variables(attempt, scratch), attempt.job.spec
+        if spec.data:
+            variables |= {name.encode(): os.fsencode(text) for name, text in hub_cache.variables(spec, scratch).items()}
         if spec.project is not None and spec.project.import_paths:
             variables |= project_source.command_paths(spec, scratch, self._command_environment(attempt.job))
         return variables
@@ -500,6 +502,7 @@ class Runner:
                     variables = self.job_environment(job)
                     if job.spec.checkpoint:
                         variables[CHECKPOINT_VARIABLE] = _checkpoint_path(job, directory, f"w{number}")
+                    variables |= hub_cache.variables(job.spec, f"{directory.path}/scratch/w{number}")
                     message = job_message(job, path, variables, directory.given, *imports)
                 if job.spec.ports:
                     self._ports.assign(attempt, self._handed_out())

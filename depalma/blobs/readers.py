@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from depalma.blobs.errors import UnknownBlob
 from depalma.blobs.receipts import UNKNOWN_UPLOADER, Receipts
-from depalma.blobs.references import EVERYBODY
+from depalma.blobs.references import EVERYBODY, Owner
 from depalma.model.digests import is_chunked
 from depalma.model.environments import digest_of
 from depalma.model.features import Capability
@@ -33,6 +33,13 @@ def not_readable(digest: str) -> UnknownBlob:
     return UnknownBlob(digest, f"there is no blob {digest} that you may read; upload it first")
 
 
+def _lets_read(owner: Owner | None, caller: Caller) -> bool:
+    if owner is EVERYBODY:
+        return True
+    is_allowed = caller.is_owner if owner.is_private else caller.is_reader
+    return is_allowed(owner.user, owner.submitted_by)
+
+
 class Readers:
     """Decides this for one master. The synchronous methods are cheap, but their "no" may be out of date."""
 
@@ -47,7 +54,7 @@ class Readers:
         """Returns whether this master already knows that the caller may read a blob."""
         if not is_restricted(caller) or self.receipts.has(f"user {caller.name}", digest):
             return True
-        return any(owner is EVERYBODY or caller.is_reader(*owner) for owner in self._referenced.owners(digest))
+        return any(_lets_read(owner, caller) for owner in self._referenced.owners(digest))
 
     async def may_read(self, caller: Caller, digest: str) -> bool:
         """Returns whether the caller may read a blob, if it exists."""

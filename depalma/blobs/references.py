@@ -6,7 +6,7 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator
 from itertools import chain, islice
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from depalma.blobs.attached import NeededPayload, payloads_of_job, payloads_of_spec, transient_results
 from depalma.blobs.errors import BadBlob, UnknownBlob
@@ -23,10 +23,16 @@ if TYPE_CHECKING:
 _AT_ONCE = 1_000
 #: At most so many forgotten jobs wait for the next scan, which a follower that is behind does not make.
 _MOST_FORGOTTEN = 5_000
-#: The user and the submitter of something that refers to a blob.
-Owner = tuple[str, str] | None
 #: The owner of the code log, and of data sets without a user.
 EVERYBODY: Final = None
+
+
+class Owner(NamedTuple):
+    """Whose something is that refers to a blob."""
+
+    user: str
+    submitted_by: str = ""
+    is_private: bool = False  #: the reference does not let the readers of this user's jobs read the blob
 
 
 class ReferencedBlobs:
@@ -51,21 +57,21 @@ class ReferencedBlobs:
         #: The jobs that the state has dropped since the last scan, which may not have seen their results.
         self._forgotten: deque[Job] = deque(maxlen=_MOST_FORGOTTEN)
         self.image_layers: set[str] = set()  #: not even those who may read other users' jobs may read these
-        self._owners: dict[str, tuple[Owner, ...]] = {}
+        self._owners: dict[str, tuple[Owner | None, ...]] = {}
 
     def changed(self, jobs: Iterable[int], forgotten: Iterable[Job] = ()) -> None:
         """Notes jobs whose references may have changed; after a snapshot was restored, these are all jobs."""
         self._changed.update(jobs)
         self._forgotten += forgotten
 
-    def owners(self, digest: str) -> tuple[Owner, ...]:
+    def owners(self, digest: str) -> tuple[Owner | None, ...]:
         """Returns those whose jobs, schedules or data sets have been seen to refer to a blob.
 
         They are remembered as long as the blob exists, so that a download may go on after its reference is gone.
         """
         return self._owners.get(digest, ())
 
-    def note_owner(self, digests: Iterable[str], owner: Owner) -> None:
+    def note_owner(self, digests: Iterable[str], owner: Owner | None) -> None:
         """Records that something of this owner refers to the blobs."""
         alone = (owner,)  # All blobs share this tuple, as a job may have a million results.
         for digest in digests:
@@ -76,6 +82,14 @@ class ReferencedBlobs:
     def _note_image(self, spec: JobSpec) -> None:
         if spec.image is not None:
             self.image_layers.update(layer.blob for layer in spec.image.layers)
+
+    def _note_owner_of_spec(self, digests: set[str], owner: Owner, spec: JobSpec) -> None:
+        """Records the owner of a job's or a schedule's blobs, among which gated models stay private."""
+        private = {data.tree.digest for data in spec.data if data.tree and data.hub and data.hub.private}
+        if private:
+            self.note_owner(digests & private, owner._replace(is_private=True))
+            digests = digests - private
+        self.note_owner(digests, owner)
 
     async def refresh_owners(self) -> None:
         """Brings `owners` up to date."""
@@ -158,7 +172,7 @@ class ReferencedBlobs:
             while self._forgotten:
                 job = self._forgotten.popleft()
                 self._note_image(job.spec)
-                self.note_owner(await _collected(blobs_of_job(job)), owner_of(job))
+                self._note_owner_of_spec(await _collected(blobs_of_job(job)), owner_of(job), job.spec)
                 if len(self._forgotten) % _AT_ONCE == 0:
                     await asyncio.sleep(0)
 
@@ -215,7 +229,7 @@ class ReferencedBlobs:
         if unread := await self._add_attachments(payloads_of_job(job), found):
             self._unread[job.id] = unread
         if found:
-            self.note_owner(found.difference(self.of_job(job.id)), owner_of(job))
+            self._note_owner_of_spec(found.difference(self.of_job(job.id)), owner_of(job), job.spec)
             self._by_job[job.id] = found
             if printed := await _collected(printed_blobs_of_job(job)):
                 self._printed[job.id] = printed
@@ -235,20 +249,20 @@ class ReferencedBlobs:
         found = blobs_of_code(state)
         self.note_owner(found, EVERYBODY)
         for data_set in state.data_sets.values():
-            self.note_owner([data_set.tree.digest], (data_set.user, "") if data_set.user else EVERYBODY)
+            self.note_owner([data_set.tree.digest], Owner(data_set.user) if data_set.user else EVERYBODY)
             found.add(data_set.tree.digest)
             self.short_lived.add(data_set.tree.digest)
         for schedule in list(state.schedules.values()):
             self._note_image(schedule.spec)
             digests = await self.of_spec(schedule.spec)
-            self.note_owner(digests, (schedule.spec.user, schedule.submitted_by))
+            self._note_owner_of_spec(digests, Owner(schedule.spec.user, schedule.submitted_by), schedule.spec)
             found |= digests
         return found
 
 
 def owner_of(job: Job) -> Owner:
     """Returns the user and the submitter of a job."""
-    return job.spec.user, job.submitted_by
+    return Owner(job.spec.user, job.submitted_by)
 
 
 async def _collected(digests: Iterator[str]) -> set[str]:

@@ -243,7 +243,8 @@ class AsyncClient(
 
     async def submit_like(self, job: int | HasId, **options: Unpack[JobOptions]) -> AsyncJobHandle:
         """Submits one of your jobs again as a new job; see `Client.submit_like`."""
-        return AsyncJobHandle(self, await self._run(job_changes.submit_like(ids_of([job])[0], options)))
+        run = self._run_in_thread if options.get("data") else self._run  # Data from the hub may need a download.
+        return AsyncJobHandle(self, await run(job_changes.submit_like(ids_of([job])[0], options)))
 
     async def job(self, job_id: int) -> AsyncJobHandle:
         """Returns a job of the cluster. Errors: Rejected (unknown_job)."""

@@ -56,6 +56,10 @@ def submit_like(job: int, options: Mapping[str, Any]) -> ApiCall[int]:
         raise TypeError("a copy keeps the project of its job, and its image; for others, submit a new job")
     options = specs.rereadable(options)
     changes = as_changes(specs.fields(options))
+    if any(data.needs_pin for data in changes.get("data", ())):
+        from depalma.client.hub.sending import pinned
+
+        changes["data"] = yield from pinned(changes["data"], lambda line: None)
     files = {name: options[name] for name in ("inputs", "stdin") if options.get(name) is not None}
     uploaded = yield from calls.stored(specs.command_job(["true"], options=files))
     # An empty value removes the job's files, while `inputs=["job:42"]` uploads nothing and leaves them.

@@ -73,6 +73,7 @@ class Capability:
     UNMET_NEEDS = LEVEL_0_5  #: what was cancelled because of other work names that work in a field
     FRESH_ENVIRONMENTS = LEVEL_0_5  #: a new agent has no environments until it has listed them
     IMAGES = LEVEL_0_5  #: a job runs in a container image, which hosts look up, install and pass on
+    HUB_DATA = LEVEL_0_5  #: the data of a job may be a pinned repository of the Hugging Face Hub
     DIRECT_TRANSFERS = LEVEL_0_5  #: a host lets clients read and write chunks with a ticket of the leader
 
 

@@ -13,6 +13,7 @@ from msgspec.structs import asdict, force_setattr, replace
 
 from depalma.model.features import LEVEL_0_1, LEVEL_0_4, Capability
 from depalma.model.gpu_fractions import normal
+from depalma.model.hub import HubPin, is_hub_address
 from depalma.model.images import Image
 from depalma.model.options import Option, options_of
 from depalma.model.sources import SourceGroup
@@ -73,6 +74,12 @@ class DataVersion(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields
     tree: Payload | None = None
     user: str = ""  #: whose data set it is
     path: str = ""  #: since 0.5: where tasks find it; empty = under its name
+    hub: HubPin | None = None  #: since 0.5: for a name that begins with `hf://`; the client fills in this and `tree`
+
+    @property
+    def needs_pin(self) -> bool:
+        """Whether it is an address on the Hugging Face Hub that no client has looked up yet."""
+        return self.hub is None and is_hub_address(self.name)
 
 
 class Alternative(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True, kw_only=True):
@@ -283,7 +290,8 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
         Option("--no-project", "switch", "packages", keyword="no_project", since=LEVEL_0_4,
             help="Ignore the project of [tool.depalma], and a script's metadata.")] = None
     data: Annotated[tuple[DataVersion, ...], Option("--data NAME[=PATH]", "texts", "files", since=LEVEL_0_4,
-        help="A data set, which tasks find as the read-only directory NAME, or at PATH.")] = ()
+        help="A data set, which tasks find as the read-only directory NAME, or at PATH. hf://ORG/NAME[@REVISION] "
+        "is a model of the Hugging Face Hub.")] = ()
     #: the command runs on a terminal: `attached` starts with its first user and ends with them, unless they detach
     terminal: Annotated[Literal["", "attached", "detached"], Option(kind="switch", since=LEVEL_0_4)] = ""
     idle_s: Annotated[float, Option("--idle TIME", "duration", "limits", range=_ANY_TIME, since=LEVEL_0_4,
@@ -330,6 +338,8 @@ def spec_level(spec: JobSpec) -> int:
     """
     if spec.data and any(data.path for data in spec.data):
         return Capability.DATA_PATHS
+    if spec.data and hub_data(spec):
+        return Capability.HUB_DATA
     for level, fields_of in _FIELDS_BY_LEVEL.items():
         if fields_of(spec) != _DEFAULTS_BY_LEVEL[level]:
             return level
@@ -372,6 +382,11 @@ def has_staged_files(spec: JobSpec) -> bool:
 def takes_job_outputs(spec: JobSpec) -> bool:
     """Returns whether a job gets the output files of other jobs as inputs."""
     return bool(spec.after) and any(dependency.files for dependency in spec.after)
+
+
+def hub_data(spec: JobSpec) -> list[DataVersion]:
+    """Returns the repositories of the Hugging Face Hub that a job has."""
+    return [data for data in spec.data if data.hub is not None]
 
 
 def trees_of(spec: JobSpec) -> list[Payload]:

@@ -9,7 +9,8 @@ import msgspec
 
 from depalma.model import AttemptRef, JobSpec
 from depalma.model.environments import python_of
-from depalma.model.jobs import may_get_gpus, wants_gpus
+from depalma.model.hub import JOB_REPOSITORIES
+from depalma.model.jobs import hub_data, may_get_gpus, wants_gpus
 from depalma.model.log_levels import LOG_LEVELS
 from depalma.model.nesting import PARENT
 
@@ -72,6 +73,8 @@ def worker_key(spec: JobSpec, code_index: int, user: str = "") -> WorkerKey:
     environment = _key_of_environment(spec.cpus, tuple(spec.env.items()))
     if spec.hosts:  # Their fork server leaves out the modules that read a rank when they are imported.
         environment += (("DEPALMA_GANG_SIZE", str(spec.hosts)),)
+    if spec.data and (repositories := hub_data(spec)):  # Modules remember the hub's cache, and the models from it.
+        environment += ((JOB_REPOSITORIES, msgspec.json.encode(repositories).decode()),)
     python = python_of(spec, authenticated=bool(user))
     project = spec.project
     source = (project.source.digest, project.directory, *project.import_paths) if project and project.source else ()

@@ -12,6 +12,7 @@ from depalma.agent.core import events as ev
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.files.blob_transfer import BlobTransfer
 from depalma.agent.files.fetch_faults import fault_of
+from depalma.agent.files.hub_cache import HubVerifier
 from depalma.agent.files.left_file_fetcher import LeftFileFetcher
 from depalma.agent.files.staging import InputFiles, OutputsOfJob, StagingDirectory
 from depalma.agent.files.trees import FETCH_FOR_S, HostTrees
@@ -20,7 +21,8 @@ from depalma.archive import ArchiveError
 from depalma.errors import DepalmaError
 from depalma.files.names import left_out_text
 from depalma.model import AttemptRef
-from depalma.model.jobs import trees_of
+from depalma.model.hub import repository_of
+from depalma.model.jobs import DataVersion, trees_of
 from depalma.model.old_wording import NOT_STAGED
 from depalma.model.protocol import JobOutput
 
@@ -53,6 +55,7 @@ class AttemptInputs:
         self._staging = staging
         self._deliver = deliver
         self._left_files = LeftFileFetcher(blobs)
+        self._hub_verifier = HubVerifier()
         self.trees = HostTrees(root, blobs, self._attempts_with_tree, self._on_tree_removed)
 
     async def prepare(self, need: str) -> None:
@@ -93,9 +96,8 @@ class AttemptInputs:
         for data in spec.data:
             digest = data.tree.digest if data.tree else ""
             with _errors_about(f"data set {data.name}", digest):
-                files.data_sets[data.path or data.name] = await self.trees.have(
-                    digest, template.proven_user, f"data {data.name}", attempt.ref
-                )
+                tree = await self.trees.have(digest, template.proven_user, f"data {data.name}", attempt.ref)
+                await self._add_data(files, data, tree)
         with contextlib.ExitStack() as pins:
 
             async def fetched(digest: str) -> Path:
@@ -131,6 +133,17 @@ class AttemptInputs:
         if warning:
             self._deliver(ev.WarnUser(ref, f"files of job {output.job}", printable(f"job:{output.job}: {warning}")))
         return digest
+
+    async def _add_data(self, files: InputFiles, data: DataVersion, tree: Path) -> None:
+        if data.hub is None:
+            files.data_sets[data.path or data.name] = tree
+            return
+        repository = repository_of(data.name)
+        verified = await self._hub_verifier.files_in(tree, repository, data.hub)
+        files.from_hub.append(verified)
+        # Offline, `load_dataset("ORG/NAME")` ignores the hub's cache, but it reads a directory of that name.
+        if data.path or repository.kind == "dataset":
+            files.data_sets.setdefault(data.path or repository.id, verified.directory)
 
     def _attempts_with_tree(self, digest: str, user: str) -> set[AttemptRef]:
         jobs = {attempt.job for attempt in self._core.attempts.values() if attempt.job.template.proven_user == user}

@@ -25,7 +25,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from depalma.agent.checkpoints.directory import FileState
-from depalma.agent.files import leftover_files, live_files, scratch_walk
+from depalma.agent.files import hub_cache, leftover_files, live_files, scratch_walk
 from depalma.agent.files.agent_directory import remove_tree
 from depalma.agent.monitor import scratch_links
 from depalma.archive import ArchiveError
@@ -76,6 +76,7 @@ class InputFiles(Struct, kw_only=True):
     inputs: Path | None = None  #: an archive
     job_outputs: list[OutputsOfJob] = []
     data_sets: dict[str, Path] = {}  #: by the path at which the task finds each
+    from_hub: list[hub_cache.HubFiles] = []
 
 
 class StagingDirectory:
@@ -289,6 +290,9 @@ def _gather(files: InputFiles, top: Path, spare: Path) -> None:
                 clash = f"job {output.job} and another input both have {os.path.relpath(in_the_way, start)!r}"
                 raise ArchiveError(f"{clash}; keep them apart with job:{output.job}=NAME")
             merging.merge(spare, top)
+    if files.from_hub:
+        hub_cache.write_cache(files.from_hub, spare)
+        merging.merge(spare, top)
     for path, tree in files.data_sets.items():
         (spare / path).parent.mkdir(parents=True)
         (spare / path).symlink_to(tree)

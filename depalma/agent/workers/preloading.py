@@ -68,6 +68,8 @@ class Preloader:
         opened = Counter(open_files()) - files_before
         if opened.keys() - _SHAREABLE_FILES:
             return False
+        if "HF_HUB_CACHE" in variables and "DEPALMA_HUB_DATA" in os.environ:
+            return False  # Each worker of such a job has a cache of its own.
         if package not in sys.modules:
             # The import has failed. If submodules are left, the next import would not bind them to their package.
             return not any(each.startswith(f"{package}.") for each in sys.modules)

@@ -76,15 +76,21 @@ class ClientProjects:
 
     def has_project(self, prepared: PreparedJob) -> bool:
         """Returns False if `attach` has nothing to do."""
+        if prepared.spec.data and _needs_hub(prepared):
+            return True
         return bool(prepared.project_options or self._inherited or self._inherited_image or self._default)
 
     def attach(
         self, prepared: PreparedJob, run: Callable[[ApiCall[Any]], Any], *, in_loop: bool = False
     ) -> PreparedJob:
-        """Stores the project in the cluster and returns the job with it. `in_loop`: many calls may follow.
+        """Stores the project and the `hf://` data, and returns the job with them. `in_loop`: many calls may follow.
 
         Errors: ConfigError, HostMismatch, Rejected, NoLeader.
         """
+        if prepared.spec.data and _needs_hub(prepared):
+            from depalma.client.hub.sending import pinned
+
+            prepared = replace(prepared, spec=replace(prepared.spec, data=run(pinned(prepared.spec.data, self._tell))))
         if (self._inherited or self._inherited_image) and not prepared.project_options:
             prepared = _with_image(prepared, self._inherited_image) if self._inherited_image else prepared
             return _with_project(prepared, self._inherited) if self._inherited else prepared
@@ -123,6 +129,10 @@ class ClientProjects:
         if is_current:
             self._credit_s -= time.monotonic() - began_s
         return is_current
+
+
+def _needs_hub(prepared: PreparedJob) -> bool:
+    return any(data.needs_pin for data in prepared.spec.data)
 
 
 def _has_bytecode(prepared: PreparedJob) -> bool:

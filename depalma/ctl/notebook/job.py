@@ -14,6 +14,7 @@ from depalma.ctl.failures import Failure
 from depalma.ctl.notebook import earlier_files, on_host
 from depalma.ctl.render.text_format import clean, listed
 from depalma.ctl.session import CliSession
+from depalma.ctl.spec.hub_data import pinned_data
 from depalma.ctl.spec.job_options import build_spec, stage_files
 from depalma.ctl.spec.option_layers import combined, defaults_of
 from depalma.ctl.spec.project_options import given_options, image_of, project_errors, project_of
@@ -50,11 +51,12 @@ def notebook_spec(ctx: click.Context) -> dict[str, Any]:
         request = request_of(**wanted)
     if request is None or request.image or not request.interpreter:
         wanted["packages"] += _PACKAGES
+    data = pinned_data(session, options, upload=True)
     image = image_of(session, wanted, None, upload=True, defaults=False)
     project = project_of(session, wanted, None, upload=True, defaults=False)
     argv = ["/bin/sh", "-c", f'exec python3 "$DEPALMA_SCRATCH/{_PROGRAM}"']
     options["inputs"] = [*options["inputs"], f"{on_host.__file__}={_PROGRAM}"]
-    spec = build_spec(session, argv, options, default_name="notebook", project=project, image=image)
+    spec = build_spec(session, argv, options, default_name="notebook", project=project, image=image, data=data)
     # The masters show the variables of a job to nobody, while its command line can be seen in `ps`.
     spec["env"] = spec.get("env", {}) | {on_host.TOKEN_VARIABLE: secrets.token_hex(24)}
     with tempfile.TemporaryDirectory() as earlier:

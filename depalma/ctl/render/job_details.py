@@ -180,4 +180,5 @@ def reported_values(view: Row) -> Row:
 
 def _data_text(data: Row) -> str:
     place = f" at {data['path']}" if "path" in data else ""
-    return f"{data['name']} (version {data['version']}){place}"
+    version = f"commit {data['hub']['commit'][:12]}" if "hub" in data else f"version {data['version']}"
+    return f"{data['name']} ({version}){place}"

@@ -12,6 +12,7 @@ import click
 
 from depalma.ctl.command import ARGUMENTS
 from depalma.ctl.session import CliSession
+from depalma.ctl.spec.hub_data import pinned_data
 from depalma.ctl.spec.interpreters import BY_SUFFIX
 from depalma.ctl.spec.job_options import build_spec, stage_files
 from depalma.ctl.spec.option_layers import combined, defaults_of
@@ -106,9 +107,10 @@ def job_spec(
             raise click.UsageError(f"{command.words[0]}: {error}", ctx) from error
     else:
         options = combined(ctx, defaults_of(ctx) if defaults else {})
+        data = pinned_data(session, options, upload=upload)
         image = image_of(session, options, None, upload=upload, defaults=defaults)
         project = project_of(session, options, None, upload=upload, defaults=defaults)
-        spec = build_spec(session, argv, options, default_name=name, project=project, image=image)
+        spec = build_spec(session, argv, options, default_name=name, project=project, image=image, data=data)
         if upload:
             stage_files(session, options, spec)
     _warn_of_slurms_output(session, command, spec.get("outputs", ()))

@@ -21,7 +21,7 @@ from depalma.ctl.session import FORMATS, CliSession
 from depalma.ctl.spec.flags import JOB, given_values
 from depalma.files import whole_files
 from depalma.model.images import Image
-from depalma.model.jobs import OPTIONS, Project
+from depalma.model.jobs import OPTIONS, DataVersion, Project
 from depalma.model.mail import MAIL_TYPE, MAIL_USER, types_of
 
 #: For a script that would have run in the directory where it is submitted.
@@ -68,6 +68,7 @@ def build_spec(
     script: bool = False,
     project: Project | None = None,
     image: Image | None = None,
+    data: Sequence[DataVersion] | None = None,
 ) -> dict[str, Any]:
     """Returns the JSON of a command job, with only the options that were given. Errors: click.UsageError."""
     keywords = keywords_of(session, options)
@@ -84,6 +85,8 @@ def build_spec(
         click.echo(_RUNS_IN_SCRATCH if runs_here else _NOT_BELOW_CWD, err=True)
     elif runs_here:
         spec["env"] = spec.get("env", {}) | submit_directory.variables()
+    if data is not None:
+        spec["data"] = data
     if image is not None:
         spec["image"] = image
     if project is not None:

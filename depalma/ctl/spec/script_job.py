@@ -28,6 +28,7 @@ from depalma.ctl.slurm.lab import Lab
 from depalma.ctl.slurm.prologue import MPIRUN_FUNCTIONS, exported, prologue, variables
 from depalma.ctl.slurm.translation import at_line
 from depalma.ctl.spec.bash_functions import exported_functions
+from depalma.ctl.spec.hub_data import pinned_data
 from depalma.ctl.spec.interpreters import BY_SUFFIX
 from depalma.ctl.spec.job_options import build_spec, stage_files
 from depalma.ctl.spec.option_layers import combined, defaults_of, parse_options
@@ -53,11 +54,14 @@ def script_spec(
         if options.get(name) and name not in ctx.params:
             raise ScriptError(f"it asks for --{name}, which {ctx.command.name} does not have; use submit")
     python_script = script if _is_python(script) or _is_for_uv(script) else None
+    data = pinned_data(session, options, upload=upload)
     image = image_of(session, options, python_script, upload=upload, defaults=defaults)
     if image is not None and script.slurm and "container-entrypoint" not in script.slurm.values:
         image = replace(image, skips_entry_point=True)  # That is the default of Pyxis.
     project = project_of(session, options, python_script, upload=upload, defaults=defaults)
-    spec = build_spec(session, argv, options, default_name=default_name, script=True, project=project, image=image)
+    spec = build_spec(
+        session, argv, options, default_name=default_name, script=True, project=project, image=image, data=data
+    )
     lines = []
     if script.slurm:
         spec["tags"] = [*spec.get("tags", ()), *script.slurm.remembered_tags()]

@@ -21,8 +21,9 @@ from depalma.model.arrays import MAX_HOSTS, MAX_LISTED_INDICES
 from depalma.model.data_sets import MAX_DATA_SETS_OF_JOB
 from depalma.model.digests import is_digest
 from depalma.model.gpu_fractions import parts_of
+from depalma.model.hub import ADDRESS_FORMS, is_hub_address, repository_of
 from depalma.model.images import image_problem
-from depalma.model.jobs import LATEST_AT, MAX_ALTERNATIVES, MAX_SURVIVE_S, OPTIONS, Alternative, wants_gpus
+from depalma.model.jobs import LATEST_AT, MAX_ALTERNATIVES, MAX_SURVIVE_S, OPTIONS, Alternative, DataVersion, wants_gpus
 from depalma.model.ports import unmet_rule
 from depalma.model.signals import WARNING_SIGNALS, is_warning_signal
 from depalma.state.commands import CommandRejected
@@ -366,7 +367,8 @@ def _data_problem(spec: JobSpec) -> CommandRejected | None:
     if len(names) > MAX_DATA_SETS_OF_JOB or len({(data.name, data.path) for data in spec.data}) < len(names):
         return bad_field("data", names, f"at most {MAX_DATA_SETS_OF_JOB} data sets, each of them once")
     for data in spec.data:
-        wrong = name_problem("data", data.name) or text_problem("data.user", data.user)
+        wrong = _hub_problem(data) if data.hub or is_hub_address(data.name) else name_problem("data", data.name)
+        wrong = wrong or text_problem("data.user", data.user)
         wrong = wrong or range_problem("data.version", data.version, 0, 1 << 50)
         if not wrong and data.tree is not None:
             wrong = bad_digest("data.tree.digest", data.tree.digest)
@@ -386,6 +388,17 @@ def _data_problem(spec: JobSpec) -> CommandRejected | None:
         if directory not in ("", ".") and not _is_subdirectory(directory):
             return bad_field("after.files", directory, "'.', or a path of up to 200 characters below that")
     return None
+
+
+def _hub_problem(data: DataVersion) -> CommandRejected | None:
+    try:
+        repository_of(data.name)
+    except ValueError:
+        return bad_field("data", data.name, ADDRESS_FORMS)
+    if data.hub is None or data.tree is None:
+        advice = "submit the job with depalmactl or from Python (0.5 or newer), or copy a job that has it"
+        return CommandRejected("bad_field", f"data: {data.name} has to be fetched by your machine; {advice}")
+    return None if data.hub.is_valid else bad_field("data.hub", data.hub, "a full commit, and the SHA-256 of a listing")
 
 
 def _is_subdirectory(path: str) -> bool:

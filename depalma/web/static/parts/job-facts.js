@@ -171,10 +171,14 @@ export function Asked({ job: { id, asked, priority, tasks, finished_at } }) {
     "Image digest": code(asked.image?.digest),
     "Added packages": asked.image?.packages?.join(", "),
     ...projectFacts(asked.project ?? {}),
-    "Data sets": asked.data?.map((set) => `${set.name}, version ${set.version}${set.path ? ` at ${set.path}` : ""}`).join("; "),
+    "Data sets": asked.data?.map(dataText).join("; "),
     Inputs: asked.inputs_bytes && html`${tags(asked.inputs)}${size(asked.inputs_bytes)} packed`,
     "Result files": tags(asked.outputs),
   };
   for (const { label, kind, value } of asked.options ?? []) facts[label] = (SHOWN[kind] ?? String)(value);
   return html`<${Card} title=${tasks.total > 1 ? "Each task asks for" : "Asked for"}><${Facts} facts=${facts} /><//>`;
+}
+
+function dataText({ name, version, path: place, hub }) {
+  return `${name}, ${hub ? `commit ${hub.commit.slice(0, 12)}` : `version ${version}`}${place ? ` at ${place}` : ""}`;
 }

@@ -1,0 +1,86 @@
+"""Gives each attempt a cache of the Hugging Face Hub that has the repositories of its job (docs/adr/0058).
+
+```
+.depalma/hub/models--ORG--NAME/refs/main           the pinned commit
+.depalma/hub/models--ORG--NAME/snapshots/COMMIT    a link to the host's read-only copy
+```
+
+The cache is in the scratch directory, so the library can write its locks and further models, but for no other task.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+import msgspec
+
+from depalma.archive import ArchiveError
+from depalma.blobs.shared_tasks import SharedTasks
+from depalma.files import hub_listing
+from depalma.files.task_files import SCRIPT_DIRECTORY
+from depalma.model.hub import DEFAULT_REVISION, JOB_REPOSITORIES, HubPin, Repository
+from depalma.model.jobs import JobSpec, hub_data
+
+_CACHE = f"{SCRIPT_DIRECTORY}/hub"
+
+
+class HubFiles(NamedTuple):
+    """The verified files of a commit on this host."""
+
+    repository: Repository
+    commit: str
+    directory: Path
+
+
+class HubVerifier:
+    """Compares unpacked trees with the hub's hashes, once for each time that a tree is unpacked."""
+
+    def __init__(self) -> None:
+        self._tasks = SharedTasks()
+        self._differences: dict[tuple[Path, int, str], str] = {}
+
+    async def files_in(self, tree: Path, repository: Repository, pin: HubPin) -> HubFiles:
+        """Errors: ArchiveError if the tree does not have exactly the files of the pinned commit; OSError."""
+        key = tree, tree.stat().st_ctime_ns, pin.listing
+        if key not in self._differences:
+            found = await self._tasks.run(key, lambda: asyncio.to_thread(hub_listing.difference, tree, pin.listing))
+            self._differences = {old: text for old, text in self._differences.items() if old[0].exists()}
+            self._differences[key] = found
+        if difference := self._differences[key]:
+            raise ArchiveError(
+                f"the cluster's copy is not what the hub has: {difference}. Ask an administrator to run "
+                f"`depalmactl data rm {repository.data_set_name(pin)}`, and submit the job anew"
+            )
+        return HubFiles(repository, pin.commit, tree / hub_listing.FILES)
+
+
+def write_cache(commits: Sequence[HubFiles], scratch: Path) -> None:
+    """Makes the cache in a new directory. Errors: OSError."""
+    refs: dict[Path, str] = {}
+    for repository, commit, directory in commits:
+        top = scratch / _CACHE / repository.cache_name
+        snapshot = top / "snapshots" / commit
+        if not snapshot.is_symlink():  # Two revisions may be the same commit.
+            snapshot.parent.mkdir(parents=True, exist_ok=True)
+            snapshot.symlink_to(directory)
+        refs[top / "refs" / repository.revision] = commit
+        refs.setdefault(top / "refs" / DEFAULT_REVISION, commit)  # for programs that name no revision
+    for path, commit in refs.items():
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(commit)
+
+
+def variables(spec: JobSpec, scratch: str) -> dict[str, str]:
+    """Returns the variables that lead the hub's libraries to the cache; none for a job without such data."""
+    repositories = hub_data(spec)
+    if not repositories:
+        return {}
+    return {
+        "HF_HUB_CACHE": f"{scratch}/{_CACHE}",
+        # Online, the library would ask the hub about each file, and would download a newer commit than the pinned one.
+        "HF_HUB_OFFLINE": spec.env.get("HF_HUB_OFFLINE", "1"),
+        JOB_REPOSITORIES: msgspec.json.encode(repositories).decode(),
+    }

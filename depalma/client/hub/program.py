@@ -1,0 +1,59 @@
+"""Talks to the hub. It runs in an environment that has `huggingface_hub`, but not Depalma.
+
+Started by file name as `program.py describe|download KIND ID REVISION`. It prints one JSON object, which has the key
+`error` after a failure. The library finds the user's token, mirror and cache by itself.
+"""
+
+from __future__ import annotations
+
+import json
+import sys
+
+import huggingface_hub
+from huggingface_hub import errors
+from huggingface_hub.hf_api import RepoFile
+
+_ANSWER_S = 30
+_LOG_IN = "log in with `hf auth login` or set HF_TOKEN"
+
+
+def describe(kind: str, repo_id: str, revision: str) -> dict[str, object]:
+    """Returns the fields of a `Revision` (library.py)."""
+    info = huggingface_hub.repo_info(repo_id, repo_type=kind, revision=revision, timeout=_ANSWER_S)
+    entries = huggingface_hub.list_repo_tree(repo_id, repo_type=kind, revision=info.sha, recursive=True)
+    files = [
+        (entry.path, entry.size, entry.lfs.sha256 if entry.lfs else entry.blob_id)
+        for entry in entries
+        if isinstance(entry, RepoFile)
+    ]
+    return {"commit": info.sha, "private": bool(info.gated or info.private), "files": files}
+
+
+def download(kind: str, repo_id: str, revision: str) -> dict[str, object]:
+    """Downloads the files that the user's cache lacks."""
+    return {"directory": huggingface_hub.snapshot_download(repo_id, repo_type=kind, revision=revision)}
+
+
+def _explain(error: Exception) -> str:
+    if isinstance(error, errors.GatedRepoError):
+        return f"it is gated; ask for access on its page, and {_LOG_IN}"
+    if isinstance(error, errors.RepositoryNotFoundError):
+        return f"the hub has no such repository. Data sets begin with hf://datasets/. If it is private, {_LOG_IN}"
+    if isinstance(error, errors.RevisionNotFoundError):
+        return "the repository has no such branch, tag or commit"
+    detail = " ".join(str(error).split()) or type(error).__name__
+    return f"this machine cannot get it from the hub: {detail}"
+
+
+def main() -> None:
+    """Carries out the action that the arguments name."""
+    action = {"describe": describe, "download": download}[sys.argv[1]]
+    try:
+        answer = action(*sys.argv[2:])
+    except Exception as error:  # The classes of network errors differ between the library's releases.
+        answer = {"error": _explain(error)}
+    json.dump(answer, sys.stdout)
+
+
+if __name__ == "__main__":
+    main()

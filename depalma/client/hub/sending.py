@@ -1,0 +1,157 @@
+"""Pins the `hf://` data of a job, and uploads the revisions that the cluster lacks. These calls block on the hub."""
+
+from __future__ import annotations
+
+import os
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+import msgspec
+from msgspec.structs import replace
+
+from depalma.archive import ArchiveError
+from depalma.client.api_call import ApiCall
+from depalma.client.calls import send, typed
+from depalma.client.hub import library
+from depalma.client.hub.library import Revision
+from depalma.client.old_masters import masters_lack
+from depalma.client.transfer_bar import TransferBar
+from depalma.client.trees import upload_packed
+from depalma.errors import ConfigError, Rejected
+from depalma.files import hub_listing, walker
+from depalma.files.tree_packing import TreePacker
+from depalma.model.amounts import counted, size_text
+from depalma.model.data_sets import DataSetView
+from depalma.model.digests import is_digest
+from depalma.model.features import Capability
+from depalma.model.hub import JOB_REPOSITORIES, HubPin, Repository, repository_of
+from depalma.model.jobs import DataVersion, Payload
+
+Tell = Callable[[str], None]
+
+#: A program reuses the hub's answer for this long, so that a loop of submissions stays below the hub's rate limit.
+_PINNED_FOR_S = 60.0
+_recent: dict[Repository, tuple[Revision, float]] = {}  #: each with the time of the answer
+
+
+def pinned(data: Sequence[DataVersion], tell: Tell, *, quiet: bool = False) -> ApiCall[tuple[DataVersion, ...]]:
+    """Returns the data of a job, with a commit and stored files for each address on the hub.
+
+    Call it before uploading the job's other files: it may take hours, and the cluster soon frees what no job names.
+    `tell` takes lines for the user, and `quiet` turns progress bars off. Errors: ConfigError, Rejected.
+    """
+    of_outer_job = msgspec.json.decode(os.environ.get(JOB_REPOSITORIES, "[]"), type=list[DataVersion])
+    known = {each.name: each for each in of_outer_job}
+    revisions = {}
+    for wanted in data:
+        if wanted.needs_pin and wanted.name not in known:
+            with _errors_about(wanted.name):
+                revisions[wanted.name] = _revision_of(repository_of(wanted.name))
+    # Private revisions come last, because no data set keeps them from being freed while the others travel.
+    for address, revision in sorted(revisions.items(), key=lambda item: item[1].private):
+        with _errors_about(address):
+            tree = yield from _stored(address, revision, tell, quiet)
+        known[address] = DataVersion(address, tree=tree, hub=revision.pin)
+    return tuple(replace(known[each.name], path=each.path) if each.needs_pin else each for each in data)
+
+
+@contextmanager
+def _errors_about(address: str) -> Iterator[None]:
+    try:
+        yield
+    except (ConfigError, ArchiveError, OSError, ValueError) as error:
+        raise ConfigError(f"{address}: {error}") from error
+
+
+def _stored(address: str, revision: Revision, tell: Tell, quiet: bool) -> ApiCall[Payload]:
+    """Returns a stored copy of a revision. The user's own upload is preferred, as nobody else can have spoiled it."""
+    repository, pin = repository_of(address), revision.pin
+    shared_name = repository.data_set_name(pin)
+    shared = None if pin.private else (yield from _shared_tree(shared_name))
+    tree = (yield from _own_tree(pin)) or shared
+    if tree is None:
+        yield from _check_leader()
+        amount = f"{counted(len(revision.files), 'file')}, {size_text(revision.size_bytes)}"
+        tell(f"fetching {address} ({amount}) for the cluster, by way of this machine")
+        tree = yield from _upload(repository, revision, quiet)
+    if shared is None and not pin.private:
+        yield from _share(shared_name, tree, revision)
+    return tree
+
+
+def _check_leader() -> ApiCall[None]:
+    """Refuses an older leader now, and not after a long download."""
+    answer = yield from send("POST", "/v1/attachments", {"digests": []})
+    if "compact_files" not in answer:  # The same release has brought this field.
+        raise masters_lack(Capability.HUB_DATA, "data from the Hugging Face Hub")
+
+
+def _revision_of(repository: Repository) -> Revision:
+    revision, answered_at = _recent.get(repository, (None, 0.0))
+    if revision is None or not 0 <= time.time() - answered_at < _PINNED_FOR_S:
+        revision = library.describe(repository)
+        _recent[repository] = revision, time.time()
+    return revision
+
+
+def _shared_tree(name: str) -> ApiCall[Payload | None]:
+    """Returns the files of a data set, unless the user may not read them or the cluster has lost them."""
+    try:
+        data_set = yield from typed(f"/v1/data/{name}", DataSetView)
+    except Rejected as error:
+        if error.code not in ("unknown_data", "not_authorised", "not_found"):  # The last comes from old masters.
+            raise
+        return None
+    return (yield from _if_stored(data_set.tree.digest))
+
+
+def _share(name: str, tree: Payload, revision: Revision) -> ApiCall[None]:
+    body = {"name": name, "tree": tree, "files": len(revision.files), "size_bytes": revision.size_bytes}
+    try:
+        yield from send("POST", "/v1/data", body)
+    except Rejected as error:
+        if error.code not in ("name_taken", "not_authorised"):  # Either means that another user was faster.
+            raise
+
+
+def _own_tree(pin: HubPin) -> ApiCall[Payload | None]:
+    """Returns the files that this machine has uploaded earlier, if the cluster still has them."""
+    try:
+        digest = _note_of_upload(pin).read_text(errors="replace")
+    except OSError:
+        return None
+    return (yield from _if_stored(digest)) if is_digest(digest) else None
+
+
+def _note_of_upload(pin: HubPin) -> Path:
+    return Path(os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache"), "depalma", "hub", pin.listing)
+
+
+def _if_stored(digest: str) -> ApiCall[Payload | None]:
+    answer = yield from send("POST", "/v1/attachments", {"digests": [digest]})
+    return None if answer["missing"] else Payload(digest=digest)
+
+
+def _upload(repository: Repository, revision: Revision, quiet: bool) -> ApiCall[Payload]:
+    shows_progress = not quiet and sys.stderr is not None and sys.stderr.isatty()
+    snapshot = library.download(repository, revision.commit, shows_progress=shows_progress)
+    packer = TreePacker(snapshot, "packages")  # Without modes and times, every user's upload is the same blob.
+    with TransferBar("reading", shows_progress) as bar:
+        for file in revision.files:
+            path = os.path.realpath(snapshot / file.name)
+            if not file.matches(path):
+                raise ConfigError(f"{file.name} in your cache differs from the hub's; delete {path} and try again")
+            packer.add(walker.look_at(f"{hub_listing.FILES}/{file.name}", path), bar)
+    with tempfile.NamedTemporaryFile() as listing, TransferBar(f"sending {repository.id}", shows_progress) as bar:
+        Path(listing.name).write_bytes(hub_listing.encode(revision.files))
+        packer.add(walker.look_at(hub_listing.LISTING, listing.name))
+        tree, _ = yield from upload_packed(packer, "", bar)
+    note = _note_of_upload(revision.pin)
+    with suppress(OSError):  # The note only saves time.
+        note.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        note.write_text(tree.digest)
+    return tree
