@@ -34,6 +34,8 @@ def unknown_field(refusal: str) -> str:
 
 def lacking_capability(refusal: str) -> int | None:
     """Returns the capability that brought the option of a job, or the route, which the leader does not know."""
+    if unknown_field(refusal) == "path" and "data[" in refusal:
+        return Capability.DATA_PATHS
     if field := unknown_field(refusal):
         from depalma.model.jobs import OPTIONS  # Most commands start faster without msgspec.
 

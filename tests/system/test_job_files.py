@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import signal
 import sqlite3
 import sys
 from collections.abc import Callable, Iterator
@@ -224,6 +225,20 @@ def test_sqlite_gets_advice_that_works(cluster: LocalCluster, client: Client, ct
 
     assert "immutable=1" in str(caught.value.__cause__.__notes__)
     assert "immutable=1" in ctl("wait", str(job.id), code=1).stderr
+
+
+def test_a_task_gets_its_files_when_their_host_is_back(cluster: LocalCluster, client: Client, wait_until: Call) -> None:
+    job = finished(client, "echo 1 >a", on_host="h1")
+    cluster.kill("h1", signal.SIGTERM)
+    try:
+        taker = client.command(["cat", "a"], inputs=f"job:{job}", on_host="h2")
+        with pytest.raises(Rejected, match="host h1, which has them, does not answer"):
+            client.add_data("away", f"job:{job}")
+        wait_until(lambda: taker.tasks()[0].attempt > 1)
+    finally:
+        cluster.restart("h1")
+
+    assert taker.wait(60).logs() == "1\n"
 
 
 def test_both_ways_survive_the_leader(cluster: LocalCluster, client: Client, wait_until: Call) -> None:

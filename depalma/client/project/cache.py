@@ -17,6 +17,7 @@ import msgspec
 from msgspec import Struct
 
 from depalma.client.project.request import ProjectError, ProjectRequest, parse_toml
+from depalma.client.project.snapshot import git_references
 from depalma.files.durable import replace_file
 from depalma.model import saved_text
 from depalma.model.environments import ClusterNeeds
@@ -78,6 +79,10 @@ class WatchedFiles:
         """Notes a file, or the names in a directory. Returns whether it exists."""
         return bool(self.fingerprints.setdefault(str(path), fingerprint(str(path))))
 
+    def watch_commit(self, directory: Path) -> None:
+        """Notes the commit and the tags of the repository around a directory."""
+        self.watch(directory / ".git")
+
     def text(self, path: Path) -> str:
         """Returns a file's text in whatever encoding it was saved; empty if it is missing. Errors: ConfigError."""
         if not self.watch(path):
@@ -94,6 +99,8 @@ class WatchedFiles:
 
 def fingerprint(path: str) -> str:
     """Returns a text that changes with a file, or with the names in a directory; empty if there is neither."""
+    if os.path.basename(path) == ".git":  # See `watch_commit`.
+        return short_hash(git_references(Path(path).parent))
     if not os.path.exists(path):
         return ""
     try:

@@ -49,6 +49,8 @@ class LocalPackages:
         directory = Path(package["directory"]["path"], package["directory"].get("subdirectory", "")).resolve()
         for name in _BUILD_FILES:
             self._watched.watch(directory / name)
+        if "version" not in self._watched.toml(directory / "pyproject.toml").get("project", {}):
+            self._watched.watch_commit(directory)  # The build computes the version, most often from Git.
         has_settings = settings != BuildSettings()
         try:
             if self._add_as_source(package["name"], directory):

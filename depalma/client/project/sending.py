@@ -20,7 +20,7 @@ from depalma.client.old_masters import masters_lack
 from depalma.client.project.cache import CacheEntry, Delivery, OwnPackage, Resolution, cache_entry
 from depalma.client.project.credentials import holds_password
 from depalma.client.project.request import ProjectError, ProjectRequest
-from depalma.client.project.snapshot import Snapshot, git_facts
+from depalma.client.project.snapshot import Snapshot, git_facts, left_out_line
 from depalma.client.transfer_bar import TransferBar
 from depalma.client.trees import upload_tree
 from depalma.errors import Rejected
@@ -43,6 +43,7 @@ class Cluster(NamedTuple):
     name: str  #: identifies the cluster in the cache
     run: Callable[[ApiCall[Any]], Any]
     tell: Callable[[str], None]
+    is_quiet: bool = False  #: `tell` prints nothing, so what is told only once has to wait
 
 
 class SentProject:
@@ -142,16 +143,14 @@ class SentProject:
                     )
 
     def _tell_of_left_out(self, entry: CacheEntry) -> None:
-        """Names the files that were left out: special files each time, and secrets once."""
+        """Names the files that were left out: special files each time, and the others when their list changes."""
         for snapshot in self._snapshots.values():
             if snapshot.special:
                 self._cluster.tell(left_out_text("the snapshot", snapshot.special))
-        secrets = sorted(name for snapshot in self._snapshots.values() for name in snapshot.secrets)
-        told = entry.directory / "secrets-told"
-        if secrets and not (told.exists() and told.read_text() == ascii(secrets)):
-            names = _printable(", ".join(secrets[:5])) + (f" and {len(secrets) - 5} more" if secrets[5:] else "")
-            self._cluster.tell(f"left out as secret: {names}. To send a file anyway, add !NAME to .depalmaignore")
-            told.write_text(ascii(secrets))
+        line, told = _printable(left_out_line(self._snapshots.values())), entry.directory / "left-out-told"
+        if line and not self._cluster.is_quiet and not (told.exists() and told.read_bytes() == line.encode()):
+            self._cluster.tell(line)
+            told.write_bytes(line.encode())
 
     # ------------------------------------------------------------ the environment
 

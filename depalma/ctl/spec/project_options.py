@@ -116,4 +116,6 @@ def _send(session: CliSession, request: ProjectRequest) -> Project:
 
     if request.packages_from == INSTALLED:  # depalmactl may be installed as a tool, in an environment of its own.
         request = request._replace(caller_prefix=os.environ.get("VIRTUAL_ENV") or os.environ.get("CONDA_PREFIX", ""))
-    return SentProject(request, Cluster(" ".join(session.connection.masters), session.run, session.narrate)).project
+    return SentProject(
+        request, Cluster(" ".join(session.connection.masters), session.run, session.narrate, session.quiet)
+    ).project

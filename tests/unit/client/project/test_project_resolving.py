@@ -27,6 +27,7 @@ from tests.support.user_projects import (
     PASSWORD,
     PYTHON,
     commit_all,
+    git,
     library,
     make_wheel,
     package_index,
@@ -422,3 +423,18 @@ def test_a_damaged_lock_of_poetry_gives_no_other_version(poetry_lock, root):
 def test_the_notation_of_poetry_for_pythons(constraint, minors):
     allowed = [SpecifierSet(one) for one in as_specifiers(constraint).split("||")]
     assert [minor for minor in (10, 11, 12) if any(f"3.{minor}.4" in one for one in allowed)] == minors
+
+
+@pytest.mark.parametrize("version", ['version = "1.0"', 'dynamic = ["version"]'])
+def test_only_a_computed_version_is_found_anew_after_a_commit_or_a_tag(root, version):
+    wheel = make_wheel(root, "lab", "1.0").name
+    backend = f"import shutil\ndef build_wheel(to, *_):\n    shutil.copy({wheel!r}, to)\n    return {wheel!r}\n"
+    build_system = "[build-system]\nrequires = []\nbuild-backend = 'backend'\nbackend-path = ['.']\n"
+    settings = pyproject("lab").replace('version = "1.0"', version) + build_system
+    commit_all(write(root, {"pyproject.toml": settings, "backend.py": f"{backend}build_editable = build_wheel\n"}))
+
+    for change in (["tag", "2.0"], ["commit", "--allow-empty", "-m", "Next"]):
+        resolution = resolved()
+        assert resolution.is_current()
+        git(root, *change)
+        assert resolution.is_current() == ("dynamic" not in version)
