@@ -6,7 +6,7 @@ import { href } from "../core/router.js";
 import { ctl } from "../core/text.js";
 import { checkpointFact } from "./checkpoint.js";
 import { gpuUseText } from "./gpu-use.js";
-import { elapsed } from "./job-columns.js";
+import { elapsed, runTime } from "./job-columns.js";
 import { CONDITIONS } from "./job-graph.js";
 import { Card, CopyButton, Facts, hostLink, momentLink, tags, when } from "./layout.js";
 import { doneTasks, FINAL, Meter, remaining } from "./state.js";
@@ -31,13 +31,14 @@ function progressVital({ progress, tasks }) {
   return html`<${Vital} label="Progress" value=${percent(100 * share)} share=${share}>${note}<//>`;
 }
 
-function timeVital({ asked, time_left_s: left, started_at, tasks }) {
+function timeVital(job) {
+  const { asked, time_left_s: left, tasks } = job;
   const limit = asked.timeout_s;
   let note = limit ? `The limit is ${duration(limit)}` : "No time limit";
   const whose = tasks.running > 1 ? " for the oldest task" : "";
   if (left != null) note = `${duration(Math.floor(left))} left of ${duration(limit)}${whose}`;
   const share = left == null ? null : 1 - left / limit;
-  return html`<${Vital} label="Run time" value=${elapsed(started_at)} share=${share} warns>${note}<//>`;
+  return html`<${Vital} label="Run time" value=${runTime(job)} share=${share} warns>${note}<//>`;
 }
 
 function usageVitals({ asked, uses }) {
@@ -101,7 +102,7 @@ export function Details({ job }) {
       job.submitted_by && job.submitted_by !== job.user ? `${job.user}, submitted by ${job.submitted_by}` : job.user,
     Submitted: momentLink(job.submitted_at),
     Waited: elapsed(job.submitted_at, job.started_at ?? job.finished_at),
-    "Run time": job.started_at && elapsed(job.started_at, job.finished_at),
+    "Run time": job.started_at && runTime(job),
     "Exit code": FINAL.includes(job.state) && job.exit_code?.toString(),
     Needs: jobLinks(job.after ?? []),
     "Needed by": jobLinks((job.dependents ?? []).map((id) => ({ job: id }))),
