@@ -843,7 +843,9 @@ class AgentCore:
         attempt.state = "uploading"
         self.uploading[attempt.ref] = report
         durable = attempt.job.spec.durable or report.outcome != "succeeded"  # an exception cannot be computed again
-        named = () if report.outcome == "moved" else attempt.job.spec.outputs  # The next attempt writes them anew.
+        # After a planned move, the next attempt writes the outputs anew. A machine that shuts down is no such move.
+        is_superseded = report.outcome == "moved" and attempt.job.spec.restartable and not self.stopping
+        named = () if is_superseded else attempt.job.spec.outputs
         commits = attempt.commits_at_exit
         self._actions.append(
             ev.Upload(attempt.ref, result.digest, result.size_bytes, outputs, due, directory, commits, durable, named)
