@@ -50,7 +50,6 @@ async def _removable_jobs(api: Api, named: tuple[int, ...]) -> tuple[int, ...]:
     """Returns the jobs without the archived ones, whose blobs are gone already. Errors: Problem."""
     if not 0 < len(named) <= MAX_PAGE:
         raise bad_field("jobs", f"{len(named)} ids", f"1 to {MAX_PAGE} in one request")
-    await api.features.require(RemoveJobs.since)
     await api.services.barrier()
     state = api.state
     jobs = tuple(job for job in dict.fromkeys(named) if job in state.jobs or not 0 < job < state.next_job)
