@@ -17,8 +17,9 @@ import sysconfig
 from pathlib import Path
 
 import depalma
-from depalma.agent.core.worker_key import WITHOUT_AGENT_PACKAGES
+from depalma.agent.core.worker_key import WITHOUT_AGENT_PACKAGES, WorkerKey
 from depalma.agent.monitor.attempt_packages import PIP_DIRECTORY, PIP_DIRECTORY_NAME, PIP_PYTHON
+from depalma.agent.projects import activation
 from depalma.agent.projects.directory import EnvironmentDirectory, runtime_directory
 from depalma.agent.workers.messages import CALLER_PYTHON
 from depalma.model import JobSpec
@@ -72,7 +73,24 @@ class ProjectRuntime:
             variables["CONDA_PREFIX" if os.path.lexists(f"{environment}/conda-meta") else "VIRTUAL_ENV"] = environment
         inherited = spec.env.get("PATH") or os.environ.get("PATH", os.defpath)
         variables["PATH"] = os.pathsep.join([*programs, inherited, self._scripts])  # The last has `depalmactl`.
-        return variables
+        return variables | self._activation(python, spec.env | variables)
+
+    def start_variables(self, key: WorkerKey) -> dict[str, str]:
+        """Returns the variables with which the interpreter of a worker is started. The loader reads some only then."""
+        try:
+            activated = self._activation(key.python, dict(key.environment))
+        except OSError:  # `variables` raises this error again, where it fails the task.
+            activated = {}
+        return key.start_variables | {
+            name: one for name, one in activated.items() if name not in WITHOUT_AGENT_PACKAGES
+        }
+
+    def _activation(self, python: str, own: dict[str, str]) -> dict[str, str]:
+        """Returns what a conda environment adds to a job's own variables. Errors: OSError."""
+        if os.path.isabs(python):
+            return {}
+        stored = EnvironmentDirectory(self._root, user_of(python)).activation(digest_of(python))
+        return activation.applied(activation.decode(stored), own)
 
     def _environment(self, key: str) -> str:
         return EnvironmentDirectory.path_of(self._root, user_of(key), digest_of(key))

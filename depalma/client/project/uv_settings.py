@@ -71,7 +71,7 @@ def build_settings(settings: dict[str, Any], package: str) -> BuildSettings:
     def of_package(key: str) -> Any:
         return {str(canonicalize_name(name)): value for name, value in table_at(settings, key).items()}.get(package, {})
 
-    not_isolated = map(canonicalize_name, settings.get("no-build-isolation-package", ()))
+    not_isolated = {str(canonicalize_name(name)) for name in settings.get("no-build-isolation-package", ())}
     extra = [{"requirement": one} if isinstance(one, str) else one for one in of_package("extra-build-dependencies")]
     for_backend = table_at(settings, "config-settings") | of_package("config-settings-package")
     return BuildSettings(

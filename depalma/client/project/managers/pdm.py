@@ -40,6 +40,10 @@ class PdmLock:
         self.requires_python = " || ".join(target["requires_python"] for target in on_linux)
         is_package = self._settings.get("distribution", self._settings.get("package-type") != "application")
         self.own_name: str = project.get("name", "") if is_package else ""
+        entries = [entry for group in table_at(pyproject, "dependency-groups").values() for entry in group]
+        if self.own_name and any(str(entry).startswith("-e") for entry in entries):
+            reason = "uv cannot build a project with `-e` in [dependency-groups], which the standard does not allow"
+            raise unusable(file, reason, "Move those entries to [tool.pdm.dev-dependencies], and run `pdm lock`")
 
     def environment(self) -> Path | None:
         interpreter = self._watched.text(self._file.with_name(".pdm-python")).strip()

@@ -229,6 +229,12 @@ def test_credentials_are_used_here_and_are_not_in_the_environment(place, root, t
         ({"pyproject.toml": pyproject("lab").encode("utf-16")}, "save it as UTF-8"),
         ({"pyproject.toml": pyproject("lab"), ".python-version": "3.9"}, "asks for Python 3.9"),
         ({"pylock.toml": "lock-version = '1.0'\npackages = [3]"}, "cannot be read"),
+        (
+            {"pdm.lock": "[metadata]", "pyproject.toml": pyproject("lab") + "[dependency-groups]\ndev = ['-e a']"},
+            "Move",
+        ),
+        ({"pdm.lock": "metadata.targets = [{platform = 'macos_14_0_arm64'}]"}, "not made for Linux"),
+        ({"pixi.lock": "environments: {default: {packages: {osx-arm64: []}}}"}, "platform add linux-64"),
         ({"Pipfile": "[packages]"}, "Run `pipenv lock`"),
         ({"pixi.toml": "[workspace]"}, "Run `pixi lock`"),
         ({"pyproject.toml": pyproject("lab", "pie") + "[tool.pixi.workspace]"}, "Run `pixi lock`"),
