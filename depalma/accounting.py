@@ -48,7 +48,7 @@ class JobUse(Struct, frozen=True, kw_only=True):
     started_at: float | None
     finished_at: float | None
     wait_s: float  #: from submission to the first start, or to the end if nothing started
-    run_s: float  #: from the first start to the end
+    run_s: float  #: from the first start to the end, without the time in which it only waited for a retry
     tasks: int
     succeeded: int
     failed: int

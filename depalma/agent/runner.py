@@ -33,7 +33,7 @@ from depalma.agent.core.events import (
 from depalma.agent.core.outcomes import bare_report
 from depalma.agent.core.worker_key import WorkerKey, environment_of
 from depalma.agent.files import hub_cache, project_source
-from depalma.agent.files.agent_directory import OutputFiles, cut, empty_directory
+from depalma.agent.files.agent_directory import OutputFiles, cut, empty_directory, read_slice
 from depalma.agent.files.interrupted_attempts import InterruptedAttempts
 from depalma.agent.files.scratch_meter import ScratchDirectories, ScratchMeter
 from depalma.agent.files.staging import name_of as name_of_attempt
@@ -69,6 +69,7 @@ from depalma.agent.workers.worker_handle import (
 )
 from depalma.model import AttemptRef, JobSpec, Report, faults
 from depalma.model.environments import python_of
+from depalma.model.exception_lines import SEARCHED_BYTES, exception_in
 from depalma.model.faults import Fault
 from depalma.model.images import JOB_IMAGE
 from depalma.model.in_task import CHECKPOINT_VARIABLE, REPORT_DIRECTORY, report_file_name
@@ -377,7 +378,7 @@ class Runner:
         code, error = os.waitstatus_to_exitcode(end.status), printable(end.error)
         outcome = "failed" if code or end.error_code else "succeeded"
         if code and not end.error_code:
-            error = error or (f"killed by {signal_name(-code)}" if code < 0 else f"exit code {code}")
+            error = error or (f"killed by {signal_name(-code)}" if code < 0 else self._exit_error(ref, code))
         exit_code, number = (None, -code) if code < 0 else (code, None)
         # These are a shell's codes for a program that cannot be started. If a shell has run, the words are its own.
         was_not_started = code in (126, 127) and end.error and not (end.wrote or end.error_code)
@@ -391,6 +392,15 @@ class Runner:
         report = replace(bare_report(command.attempt, outcome, error), exit_code=exit_code, signal=number, fault=fault)
         report = replace(report, started_at=end.started_at, finished_at=end.ended_at, usage=end.usage)
         return replace(report, error_code=end.error_code, directory=directory)
+
+    def _exit_error(self, ref: AttemptRef, code: int) -> str:
+        """Returns the exit code in words, with the exception that the command has printed last."""
+        try:
+            stderr, _ = read_slice(self.output.final(*ref, "stderr"), -SEARCHED_BYTES, SEARCHED_BYTES)
+        except OSError:  # The upload of the output reports this.
+            stderr = b""
+        exception = exception_in(stderr.decode(errors="replace"))
+        return f"exit code {code}: {exception}" if exception else f"exit code {code}"
 
     def _fail(self, attempt: LocalAttempt, problem: str) -> None:
         now, report = time.time(), bare_report(attempt, "failed", printable(problem))

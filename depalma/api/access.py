@@ -15,6 +15,8 @@ from depalma.api.problems import Problem
 from depalma.api.route_permissions import Permission
 from depalma.http_server import abort
 from depalma.leader.change_notifier import ANY
+from depalma.model.job_names import is_job_name
+from depalma.model.names import spellings
 from depalma.security.tokens import BROWSER, PERSONAL, TASK
 from depalma.state.jobs import Job
 
@@ -103,9 +105,11 @@ class Access:
     def job_in_path(self, request: web.Request) -> Job | None:
         """Returns the job that the path names, if the state has it."""
         path = request.match_info
-        text = path.get("job") or path.get("task", "").partition(".")[0]
+        text = path.get("job") or path.get("task", "").rpartition(".")[0]
         if text == "last":
             return self.last_job()
+        if is_job_name(text):
+            return self.job_named(text)
         return self._api.state.jobs.get(int(text)) if text.isdecimal() and len(text) < 20 else None
 
     def last_job(self) -> Job | None:
@@ -114,6 +118,12 @@ class Access:
         if caller.claims_names or caller.role == "viewer":
             return next(jobs, None)
         return next((job for job in jobs if caller.name in (job.spec.user, job.submitted_by)), None)
+
+    def job_named(self, name: str) -> Job | None:
+        """Returns the caller's newest job of that name. The shared token names no user, so it gets anybody's."""
+        caller, names = CALLER.get(), spellings(name)
+        jobs = (job for job in reversed(self._api.state.jobs.values()) if job.spec.name in names)
+        return next((job for job in jobs if caller.claims_names or caller.name == job.spec.user), None)
 
     def confirm(self, caller: Caller, token: str) -> None:
         """Returns if a token still stands for the same caller. Errors: Problem of status 401, rights_changed."""

@@ -15,9 +15,11 @@ from depalma.event_loop import Slices
 from depalma.leader.job_outputs import MAX_SOURCE_TASKS, NO_FILES, files_of
 from depalma.model.data_sets import DataSet
 from depalma.model.features import Capability
-from depalma.model.jobs import DataVersion, JobSpec, takes_job_outputs
+from depalma.model.jobs import DataVersion, JobSpec, checkpoint_dependency, takes_job_outputs
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AddSchedule, AnyCommand, SubmitGraph, SubmitJob
+from depalma.state.handlers.validation import spec_problem
+from depalma.state.queue.inherited_checkpoints import NoCheckpoint, versions_for
 
 if TYPE_CHECKING:
     from depalma.api.context import Api
@@ -54,6 +56,7 @@ async def with_data_versions(api: Api, command: AnyCommand) -> AnyCommand:
 
 async def spec_with_data_versions(api: Api, spec: JobSpec, graph: Sequence[JobSpec] = ()) -> JobSpec:
     """Does the same for one job."""
+    _check_checkpoint(api, spec)
     for dependency in spec.after:
         if dependency.files:
             await _check_has_files(api, dependency.job, graph)
@@ -61,7 +64,18 @@ async def spec_with_data_versions(api: Api, spec: JobSpec, graph: Sequence[JobSp
 
 
 def _takes_data(spec: JobSpec) -> bool:
-    return bool(spec.data) or takes_job_outputs(spec)
+    return bool(spec.data) or takes_job_outputs(spec) or checkpoint_dependency(spec) is not None
+
+
+def _check_checkpoint(api: Api, spec: JobSpec) -> None:
+    """Refuses at once what the state would accept and then cancel. Unknown and foreign jobs are refused later."""
+    dependency = checkpoint_dependency(spec)
+    source = api.state.jobs.get(dependency.job) if dependency else None
+    if dependency and source and api.caller.may_read(source) and spec_problem(spec) is None:
+        try:
+            versions_for(spec, dependency, source)
+        except NoCheckpoint as error:
+            raise Problem("job_removed" if source.removed else "bad_field", f"checkpoint: {error}") from None
 
 
 async def _check_has_files(api: Api, job_id: int, graph: Sequence[JobSpec]) -> None:

@@ -86,6 +86,7 @@ class Redaction:
             )
             view = replace(view, asked=asked, command_line=HIDDEN, verdict=_without_quotes(view.verdict))
         view = replace(view, progress=view.progress and replace(view.progress, values={}), warnings=())
+        view = replace(view, cause="", advice=())
         return replace(view, command=HIDDEN, reason=_without_quotes(view.reason), failure=None, checkpoint=None)
 
     def _task(self, view: TaskView) -> TaskView:

@@ -23,6 +23,7 @@ from depalma.model.views import GroupView, HostLoad
 class JobCreated(Struct, frozen=True, omit_defaults=True):
     id: int
     warning: str = ""  #: why it cannot start in the cluster as it is
+    note: str = ""  #: of a copy: that it does not go on from the checkpoint of the earlier job
 
 
 class JobList(Struct, frozen=True):

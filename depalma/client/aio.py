@@ -43,11 +43,12 @@ from depalma.client.job import TaskOutcome
 from depalma.client.methods.cluster import ClusterMethods, CodeVersion, add_code, packed_code
 from depalma.client.methods.data_sets import DataSetMethods
 from depalma.client.methods.hosts import HostMethods
-from depalma.client.methods.jobs import HasId, JobHandleMethods, JobMethods, add_schedule, ids_of
+from depalma.client.methods.jobs import HasId, JobHandleMethods, JobMethods, add_schedule, find_ids
 from depalma.client.methods.scheduling_policy import SchedulingPolicyMethods
 from depalma.client.methods.users import UsersMethods
 from depalma.client.methods.values import ValueMethods
 from depalma.client.methods.webhooks import WebhookMethods
+from depalma.client.named_jobs import find_job
 from depalma.client.specs import JobOptions
 from depalma.client.task_outcome import error_of, value_of
 from depalma.errors import DepalmaError
@@ -222,6 +223,7 @@ class AsyncClient(
         await self._await_sources(prepared.pickles)
         session = await self._prepared()
         submitted = await self._run(calls.submit(await self._with_project(prepared), session))
+        self._core.submitted.append(submitted.id)
         handle = AsyncJobHandle(self, submitted.id, count=prepared.count, first=prepared.spec.first_index)
         if prepared.spec.kind == "function":
             self._core.stream.notices.expect(submitted.id, prepared.echo)
@@ -241,14 +243,16 @@ class AsyncClient(
 
     # ------------------------------------------------------------ jobs
 
-    async def submit_like(self, job: int | HasId, **options: Unpack[JobOptions]) -> AsyncJobHandle:
+    async def submit_like(self, job: int | str | HasId, **options: Unpack[JobOptions]) -> AsyncJobHandle:
         """Submits one of your jobs again as a new job; see `Client.submit_like`."""
-        run = self._run_in_thread if options.get("data") else self._run  # Data from the hub may need a download.
-        return AsyncJobHandle(self, await run(job_changes.submit_like(ids_of([job])[0], options)))
+        (earlier,) = await self._run(find_ids([job]))
+        copy = await self._run_in_thread(job_changes.submit_like(earlier, options))  # It may read many files.
+        self._core.submitted.append(copy)
+        return AsyncJobHandle(self, copy)
 
-    async def job(self, job_id: int) -> AsyncJobHandle:
-        """Returns a job of the cluster. Errors: Rejected (unknown_job)."""
-        handle = AsyncJobHandle(self, job_id)
+    async def job(self, job_id: int | str) -> AsyncJobHandle:
+        """Returns anybody's job by its id, or your newest of a name. Errors: Rejected (unknown_job)."""
+        handle = AsyncJobHandle(self, await self._run(find_job(job_id)) if isinstance(job_id, str) else job_id)
         await handle.view()
         return handle
 
@@ -279,7 +283,7 @@ class AsyncClient(
 
     async def run_in(
         self,
-        job: int | HasId,
+        job: int | str | HasId,
         argv: Sequence[str],
         *,
         task: int | None = None,
@@ -289,7 +293,7 @@ class AsyncClient(
         """Runs a command inside a running task; see `Client.run_in`."""
         from depalma.client import exec_session
 
-        (job_id,) = ids_of([job])
+        (job_id,) = await self._run(find_ids([job]))
 
         async def grant() -> ExecGranted:
             return await self._run(exec.ask(job_id, task, argv))

@@ -17,6 +17,7 @@ from depalma.client.api_call import ApiCall
 from depalma.client.display import Rows, log_warnings
 from depalma.client.http.transport import BYTES, JSON, MSGPACK, Request, refusal, segment, with_query
 from depalma.client.login import login_name
+from depalma.client.named_jobs import with_ids
 from depalma.client.sources import SentTogether, futures_in, source_groups
 from depalma.client.specs import PreparedJob
 from depalma.client.uploads import Confirmed, Uploaded, upload_attachments
@@ -153,6 +154,8 @@ def stored(
     if uploaded is None:
         uploaded = yield from upload_attachments(prepared.pickles)
     payloads: dict[str, Any] = {}
+    if prepared.spec.after:
+        payloads["after"] = yield from with_ids(prepared.spec.after)
     if prepared.spec.open and futures_in([prepared.function]):
         raise ValueError("the function of an open job refers to a future: pass that with each item instead")
     if prepared.arguments:

@@ -34,11 +34,12 @@ from depalma.client.job_results import JobResults
 from depalma.client.methods.cluster import ClusterMethods, CodeVersion, add_code, packed_code
 from depalma.client.methods.data_sets import DataSetMethods
 from depalma.client.methods.hosts import HostMethods
-from depalma.client.methods.jobs import HasId, JobMethods, add_schedule, ids_of
+from depalma.client.methods.jobs import HasId, JobMethods, add_schedule, find_ids
 from depalma.client.methods.scheduling_policy import SchedulingPolicyMethods
 from depalma.client.methods.users import UsersMethods
 from depalma.client.methods.values import ValueMethods
 from depalma.client.methods.webhooks import WebhookMethods
+from depalma.client.named_jobs import find_job
 from depalma.client.specs import JobOptions
 from depalma.model import EventView, JobView, ScheduleView
 from depalma.model.views import ExecGranted
@@ -212,20 +213,24 @@ class Client(
             results = JobResults(submitted.id)
             self._core.stream.notices.expect(submitted.id, prepared.echo)
             self._core.stream.watch(submitted.id, results, session, submitted.master)
+        self._core.submitted.append(submitted.id)
         return JobHandle(self, submitted.id, count=prepared.count, first=prepared.spec.first_index, results=results)
 
     # ------------------------------------------------------------ jobs
 
-    def submit_like(self, job: int | HasId, **options: Unpack[JobOptions]) -> JobHandle:
+    def submit_like(self, job: int | str | HasId, **options: Unpack[JobOptions]) -> JobHandle:
         """Submits one of your jobs again as a new job, with these options replaced and `env` added.
 
         Its dependencies, start time and hold are not copied. Errors: Rejected (unknown_job, job_gone, not_authorised).
         """
-        return JobHandle(self, self._run(job_changes.submit_like(ids_of([job])[0], options)))
+        (earlier,) = self._run(find_ids([job]))
+        copy = self._run(job_changes.submit_like(earlier, options))
+        self._core.submitted.append(copy)
+        return JobHandle(self, copy)
 
-    def job(self, job_id: int) -> JobHandle:
-        """Returns a job of the cluster, whoever submitted it. Errors: Rejected (unknown_job)."""
-        handle = JobHandle(self, job_id)
+    def job(self, job_id: int | str) -> JobHandle:
+        """Returns anybody's job by its id, or your newest of a name. Errors: Rejected (unknown_job)."""
+        handle = JobHandle(self, self._run(find_job(job_id)) if isinstance(job_id, str) else job_id)
         handle.view()
         return handle
 
@@ -292,7 +297,7 @@ class Client(
 
     def run_in(
         self,
-        job: int | HasId,
+        job: int | str | HasId,
         argv: Sequence[str],
         *,
         task: int | None = None,
@@ -308,7 +313,7 @@ class Client(
         """
         from depalma.client import exec_session
 
-        (job_id,) = ids_of([job])
+        (job_id,) = self._run(find_ids([job]))
 
         async def grant() -> ExecGranted:
             return self._run(exec.ask(job_id, task, argv))

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import contextlib
+import sys
 import threading
 import weakref
+from collections import deque
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
 from depalma.client import api_call, calls, lifetime, result_download, sources
@@ -13,6 +16,7 @@ from depalma.client.api_call import ApiCall
 from depalma.client.background import ThreadPool, in_background, start_thread
 from depalma.client.cancellations import Cancellations
 from depalma.client.contexts import ConnectionSettings
+from depalma.client.ctrl_c import is_ctrl_c
 from depalma.client.futures import PendingFutures
 from depalma.client.http.connections import ConnectionPool
 from depalma.client.http.transport import Endpoints, Request, Response
@@ -37,6 +41,7 @@ T = TypeVar("T")
 DEADLINE_S = 30.0
 PATIENCE_S = 300.0
 _FETCHERS = 4
+_REMEMBERED_JOBS = 10_000
 _CLOSE_S = 5.0  #: after this time a closed client gives up background work that waits for a master
 
 
@@ -71,6 +76,7 @@ class ClientCore:
         self._fetchers = ThreadPool(_FETCHERS, "depalma-fetch")
         self.single_calls = SingleCalls(self.connections, self.stream)
         self.cancellations = Cancellations()
+        self.submitted: deque[int] = deque(maxlen=_REMEMBERED_JOBS)  #: the newest jobs that outlive the program
         self.forwarders: set[Forwarder] = set()
         self.executor_jobs: lifetime.WeakList[ExecutorJob] = lifetime.WeakList()
 
@@ -94,6 +100,9 @@ class ClientCore:
                     pass
             self.cancellations.wait(_CLOSE_S)
             self.stream.notices.echo.finish()
+            self.submitted.extend(self.single_calls.pending.jobs())
+            if is_ctrl_c(sys.exception()):  # The program may catch it, and then its end would say nothing.
+                lifetime.tell_of_unfinished_jobs(self)
             self._end_fetchers()
         finally:
             self._finalizer()
@@ -140,10 +149,22 @@ class ClientCore:
         call = result_download.download(job, result, timeout_s)
         if not self.closed:
             return self.run(call)
-        settings, deadline_s = self._settings, self.connections.deadline_s
-        pool = ConnectionPool(self.endpoints, settings.token, deadline_s=deadline_s, trust=settings.trust)
-        with contextlib.closing(pool):
+        with self._new_pool() as pool:
             return api_call.run(call, pool.call)
+
+    def _new_pool(self) -> contextlib.closing[ConnectionPool]:
+        settings, deadline_s = self._settings, self.connections.deadline_s
+        return contextlib.closing(
+            ConnectionPool(self.endpoints, settings.token, deadline_s=deadline_s, trust=settings.trust)
+        )
+
+    def unfinished_among(self, jobs: set[int], deadline_s: float) -> list[int]:
+        """Returns those of the jobs that wait or run, also after `close`. Errors: NoLeader, Rejected."""
+        query = {"state": "held,blocked,queued,running,suspended", "before": max(jobs) + 1}
+        query["limit"] = min(max(jobs) - min(jobs) + 1, _REMEMBERED_JOBS)
+        with self._new_pool() as pool:
+            views = api_call.run(calls.jobs(query), partial(pool.call_once, deadline_s=deadline_s))
+        return sorted(view.id for view in views if view.id in jobs and not view.reason.startswith("cancelled"))
 
     def check_futures(self, pickles: Iterable[bytes]) -> None:
         """Errors: ValueError if these calls have a future of another cluster."""

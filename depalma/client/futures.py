@@ -97,6 +97,10 @@ class PendingFutures:
         """Returns those that have no task yet."""
         return [future for future in self._futures.copy() if not future._job]
 
+    def jobs(self) -> set[int]:
+        """Returns the jobs of those that have a task."""
+        return {future._job for future in self._futures.copy() if future._job}
+
     def note_sent(self) -> None:
         """Wakes those who wait until a future has a task, or is known never to get one."""
         with self._changed:

@@ -12,7 +12,7 @@ from depalma.client import calls, functions, specs
 from depalma.client.core import ClientCore, core_of
 from depalma.client.functions import Function
 from depalma.client.job import JobHandle
-from depalma.client.job_fields import several
+from depalma.client.job_fields import NamedDependency, several
 from depalma.client.job_inputs import split_inputs
 from depalma.client.job_results import JobResults
 from depalma.client.specs import JobOptions, PreparedJob
@@ -107,6 +107,7 @@ def with_projects(core: ClientCore, jobs: Mapping[str, PreparedJob]) -> dict[str
 def expect_notices(core: ClientCore, jobs: Iterable[PreparedJob], ids: Iterable[int]) -> None:
     """Announces the function jobs of a graph. Those that are echoed are watched at once, not only when asked for."""
     for prepared, job in zip(jobs, ids, strict=True):
+        core.submitted.append(job)
         if prepared.spec.kind == "function" and core.stream.notices.expect(job, prepared.echo):
             core.stream.watch(job, JobResults(job))
 
@@ -248,6 +249,18 @@ def resolved(prepared_jobs: Mapping[str, tuple[PreparedJob, list[_Named]]]) -> d
                 where = f"{name}: {'inputs' if other.files else 'after'}"
                 raise GraphError(f"{where}: there is no {other.job!r} in the graph; allowed: {', '.join(positions)}")
         after = [Dependency(positions[other.job], other.when, other.each, other.files) for other in dependencies]
-        spec = msgspec.structs.replace(prepared.spec, after=(*prepared.spec.after, *after))
+        spec = msgspec.structs.replace(
+            prepared.spec, after=(*(_in_graph(one, positions) for one in prepared.spec.after), *after)
+        )
         jobs[name] = msgspec.structs.replace(prepared, spec=spec)
     return jobs
+
+
+def _in_graph(one: Dependency, positions: Mapping[str, int]) -> Dependency:
+    """In `checkpoint: ckpt=job:NAME`, a job of the graph comes before an earlier job of that name."""
+    if isinstance(one, NamedDependency) and one.checkpoint:
+        whole = normalised(one.name)
+        name, _, task = (whole, "", "") if whole in positions else whole.rpartition(".")
+        if name in positions and (not task or task.isdecimal()):
+            return Dependency(positions[name], one.when, checkpoint=True, checkpoint_task=int(task) if task else None)
+    return one

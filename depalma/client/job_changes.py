@@ -13,6 +13,7 @@ from depalma.client.display import log_warnings
 from depalma.client.http.transport import MSGPACK, Request
 from depalma.client.job_fields import as_changes, fields_of
 from depalma.client.login import login_name
+from depalma.client.named_jobs import with_ids
 from depalma.client.old_masters import masters_lack, unknown_field
 from depalma.client.options import ChangeOptions
 from depalma.client.project.request import paths_from_top
@@ -47,11 +48,17 @@ def change(action: str, jobs: list[int], options: Mapping[str, Any], **fields: A
     except Rejected as error:
         answer = yield from calls.send("POST", f"/v1/jobs/{action}", for_old_masters(body, error))
     log_warnings(answer)
+    if action == "retry":
+        from depalma.client.old_snapshots import notes_on_edits
+
+        log_warnings({"warnings": (yield from notes_on_edits(answer["changed"]))})
     return [int(job) for job in answer["changed"]]
 
 
 def submit_like(job: int, options: Mapping[str, Any]) -> ApiCall[int]:
     """Submits a copy of a job in which these `JobOptions` are replaced, and returns its id."""
+    from depalma.client.old_snapshots import notes_on_edits
+
     if specs.project_options(options):
         raise TypeError("a copy keeps the project of its job, and its image; for others, submit a new job")
     options = specs.rereadable(options)
@@ -60,6 +67,8 @@ def submit_like(job: int, options: Mapping[str, Any]) -> ApiCall[int]:
         from depalma.client.hub.sending import pinned
 
         changes["data"] = yield from pinned(changes["data"], lambda line: None)
+    if "after" in changes:
+        changes["after"] = yield from with_ids(changes["after"])
     files = {name: options[name] for name in ("inputs", "stdin") if options.get(name) is not None}
     uploaded = yield from calls.stored(specs.command_job(["true"], options=files))
     # An empty value removes the job's files, while `inputs=["job:42"]` uploads nothing and leaves them.
@@ -69,5 +78,5 @@ def submit_like(job: int, options: Mapping[str, Any]) -> ApiCall[int]:
         directory = asked.project.directory if asked and asked.project else ""
         changes |= paths_from_top(directory, changes.get("outputs", ()), changes.get("checkpoint", ""))
     answer = yield Request("POST", f"/v1/jobs/{job}/like", msgspec.msgpack.encode({"changes": changes}), MSGPACK)
-    log_warnings(answer.json())
+    log_warnings(answer.json() | {"warnings": [answer.json().get("note"), *(yield from notes_on_edits([job]))]})
     return int(answer.json()["id"])

@@ -19,6 +19,7 @@ import msgspec
 from depalma.client.job_inputs import data_version, split_inputs
 from depalma.client.login import login_name
 from depalma.model.arrays import MAX_HOSTS, Array, on_hosts, parse_array
+from depalma.model.job_names import is_job_name
 from depalma.model.jobs import MAX_TASKS, OPTIONS, Alternative, Dependency
 from depalma.model.nesting import JOB_USER, parent_variables
 from depalma.model.quantities import Ambiguous, SizeRange, parse_size, parse_size_range
@@ -28,7 +29,15 @@ T = TypeVar("T")
 #: These options name what has to be uploaded first, so the caller fills their fields.
 UPLOADED = ("inputs", "stdin", "project", "packages", "python", "image")
 _ALTERNATIVE_KEYWORDS = ("cpus", "memory", "gpus", "gpu_memory", "gpu_model", "resources")
-_AFTER = r"([1-9][0-9]{0,17})(?::(ok|fail|any))?"
+_JOB_ID = r"[1-9][0-9]{0,17}"
+#: In `ckpt=job:42`, this parts the directory from the job whose checkpoint it starts with.
+_FROM_JOB = "=job:"
+
+
+class NamedDependency(Dependency, frozen=True):
+    """A dependency on a job that is known only by its name. `named_jobs.with_ids` replaces it before it is sent."""
+
+    name: str = ""
 
 
 def new_job_fields(options: Mapping[str, Any]) -> dict[str, Any]:
@@ -60,8 +69,12 @@ def fields_of(options: Mapping[str, Any]) -> dict[str, Any]:
     for stream in filter(values.get, ("stdout", "stderr")):
         # The host would put a relative file into the scratch directory, which is deleted when the task ends.
         values[stream] = _absolute(stream, posixpath.join(values.get("cwd", ""), os.path.expanduser(values[stream])))
-    if after := (*values.pop("after", ()), *values.pop("after_each", ()), *_input_jobs(options.get("inputs"))):
-        fields["after"] = after
+    after = [*values.pop("after", ()), *values.pop("after_each", ()), *_input_jobs(options.get("inputs"))]
+    if "checkpoint" in values:
+        values["checkpoint"], origin = values["checkpoint"]
+        after += filter(None, [origin])
+    if after:
+        fields["after"] = tuple(after)
     return {OPTIONS[name].field: value for name, value in values.items()} | fields
 
 
@@ -167,10 +180,18 @@ def _absolute(name: str, given: Any) -> str:
     return path and (posixpath.normpath(path) if path.startswith("/") else os.path.abspath(path))
 
 
-def _checkpoint(name: str, given: Any) -> str:
-    if given == "":
+def _checkpoint(name: str, given: Any) -> tuple[str, Dependency | None]:
+    """Reads `ckpt`, `ckpt=job:42` or `ckpt=job:42.7`."""
+    directory, has_origin, job = path_text(name, given).partition(_FROM_JOB)
+    if not directory:
         raise ValueError(f"{name}: it is empty; name a directory, such as ckpt")
-    return posixpath.normpath(path_text(name, given).replace(os.sep, "/"))
+    if directory.startswith("job:"):
+        raise ValueError(f"{name}: name the directory too, as in ckpt={directory}")
+    if has_origin and not (re.fullmatch(rf"(last|{_JOB_ID})(\.[0-9]{{1,9}})?", job) or is_job_name(job)):
+        raise bad_option(name, given, "a directory and a job or task, as in ckpt=job:42 or ckpt=job:42.7")
+    # A job that has timed out or was cancelled is as good to go on from as one that has succeeded.
+    origin = NamedDependency(0, "any", checkpoint=True, name=job) if has_origin else None
+    return posixpath.normpath(directory.replace(os.sep, "/")), origin
 
 
 def _hosts(name: str, given: Any) -> int:
@@ -189,17 +210,28 @@ def _dependencies(name: str, given: object) -> Iterable[Dependency]:
     for one in given if isinstance(given, list | tuple | set | frozenset) else (given,):
         if isinstance(one, Dependency):
             yield one
-        elif match := re.fullmatch(_AFTER, str(getattr(one, "id", one))):
-            yield Dependency(int(match[1]), match[2] or "ok", name == "after_each")  # type: ignore[arg-type]
-        else:
-            raise bad_option(name, one, "a job's id or handle, or like '42:ok', '42:fail', '42:any'")
+            continue
+        job, colon, when = str(getattr(one, "id", one)).partition(":")
+        dependency = _on_job(job, when=when or "ok", each=name == "after_each")
+        is_known_end = not colon or when in ("ok", "fail", "any")
+        if dependency is None or not is_known_end or not (isinstance(one, str) or job.isdecimal()):
+            raise bad_option(name, one, "a job's id or handle, or like '42:ok', '42:fail', '42:any', or its name")
+        yield dependency
+
+
+def _on_job(job: str, **fields: Any) -> Dependency | None:
+    """Returns None if the text is neither an id nor a name."""
+    if re.fullmatch(_JOB_ID, job):
+        return Dependency(int(job), **fields)
+    return NamedDependency(0, name=job, **fields) if job == "last" or is_job_name(job) else None
 
 
 def _input_jobs(inputs: object) -> Iterable[Dependency]:
     for one in split_inputs(inputs).jobs:
-        if not one.job.isdecimal():
-            raise bad_option("inputs", f"job:{one.job}", "the id of a job, as in job:42")
-        yield Dependency(int(one.job), files=one.directory)
+        dependency = _on_job(one.job, files=one.directory)
+        if dependency is None:
+            raise bad_option("inputs", f"job:{one.job}", "the id of a job, as in job:42, or its name")
+        yield dependency
 
 
 def _alternatives(name: str, given: Any) -> tuple[Alternative, ...]:

@@ -18,6 +18,8 @@ from collections.abc import Collection, Iterator
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 from depalma.client.ctrl_c import is_ctrl_c
+from depalma.errors import DepalmaError
+from depalma.model.id_lists import ids_text
 
 if TYPE_CHECKING:
     from depalma.client.core import ClientCore
@@ -27,6 +29,8 @@ T = TypeVar("T")
 ANNOUNCE_S = 2.0
 #: … and waits this long for a master that closes or cancels its jobs.
 LAST_WORDS_S = 3.0
+#: After Ctrl-C, a master has this long to say which jobs go on.
+_ASK_S = 1.5
 
 
 class WeakList(Generic[T]):
@@ -46,6 +50,8 @@ class WeakList(Generic[T]):
 
 
 clients: WeakList[ClientCore] = WeakList()
+#: The clients whose jobs were named after Ctrl-C already, or have ended with their cluster.
+_without_news: weakref.WeakSet[ClientCore] = weakref.WeakSet()
 ending = False  #: the program's own code is over
 
 
@@ -68,8 +74,9 @@ def send_all() -> None:
 
 def cluster_stopped(masters: Collection[str]) -> None:
     """Notes that this program has stopped a cluster: its end does not wait for it."""
-    for client in open_clients():
+    for client in clients:
         if not set(masters).isdisjoint(client.endpoints.urls):
+            _without_news.add(client)
             client.given_up = True
 
 
@@ -95,6 +102,8 @@ def _at_end() -> None:
                 client.stream.notices.echo.finish()
             if not client.flush(LAST_WORDS_S, close_jobs=True) or not client.cancellations.wait(LAST_WORDS_S):
                 client.given_up = True
+        for client in clients if interrupted else ():
+            tell_of_unfinished_jobs(client)
     except BaseException as error:
         if not is_ctrl_c(error):
             raise
@@ -121,8 +130,22 @@ def _interrupt(client: ClientCore) -> None:
     for job in client.executor_jobs:
         if len(job.pending):
             job.cancel()
-    if left := len(client.single_calls.pending):
-        _say(f"jobs of client.submit go on ({left}); `depalmactl jobs` lists them")
+
+
+def tell_of_unfinished_jobs(client: ClientCore) -> None:
+    """Says once after Ctrl-C which jobs of a client go on. Those of its executors are cancelled instead."""
+    jobs = {*client.submitted.copy(), *client.single_calls.pending.jobs()}
+    if not jobs or client in _without_news:
+        return
+    _without_news.add(client)
+    try:
+        unfinished = client.unfinished_among(jobs, _ASK_S)
+    except DepalmaError:
+        _say(f"no master answers; jobs may go on: depalmactl cancel {ids_text(sorted(jobs))}")
+        return
+    if unfinished:
+        which = f"job {unfinished[0]} goes" if len(unfinished) == 1 else f"{len(unfinished):,} jobs go"
+        _say(f"{which} on: depalmactl cancel {ids_text(unfinished)}")
 
 
 def is_notebook() -> bool:

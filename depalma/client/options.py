@@ -169,7 +169,8 @@ class JobOptions(ChangeOptions, total=False):
     """How long an attempt may go on without a leader. Default: a quarter of the time that it has run, up to 30
     minutes."""
     checkpoint: str | os.PathLike[str]
-    """A directory in the scratch directory that follows the task to its next attempt. Default: none."""
+    """A directory in the scratch directory that follows the task to its next attempt. With `"ckpt=job:42"` it starts
+    as the checkpoint of that job. Default: none."""
     checkpoint_every_s: float
     """Commit the checkpoint this often, once its files have stopped changing. Default: only when the task asks."""
     checkpoint_exit_code: int

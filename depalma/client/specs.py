@@ -19,6 +19,7 @@ from depalma.client.options import JobOptions as JobOptions
 from depalma.files import whole_files
 from depalma.model import JobSpec
 from depalma.model.function_names import name_of
+from depalma.model.job_names import default_name
 from depalma.model.kept_state import KEEP_STATE
 from depalma.shipping import log_levels
 from depalma.shipping.pickling import FutureArgument, Nested, Packed
@@ -173,7 +174,7 @@ def command_job(
         raise bad_option("argv", argv, "a list of the program and its arguments")
     options = rereadable(options)
     values = fields(options, ("arguments", "command"), cwd=cwd, array=indices)
-    values.setdefault("name", os.path.basename(words[0])[:200])
+    values.setdefault("name", default_name(words))
     items = None if arguments is None else _for_each_host(_encoded("arguments", arguments), values)
     if items is not None:
         values["count"] = len(items)

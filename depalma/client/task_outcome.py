@@ -7,6 +7,7 @@ from typing import Any
 from depalma.client.combined_errors import CombinedFailure, combined
 from depalma.client.remote_errors import remote_exception
 from depalma.errors import DepalmaError, HostMismatch, JobCancelled, JobFailed, JobLost, JobTimeout, RemoteError
+from depalma.model.exception_lines import without_exit_code
 from depalma.model.sources import DEPENDS_ON
 from depalma.model.wire import TaskResult
 from depalma.shipping import results
@@ -78,7 +79,7 @@ def _failed(where: str, message: str, result: TaskResult, data: Data | None) -> 
     host = result.host or "its host"
     cause = remote_exception(data, host, message) if data else None
     if cause is None:
-        summary = message.splitlines()[-1] if message else ""
+        summary = without_exit_code(message.splitlines()[-1]) if message else ""
     elif isinstance(cause, RemoteError):
         summary = str(cause)  # begins with the name of the class that it stands for
     else:

@@ -44,22 +44,27 @@ def upload_packed(packer: TreePacker, former: str, progress: Progress | None) ->
 
 def _open_base(packer: TreePacker, digest: str) -> ApiCall[Tree | None]:
     """Downloads as much of a tree's index as the packer needs; None if the cluster has lost the tree."""
+    try:
+        return (yield from open_index(digest, with_listings=not packer.remembers(digest)))
+    except Rejected as error:
+        if error.code != "unknown_blob":
+            raise
+        return None
+
+
+def open_index(digest: str, *, with_listings: bool = True) -> ApiCall[Tree]:
+    """Downloads the index of a tree, without the contents of any file. Errors: ArchiveError, Rejected."""
     chunks: dict[bytes, bytes] = {}
 
     def keep(chunk: Chunk, data: memoryview) -> None:
         chunks[chunk.hash] = bytes(data)
 
-    try:
-        manifest = yield from blobs.manifest(digest)
-        yield from blobs.download_chunks(manifest, range(len(manifest))[-1:], keep)
-        base = Tree(manifest, lambda chunk: chunks[chunk.hash])
-        if not packer.remembers(digest):
-            yield from blobs.download_chunks(manifest, base.listings, keep)
-    except Rejected as error:
-        if error.code != "unknown_blob":
-            raise
-        return None
-    return base
+    manifest = yield from blobs.manifest(digest)
+    yield from blobs.download_chunks(manifest, range(len(manifest))[-1:], keep)
+    tree = Tree(manifest, lambda chunk: chunks[chunk.hash])
+    if with_listings:
+        yield from blobs.download_chunks(manifest, tree.listings, keep)
+    return tree
 
 
 def download_tree(tree: Payload, target: Path, progress: Progress | None = None) -> ApiCall[None]:

@@ -6,6 +6,7 @@ import os
 import shutil
 import sys
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from importlib import import_module
 from typing import Any, NamedTuple
 
@@ -69,6 +70,12 @@ class CliCommand(click.Command):
 
     def invoke(self, ctx: click.Context) -> Any:
         ctx.ensure_object(CliSession).has_started = True
+        for parameter in self.params:
+            # The types of ids.py replace the names of jobs now, when the global options have chosen the cluster.
+            if hasattr(parameter.type, "with_ids") and ctx.params.get(name := str(parameter.name)):
+                with_ids, given = partial(parameter.type.with_ids, ctx.obj), ctx.params[name]
+                is_several = parameter.nargs < 0 or parameter.multiple
+                ctx.params[name] = tuple(map(with_ids, given)) if is_several else with_ids(given)
         return super().invoke(ctx)
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:

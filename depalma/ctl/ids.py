@@ -1,15 +1,19 @@
-"""How jobs and tasks are named on the command line: `42`, `42.7`, `40-45`, `3,4,5`, `last`."""
+"""How jobs and tasks are named on the command line: `42`, `42.7`, `40-45`, `3,4,5`, `last`, `train.py`.
+
+Commands never see names: `CliCommand.invoke` has `with_ids` replace them first.
+"""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
 from depalma.ctl.option_values import AnyType
 from depalma.model.id_lists import parse_ids
+from depalma.model.job_names import is_job_name
 
 if TYPE_CHECKING:
     from click.shell_completion import CompletionItem
@@ -24,13 +28,35 @@ _PAGE = 1000
 Target = tuple[str, int | None]
 
 
+class _Named(NamedTuple):
+    """An argument that has the name of a job in it."""
+
+    text: str
+
+
 class JobType(AnyType):
-    """One job: `42` or `last`."""
+    """One job: `42`, `last` or a name."""
 
     name = "job"
+    is_list = False
 
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
-        value = value.strip()
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        if not isinstance(value, str):
+            return value
+        if any(map(is_job_name, re.split(r"[\s,;]+", value))):
+            return _Named(value.strip())
+        return self.parse(value.strip(), param, ctx)
+
+    def with_ids(self, session: CliSession, value: Any) -> Any:
+        """Returns a converted value as if ids had been typed for its names. Errors: Rejected (unknown_job)."""
+        if not isinstance(value, _Named):
+            return value
+        # A name may have blanks, so only commas part the entries of a list with names.
+        parts = value.text.split(",") if self.is_list else [value.text]
+        return self.parse(",".join(_as_number(session, part.strip()) for part in parts), None, None)
+
+    def parse(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        """Reads an argument without names. Errors: click.BadParameter."""
         if not re.match(_JOB, value):
             self.fail(f"{value!r} is not a job (such as 42, or last)", param, ctx)
         return str(value)
@@ -46,10 +72,7 @@ class TargetType(JobType):
 
     name = "job[.task]"
 
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        if isinstance(value, tuple):
-            return value
-        value = value.strip()
+    def parse(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         if re.match(_JOB, value):
             return value, None
         match = re.match(_TASK, value)
@@ -61,11 +84,9 @@ class TargetType(JobType):
 class JobsType(JobType):
     """A list of jobs and ranges; `resolve` makes a flat list of several such arguments."""
 
-    name = "job"
+    is_list = True
 
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        if not isinstance(value, str):
-            return value
+    def parse(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         names = entries(value)
         for name in names:
             if re.match(_TASK, name):
@@ -78,6 +99,15 @@ class JobsType(JobType):
 JOB = JobType()
 TARGET = TargetType()
 JOBS = JobsType()
+
+
+def _as_number(session: CliSession, text: str) -> str:
+    from depalma.client.named_jobs import find_task
+
+    if not is_job_name(text):
+        return text
+    job, task = session.run(find_task(text))
+    return str(job) if task is None else f"{job}.{task}"
 
 
 def entries(text: str) -> list[str]:
@@ -98,9 +128,9 @@ def resolve(session: CliSession, arguments: tuple[list[str], ...]) -> list[int]:
 
 
 def job_id(session: CliSession, name: str) -> int:
-    """Returns the number of a job given as `42` or `last`."""
+    """Returns the number of a job given as `42`, as `last` or by its name."""
     if name != "last":
-        return int(name)
+        return int(JOB.with_ids(session, JOB.convert(name, None, None)))
     return int(session.get("/v1/jobs/last")["id"])
 
 

@@ -43,7 +43,7 @@ def wants_terminal(words: Sequence[str]) -> bool:
 
 def submit_detached(session: CliSession, spec: dict[str, Any]) -> int:
     """Submits a job that runs on a terminal without waiting for a user. Returns its id."""
-    return post_job(session, _with_terminal(spec, "detached"))
+    return post_job(session, with_terminal(spec, "detached"))
 
 
 def run_interactive(session: CliSession, spec: dict[str, Any]) -> int:
@@ -51,6 +51,11 @@ def run_interactive(session: CliSession, spec: dict[str, Any]) -> int:
     job = _submit_attached(session, spec)
     if job is None:
         return _run_in_exec_session(session, spec)
+    return attend_terminal(session, job, spec)
+
+
+def attend_terminal(session: CliSession, job: int, spec: dict[str, Any]) -> int:
+    """Connects this terminal to a new job that waits for one. Returns its exit code; 0 if it is detached."""
     with attending(session, job, needs_us=True), forwarded_ports(session, job, spec, in_terminal=True):
         try:
             return attach_when_running(session, job, None, stays=False)
@@ -83,7 +88,7 @@ def attach_when_running(session: CliSession, job: int, task: int | None, *, stay
     return _tell_end(session, job) if code == ENDED and task is None else code
 
 
-def _with_terminal(spec: dict[str, Any], terminal: str) -> dict[str, Any]:
+def with_terminal(spec: dict[str, Any], terminal: str) -> dict[str, Any]:
     variables = {"TERM": os.environ.get("TERM") or "xterm"} | spec.get("env", {})
     return {"survive_s": _SURVIVE_S} | spec | _ONCE | {"terminal": terminal, "env": variables}
 
@@ -96,7 +101,7 @@ def _submit_attached(session: CliSession, spec: dict[str, Any]) -> int | None:
     if any(host["state"] == "up" and level_of_release(host["version"]) < Capability.TERMINALS for host in hosts):
         return None
     try:
-        return post_job(session, _with_terminal(spec, "attached"))
+        return post_job(session, with_terminal(spec, "attached"))
     except Rejected as refusal:
         if refusal.code != "old_masters":
             raise

@@ -217,6 +217,10 @@ class TreePacker:
             if entry.modified_ns is not None:
                 newest_ns[parent] = max(entry.modified_ns, newest_ns.get(parent, entry.modified_ns))
 
+    def entries(self) -> list[Entry]:
+        """Returns what was added."""
+        return [hashed.entry for hashed in self._hashed.values()]
+
     def remembers(self, digest: str) -> bool:
         """Returns whether `lay_out` can build on this tree without reading its listings."""
         return digest == self._cache.digest

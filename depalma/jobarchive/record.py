@@ -25,7 +25,7 @@ from depalma.model.working_directory import DirectoryReport
 from depalma.state.attempt_history import AttemptHistory
 from depalma.state.completions import Completions, CompletionsRecord, SharedOutcome
 from depalma.state.jobs import NOTHING_DONE, Job
-from depalma.state.queries.views import command_of, job_reason
+from depalma.state.queries.views import command_of, job_cause, job_reason
 from depalma.state.snapshot.records import JobRecord, job_of, job_record
 from depalma.state.task_states import CANCELLED, FAILED, FINAL_CODES, LOST, SUCCEEDED, TIMED_OUT, WORDS
 
@@ -62,6 +62,8 @@ class Head(Struct, frozen=True, array_like=True, gc=False):
     hosts: tuple[StoredHostUse, ...]
     alternatives: tuple[Alternative, ...] = ()
     submitted_by: str = ""
+    paused_s: float = 0.0
+    cause: str = ""
 
 
 class Record(Struct, frozen=True, array_like=True, gc=False):
@@ -137,6 +139,7 @@ def take(job: Job) -> Generator[None, None, RawRecord | None]:
         spec.kind, spec.priority, spec.tags, spec.group, job.code_index, tuple(job.tally[code] for code in _TALLIED),
         job.exit_code, job_reason(job)[:ERROR_CHARACTERS], command_of(spec)[:ERROR_CHARACTERS],
         first.cpus, first.memory_bytes, fixed_gpus(first), hosts, tuple(others), job.submitted_by,
+        job.paused_s, job_cause(job),
     )  # fmt: skip
     stored = job_record(job, None, histories, [])
     env = {SUBMIT_DIR: spec.env[SUBMIT_DIR]} if SUBMIT_DIR in spec.env else {}
@@ -271,6 +274,8 @@ def view(record: Record) -> JobView:
         command=head.command,
         archived=True,
         submitted_by=head.submitted_by,
+        paused_s=head.paused_s,
+        cause=head.cause,
     )
 
 
@@ -281,4 +286,5 @@ def use(record: Record) -> JobUse:
         record.id, record.name, record.user, head.tags, head.group, record.state,
         (record.submitted_at, record.started_at, record.finished_at), (record.tasks, *head.tally),
         asked_for(head.cpus, head.memory_bytes, head.gpus, head.alternatives), head.hosts, record.finished_at,
+        head.paused_s,
     )  # fmt: skip

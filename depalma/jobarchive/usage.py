@@ -108,7 +108,7 @@ def job_use(job: Job, hosts: tuple[StoredHostUse, ...], now: float) -> JobUse:
     return use_row(
         job.id, spec.name, spec.user, spec.tags, spec.group, job.state(),
         (job.submitted_at, job.started_at, job.finished_at), (job.total, *(tally[state] for state in _STATES)),
-        asked_for(first.cpus, first.memory_bytes, fixed_gpus(first), others), hosts, now,
+        asked_for(first.cpus, first.memory_bytes, fixed_gpus(first), others), hosts, now, job.paused_until(now),
     )  # fmt: skip
 
 
@@ -124,6 +124,7 @@ def use_row(
     asked: Sequence[Asked],
     hosts: tuple[StoredHostUse, ...],
     now: float,
+    paused_s: float,
 ) -> JobUse:
     """Returns an accounting row.
 
@@ -144,7 +145,7 @@ def use_row(
         started_at=started,
         finished_at=finished,
         wait_s=round(max(0.0, (end if started is None else started) - submitted), 3),
-        run_s=0.0 if started is None else round(max(0.0, end - started), 3),
+        run_s=0.0 if started is None else round(max(0.0, end - started - paused_s), 3),
         tasks=tasks[0],
         succeeded=tasks[1],
         failed=tasks[2],

@@ -6,7 +6,6 @@ This happens when they are read, not in the state: arguments and the ends of out
 from __future__ import annotations
 
 import asyncio
-import shlex
 from collections.abc import Sequence
 from typing import TypeVar
 
@@ -16,8 +15,8 @@ from depalma import items
 from depalma.blobs.service import BlobService, UnknownBlob
 from depalma.blobs.store import BadBlob
 from depalma.model.exit_words import cause_of
-from depalma.model.jobs import shown_argv
 from depalma.model.output_tail import OutputTail, unpack
+from depalma.model.typed_commands import command_line
 from depalma.model.views import EventView, JobView, TaskFailure, TaskView
 from depalma.state.cluster_state import ClusterState
 from depalma.state.jobs import Job
@@ -83,7 +82,7 @@ class FailureReader:
             exit_code=record.exit_code,
             signal=record.signal,
             host=record.host,
-            command=(shlex.join(shown_argv(spec)) or command_of(spec))[:_TEXT_BYTES],
+            command=(command_line(spec) or command_of(spec))[:_TEXT_BYTES],
             argument=None if argument is None else argument.decode(errors="backslashreplace"),
             stderr=stderr,
             stderr_file=spec.stderr if record.host else "",

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
+from itertools import groupby
 
 MAX_RANGE = 100_000
 #: Word processors make dashes of hyphens.
@@ -27,3 +29,9 @@ def parse_ids(text: str) -> list[str]:
     if not found:
         raise ValueError(f"{text!r} names no job")
     return found
+
+
+def ids_text(ids: Iterable[int]) -> str:
+    """Returns rising ids as `parse_ids` reads them: `3 7-9`."""
+    runs = ([job for _, job in run] for _, run in groupby(enumerate(ids), lambda pair: pair[1] - pair[0]))
+    return " ".join(f"{run[0]}-{run[-1]}" if run[1:] else str(run[0]) for run in runs)

@@ -64,6 +64,8 @@ class Dependency(Struct, frozen=True, omit_defaults=True, gc=False, forbid_unkno
     each: bool = False  #: each task waits for that job's task of equal index, not for the whole job
     #: since 0.4: the directory in which each task finds that job's output files, `.` for its own; empty = it gets none
     files: str = ""
+    checkpoint: bool = False  #: since 0.5: the tasks start from that job's checkpoint
+    checkpoint_task: int | None = None  #: whose checkpoint they all get; None = its only one, or that of equal index
 
 
 class DataVersion(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
@@ -127,7 +129,7 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     # fmt: off
     kind: Literal["command", "function"]
     name: Annotated[str, Option("--name NAME", "text", "common", label="Name", form="",
-        help="A name for the job.", unset="the name of the program")] = ""
+        help="A name for the job.", unset="that of the script or program")] = ""
     user: Annotated[str, Option("--user USER", "text", label="User", form="",
         help="The user that the job belongs to.", unset="your login name")] = ""
     priority: Annotated[int, Option("--priority N", "whole", "when", range=(-MAX_PRIORITY, MAX_PRIORITY),
@@ -226,7 +228,7 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     timeout_retries: Annotated[int, Option("--timeout-retries N", "whole", "retries", range=_ATTEMPTS,
         label="Timeout retries", help="Retry up to N times after a timeout.", unset="it counts among --retries")] = -1
     lost_retries: Annotated[int, Option("--lost-retries N", "whole", "retries", range=_ATTEMPTS, label="Lost retries",
-        help="Retry up to N times when the host is lost.", unset="no limit")] = -1
+        help="Retry up to N times when the host is lost.", unset="until 50 quick losses in a row")] = -1
     start_within_s: Annotated[float, Option("--start-within TIME", "duration", "when", range=_ANY_TIME,
         label="Start within", help="Cancel the job if it has not started within this time.")] = 0.0
     start_at: Annotated[float, Option("--at TIME", "moment", "when", range=(0, LATEST_AT), label="Earliest start",
@@ -249,10 +251,9 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     survive_s: Annotated[float, Option("--survive TIME", "duration", "long", range=(0, MAX_SURVIVE_S), since=LEVEL_0_4,
         label="Outage limit", help="How long a task may go on while its host reaches no master.",
         unset="a quarter of the time it has run")] = -1.0
-    checkpoint: Annotated[str, Option("--checkpoint DIR", "text", "long", since=LEVEL_0_4, label="Saves in",
-        not_in=("notebook",), help="A directory in the scratch directory that follows the task: every attempt finds "
-        "its last committed version. A task commits it with `depalmactl checkpoint`, or by exiting with 0 after a "
-        "warning.")] = ""
+    checkpoint: Annotated[str, Option("--checkpoint DIR[=job:N]", "text", "long", since=LEVEL_0_4, label="Saves in",
+        not_in=("notebook",), help="A directory that follows the task: every attempt finds the last version that "
+        "`depalmactl checkpoint` or an exit with 0 has committed. ckpt=job:42 goes on from that job's.")] = ""
     checkpoint_exit_code: Annotated[int, Option("--checkpoint-exit-code CODE", "whole", "long", range=EXIT_CODES,
         since=LEVEL_0_4, label="Saves on code", not_in=("notebook",),
         help="If a task exits with this code, commit its checkpoint and run it again.")] = 0
@@ -340,6 +341,8 @@ def spec_level(spec: JobSpec) -> int:
         return Capability.DATA_PATHS
     if spec.data and hub_data(spec):
         return Capability.HUB_DATA
+    if spec.after and any(one.checkpoint or one.checkpoint_task is not None for one in spec.after):
+        return Capability.INHERITED_CHECKPOINTS
     for level, fields_of in _FIELDS_BY_LEVEL.items():
         if fields_of(spec) != _DEFAULTS_BY_LEVEL[level]:
             return level
@@ -387,6 +390,21 @@ def takes_job_outputs(spec: JobSpec) -> bool:
 def hub_data(spec: JobSpec) -> list[DataVersion]:
     """Returns the repositories of the Hugging Face Hub that a job has."""
     return [data for data in spec.data if data.hub is not None]
+
+
+def checkpoint_dependency(spec: JobSpec) -> Dependency | None:
+    """Returns the dependency on the job from whose checkpoint a job starts."""
+    return next((one for one in spec.after if one.checkpoint), None)
+
+
+def merged_dependencies(after: list[Dependency]) -> tuple[Dependency, ...]:
+    """Joins the dependency for a checkpoint with another one on the same job, since each job may be named only once."""
+    for origin in (one for one in after if one.checkpoint and not one.files):
+        for other in after:
+            if other.job == origin.job and not (other.each or other.checkpoint):
+                both = replace(other, checkpoint=True, checkpoint_task=origin.checkpoint_task)
+                return tuple(both if one is other else one for one in after if one is not origin)
+    return tuple(after)
 
 
 def trees_of(spec: JobSpec) -> list[Payload]:

@@ -45,5 +45,5 @@ def source_jobs(groups: Iterable[SourceGroup]) -> set[int]:
 
 def jobs_read_by(spec: JobSpec) -> set[int]:
     """Returns the jobs whose results a job gets. Its user must be allowed to read them, and they are kept for it."""
-    with_files = {dependency.job for dependency in spec.after if dependency.files and dependency.job > 0}
+    with_files = {one.job for one in spec.after if (one.files or one.checkpoint) and one.job > 0}
     return source_jobs(spec.sources) | with_files

@@ -45,6 +45,13 @@ class TaskFailure(Struct, frozen=True, kw_only=True):
     stderr_file: str = ""  #: where the job sends stderr instead
 
 
+class Advice(Struct, frozen=True):
+    """A command that helps."""
+
+    purpose: str  #: such as `to try again with more memory`
+    command: str
+
+
 class AskedOption(Struct, frozen=True):
     """An option of a job, with what a program needs to show it without knowing it."""
 
@@ -88,6 +95,7 @@ class Asked(Struct, frozen=True, kw_only=True):
     outputs: tuple[str, ...] = ()
     project: Project | None = None
     image: Image | None = None  #: without its layers and variables
+    has_script: bool = False  #: the command starts a script that was sent with the job
     options: tuple[AskedOption, ...] = ()  #: the further ones that are not at their defaults
 
 
@@ -116,9 +124,13 @@ class JobView(Struct, frozen=True, kw_only=True):
     checkpoint: CheckpointView | None = None  #: of its first task
     never_starts: bool = False  #: no host of the cluster could run its waiting tasks, even if it were idle
     progress: Progress | None = None
+    cause: str = ""  #: the line of the exception, or else the exit code or limit, of its first task that failed
+    paused_s: float = 0.0  #: time since its start in which it only waited for a retry; it is not run time
+    paused_since: float | None = None  #: when the current such wait began, which `paused_s` does not include yet
     # The rest is not in lists of jobs, nor in the answer to a wait for a job that has not ended.
     asked: Asked | None = None
-    command_line: str = ""  #: quoted for a shell
+    advice: tuple[Advice, ...] = ()  #: after a failure
+    command_line: str = ""  #: as it was typed, with the quotes that a shell needs
     uses: CurrentUse | None = None
     time_left_s: float | None = None  #: of the running task that is nearest to its time limit
     verdict: str = ""  #: why tasks of it wait, in one line

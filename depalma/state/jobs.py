@@ -120,6 +120,8 @@ class Job:
         "id",
         "masks",
         "open",
+        "paused_s",
+        "paused_since",
         "queue",
         "ready",
         "removed",
@@ -148,6 +150,9 @@ class Job:
         self.submitted_by = ""  #: the user whose token submitted it; empty = its user is unauthenticated
         self.started_at: float | None = None  #: when its first task started, as far as reported
         self.finished_at: float | None = None
+        #: A pause is a time in which a job has had a task come back for another attempt, and has none on a host.
+        self.paused_since: float | None = None
+        self.paused_s = 0.0  #: the sum of the pauses that are over
         self.open = spec.open
         self.held = spec.hold
         self.suspension: Suspension | None = None  #: nothing begins, and what is on a host stands still
@@ -509,6 +514,7 @@ class Job:
         """Takes back `end`, if the job has ended."""
         if self.is_final:
             yield from self.done.unseal()
+            self.paused_since = None if self.started_at is None else self.finished_at
             self.finished_at = None
 
     def end(self, at: float) -> None:
@@ -516,6 +522,18 @@ class Job:
         self.finished_at, self.suspension = at, None
         self.running, self._by_request = {}, None
         self.done.seal()
+        self._end_pause(at)
+
+    def _begin_pause_if_idle(self, at: float) -> None:
+        if not self.running and self.queued and self.started_at is not None:
+            self.paused_since = at
+
+    def _end_pause(self, at: float) -> None:
+        self.paused_s, self.paused_since = self.paused_until(at), None
+
+    def paused_until(self, at: float) -> float:
+        """Returns for how long the job has only waited for retries, including a wait that still lasts."""
+        return self.paused_s if self.paused_since is None else self.paused_s + max(0.0, at - self.paused_since)
 
     # ------------------------------------------------------------ waiting for other jobs
 
@@ -600,6 +618,8 @@ class Job:
         position = index - self.first
         self.states[position] = ASSIGNED
         self.running[index] = attempt
+        if self.paused_since is not None:
+            self._end_pause(attempt.assigned_at)
         if self._by_request is not None:
             self._by_request[attempt.alternative, attempt.gpu_parts] += 1
         cursor = self.cursor
@@ -654,6 +674,8 @@ class Job:
             self.started_at = attempt.assigned_at if started is None else started
         if code != SUCCEEDED:
             self._note_bad(index, code, report)
+        if self.histories:
+            self._begin_pause_if_idle(at)
 
     def requeue(
         self,
@@ -680,6 +702,7 @@ class Job:
         )
         self._put_back(index - self.first, past, wait=wait)
         self.histories[index - self.first].count_setback(at)
+        self._begin_pause_if_idle(at)
 
     def reopen_task(self, position: int, *, reason: str = "", wait: bool = False) -> int:
         """Takes back the end of a task, whose last attempt becomes a past one; returns the number of that attempt.

@@ -85,8 +85,9 @@ class Watch:
     def key(self) -> Hashable:
         """Equal for watches that get the same answer."""
         caller = self.caller
-        # `last` is each user's own last job, and a job's specification shows more to its owner.
-        personal = any(part.startswith("last") for part in self.request.match_info.values())
+        # `last` and a name mean each user's own job, and a job's specification shows more to its owner.
+        path = self.request.match_info
+        personal = any(map(str.isalpha, path.get("job") or path.get("task", "")))
         if personal or may_hold(self.route.returns, _OF_OWNERS) or not self.route.path.startswith(SHARED):
             return self.path, caller
         if caller.reads_all or caller.role == "viewer":

@@ -60,7 +60,7 @@ def test_after_on_the_command_line(ctl: Ctl, value: Callable[..., Any]) -> None:
     ctl("release", "-q", first)
     ctl("wait", second)
     assert value("show", second)["state"] == "succeeded"
-    assert "is not a job and its end" in ctl("submit", "--after", "x", "--", "true", code=2).stderr
+    assert "is not a job and its end" in ctl("submit", "--after", "1:x", "--", "true", code=2).stderr
     assert "there is no job 987654" in ctl("submit", "--after", "987654", "--", "true", code=3).stderr
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import msgspec
 from aiohttp import web
 from msgspec.structs import replace
 
@@ -22,6 +23,8 @@ from depalma.api.views.job_details import with_details
 from depalma.leader.dry_run import trial_in_steps
 from depalma.leader.task_failures import with_failures
 from depalma.model import JobSpec, JobView
+from depalma.model.advice import advice_for
+from depalma.model.job_names import is_job_name
 from depalma.model.policy_views import TrialView
 from depalma.model.wire import SESSION_HEADER
 from depalma.scheduler.forecast import start_lines
@@ -42,7 +45,7 @@ _CANCEL = BodyDecoder(JobsToCancel)
 
 
 def find_job(api: Api, text: str) -> Job:
-    """Returns the job with an id, or the caller's newest for `last`.
+    """Returns the job with an id, or the caller's newest for `last` or for a name.
 
     Errors: Problem unknown_job, bad_field; ForgottenJob.
     """
@@ -51,6 +54,10 @@ def find_job(api: Api, text: str) -> Job:
         if (last := api.access.last_job()) is None:
             raise Problem("unknown_job", f"last: there is no job {'of yours ' if jobs else ''}yet")
         return last
+    if is_job_name(text):
+        if (named := api.access.job_named(text)) is None:
+            raise Problem("unknown_job", f"you have no job named {shown(text)}")
+        return named
     job_id = integer(text, "job", least=1)
     job = jobs.get(job_id)
     if job is None:
@@ -60,17 +67,26 @@ def find_job(api: Api, text: str) -> Job:
     return job
 
 
+async def _id_in_path(api: Api, request: web.Request) -> int:
+    """Returns the id for a command, which itself checks that the job exists."""
+    text = request.match_info["job"]
+    if not is_job_name(text):
+        return integer(text, "job", least=1)
+    await api.services.barrier()
+    return find_job(api, text).id
+
+
 async def submit(api: Api, request: web.Request) -> web.StreamResponse:
     """Creates a job."""
     return await submit_spec(api, request, await api.parsed(request, _SPEC))
 
 
-async def submit_spec(api: Api, request: web.Request, spec: JobSpec) -> web.StreamResponse:
+async def submit_spec(api: Api, request: web.Request, spec: JobSpec, note: str = "") -> web.StreamResponse:
     """Answers a request to create this job."""
     job_id, version = await create(api, spec, idempotency_key(request), request.headers.get(SESSION_HEADER, ""))
     headers = {"Location": f"/v1/jobs/{job_id}"}
     warning = never_warning(api.state, api.state.jobs[job_id]) if job_id in api.state.jobs else ""
-    return api.reply(request, JobCreated(job_id, warning), status=201, version=version, headers=headers)
+    return api.reply(request, JobCreated(job_id, warning, note), status=201, version=version, headers=headers)
 
 
 async def create(api: Api, spec: JobSpec, request_id: str, session: str) -> tuple[int, int]:
@@ -122,6 +138,8 @@ async def show(api: Api, request: web.Request) -> web.StreamResponse:
     if not until:
         view = replace(view, kept_on_hosts=await hosted_blobs_of(api, job.id))
     (view,) = await with_failures(api.state, api.services.blobs, [view])
+    if view.failure is not None:
+        view = replace(view, advice=advice_for(msgspec.to_builtins(view)))
     return api.reply(request, view, version=version)
 
 
@@ -132,7 +150,7 @@ async def show_archived(api: Api, request: web.Request, job: Job) -> web.StreamR
 
 async def add_tasks(api: Api, request: web.Request) -> web.StreamResponse:
     """Adds tasks to an open job."""
-    job_id = integer(request.match_info["job"], "job", least=1)
+    job_id = await _id_in_path(api, request)
     added: TasksToAdd = await api.parsed(request, _ADD)
     first, version = await add_to(api, job_id, added, idempotency_key(request))
     return api.reply(request, TasksAdded(first), version=version)
@@ -148,7 +166,7 @@ async def add_to(api: Api, job_id: int, added: TasksToAdd, request_id: str) -> t
 
 async def close(api: Api, request: web.Request) -> web.StreamResponse:
     """Closes an open job: it gets no more tasks."""
-    job_id = integer(request.match_info["job"], "job", least=1)
+    job_id = await _id_in_path(api, request)
     applied = await api.execute(CloseJob(idempotency_key(request), job_id, now()))
     return api.reply(request, Empty(), version=applied.version)
 

@@ -5,8 +5,11 @@ The master makes the copy, since no client is ever shown the environment of a jo
 
 from __future__ import annotations
 
+import posixpath
+import shlex
 from bisect import bisect_left
-from typing import Any
+from functools import partial
+from typing import Annotated, Any
 
 import msgspec
 from aiohttp import web
@@ -26,11 +29,13 @@ from depalma.blobs.errors import UnknownBlob
 from depalma.model import JobSpec, Payload
 from depalma.model.arrays import MAX_LISTED_INDICES, indices_of
 from depalma.model.job_changes import changed_spec
-from depalma.model.jobs import OPTIONS, shown_argv
+from depalma.model.job_names import default_name
+from depalma.model.jobs import OPTIONS, Dependency, checkpoint_dependency, merged_dependencies, shown_argv
 from depalma.model.names import with_normalised_names
 from depalma.model.nesting import PARENT
 from depalma.model.policy_views import TrialView
 from depalma.model.submit_directory import SUBMIT_DIR, SUBMIT_DIR_ID
+from depalma.model.typed_commands import edited_argv, shell_line
 from depalma.state.jobs import Job
 
 #: A JobSpec in which every field may be missing.
@@ -44,6 +49,7 @@ SpecChanges: Any = msgspec.defstruct(
 
 class SimilarJob(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     changes: SpecChanges = SpecChanges()
+    command_line: Annotated[str, msgspec.Meta(max_length=10_000)] | None = None  #: the job's own, edited
 
 
 _SIMILAR = BodyDecoder(SimilarJob)
@@ -52,15 +58,17 @@ _NOT_COPIED = {option.field: option.default for option in OPTIONS.values() if no
 
 async def submit(api: Api, request: web.Request) -> web.StreamResponse:
     """Creates a job like another one."""
-    return await submit_spec(api, request, await _wanted_spec(api, request))
+    job, spec = await _job_and_copy(api, request)
+    return await submit_spec(api, request, spec, _note_on_checkpoint(job, spec))
 
 
 async def dry_run(api: Api, request: web.Request) -> web.StreamResponse:
     """Predicts where and when a job like another one would start."""
-    return await try_spec(api, request, await _wanted_spec(api, request))
+    _, spec = await _job_and_copy(api, request)
+    return await try_spec(api, request, spec)
 
 
-async def _wanted_spec(api: Api, request: web.Request) -> JobSpec:
+async def _job_and_copy(api: Api, request: web.Request) -> tuple[Job, JobSpec]:
     wanted: SimilarJob = await api.parsed(request, _SIMILAR)
     await api.state_at_rest()
     try:
@@ -72,6 +80,15 @@ async def _wanted_spec(api: Api, request: web.Request) -> JobSpec:
     if not api.caller.owns(job) or is_of_another_user:
         raise refusal(f"job {job.id} is not yours, so you may not submit a copy of it")
     changes = {name: value for name, value in asdict(wanted.changes).items() if value is not msgspec.UNSET}
+    if wanted.command_line is not None:
+        if "argv" in changes or job.spec.kind != "command":
+            raise Problem("bad_field", "command_line: allowed only for a job of commands, and not beside changes.argv")
+        try:
+            changes["argv"] = await api.in_thread(partial(edited_argv, job.spec, wanted.command_line))
+        except ValueError as error:
+            raise Problem("bad_field", f"command_line: {error}") from None
+    if changes.get("argv") and job.spec.argv and job.spec.name in (_name_for(job.spec), job.spec.argv[0]):
+        changes.setdefault("name", _name_for(replace(job.spec, argv=changes["argv"])))  # A chosen name stays.
     spec = with_normalised_names(_copy_of(job, changes))
     if "count" in changes and "arguments" not in changes and spec.arguments is not None:
         spec = replace(spec, arguments=await _chosen_arguments(api, job, spec, spec.arguments))
@@ -79,7 +96,23 @@ async def _wanted_spec(api: Api, request: web.Request) -> JobSpec:
         spec = replace(spec, user=api.caller.name)
     if not job.reruns().in_this_job:
         await _require_data(api, job, spec)
-    return spec
+    return job, spec
+
+
+def _name_for(spec: JobSpec) -> str:
+    return default_name(shell_line(spec.argv).split() or shown_argv(spec) or spec.argv)
+
+
+def _note_on_checkpoint(job: Job, copy: JobSpec) -> str:
+    """Returns a sentence if the copy does not go on from the checkpoint that the job has."""
+    origin = checkpoint_dependency(copy)
+    has_checkpoint = job.resumption is not None and job.resumption.checkpoints
+    if not (copy.checkpoint and has_checkpoint) or (origin and origin != checkpoint_dependency(job.spec)):
+        return ""
+    start = f"from the checkpoint of job {origin.job} again" if origin else "afresh"
+    directory = posixpath.relpath(f"/{copy.checkpoint}", f"/{copy.project.directory if copy.project else ''}")
+    option = shlex.quote(f"{directory}=job:{job.id}")
+    return f"the copy starts {start}; to go on where job {job.id} ended, add: --checkpoint {option}"
 
 
 async def _require_data(api: Api, job: Job, copy: JobSpec) -> None:
@@ -110,13 +143,23 @@ def _copy_of(job: Job, changes: dict[str, Any]) -> JobSpec:
     moves = "cwd" in changes or any(map(changes.get, ("inputs", "outputs", "data")))
     dropped = (PARENT, SUBMIT_DIR, SUBMIT_DIR_ID) if moves else (PARENT,)
     env = {name: value for name, value in job.spec.env.items() if name not in dropped}
-    inputs_from_jobs = tuple(dependency for dependency in job.spec.after if dependency.files)
-    spec = replace(job.spec, **_NOT_COPIED | {"after": inputs_from_jobs})
+    spec = replace(job.spec, **_NOT_COPIED)
     if "count" in changes:
         spec = replace(spec, first_index=0, indices=())
-    if "after" in changes and not any(dependency.files for dependency in changes["after"]):
-        changes = changes | {"after": inputs_from_jobs + changes["after"]}
+    changes = changes | {"after": _dependencies(job.spec, changes)}
     return changed_spec(spec, changes | {"env": env | changes.get("env", {})})
+
+
+def _dependencies(earlier: JobSpec, changes: dict[str, Any]) -> tuple[Dependency, ...]:
+    """Returns the new dependencies, and those earlier ones that bring files or a checkpoint and are not replaced."""
+    new: tuple[Dependency, ...] = changes.get("after", ())
+    origin = checkpoint_dependency(earlier)
+    if "checkpoint" in changes or any(one.checkpoint for one in new):
+        origin = None
+    inputs = [replace(one, checkpoint=False, checkpoint_task=None) for one in earlier.after if one.files]
+    if any(one.files for one in new):
+        inputs = []
+    return merged_dependencies([*inputs, *new, *([replace(origin, files="")] if origin else [])])
 
 
 async def _chosen_arguments(api: Api, job: Job, wanted: JobSpec, packed: Payload) -> Payload:

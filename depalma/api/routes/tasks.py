@@ -34,7 +34,7 @@ from depalma.state.steps import listed
 
 def find_task(api: Api, text: str) -> tuple[Job, int]:
     """Returns job and index of `42.7`. Errors: Problem unknown_job, unknown_task, bad_field; ForgottenJob."""
-    job_text, dot, _ = text.partition(".")
+    job_text, dot, _ = text.rpartition(".")
     if not dot:
         raise Problem("bad_field", f"task: {shown(text)} given; allowed: JOB.INDEX, like 42.7")
     job = find_job(api, job_text)
@@ -42,7 +42,7 @@ def find_task(api: Api, text: str) -> tuple[Job, int]:
 
 
 def _index(job: Job, text: str) -> int:
-    index = integer(text.partition(".")[2], "task")
+    index = integer(text.rpartition(".")[2], "task")
     if not job.has(index):
         raise Problem("unknown_task", job.no_such_task(index))
     return index

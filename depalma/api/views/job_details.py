@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import shlex
 from contextlib import suppress
 from functools import lru_cache
 from itertools import islice
@@ -19,7 +18,8 @@ from depalma.event_loop import in_slices
 from depalma.files import task_files
 from depalma.files.names import escaped
 from depalma.model import JobSpec, JobView, Payload
-from depalma.model.jobs import OPTIONS, shown_argv
+from depalma.model.jobs import OPTIONS
+from depalma.model.typed_commands import command_line, has_script
 from depalma.model.views import Asked, AskedOption
 from depalma.scheduler import foreign_load
 from depalma.state.jobs import Job
@@ -40,7 +40,7 @@ async def with_details(api: Api, request: web.Request, job: Job, view: JobView) 
     return replace(
         view,
         asked=_asked(spec, await _input_names(api, spec.inputs)),
-        command_line=shlex.join(shown_argv(spec)) or view.command,
+        command_line=command_line(spec) or view.command,
         uses=current_use(state, job),
         warnings=job_warnings(state, job),
         time_left_s=time_left_s(state, job, now()),
@@ -54,7 +54,12 @@ async def with_details(api: Api, request: web.Request, job: Job, view: JobView) 
 
 def _asked(spec: JobSpec, inputs: tuple[str, ...]) -> Asked:
     fields = {name: getattr(spec, name) for name in Asked.__struct_fields__ if name in JobSpec.__struct_fields__}
-    fields |= {"resources": spec.resources or {}, "inputs": inputs, "image": spec.image and spec.image.summary()}
+    fields |= {
+        "resources": spec.resources or {},
+        "inputs": inputs,
+        "has_script": has_script(spec),
+        "image": spec.image and spec.image.summary(),
+    }
     used = (option for option in _LISTED_OPTIONS if option.is_used_by(spec))
     fields["options"] = tuple(
         AskedOption(one.field, one.label, str(one.kind), getattr(spec, one.field)) for one in used

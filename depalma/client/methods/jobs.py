@@ -17,9 +17,11 @@ from depalma.client.http.transport import MSGPACK, Request, segment
 from depalma.client.job_fields import bad_option, several, texts
 from depalma.client.job_results import JobResults
 from depalma.client.login import login_name
+from depalma.client.named_jobs import find_job
 from depalma.client.options import ChangeOptions
 from depalma.client.task_output import OutputFollower, Search, read_text
 from depalma.model import FINAL_STATES, JobView, ScheduleView, TaskView
+from depalma.model.job_names import is_job_name
 from depalma.model.progress import JobCurves, Sweep, TaskProgress
 from depalma.model.storage import JobsRemoved
 
@@ -53,6 +55,14 @@ def ids_of(jobs: Iterable[int | HasId]) -> list[int]:
     return ids
 
 
+def find_ids(jobs: Iterable[int | str | HasId]) -> ApiCall[list[int]]:
+    """Does the same, and also takes names and `last`. Errors: ValueError, Rejected (unknown_job)."""
+    ids = []
+    for given in jobs:
+        ids += [(yield from find_job(given))] if isinstance(given, str) else ids_of([given])
+    return ids
+
+
 def add_schedule(
     name: str, cron: str, prepared: specs.PreparedJob, *, zone: str, catch_up: str, overlap: str
 ) -> ApiCall[ScheduleView]:
@@ -69,62 +79,66 @@ class JobMethods:
     """Changing submitted jobs, and schedules. Errors: Rejected (unknown_job), then nothing is changed."""
 
     @api_method
-    def cancel(self, *jobs: int | HasId) -> ApiCall[list[int]]:
+    def cancel(self, *jobs: int | str | HasId) -> ApiCall[list[int]]:
         """Cancels jobs; returns the ids of those that were not over. Errors: Rejected (unknown_job), nothing is
         cancelled."""
-        return (yield from calls.cancel(ids_of(jobs)))
+        return (yield from calls.cancel((yield from find_ids(jobs))))
 
     @api_method
-    def remove_jobs(self, *jobs: int | HasId, dry_run: bool = False) -> ApiCall[JobsRemoved]:
+    def remove_jobs(self, *jobs: int | str | HasId, dry_run: bool = False) -> ApiCall[JobsRemoved]:
         """Frees the inputs, files, results and checkpoints of ended jobs. Their records and their logs stay.
 
         With `dry_run` it only says what it would free.
         Errors: Rejected (unknown_job, not_finished, job_needed, not_authorised), and nothing is removed.
         """
-        body = {"jobs": ids_of(jobs), "by": login_name(), "dry_run": dry_run}
+        body = {"jobs": (yield from find_ids(jobs)), "by": login_name(), "dry_run": dry_run}
         return msgspec.convert((yield from calls.send("POST", "/v1/jobs/remove", body)), JobsRemoved)
 
     @api_method
     def cancel_tasks(self, *tasks: str) -> ApiCall[list[str]]:
         """Cancels single tasks, named like `"42.7"`; the rest of their jobs goes on. Returns those that were not over.
         Errors: Rejected (unknown_job, unknown_task), nothing is cancelled."""
-        return (yield from calls.cancel_tasks(several("tasks", tasks, str)))
+        found = []
+        for task in several("tasks", tasks, str):
+            job, _, index = task.rpartition(".")
+            found.append(f"{(yield from find_job(job))}.{index}" if is_job_name(job) else task)
+        return (yield from calls.cancel_tasks(found))
 
     @api_method
-    def hold(self, *jobs: int | HasId) -> ApiCall[list[int]]:
+    def hold(self, *jobs: int | str | HasId) -> ApiCall[list[int]]:
         """Starts no further task of them; returns the ids of those that were not held. Running tasks go on."""
-        return (yield from calls.change("hold", ids_of(jobs)))
+        return (yield from calls.change("hold", (yield from find_ids(jobs))))
 
     @api_method
-    def release(self, *jobs: int | HasId) -> ApiCall[list[int]]:
+    def release(self, *jobs: int | str | HasId) -> ApiCall[list[int]]:
         """Ends `hold`; returns the ids of those that were held."""
-        return (yield from calls.change("release", ids_of(jobs)))
+        return (yield from calls.change("release", (yield from find_ids(jobs))))
 
     @api_method
-    def suspend(self, *jobs: int | HasId, reason: str = "") -> ApiCall[list[int]]:
+    def suspend(self, *jobs: int | str | HasId, reason: str = "") -> ApiCall[list[int]]:
         """Stops the processes of their running tasks where they are (SIGSTOP), and starts no further task. Returns the
         ids of those that were not suspended. Suspended time does not count towards a task's time limit."""
-        return (yield from calls.change("suspend", ids_of(jobs), {"reason": reason}))
+        return (yield from calls.change("suspend", (yield from find_ids(jobs)), {"reason": reason}))
 
     @api_method
-    def resume(self, *jobs: int | HasId) -> ApiCall[list[int]]:
+    def resume(self, *jobs: int | str | HasId) -> ApiCall[list[int]]:
         """Ends `suspend`; returns the ids of those that were suspended."""
-        return (yield from calls.change("resume", ids_of(jobs)))
+        return (yield from calls.change("resume", (yield from find_ids(jobs))))
 
-    @api_method
-    def retry(self, *jobs: int | HasId, **changes: Unpack[ChangeOptions]) -> ApiCall[list[int]]:
+    @file_method
+    def retry(self, *jobs: int | str | HasId, **changes: Unpack[ChangeOptions]) -> ApiCall[list[int]]:
         """Runs the tasks again that failed, timed out or were lost, and of a cancelled job all that did not succeed.
 
         `client.retry(42, memory="8G")` changes the job first, as `set_jobs` does. Returns the ids of the jobs that run
         again or were changed. A handle that has already given results does not give the new ones: use its own `retry`.
         Errors: Rejected (job_cancelled) while the tasks of a cancelled job are still being stopped.
         """
-        return (yield from job_changes.change("retry", ids_of(jobs), changes, cancelled=True))
+        return (yield from job_changes.change("retry", (yield from find_ids(jobs)), changes, cancelled=True))
 
     @api_method
     def set_jobs(
         self,
-        *jobs: int | HasId,
+        *jobs: int | str | HasId,
         name: str | None = None,
         tags: Sequence[str] | None = None,
         **changes: Unpack[ChangeOptions],
@@ -135,7 +149,11 @@ class JobMethods:
         """
         tags = None if tags is None else texts("tags", tags)
         priority = changes.pop("priority", None)  # Masters of every release take it, but only beside the changes.
-        return (yield from job_changes.change("set", ids_of(jobs), changes, priority=priority, name=name, tags=tags))
+        return (
+            yield from job_changes.change(
+                "set", (yield from find_ids(jobs)), changes, priority=priority, name=name, tags=tags
+            )
+        )
 
     @api_method
     def schedules(self) -> ApiCall[list[ScheduleView]]:
@@ -301,7 +319,7 @@ class JobHandleMethods:
         """Ends `suspend`. Returns False if it was not suspended."""
         return self.id in (yield from calls.change("resume", [self.id]))
 
-    @api_method
+    @file_method
     def retry(self, **changes: Unpack[ChangeOptions]) -> ApiCall[bool]:
         """Does what `Client.retry` does; this handle then waits for the new results.
 

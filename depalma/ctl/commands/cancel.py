@@ -22,10 +22,10 @@ _MANY = 10
 class Targets(ids.TargetType):
     """A list of jobs, ranges of jobs, and tasks."""
 
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        if not isinstance(value, str):
-            return value
-        return [ids.TARGET.convert(entry, param, ctx) for entry in ids.entries(value)]
+    is_list = True
+
+    def parse(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        return [ids.TARGET.parse(entry, param, ctx) for entry in ids.entries(value)]
 
 
 @command(

@@ -13,6 +13,7 @@ from depalma.ctl import ids
 from depalma.ctl.command import command
 from depalma.ctl.interruptions import signals_raise
 from depalma.ctl.session import CliSession
+from depalma.model.job_names import is_job_name
 from depalma.model.ports import HIGHEST_PORT, port_number
 
 if TYPE_CHECKING:
@@ -88,9 +89,13 @@ def _parse_port(text: str) -> tuple[int, str]:
 def target_of(session: CliSession, text: str) -> Target:
     """Returns what `42`, `42.7`, `last` or the name of a job means."""
     from depalma.client.forwarding.target import Target
+    from depalma.client.named_jobs import find_task
 
     if not re.fullmatch(r"(last|[0-9]*)(\.[0-9]+)?", text):
-        return Target(text)
+        if not re.search(r"\.[0-9]+$", text) or not is_job_name(text):
+            return Target(text)
+        _, index = session.run(find_task(text))
+        return Target(text if index is None else text.rpartition(".")[0], index)
     job, task = ids.TARGET.convert(text, None, click.get_current_context())
     return Target(ids.job_id(session, job), task)
 

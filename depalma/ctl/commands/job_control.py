@@ -75,9 +75,16 @@ def retry(session: CliSession, /, jobs: tuple[list[str], ...], **options: Any) -
 
     Of a cancelled job, all tasks run again that had not succeeded. The job keeps its id. Jobs that were cancelled
     because this one failed wait for it again. To repeat a whole job, use `submit --like JOB`.
+
+    A job with a project runs its old snapshot. To take your edits, use `submit --like JOB --project .`.
     """
+    from depalma.client.old_snapshots import notes_on_edits
+
     fields = {"changes": _changes(options), "cancelled": True}
-    _control(session, "retry", jobs, "retried", "no task has failed; `submit --like` repeats a job", fields)
+    why_not = "no task has failed; `submit --like` repeats a job, and with `--checkpoint DIR=job:N` goes on from it"
+    retried = _control(session, "retry", jobs, "retried", why_not, fields)
+    for note in session.run(notes_on_edits(retried)):
+        session.warn(clean(note))
 
 
 @command(
@@ -130,8 +137,8 @@ def _control(
     done: str,
     why_not: str,
     fields: Mapping[str, Any] | None = None,
-) -> None:
-    """Applies an action to all of the jobs, or to none if one is unknown; prints the ids of those that changed."""
+) -> Sequence[int]:
+    """Applies an action to all of the jobs, or to none if one is unknown. Prints and returns those that changed."""
     numbers = ids.resolve(session, jobs)
     body = {"jobs": numbers, "by": login_name()}
     body |= {name: value for name, value in (fields or {}).items() if value is not None}
@@ -147,7 +154,7 @@ def _control(
         session.warn(clean(warning))
     if session.structured:
         show_value(session, {"changed": changed, "unchanged": unchanged}, [], key="changed")
-        return
+        return changed
     show_ids(session, changed)
     dependents = sorted(set(changed) - set(numbers))
     if changed:
@@ -155,6 +162,7 @@ def _control(
         session.narrate(f"{_named(sorted(set(changed) & set(numbers)))} {done}{also}")
     if unchanged:
         session.narrate(f"{_named(unchanged)} unchanged: {why_not}")
+    return changed
 
 
 def _named(jobs: Sequence[int]) -> str:

@@ -139,6 +139,9 @@ def _search_query(filters: Mapping[str, Any], given: Mapping[str, Any]) -> dict[
 def _list(session: CliSession, filters: Mapping[str, Any], limit: int) -> None:
     rows, more, notes = _fetch(session, filters, limit)
     show_job_rows(session, rows)
+    failed = next((row["id"] for row in rows if row.get("cause")), None)
+    if failed and session.output == "table" and is_read_at_terminal(session):
+        session.narrate(f"for the error of a job, and what helps: depalmactl why {failed}")
     if more:
         session.narrate(f"there are more than {limit} jobs; --limit shows more")
     elif not rows and session.output in ("table", "wide"):

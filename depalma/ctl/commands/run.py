@@ -11,7 +11,7 @@ import click
 from depalma.ctl.command import PASS_THROUGH, command
 from depalma.ctl.commands.forward import forwarded_ports
 from depalma.ctl.copy_output import copy_until_final
-from depalma.ctl.interactive import run_interactive, submit_detached, wants_terminal
+from depalma.ctl.interactive import attend_terminal, run_interactive, submit_detached, wants_terminal, with_terminal
 from depalma.ctl.interruptions import attending
 from depalma.ctl.render.job_ending import cause, exit_code
 from depalma.ctl.render.text_format import clean
@@ -20,6 +20,7 @@ from depalma.ctl.session import CliSession
 from depalma.ctl.spec.command_words import job_spec, read_command
 from depalma.ctl.spec.flags import OPTION_GROUPS, spec_options
 from depalma.ctl.spec.post_job import post_job
+from depalma.ctl.spec.similar_job import LIKE, changes_of, earlier_job, post_copy
 from depalma.ctl.standard_streams import has_unread_input, unbuffered
 from depalma.model.images import IMAGE_COMMAND
 
@@ -53,6 +54,7 @@ from depalma.model.images import IMAGE_COMMAND
     help="Give the command a terminal on its host, print the job's id, and return. `attach` leads there.",
 )
 @click.option("-i", "--pass-stdin", "passes_stdin", is_flag=True, help="Pass your stdin to the command.")
+@LIKE
 @click.argument("words", nargs=-1, metavar="-- CMD ARG… | SCRIPT ARG…", type=click.UNPROCESSED)
 @click.pass_context
 def run(
@@ -69,28 +71,67 @@ def run(
     """
     session: CliSession = ctx.obj
     session.passes_job_code = True
-    if not words and not options["image"]:
+    if not words and not options["image"] and options["like"] is None:
         raise click.MissingParameter(ctx=ctx, param=next(one for one in ctx.command.params if one.name == "words"))
-    words = words or (IMAGE_COMMAND,)
-    if detach:
-        if tty is False or passes_stdin or options["stdin"]:
-            raise click.UsageError("with --detach, the command reads its terminal: leave out --no-tty, -i and --stdin")
-        _run_detached(session, job_spec(ctx, read_command(ctx, words)))
-        return
-    if tty and (options["stdin"] or session.structured):
+    earlier = None if options["like"] is None else _job_to_repeat(session, options["like"])
+    if earlier is None:
+        words = words or (IMAGE_COMMAND,)
+    if detach and (tty is False or passes_stdin or options["stdin"]):
+        raise click.UsageError("with --detach, the command reads its terminal: leave out --no-tty, -i and --stdin")
+    if tty and not detach and (options["stdin"] or session.structured):
         raise click.UsageError("with --tty, input and output are the terminal's: leave out --stdin and -o")
     if passes_stdin and options["stdin"] not in (None, "-"):
         raise click.UsageError("give -i or --stdin FILE, not both")
     if tty is None:
-        tty = wants_terminal(words) and not (options["stdin"] or session.structured)
+        had_terminal = bool(earlier and (earlier.get("asked") or {}).get("terminal")) and sys.stdin.isatty()
+        tty = (wants_terminal(words) if words else had_terminal) and not (options["stdin"] or session.structured)
     if passes_stdin and not tty:
         ctx.params["stdin"] = "-"
+    if earlier is None:
+        _run_new(ctx, words, tty=tty, detach=detach)
+    else:
+        _run_copy(ctx, earlier, words, tty=tty, detach=detach)
+
+
+def _job_to_repeat(session: CliSession, like: str) -> dict[str, Any]:
+    job = earlier_job(session, like)
+    if job["tasks"]["total"] > ((job.get("asked") or {}).get("hosts") or 1):
+        raise click.UsageError(f"job {job['id']} has several tasks; use: depalmactl submit --like {job['id']} --wait")
+    return job
+
+
+def _run_new(ctx: click.Context, words: tuple[str, ...], *, tty: bool, detach: bool) -> None:
+    session: CliSession = ctx.obj
     spec = job_spec(ctx, read_command(ctx, words))
-    if tty and spec.get("hosts", 0) > 1:
+    if detach:
+        _announce_detached(session, submit_detached(session, spec), spec)
+    elif not tty:
+        _follow(ctx, post_job(session, spec), spec)
+    elif spec.get("hosts", 0) > 1:
         raise click.UsageError("a terminal is on one host: leave out --hosts, or submit the job and use `exec`")
-    if tty:
+    else:
         sys.exit(run_interactive(session, spec))
-    job = post_job(session, spec)
+
+
+def _run_copy(ctx: click.Context, earlier: dict[str, Any], words: tuple[str, ...], *, tty: bool, detach: bool) -> None:
+    session: CliSession = ctx.obj
+    given = read_command(ctx, words) if words else None
+    # Files for the output would leave nothing to show here.
+    changes = changes_of(ctx, earlier, given, upload=True) | {"terminal": "", "stdout": "", "stderr": ""}
+    changes.setdefault("ports", earlier["asked"]["ports"])
+    if detach or tty:
+        changes = with_terminal(changes, "detached" if detach else "attached")
+    job = post_copy(session, earlier, changes, given)
+    if detach:
+        _announce_detached(session, job, changes)
+    elif tty:
+        sys.exit(attend_terminal(session, job, changes))
+    else:
+        _follow(ctx, job, changes)
+
+
+def _follow(ctx: click.Context, job: int, spec: dict[str, Any]) -> None:
+    session: CliSession = ctx.obj
     # The input is not read unasked: loops such as `while read x; do depalmactl run …; done < list` rely on that.
     is_settled = ctx.params["stdin"] or "stdin" in spec or _warn_of_unread_input(session)
     with attending(session, job), forwarded_ports(session, job, spec):
@@ -100,10 +141,9 @@ def run(
     sys.exit(code)
 
 
-def _run_detached(session: CliSession, spec: dict[str, Any]) -> None:
+def _announce_detached(session: CliSession, job: int, spec: dict[str, Any]) -> None:
     from depalma.ctl.render.output import show_value
 
-    job = submit_detached(session, spec)
     if session.structured:
         show_value(session, {"id": job}, [], key="id")
     else:

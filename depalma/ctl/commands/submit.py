@@ -9,7 +9,6 @@ from typing import Any
 
 import click
 
-from depalma.ctl import ids
 from depalma.ctl.command import PASS_THROUGH, command
 from depalma.ctl.render.output import show_ids, show_value
 from depalma.ctl.render.text_format import count
@@ -17,10 +16,9 @@ from depalma.ctl.session import CliSession
 from depalma.ctl.spec.command_words import Command, follows_dashes, job_spec, read_command
 from depalma.ctl.spec.dry_run import show_trial
 from depalma.ctl.spec.flags import OPTION_GROUPS, spec_options
-from depalma.ctl.spec.post_job import post_job, post_to
+from depalma.ctl.spec.post_job import post_job
 from depalma.ctl.spec.project_options import given_options
-from depalma.ctl.spec.similar_job import changes_of
-from depalma.ctl.spec.unknown_targets import warn_of_unknown_places
+from depalma.ctl.spec.similar_job import LIKE, changes_of, earlier_job, post_copy
 from depalma.model.images import IMAGE_COMMAND
 
 
@@ -40,7 +38,7 @@ from depalma.model.images import IMAGE_COMMAND
 )
 @spec_options("submit")
 @click.option("--wait", is_flag=True, help="Wait for the job and exit with its code.")
-@click.option("--like", metavar="JOB", help="Submit this job again. Other options, or a command, change the copy.")
+@LIKE
 @click.option("--dry-run", is_flag=True, help="Print where and when it would run, but submit nothing.")
 @click.option("-f", "--file", "graph", metavar="GRAPH", help="Submit a YAML file of jobs that wait for each other.")
 @click.argument("words", nargs=-1, metavar="-- CMD ARG… | SCRIPT ARG…", type=click.UNPROCESSED)
@@ -111,14 +109,12 @@ def _submit_new(ctx: click.Context, given: Command, *, dry_run: bool, waits: boo
 
 def _submit_like(ctx: click.Context, like: str, given: Command | None, *, dry_run: bool, waits: bool) -> int | None:
     session: CliSession = ctx.obj
-    earlier = session.get(f"/v1/jobs/{ids.job_id(session, like)}")
+    earlier = earlier_job(session, like)
     changes = changes_of(ctx, earlier, given, upload=not dry_run)
-    path = f"/v1/jobs/{earlier['id']}/like"
     if dry_run:
-        show_trial(session, {"changes": changes}, f"{path}/trial")
+        show_trial(session, {"changes": changes}, f"/v1/jobs/{earlier['id']}/like/trial")
         return None
-    warn_of_unknown_places(session, [changes])
-    job = post_to(session, path, {"changes": changes})
+    job = post_copy(session, earlier, changes, given)
     tasks = changes.get("count", earlier["tasks"]["total"])
     announce(session, job, tasks, waits=waits, indices=changes.get("indices", ()))
     return job

@@ -14,7 +14,9 @@ from depalma.ctl.render.output import show_value
 from depalma.ctl.render.text_format import clean, count, listed, moment, outage_text
 from depalma.ctl.session import CliSession
 from depalma.ctl.time_options import MOMENT
+from depalma.model.advice import advice_for
 
+_FAILED = ("failed", "timed_out", "lost")
 _QUEUE_ROWS = 50
 _IN_THE_WAY_ROWS = 5
 
@@ -58,6 +60,16 @@ def why(session: CliSession, /, target: ids.Target | None, verbose: bool, **what
         if is_prose and (verbose or not found["waiting"]):
             click.echo()
             _explain(session, f"/v1/jobs/{job}")
+        if is_prose and found["state"] in _FAILED:
+            _advise(session.get(f"/v1/jobs/{found['job']}"))
+
+
+def _advise(job: dict[str, Any]) -> None:
+    """Prints the end of the failed task's stderr, and the commands that help."""
+    if stderr := (job.get("failure") or {}).get("stderr"):
+        click.echo("\n".join(["", *(f"  {clean(line.expandtabs())}" for line in stderr.split("\n"))]))
+    if advice := advice_for(job):
+        click.echo("\n".join(["", *(clean(f"{one.purpose}: {one.command}") for one in advice)]))
 
 
 def _verdict(found: dict[str, Any]) -> str:
@@ -78,6 +90,8 @@ def _why_task(session: CliSession, job: int, index: int) -> None:
             click.echo(clean(f"Warning: {warning}"))
         click.echo()
     _explain(session, f"/v1/tasks/{job}.{index}")
+    if not session.structured and task.get("failure"):
+        _advise(session.get(f"/v1/jobs/{job}") | {"failure": task["failure"]})
 
 
 def _details(found: dict[str, Any]) -> list[tuple[str, object]]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import sys
 from collections.abc import Mapping, Sequence
@@ -18,9 +19,8 @@ from depalma.ctl.commands.wait import print_endings, wait_and_exit, watcher_for
 from depalma.ctl.interruptions import attending
 from depalma.ctl.map import joblog
 from depalma.ctl.map.halt import parse_halt
-from depalma.ctl.map.inputs import SEPARATORS, Row, Source, parse_colsep, rows_of, separator, sources_of
+from depalma.ctl.map.inputs import SEPARATORS, Source, parse_colsep, rows_of, separator, sources_of
 from depalma.ctl.map.tag_option import with_tag_told
-from depalma.ctl.map.template import REPLACEMENT, Template, filled
 from depalma.ctl.option_values import Parsed
 from depalma.ctl.render.job_ending import exit_code
 from depalma.ctl.render.output import show_rows
@@ -31,6 +31,7 @@ from depalma.ctl.spec.flags import OPTION_GROUPS, spec_options
 from depalma.ctl.spec.job_options import payload_of
 from depalma.ctl.spec.post_job import post_job
 from depalma.model.jobs import SCRIPT_START
+from depalma.model.map_template import REPLACEMENT, Row, Template, TemplateError, filled
 
 if TYPE_CHECKING:
     from depalma.ctl.map.printer import Printer
@@ -155,8 +156,7 @@ def map_command(ctx: click.Context, /, words: tuple[str, ...], **options: Any) -
         return
     tasks = _tasks(given.words, rows, options)
     argv = tasks.template.argv(rows, starter=SCRIPT_START if given.script else ())
-    name = words[0].split()[0].partition("=")[0]  # everybody sees names: not the value of `KEY=secret program`
-    spec = job_spec(ctx, given, argv=argv, name=name, upload=bool(tasks.numbers) and not options["dry_run"])
+    spec = job_spec(ctx, given, argv=argv, upload=bool(tasks.numbers) and not options["dry_run"])
     if not tasks.numbers:
         session.narrate(f"nothing is left to run by {options['log']}")
     elif options["dry_run"]:
@@ -204,9 +204,13 @@ def _command(ctx: click.Context, words: Sequence[str]) -> Command:
 
 def _tasks(words: Sequence[str], rows: list[Row], options: Options) -> _Tasks:
     widths = min(map(len, rows)), max(map(len, rows))
-    template = Template(words, *widths, literal_braces=options["literal_braces"])
-    if options["tagstring"]:
-        Template([options["tagstring"]], *widths)  # for its refusals
+    try:
+        is_file = os.path.exists(words[0])
+        template = Template(words, *widths, literal_braces=options["literal_braces"], is_file=is_file)
+        if options["tagstring"]:
+            Template([options["tagstring"]], *widths)  # for its refusals
+    except TemplateError as error:
+        raise click.UsageError(str(error)) from error
     if options["is_open"] and not template.is_plain:
         raise click.UsageError("with --open a task has one argument, and {} is the only replacement string")
     numbers: Sequence[int] = range(1, len(rows) + 1)

@@ -15,11 +15,12 @@ import click
 from depalma.ctl.option_values import MAX_TASKS
 from depalma.files import whole_files
 from depalma.model import saved_text
+from depalma.model.map_template import Row
 
 #: What stands before arguments, and before names of files of arguments; with `+`, linked to the source before.
 SEPARATORS = (":::", "::::", ":::+", "::::+")
 #: The arguments of one task: one from each source, or their columns.
-Row = tuple[str, ...]
+
 _NOTHING = "nothing to map over: no argument came, so nothing was submitted"
 
 

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from math import ceil
 from typing import Any
 
 from depalma.ctl.render.text_format import clean, count, listed
 from depalma.ctl.session import CliSession
+from depalma.model.advice import retry_with_higher_limit
 
 Row = Mapping[str, Any]
 _KINDS_TOLD = 5
@@ -57,17 +57,8 @@ def advice_on_limit(session: CliSession, job: Row) -> list[str]:
     failure = job.get("failure")
     if not failure or not (failure["state"] == "timed_out" or failure["cause"].startswith("memory limit")):
         return []
-    asked = job.get("asked") or session.get(f"/v1/jobs/{job['id']}").get("asked")
-    if not asked or job.get("removed"):  # Masters before 0.4 cannot change a job.
-        return []
-    retry = f"depalmactl retry {job['id']}"
-    if failure["state"] == "timed_out":
-        minutes = ceil(2 * asked["timeout_s"] / 60)
-        limit = f"{minutes}m" if minutes % 60 else f"{minutes // 60}h"
-        return [f"to try again with more time: {retry} --timeout {limit}"] if minutes else []
-    mebibytes = ceil(2 * max(asked["memory_bytes"], asked["memory_max_bytes"]) / 2**20)
-    limit = f"{mebibytes}M" if mebibytes % 1024 else f"{mebibytes // 1024}G"
-    return [f"to try again with more memory: {retry} --memory {limit}"] if mebibytes else []
+    advice = retry_with_higher_limit(job if job.get("asked") else session.get(f"/v1/jobs/{job['id']}"))
+    return [f"{advice.purpose}: {advice.command}"] if advice else []
 
 
 def _told(failure: Row) -> list[str]:

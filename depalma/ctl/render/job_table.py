@@ -11,6 +11,7 @@ from depalma.ctl.render.job_ending import FINAL, cause
 from depalma.ctl.render.output import Column, Row, is_read_at_terminal, show_rows
 from depalma.ctl.render.text_format import ago, duration, listed
 from depalma.ctl.session import CliSession
+from depalma.model.exception_lines import without_exit_code
 
 STATES = (
     "held", "blocked", "queued", "assigned", "running", "suspended",
@@ -27,18 +28,18 @@ def progress(job: Row) -> str:
 
 
 def running_time(job: Row, now: float | None = None) -> str:
-    """Returns how long the job has run, or ran."""
+    """Returns how long the job has run, or ran. Waiting for a retry does not count."""
     if job["started_at"] is None:
         return "-"
-    end = job["finished_at"] if job["finished_at"] is not None else (now or time.time())
-    return duration(end - job["started_at"])
+    end = job["finished_at"] if job["finished_at"] is not None else (job.get("paused_since") or now or time.time())
+    return duration(max(0.0, end - job["started_at"] - job.get("paused_s", 0.0)))
 
 
 def remark(job: Row) -> str:
     """Returns what a job's state does not say: that it can never start, why it waits, or why it failed."""
     if job.get("never_starts"):
         return "no host can run it"
-    return re.sub(r"^task [\d.]+ \w+: ", "", cause(job)) if job.get("reason") else ""
+    return without_exit_code(re.sub(r"^task [\d.]+ \w+: ", "", cause(job))) if job.get("reason") else ""
 
 
 def _status(job: Row) -> str:

@@ -18,6 +18,7 @@ from depalma.ctl.spec.job_options import build_spec, stage_files
 from depalma.ctl.spec.option_layers import combined, defaults_of
 from depalma.ctl.spec.project_options import image_of, project_of
 from depalma.model import saved_text
+from depalma.model.job_names import default_name
 from depalma.model.shell_lines import SHELL_CHARACTERS, shell_for
 
 if TYPE_CHECKING:
@@ -36,11 +37,10 @@ class Command(NamedTuple):
 
     @property
     def name(self) -> str:
-        """The default name of its job. Everybody sees names, so it leaves out the value of `KEY=secret program`."""
+        """The default name of its job."""
         if self.script:
             return self.script.name
-        program = self.words[0].split()[0].partition("=")[0] if self.is_shell_line else self.words[0]
-        return os.path.basename(program)
+        return default_name(self.words[0].split() if self.is_shell_line else self.words)
 
     def argv(self) -> list[str]:
         """Returns what hosts execute."""

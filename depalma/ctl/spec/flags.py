@@ -19,8 +19,8 @@ from depalma.model.quantities import parse_size_range
 from depalma.model.signals import parse_signal_option
 
 F = TypeVar("F", bound=Callable[..., Any])
-#: A job as other options name it.
-JOB = r"last|[1-9][0-9]{0,17}"
+#: A job as other options name it: by its id, or by `last` or a name, which have a letter.
+JOB = r"[1-9][0-9]{0,17}|(?=[^:]*[^\W\d_])[^:]+"
 _WITH_FLAGS = [option for option in OPTIONS.values() if option.usage]
 #: How the help of every command that submits is divided.
 OPTION_GROUPS = {title: [one.flags[0] for one in _WITH_FLAGS if one.group == name] for name, title in GROUPS.items()}

@@ -78,6 +78,10 @@ def build_spec(
     except ValueError as error:
         keyword, _, problem = str(error).partition(": ")
         raise click.BadParameter(problem, param_hint=OPTIONS[keyword.partition(".")[0]].flags) from error
+    if any(one.checkpoint for one in spec.get("after", ())):
+        from depalma.client.named_jobs import with_ids
+
+        spec["after"] = session.run(with_ids(spec["after"]))
     has_directory = any(options.get(name) for name in ("cwd", "in_scratch", "inputs", "data", "outputs", "scratch"))
     has_snapshot = project is not None and project.source is not None
     runs_here = not (has_directory or has_snapshot) and (script or submit_directory.is_program_here(argv))

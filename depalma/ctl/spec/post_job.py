@@ -23,4 +23,6 @@ def post_to(session: CliSession, path: str, body: dict[str, Any]) -> int:
     session.be_patient()
     if answer.get("warning"):
         session.warn(clean(answer["warning"]))
+    if answer.get("note"):
+        session.narrate(f"note: {clean(answer['note'])}")
     return int(answer["id"])

@@ -1,7 +1,8 @@
-"""`submit --like JOB`: what is to differ from an earlier job. The master makes the copy."""
+"""`--like JOB` of `submit` and `run`: what is to differ from an earlier job. The master makes the copy."""
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Mapping
 from typing import Any
 
@@ -9,8 +10,53 @@ import click
 
 from depalma.client.job_fields import as_changes
 from depalma.client.project.request import paths_from_top
+from depalma.ctl import ids
+from depalma.ctl.render.text_format import clean
+from depalma.ctl.session import CliSession
 from depalma.ctl.spec.command_words import Command, job_spec
+from depalma.ctl.spec.post_job import post_to
 from depalma.ctl.spec.project_options import given_options
+from depalma.ctl.spec.unknown_targets import warn_of_unknown_places
+
+LIKE = click.option(
+    "--like", metavar="JOB", help="Submit this job again. Other options, or a command, change the copy."
+)
+
+
+def earlier_job(session: CliSession, like: str) -> dict[str, Any]:
+    """Returns the view of the job that `--like` names."""
+    return dict(session.get(f"/v1/jobs/{ids.job_id(session, like)}"))
+
+
+def post_copy(session: CliSession, job: Mapping[str, Any], changes: dict[str, Any], command: Command | None) -> int:
+    """Submits the copy, says if it lacks the user's edits, and returns its id."""
+    from depalma.client.old_snapshots import notes_on_edits
+
+    warn_of_unknown_places(session, [changes])
+    body: dict[str, Any] = {"changes": changes}
+    takes_lines = "advice" in job and job["kind"] == "command"  # Masters have both since 0.5.
+    if command and takes_lines and (line := _line_of_map(command)):
+        body = {"changes": {name: value for name, value in changes.items() if name != "argv"}, "command_line": line}
+    copy = post_to(session, f"/v1/jobs/{job['id']}/like", body)
+    if "project" not in changes:
+        for note in session.run(notes_on_edits([job["id"]])):
+            session.warn(clean(note))
+    return copy
+
+
+def _line_of_map(command: Command) -> str:
+    """Returns the line of a command with replacement strings, which the master fits to the earlier arguments."""
+    from depalma.model.map_template import REPLACEMENT
+
+    if command.script or not any(map(REPLACEMENT.search, command.words)):
+        return ""
+    if command.is_shell_line:
+        return command.words[0]
+    plain = (REPLACEMENT.sub("x", word) for word in command.words)
+    return " ".join(
+        word if shlex.quote(bare) == bare else shlex.quote(word)
+        for word, bare in zip(command.words, plain, strict=True)
+    )
 
 
 def changes_of(ctx: click.Context, job: Mapping[str, Any], command: Command | None, *, upload: bool) -> dict[str, Any]:
@@ -31,8 +77,8 @@ def changes_of(ctx: click.Context, job: Mapping[str, Any], command: Command | No
     changes = as_changes(job_spec(ctx, command or Command(["unused"]), upload=upload, defaults=False))
     if command is None:
         del changes["kind"], changes["argv"]
-        if not options["name"]:
-            del changes["name"]
+    if not options["name"] and (command is None or changes["name"] == command.name):
+        del changes["name"]  # The master keeps a name that was chosen, and replaces a default one.
     if options["in_scratch"]:
         changes["cwd"] = ""
     if options["image"] == "":

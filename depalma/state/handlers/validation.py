@@ -61,6 +61,9 @@ _PYTHON = re.compile(r"3\.[0-9]{1,3}")
 #: The last spec that passed, without its pickles: calls in a row differ in these alone.
 _last_good: list[JobSpec] = []
 
+#: So many tasks can get the checkpoints of another job in one step.
+MAX_INHERITING_TASKS = 10_000
+
 
 def bad_field(field: str, given: object, allowed: str) -> CommandRejected:
     """Returns the refusal of a field's value."""
@@ -480,6 +483,18 @@ def _gang_problem(spec: JobSpec) -> CommandRejected | None:
     return None
 
 
+def _inheritance_problem(spec: JobSpec) -> CommandRejected | None:
+    origins = [one for one in spec.after if one.checkpoint or one.checkpoint_task is not None]
+    if not origins:
+        return None
+    if len(origins) > 1 or origins[0].each or not (origins[0].checkpoint and spec.checkpoint):
+        return bad_field("after.checkpoint", [one.job for one in origins], "one whole job, and a checkpoint directory")
+    if spec.open or spec.count > MAX_INHERITING_TASKS:
+        allowed = f"only for a job that is not open and has at most {MAX_INHERITING_TASKS:,} tasks"
+        return bad_field("after.checkpoint", True, allowed)
+    return range_problem("after.checkpoint_task", origins[0].checkpoint_task or 0, 0, 1 << 50)
+
+
 def _after_problem(spec: JobSpec) -> CommandRejected | None:
     """Refuses dependencies that no cluster could keep; whether the jobs are there is not looked at."""
     after = spec.after
@@ -491,6 +506,8 @@ def _after_problem(spec: JobSpec) -> CommandRejected | None:
         return bad_field("after", [one.job for one in after], "each job once, and its tasks of equal index once")
     if wrong := next((one.when for one in after if one.when not in ("ok", "fail", "any")), None):
         return bad_field("after.when", wrong, "ok, fail, any")
+    if problem := _inheritance_problem(spec):
+        return problem
     each = sum(one.each for one in after)
     if each > MAX_AFTER_EACH:
         return bad_field("after", f"{each} jobs whose tasks are waited for", f"at most {MAX_AFTER_EACH}")

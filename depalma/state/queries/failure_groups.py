@@ -6,8 +6,11 @@ import re
 from collections import Counter
 from dataclasses import dataclass, field
 
+from depalma.model.exception_lines import without_exit_code
 from depalma.state.completions import FinishedTask
 
+#: The state, exit code, signal and message of a task.
+_Key = tuple[str, int | None, int | None, str]
 MAX_GROUPS = 1_000
 EXAMPLES = 5
 _MESSAGE_CHARACTERS = 300
@@ -34,7 +37,8 @@ class FailureGroups:
 
     def __init__(self) -> None:
         self.count = 0
-        self._groups: dict[tuple[str, int | None, int | None, str], Group] = {}
+        self._groups: dict[_Key, Group] = {}
+        self._by_message: dict[_Key, Group] = {}
 
     def add(self, index: int, record: FinishedTask | None, stderr: str = "", argument: str = "") -> None:
         """Adds a task; `record` is None if it runs again by now."""
@@ -42,16 +46,18 @@ class FailureGroups:
         if record is None:
             return
         error = stderr.strip() or record.error.strip()
-        message = ": ".join(filter(None, (_last_line(record.error), _last_line(stderr))))
-        own = set(re.split(r"[\s=']+", argument))
-        general = " ".join(word for word in message.split() if word.strip(":,.()") not in own)
-        key = record.state, record.exit_code, record.signal, _VARYING.sub("", general).replace(" ", "")
-        group = self._groups.get(key)
+        has_exception = without_exit_code(record.error) != record.error
+        message = ": ".join(filter(None, (_last_line(record.error), "" if has_exception else _last_line(stderr))))
+        ending = record.state, record.exit_code, record.signal
+        key = *ending, _general(message, argument)
+        # A word of a message may equal the argument by chance, so identical messages count first.
+        group = self._by_message.get((*ending, message)) or self._groups.get(key)
         if group is None:
             if len(self._groups) >= MAX_GROUPS:
                 return
             message = message or record.state
             group = self._groups[key] = Group(len(self._groups), message, record.state, error[-ERROR_CHARACTERS:])
+            self._by_message[(*ending, message)] = group
         group.count += 1
         group.hosts[record.host] += 1
         if len(group.examples) < EXAMPLES:
@@ -60,6 +66,13 @@ class FailureGroups:
     def largest(self, most: int) -> list[Group]:
         """Returns the groups with the most tasks."""
         return sorted(self._groups.values(), key=lambda group: -group.count)[:most]
+
+
+def _general(message: str, argument: str) -> str:
+    """Returns a message without the words that differ between tasks, and without the punctuation around words."""
+    own = set(re.split(r"[\s=']+", argument))
+    general = " ".join(word for word in message.split() if word.strip(":,.()") not in own)
+    return re.sub(r"[ :,.()]", "", _VARYING.sub("", general))
 
 
 def _last_line(text: str) -> str:

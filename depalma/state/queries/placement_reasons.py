@@ -7,6 +7,7 @@ leader knows (which hosts are connected) is not here.
 from __future__ import annotations
 
 from depalma.model import FINAL_STATES
+from depalma.model.exception_lines import without_exit_code
 from depalma.model.gpu_fractions import given
 from depalma.state.cluster_state import ClusterState
 from depalma.state.hosts import Host
@@ -261,8 +262,8 @@ def _final_lines(job: Job, index: int) -> list[str]:
         ending += f", exit code {record.exit_code}"
     if record.signal:
         ending += f", signal {record.signal}"
-    if record.error.strip():
-        ending += f": {record.error.strip().splitlines()[-1]}"
+    if record.error.strip() not in ("", f"exit code {record.exit_code}"):
+        ending += f": {without_exit_code(record.error.strip().splitlines()[-1])}"
     lines = [ending, f"placed there: {record.reason}"] if record.reason else [ending]
     if record.tail is not None and record.tail.lost:
         lines.append(f"output not kept by the masters: {record.tail.lost}")

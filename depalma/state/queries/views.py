@@ -20,8 +20,10 @@ from depalma.model import (
 )
 from depalma.model.checkpoints import CheckpointView
 from depalma.model.code_tree import CodeEntry
+from depalma.model.exception_lines import without_exit_code
 from depalma.model.jobs import shown_argv
 from depalma.model.submit_directory import SUBMIT_DIR
+from depalma.model.typed_commands import shell_line
 from depalma.model.working_directory import left_files
 from depalma.state.attempt_history import AttemptHistory
 from depalma.state.cluster_state import ClusterState
@@ -35,8 +37,10 @@ from depalma.state.queue.resource_requests import gpu_share, shown
 from depalma.state.task_states import QUEUED, UNBLOCKED, UNENDED, WAITING_WORDS, WORDS
 
 __all__ = [
-    "code_view", "command_of", "host_view", "is_awaited", "job_reason", "job_view", "task_view", "task_views",
+    "code_view", "command_of", "host_view", "is_awaited", "job_cause", "job_reason", "job_view", "task_view",
+    "task_views",
 ]  # fmt: skip
+_CAUSE_CHARACTERS = 300
 
 
 def job_view(state: ClusterState, job: Job) -> JobView:
@@ -65,13 +69,16 @@ def job_view(state: ClusterState, job: Job) -> JobView:
         checkpoint=_checkpoint_view(state, job, job.first),
         never_starts=bool(never_warning(state, job)),
         progress=job_progress(state, job),
+        cause=job_cause(job),
+        paused_s=job.paused_s,
+        paused_since=job.paused_since,
     )
 
 
 def command_of(spec: JobSpec) -> str:
     """Returns the command line or the function's name, for humans."""
     if spec.kind == "command":
-        return " ".join(shown_argv(spec))
+        return shell_line(spec.argv) or " ".join(shown_argv(spec))
     return spec.function or spec.name or "function"
 
 
@@ -94,6 +101,12 @@ def job_reason(job: Job) -> str:
     if record is None:
         return ""
     return f"task {job.id}.{index} {record.state}{_why(record)}"
+
+
+def job_cause(job: Job) -> str:
+    """Returns in a few words why the first task has failed; empty if none has."""
+    record = job.outcome(job.first_bad) if job.first_bad >= 0 else None
+    return without_exit_code(_why(record).removeprefix(": "))[:_CAUSE_CHARACTERS] if record else ""
 
 
 def _why(record: FinishedTask) -> str:

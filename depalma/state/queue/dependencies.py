@@ -16,6 +16,7 @@ from depalma.state.cancelled_tasks import CancelledTasks
 from depalma.state.commands import CommandRejected
 from depalma.state.completions import OWN_INDEX
 from depalma.state.handlers.validation import bad_field
+from depalma.state.queue.inherited_checkpoints import NoCheckpoint, inherit
 from depalma.state.queue.sources import (
     ResultWaiters,
     add_sources,
@@ -218,6 +219,13 @@ def _apply_end(state: ClusterState, job: Job, one: Dependency, source: Job, at: 
         reason = f"waited for job {source.id} to {_EXPECTED[one.when]}; it {as_verb(source.state())}"
         yield from state.cancel_in_steps(job, at, reason=reason, need=UnmetNeed("job", source.id))
         return
+    elif one.checkpoint:
+        try:
+            inherit(job, one, source)
+        except NoCheckpoint as error:
+            reason = f"was to start from a checkpoint, but {error}"
+            yield from state.cancel_in_steps(job, at, reason=reason, need=UnmetNeed("job", source.id))
+            return
     state.dependents.remove(one, job.id)
     job.met(one)
 

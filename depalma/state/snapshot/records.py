@@ -65,6 +65,9 @@ class JobRecord(Struct, array_like=True, gc=False):
     removed: bool = False
     unmet_need: UnmetNeed | None = None
 
+    paused_s: float = 0.0
+    paused_since: float | None = None
+
 
 class HostRecord(Struct, array_like=True, gc=False):
     """A host."""
@@ -156,6 +159,8 @@ def job_record(
         job.earlier_requests,
         job.removed,
         job.unmet_need,
+        job.paused_s,
+        job.paused_since,
     )
 
 
@@ -163,6 +168,7 @@ def job_of(record: JobRecord, seen: dict[Payload, Payload]) -> Job:
     """Returns the job of a record; `seen` makes equal results one object. What else is derived is not there yet."""
     job = Job(record.id, record.spec, record.code_index, record.submitted_at)
     job.started_at, job.finished_at = record.started_at, record.finished_at
+    job.paused_s, job.paused_since = record.paused_s, record.paused_since
     job.open, job.held = record.open, record.held
     job.set_submitter(record.submitted_by)
     job.cancelled, job.cancelled_by = record.cancelled, record.cancelled_by

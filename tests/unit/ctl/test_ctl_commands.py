@@ -273,7 +273,7 @@ def test_mistyped_command_gets_a_suggestion(words: list[str], near: str) -> None
 @pytest.mark.parametrize(
     ("words", "said"),
     [
-        (["show", "x"], "'x' is not a job or a task"),
+        (["show", "0"], "'0' is not a job or a task"),
         (["hold", "42.7"], "42.7"),
         (["cancel", "42.x"], "42.x"),
         (["wait", "5-4"], "5-4"),

@@ -14,7 +14,7 @@ import pytest
 
 from depalma.ctl.map.command import map_command
 from depalma.ctl.map.inputs import arguments_of
-from depalma.ctl.map.template import Template
+from depalma.model.map_template import Template
 from tests.command_line import root_context
 
 #: What would break out of a shell command if it were pasted into it.

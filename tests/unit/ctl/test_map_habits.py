@@ -15,7 +15,7 @@ from depalma.ctl.main import cli
 from depalma.ctl.map import joblog
 from depalma.ctl.map.command import map_command
 from depalma.ctl.map.halt import parse_halt
-from depalma.ctl.map.template import Template
+from depalma.model.map_template import Template
 from tests.command_line import root_context
 from tests.unit.test_saved_files import WAYS
 

@@ -1,4 +1,4 @@
-"""The command of `map` and its replacement strings: `{}`, `{.}`, `{2/}`, `{#}`.
+"""The command of `map` and its replacement strings: `{}`, `{.}`, `{2/}`, `{#}`. [pure]
 
 A host knows one argument a task, and puts it in for `{}`. Where that is not enough, the argument is a list of quoted
 assignments (`_1=a.txt _1_noext=a`), and the command a shell line with these variables. No value is ever pasted into a
@@ -7,19 +7,16 @@ shell line, so none can break out of its quotes.
 
 from __future__ import annotations
 
-import os
 import posixpath
 import re
 import shlex
 from collections.abc import Callable, Iterable, Sequence
 
-import click
-
-from depalma.ctl.map.inputs import Row
-from depalma.ctl.render.text_format import count
+from depalma.model.amounts import counted
 from depalma.model.jobs import JOB_SLOT
 from depalma.model.shell_lines import SHELL_CHARACTERS, shell_for
 
+Row = tuple[str, ...]
 #: `${1}` and `${#}` are the shell's.
 REPLACEMENT = re.compile(r"\{\}|(?<!\$)\{(?:[#%]|(?P<position>-?[1-9][0-9]{0,5})?(?P<part>\.|//|/\.|/)?)\}")
 #: Perl expressions, and the strings of parallel's --plus.
@@ -29,6 +26,14 @@ _UNSUPPORTED = re.compile(
     re.DOTALL,
 )
 _AS_THEY_ARE = "with --literal-braces, only {} is replaced"
+#: How a line begins whose argument is a list of assignments.
+_ASSIGN = 'eval "$1"; '
+_VARIABLE = r"\$\{(_seq|_(last)?([1-9][0-9]{0,2})(_noext|_base|_dir|_stem)?)(?:\+\"\$\w+\")?\}"
+_SLOT = f"{JOB_SLOT}:?needs a newer agent"
+
+
+class TemplateError(ValueError):
+    """A command has a replacement string that cannot be filled."""
 
 
 def _without_extension(value: str) -> str:
@@ -50,18 +55,23 @@ _PARTS: dict[str | None, tuple[str, Callable[[str], str]]] = {
 
 
 class Template:
-    """A command for rows of `fewest` to `most` columns. Errors: click.UsageError for what it cannot replace."""
+    """A command for rows of `fewest` to `most` columns. Errors: TemplateError for what it cannot replace."""
 
-    def __init__(self, words: Sequence[str], fewest: int = 1, most: int = 1, *, literal_braces: bool = False) -> None:
+    def __init__(
+        self,
+        words: Sequence[str],
+        fewest: int = 1,
+        most: int = 1,
+        *,
+        literal_braces: bool = False,
+        is_file: bool = False,
+    ) -> None:
+        """`is_file`: the first word names a file, so it is no shell line even if it looks like one."""
         self._fewest, self._most = fewest, most
         self._literal_braces = literal_braces
-        self._is_shell_line = (
-            len(words) == 1 and bool(SHELL_CHARACTERS.search(words[0])) and not os.path.exists(words[0])
-        )
+        self._is_shell_line = len(words) == 1 and bool(SHELL_CHARACTERS.search(words[0])) and not is_file
         if not literal_braces and (found := _UNSUPPORTED.search(" ".join(words))):
-            raise click.UsageError(
-                f"{found[0]}: Perl expressions and those of --plus are not supported ({_AS_THEY_ARE})"
-            )
+            raise TemplateError(f"{found[0]}: Perl expressions and those of --plus are not supported ({_AS_THEY_ARE})")
         if not any(map(self._replacements, words)):
             words = [words[0] + " {}"] if self._is_shell_line else [*words, "{}"]
         self._words = list(words)
@@ -81,7 +91,7 @@ class Template:
         if not self._is_shell_line:
             line = f"{shlex.join(['exec', *starter])} {line}"
         if not self.is_plain:
-            line = f'eval "$1"; {line}'
+            line = _ASSIGN + line
         return [shell, "-c", line, "sh", "{}"]
 
     def argument(self, row: Row, number: int) -> str:
@@ -116,15 +126,15 @@ class Template:
             if abs(int(match["position"] or 0)) <= self._most:
                 found.append(match)
             elif not word.endswith(("]", ")", r"\d", r"\w", r"\s"), 0, match.start()):  # else a count: [0-9]{4}
-                raise click.UsageError(
-                    f"{match[0]}: the input has only {count(self._most, 'column')}; see --colsep ({_AS_THEY_ARE})"
+                raise TemplateError(
+                    f"{match[0]}: the input has only {counted(self._most, 'column')}; see --colsep ({_AS_THEY_ARE})"
                 )
         return found
 
     def _reference(self, match: re.Match[str], quote: str) -> str:
         """Returns the variables for a replacement string, quoted as their place needs."""
         if match[0] == "{%}":
-            names = [f"{JOB_SLOT}:?needs a newer agent"]
+            names = [_SLOT]
         else:
             names = ["1"] if self.is_plain else list(_values(match, ("",) * self._most, 0))
         references = ["$1" if name == "1" else f"${{{name}}}" for name in names]
@@ -145,6 +155,57 @@ class Template:
             rest = word[position:]
             lines.append(line + (rest if self._is_shell_line else literal.before_value(rest)) if word else "''")
         return " ".join(lines)
+
+
+def original_line(line: str) -> str:
+    """Returns the shell line of a map with replacement strings in place of its variables; empty if that is unsure."""
+    reference = rf"{_VARIABLE}|\$\{{{re.escape(_SLOT)}\}}" if line.startswith(_ASSIGN) else r"\$1"
+    forms = {"": f'"(?:{reference})"|{reference}', '"': reference, "'": f"'\"(?:{reference})\"'"}
+    rest, text, shell, is_numbered = line.removeprefix(_ASSIGN), "", _ShellText(), _columns(line) > 1
+    position = 0
+    for candidate in re.finditer(r"""(?<!\\)(?='"\$|"\$|\$[{1])""", rest):
+        if candidate.start() < position:
+            continue
+        shell.before_value(rest[position : candidate.start()])
+        text, position = text + rest[position : candidate.start()], candidate.start()
+        if match := re.compile(forms.get(shell.quote, forms["'"])).match(rest, position):
+            text, position = text + _replacement_for(match[0], is_numbered=is_numbered), match.end()
+    text += rest[position:]
+    try:
+        return text if edited_line(line, text) == line else ""
+    except TemplateError:
+        return ""
+
+
+def edited_line(earlier: str, text: str) -> str:
+    """Returns the shell line for a text that is to run with the arguments of an earlier one. Errors: TemplateError."""
+    columns = _columns(earlier)
+    # The blank makes a shell line even of a single word.
+    template = Template([f" {text}"], 0 if '+"$_' in earlier else columns, columns)
+    template.is_plain &= not earlier.startswith(_ASSIGN)
+    line = template.argv()[2]
+    assigned = {match[1] for match in re.finditer(_VARIABLE, earlier)} | {f"_{n + 1}" for n in range(columns)}
+    is_assigned = earlier.startswith(_ASSIGN) and all(one[1] in assigned for one in re.finditer(_VARIABLE, line))
+    if not (template.is_plain or is_assigned):
+        raise TemplateError("it has a replacement string that the earlier command lacks; use `depalmactl map`")
+    return line[1:] if template.is_plain else _ASSIGN + line.removeprefix(f"{_ASSIGN} ")
+
+
+def _columns(line: str) -> int:
+    """Returns the highest column that a shell line uses."""
+    return max((int(match[3] or 1) for match in re.finditer(_VARIABLE, line)), default=1)
+
+
+def _replacement_for(reference: str, *, is_numbered: bool) -> str:
+    match = re.search(_VARIABLE, reference)
+    if match is None:
+        return "{%}" if _SLOT in reference else "{}"
+    name, from_end, column, ending = match.groups("")
+    if name == "_seq":
+        return "{#}"
+    part = next(part or "" for part, (known, _) in _PARTS.items() if known == ending)
+    position = f"-{column}" if from_end else column * is_numbered
+    return f"{{{position}{part}}}"
 
 
 def filled(text: str, row: Row, number: int) -> str:

@@ -1,0 +1,76 @@
+"""Finds the job that a name stands for: the caller's newest of that name.
+
+The client does this by the list of jobs. Only the client knows its user when the token is shared, the list includes
+the archive, and masters of every release have it.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterable
+from urllib.parse import urlencode
+
+from msgspec.structs import asdict
+
+from depalma.client.api_call import ApiCall
+from depalma.client.http.transport import Request, segment
+from depalma.client.job_fields import NamedDependency
+from depalma.client.login import login_name
+from depalma.errors import Rejected
+from depalma.model.job_names import is_job_name
+from depalma.model.jobs import Dependency, merged_dependencies
+from depalma.model.nesting import JOB_USER
+
+
+def newest_named(name: str) -> ApiCall[int | None]:
+    """Returns the id. Jobs of others do not count, or anybody could redirect a command by submitting a namesake."""
+    caller = (yield Request("GET", "/v1/whoami")).json()
+    user = caller["name"] if caller["proven"] else os.environ.get(JOB_USER, login_name())
+    literal = re.sub(r"[*?[]", r"[\g<0>]", name)  # The list takes a pattern.
+    query = {"name": literal, "user": user, "all": 1, "limit": 1}
+    while True:  # The archive is searched in parts, so a page may be empty without being the last.
+        page = (yield Request("GET", f"/v1/jobs?{urlencode(query)}")).json()
+        if page["jobs"] or page.get("next") is None:
+            return int(page["jobs"][0]["id"]) if page["jobs"] else None
+        query["before"] = page["next"]
+
+
+def find_job(text: str) -> ApiCall[int]:
+    """Returns the id for a name, for `last`, or for a number. Errors: Rejected (unknown_job)."""
+    if not is_job_name(text):
+        return int(text if text.isdecimal() else (yield Request("GET", f"/v1/jobs/{segment(text)}")).json()["id"])
+    job = yield from newest_named(text)
+    if job is None:
+        raise _unknown(text)
+    return job
+
+
+def find_task(text: str) -> ApiCall[tuple[int, int | None]]:
+    """Does the same for a text that may end with `.TASK`. A job that is named `lr0.1` comes before task 1 of `lr0`."""
+    match = re.fullmatch(r"(.+)\.([0-9]{1,9})", text)
+    if match is None:
+        return (yield from find_job(text)), None
+    if not is_job_name(text):
+        return (yield from find_job(match[1])), int(match[2])
+    for name, task in ((text, None), (match[1], int(match[2]))):
+        if job := (yield from newest_named(name)):
+            return job, task
+    raise _unknown(text)
+
+
+def with_ids(after: Iterable[Dependency]) -> ApiCall[tuple[Dependency, ...]]:
+    """Returns dependencies as the masters take them. Errors: Rejected (unknown_job)."""
+    found = []
+    for one in after:
+        fields = asdict(one)
+        if isinstance(one, NamedDependency) and one.checkpoint:
+            fields["job"], fields["checkpoint_task"] = yield from find_task(fields.pop("name"))
+        elif isinstance(one, NamedDependency):
+            fields["job"] = yield from find_job(fields.pop("name"))
+        found.append(Dependency(**fields))
+    return merged_dependencies(found)
+
+
+def _unknown(name: str) -> Rejected:
+    return Rejected(f"you have no job named {name!r}; see: depalmactl jobs --me --all", code="unknown_job")

@@ -1,0 +1,51 @@
+"""Tells the user that `retry` or a copy runs a snapshot which lacks their edits."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from depalma.archive import ArchiveError
+from depalma.client import calls
+from depalma.client.api_call import ApiCall
+from depalma.errors import DepalmaError
+from depalma.model.advice import command_with_edits
+
+#: Of many jobs that are retried together, only the first are looked at.
+_CHECKED_JOBS = 10
+_NAMED_FILES = 3
+
+
+def notes_on_edits(jobs: Sequence[int]) -> ApiCall[list[str]]:
+    """Returns a sentence for each snapshot of these jobs whose project is here and has changed."""
+    notes: dict[str, str] = {}
+    for job_id in jobs[:_CHECKED_JOBS]:
+        digest = ""
+        try:
+            job = yield from calls.get(f"/v1/jobs/{job_id}", {})
+            project = (job.get("asked") or {}).get("project") or {}
+            digest = project["source"]["digest"] if project.get("source") and project.get("name") else ""
+            if digest and digest not in notes:
+                notes[digest] = yield from _note(job, project["name"], digest)
+        except (ArchiveError, DepalmaError, OSError) as error:  # The job runs already, so this must not fail the call.
+            if digest:
+                notes[digest] = f"this runs the snapshot of job {job_id}, which may lack your edits ({error})"
+            break
+    return list(filter(None, notes.values()))
+
+
+def _note(job: Mapping[str, Any], name: str, digest: str) -> ApiCall[str]:
+    from depalma.client.project.edits import changed_files, local_root  # Most jobs have no project.
+
+    root = local_root(name)
+    if root is None or not (changed := (yield from changed_files(root, digest))):
+        return ""
+    files = ", ".join(changed[:_NAMED_FILES]) + (", …" if changed[_NAMED_FILES:] else "")
+    submitted = time.strftime("%Y-%m-%d %H:%M", time.localtime(job["submitted_at"]))
+    how = command_with_edits(job, os.path.relpath(root)) if job["kind"] == "command" else "run your program again"
+    return (
+        f"this runs the snapshot of job {job['id']} ({submitted}), and the project has changed since ({files}); "
+        f"for your edits: {how}"
+    )

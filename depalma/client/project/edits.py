@@ -1,0 +1,37 @@
+"""Finds out which files of a project have changed since the snapshot of a job was taken."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from pathlib import Path
+
+from depalma.client.api_call import ApiCall
+from depalma.client.project.snapshot import Snapshot
+from depalma.client.trees import open_index
+from depalma.files.tree_packing import TreePacker
+from depalma.files.trees import Entry, Kind
+from depalma.model.projects import OWN_PACKAGES
+
+
+def local_root(name: str) -> Path | None:
+    """Returns the directory of that name in, at or above the current one. A job does not record the whole path."""
+    here = Path.cwd()
+    return next((path for path in (here, *here.parents, here / name) if path.name == name and path.is_dir()), None)
+
+
+def changed_files(root: Path, digest: str) -> ApiCall[list[str]]:
+    """Returns the edited and deleted files, and then the new ones. Errors: DepalmaError, OSError.
+
+    Only the snapshot's index is downloaded, and only files whose times have changed are read.
+    """
+    packer = TreePacker(root, "snapshot")
+    for found in Snapshot(root).files:
+        packer.add(found)
+    tree = yield from open_index(digest)
+    then, now = _contents(member.entry for member in tree.members()), _contents(packer.entries())
+    return [name for name in then if then[name] != now.get(name)] + sorted(now.keys() - then.keys())
+
+
+def _contents(entries: Iterable[Entry]) -> dict[str, object]:
+    files = (one for one in entries if one.kind != Kind.DIRECTORY and not one.name.startswith(f"{OWN_PACKAGES}/"))
+    return {entry.name: (entry.kind, entry.fingerprint, entry.link_text) for entry in files}

@@ -1,0 +1,58 @@
+"""The commands that help after a job has failed. They are made from the job's view, as JSON has it. [pure]"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Mapping
+from math import ceil
+from typing import Any
+
+from depalma.model.views import Advice
+
+
+def advice_for(job: Mapping[str, Any]) -> tuple[Advice, ...]:
+    """Returns the most helpful command first; nothing if no task has failed."""
+    failure, asked = job.get("failure"), job.get("asked")
+    if not failure or not asked:
+        return ()
+    if higher_limit := retry_with_higher_limit(job):
+        return (higher_limit,)
+    advice = [Advice("to see all its output", f"depalmactl logs {failure['task']}")] if failure["host"] else []
+    if not job.get("removed"):
+        if job["kind"] == "command" and (asked.get("project") or {}).get("name"):
+            advice.append(Advice("to run it with your edits", command_with_edits(job, ".")))
+        advice.append(Advice("to try again", f"depalmactl retry {job['id']}"))
+    return tuple(advice)
+
+
+def retry_with_higher_limit(job: Mapping[str, Any]) -> Advice | None:
+    """Returns how to run a job again with twice the limit, if it ran out of memory or time."""
+    failure, asked = job.get("failure"), job.get("asked")
+    if not failure or not asked or job.get("removed"):
+        return None
+    retry = f"depalmactl retry {job['id']}"
+    minutes = ceil(2 * asked["timeout_s"] / 60)
+    if failure["state"] == "timed_out" and minutes:
+        limit = f"{minutes}m" if minutes % 60 else f"{minutes // 60}h"
+        return Advice("to try again with more time", f"{retry} --timeout {limit}")
+    mebibytes = ceil(2 * max(asked["memory_bytes"], asked["memory_max_bytes"]) / 2**20)
+    if failure["cause"].startswith("memory limit") and mebibytes:
+        limit = f"{mebibytes}M" if mebibytes % 1024 else f"{mebibytes // 1024}G"
+        return Advice("to try again with more memory", f"{retry} --memory {limit}")
+    return None
+
+
+def command_with_edits(job: Mapping[str, Any], root: str) -> str:
+    """Returns the command that submits a job again with a new snapshot of the directory `root`."""
+    asked, project = job["asked"], job["asked"]["project"]
+    packages_from = project.get("packages_from", "")
+    words = ["--like", str(job["id"]), "--project", "installed" if packages_from.startswith("installed") else root]
+    if project.get("interpreter"):
+        words += ["--python", project["interpreter"]]
+    if packages_from.endswith("added packages"):  # The job does not record their names.
+        words += ["--with", "..."]
+    if asked.get("image"):
+        words += ["--image", asked["image"]["reference"]]
+    # A script was sent apart from the snapshot, so its edits are taken only if it is named again.
+    script = f" {job['command_line']}" if asked.get("has_script") else ""
+    return f"depalmactl submit {shlex.join(words)}{script}"

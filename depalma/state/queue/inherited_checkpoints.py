@@ -1,0 +1,71 @@
+"""Lets a job start from the checkpoint of another (`--checkpoint DIR=job:N`). [pure]
+
+When that job has ended, its newest version becomes a version of the waiting job too. From then on it is stored, sent
+to hosts and freed as if the new job had committed it. Until then, `jobs_read_by` protects the earlier job from `rm`.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from depalma.model.arrays import indices_of
+from depalma.model.jobs import Dependency, JobSpec
+from depalma.state.resumption import TaskCheckpoints, Version
+
+if TYPE_CHECKING:
+    from depalma.state.jobs import Job
+
+
+class NoCheckpoint(Exception):
+    """A task could not start from the checkpoint that it asks for. It must not start afresh instead."""
+
+
+def inherit(job: Job, dependency: Dependency, source: Job) -> None:
+    """Gives the tasks their first versions, unless they have got them before a retry. Errors: NoCheckpoint."""
+    if job.resumption is None or not job.resumption.checkpoints:
+        for index, version in versions_for(job.spec, dependency, source).items():
+            job.ensure_resumption().checkpoints[index] = TaskCheckpoints(replace(version, left_by=0))
+
+
+def versions_for(spec: JobSpec, dependency: Dependency, source: Job) -> dict[int, Version]:
+    """Returns the versions by the tasks that get them; none while the source has not ended. Errors: NoCheckpoint."""
+    if source.removed:
+        raise NoCheckpoint(f"the files of job {source.id} were removed")
+    if not source.spec.checkpoint:
+        raise NoCheckpoint(f"job {source.id} was submitted without --checkpoint")
+    origins = _origins(spec, dependency, source)
+    return {index: _newest(source, origin) for index, origin in origins.items()} if source.is_final else {}
+
+
+def _origins(spec: JobSpec, dependency: Dependency, source: Job) -> dict[int, int]:
+    """Pairs the tasks that own checkpoints. In a job over several hosts, only each rank 0 does."""
+    positions, source_step = range(0, spec.count, spec.hosts or 1), source.spec.hosts or 1
+    chosen = dependency.checkpoint_task
+    if chosen is None and source.total == source_step:
+        chosen = source.first
+    if chosen is not None:
+        if not source.has(chosen):
+            raise NoCheckpoint(source.no_such_task(chosen))
+        return {spec.first_index + position: chosen - (chosen - source.first) % source_step for position in positions}
+
+    choose = f"name the task to start from, as in job:{source.id}.{source.first}"
+    if len(positions) == 1 and not (spec.first_index or spec.indices):
+        raise NoCheckpoint(f"job {source.id} has {source.total:,} tasks; {choose}")
+    own, known = indices_of(spec), source.spec.indices or range(source.first, source.first + source.total)
+    origins = {}
+    for position in positions:
+        found = bisect_left(known, own[position])
+        if found == len(known) or known[found] != own[position]:
+            raise NoCheckpoint(f"job {source.id} has no task with the index {own[position]}; {choose}")
+        origins[spec.first_index + position] = source.first + found
+    return origins
+
+
+def _newest(source: Job, index: int) -> Version:
+    versions = source.resumption.checkpoints.get(index) if source.resumption else None
+    if versions is None or versions.newest is None:
+        raise NoCheckpoint(f"task {source.id}.{index} has committed no checkpoint")
+    return versions.newest

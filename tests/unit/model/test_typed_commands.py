@@ -1,0 +1,102 @@
+"""Commands as they were typed, the names of their jobs, and the exceptions that end them."""
+
+from __future__ import annotations
+
+import random
+import subprocess
+import sys
+
+import pytest
+
+from depalma.model import JobSpec, Payload
+from depalma.model.exception_lines import exception_in
+from depalma.model.id_lists import ids_text, parse_ids
+from depalma.model.job_names import default_name
+from depalma.model.jobs import SCRIPT_START
+from depalma.model.map_template import Template
+from depalma.model.typed_commands import command_line, edited_argv
+
+
+def map_job(words: list[str], columns: int = 1, starter: tuple[str, ...] = ()) -> JobSpec:
+    argv = Template(words, columns, columns).argv(starter=starter)
+    return JobSpec(kind="command", argv=tuple(argv), arguments=Payload())
+
+
+@pytest.mark.parametrize(
+    ("words", "columns", "starter"),
+    [
+        (["python train.py --lr {} -n 7"], 1, ()),
+        (["python", "train.py", "--lr={}", "7"], 1, ()),
+        (["python", "train.py", "{1}", "{2}", "7"], 2, ()),
+        (["train.sh", "{1}", "{2/.}", "7"], 2, SCRIPT_START),
+        (["train.sh", "{}", "7"], 1, SCRIPT_START),
+        (["convert {} {.}.png {#} {%} 7"], 1, ()),
+        (["""awk '{print $1, 7}' "{}.x" 'a {} b' > $(basename {}).txt"""], 1, ()),
+    ],
+)
+def test_a_map_is_shown_as_typed_and_can_be_edited(words: list[str], columns: int, starter: tuple[str, ...]) -> None:
+    job = map_job(words, columns, starter)
+    assert command_line(job) == " ".join(words)
+    edited = [word.replace("7", "8") for word in words]
+    assert edited_argv(job, " ".join(edited)) == map_job(edited, columns, starter).argv
+
+
+def test_random_lines_of_maps_come_back() -> None:
+    rng = random.Random(1)
+    pieces = ["{1}", "{2.}", "{#}", " ", "x", "'a {1} $1'", '"{2} $HOME"', "$(cat {1/})", " | ", "\\'"]
+    for _ in range(300):
+        line = "echo {2} " + "".join(rng.choices(pieces, k=6))
+        assert command_line(map_job([line], 2)) == line
+
+
+def test_an_edit_never_pastes_an_argument_into_a_shell_or_uses_one_that_is_not_there() -> None:
+    assert edited_argv(map_job(["echo", "{}"]), "echo {} | wc") == ("/bin/sh", "-c", 'echo "$1" | wc', "sh", "{}")
+    for text in ("echo {.}", "echo {2}", " "):
+        with pytest.raises(ValueError, match=r"lacks|only 1 column|empty"):
+            edited_argv(map_job(["echo {}"]), text)
+
+
+@pytest.mark.parametrize(
+    ("command", "name"),
+    [
+        ("python -u src/train.py --data x.py", "train.py"),
+        ("/opt/bin/python3.12 -m pkg.train a.py", "pkg.train"),
+        ("uv run torchrun --nproc-per-node 2 train.py", "train.py"),
+        ("KEY=a/secret python train.py", "train.py"),
+        ("KEY=a/secret make", "KEY"),
+        ("python -c secret.py", "python"),
+        ("cat train.py", "cat"),
+    ],
+)
+def test_a_job_is_named_after_its_script(command: str, name: str) -> None:
+    assert default_name(command.split()) == name
+
+
+@pytest.mark.parametrize(
+    ("program", "line"),
+    [
+        ("raise ValueError('first\\nsecond')", "ValueError: first"),
+        ("try: 1 / 0\nfinally: {}['lr']", "KeyError: 'lr'"),
+        ("assert False", "AssertionError"),
+        ("def", "SyntaxError: invalid syntax"),
+        ("class A:\n def __del__(self): 1 / 0\na = A()\nraise StopIteration(3)", "StopIteration: 3"),
+        ("import sys; sys.exit('no data')", ""),
+        ("import sys, traceback\ntry: 1 / 0\nexcept: traceback.print_exc()\nsys.exit('epoch\\n' * 50)", ""),
+    ],
+)
+def test_the_exception_is_found_in_what_python_prints(program: str, line: str) -> None:
+    done = subprocess.run([sys.executable, "-S", "-c", program], capture_output=True, text=True, check=False)
+    assert exception_in(done.stderr) == line
+
+
+def test_the_exception_of_a_rank_comes_before_that_of_torchrun() -> None:
+    stderr = (
+        "[rank0]: Traceback (most recent call last):\n[rank0]:   File x\n[rank0]: \x1b[35mKeyError\x1b[0m: 1\n"
+        "Traceback (most recent call last):\n  File y\n"
+        "torch.distributed.elastic.multiprocessing.errors.ChildFailedError: \n=====\n"
+    )
+    assert exception_in(stderr) == "KeyError: 1"
+
+
+def test_ids_are_written_as_they_are_read() -> None:
+    assert ids_text(map(int, parse_ids("3 7-9 11"))) == "3 7-9 11"
