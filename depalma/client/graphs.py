@@ -170,7 +170,8 @@ def specs_of(document: object, defaults: Mapping[str, Any] | None = None) -> dic
             if arguments is not None:  # YAML would have turned 1.10 into 1.1, and 010 into 8
                 arguments = several("arguments", arguments, str)
             prepared = specs.command_job(command, cwd=cwd, indices=array, arguments=arguments, options=options)
-            msgspec.convert(msgspec.to_builtins(prepared.spec), type=type(prepared.spec))
+            # The dependencies were checked when they were read, and may still have names in place of ids.
+            msgspec.convert(msgspec.to_builtins(prepared.spec) | {"after": ()}, type=type(prepared.spec))
         except msgspec.ValidationError as error:
             what, _, field = str(error).partition(" - at `$.")
             field = field.rstrip("`")

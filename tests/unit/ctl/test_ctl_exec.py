@@ -33,7 +33,7 @@ def test_a_tilde_and_a_dot_at_the_beginning_of_a_line_leave(typed: list[str], pa
     assert (out, left) == (passed, leaves)
 
 
-@pytest.mark.parametrize("target", ["x", "4.x", "4/2", "0"])
+@pytest.mark.parametrize("target", ["4.", "4.1.2", "4/2", "0"])
 def test_what_is_no_task_is_a_usage_error(target: str) -> None:
     done = CliRunner().invoke(cli, ["exec", target, "ls"])
     assert done.exit_code == 2

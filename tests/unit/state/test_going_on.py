@@ -57,7 +57,7 @@ def test_without_a_checkpoint_the_job_does_not_start_afresh(bench: Any) -> None:
     run(bench, first, 0, outcome="failed", exit_code=1)
     assert second.state() == "cancelled"
     assert "task 1.0 has committed no checkpoint" in second.cancel_reason
-    bench.ok(c.RetryJobs("", (first.id,), bench.tick(), dependents=True))
+    bench.ok(c.RetryWithDependents("", (first.id,), bench.tick()))
     run(bench, first, 0, "a")
     assert (second.state(), first_versions(second)) == ("queued", "a")
 
