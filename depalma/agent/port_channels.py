@@ -18,12 +18,16 @@ _LOOPBACK = ((socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::1"))
 _CONNECT_S = 60.0
 
 
-async def serve(attempt: LocalAttempt, channel: Channel) -> None:
+async def serve(attempt: LocalAttempt, channel: Channel, *, is_guest: bool) -> None:
     """Carries one connection to the port whose name or number the channel has, or closes it with the reason.
 
-    A number gives no new right: whoever may enter a task can reach the host's loopback from there.
+    A number gives no new right: whoever may enter a task can reach the host's loopback from there. A guest may
+    not enter it, and so gets only the ports that the job has declared.
     """
     task = "task {}.{}".format(*attempt.ref)
+    if is_guest and channel.target not in attempt.ports:
+        channel.close(f"{task} shares only these ports: {', '.join(attempt.ports)}")
+        return
     port = attempt.ports.get(channel.target) or port_number(channel.target)
     if port is None:
         channel.close(f"{task} has no port {channel.target[:40]!r}")

@@ -37,7 +37,8 @@ class _OpenStream:
         self.ref: AttemptRef = wanted.job, wanted.task, wanted.attempt
         self.stream = Stream()
         self.is_started = False
-        self.user = ""  #: of the task's job, once the stream has started
+        self.guest = wanted.guest if isinstance(wanted, OpenTunnel) else ""
+        self.user = ""  #: the guest or else the job's user, once the stream has started
         self.ticket = ""
         self.connection: asyncio.Task[None] | None = None
         self.was_closed = asyncio.Event()  #: the leader says so of the user's side
@@ -134,7 +135,7 @@ class Streams:
         if entry.is_started or entry.stream.over.is_set():
             return
         if (attempt := self._running(entry.ref)) is not None:
-            entry.user = attempt.job.spec.user
+            entry.user = entry.guest or attempt.job.spec.user
         users = [each.user for each in self._open.values() if each.is_started]
         if len(users) >= STREAMS_PER_HOST and users.count(entry.user) >= STREAMS_ASSURED_PER_USER:
             entry.stream.finish(f"this host has {len(users)} sessions and tunnels already; close one of yours first")
@@ -150,7 +151,7 @@ class Streams:
         tasks: set[asyncio.Task[None]] = set()
 
         def serve(channel: Channel) -> None:
-            task = self._spawn(self._serve(entry.ref, channel))
+            task = self._spawn(self._serve(entry, channel))
             tasks.add(task)
             task.add_done_callback(tasks.discard)
 
@@ -165,10 +166,10 @@ class Streams:
 
         Channels(entry.stream, serve).on_data = note_use
 
-    async def _serve(self, ref: AttemptRef, channel: Channel) -> None:
+    async def _serve(self, entry: _OpenStream, channel: Channel) -> None:
         try:
-            if (attempt := self._running(ref)) is not None:
-                await port_channels.serve(attempt, channel)
+            if (attempt := self._running(entry.ref)) is not None:
+                await port_channels.serve(attempt, channel, is_guest=bool(entry.guest))
         except OSError as error:
             channel.close(error.strerror or str(error) or type(error).__name__)
         finally:

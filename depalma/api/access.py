@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 CHECK_S = 0.2
 _CATCH_UP_S = 2.0
 _OF_THE_STATE = (f"{PERSONAL}_", f"{BROWSER}_", f"{TASK}_")
-_OF_A_JOB = (Permission.OUTPUT, Permission.CONTROL, Permission.ENTER)
+_OF_A_JOB = (Permission.OUTPUT, Permission.CONTROL, Permission.ENTER, Permission.FORWARD)
 
 
 class _Watched(Struct):
@@ -130,6 +130,12 @@ class Access:
         if self._api.authentication.by_token(token) != caller:
             raise Problem("rights_changed", "your permissions were changed while the request was open; ask again")
 
+    def confirm_open(self, caller: Caller, served: ServedRequest) -> None:
+        """Returns if a request that is being served may go on. Errors: those of `confirm`, Problem not_authorised."""
+        self.confirm(caller, served.token)
+        if (job := self._api.state.jobs.get(served.streamed_job)) is not None:
+            check_job(caller, Permission.FORWARD, job)
+
     async def _catch_up(self) -> None:
         """Returns when this master knows all tokens and roles that were acknowledged. Errors: Problem no_leader."""
         api = self._api
@@ -151,7 +157,7 @@ class Access:
     def _check_watched(self) -> None:
         for task, watched in list(self._watched.items()):
             try:
-                self.confirm(watched.caller, watched.served.token)
+                self.confirm_open(watched.caller, watched.served)
             except Problem as problem:
                 del self._watched[task]
                 if not watched.served.answering:

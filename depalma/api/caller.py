@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Literal
 from msgspec import Struct
 
 from depalma.api.route_permissions import Permission, Role
+from depalma.model.ports import ALL_USERS
 
 if TYPE_CHECKING:
     from aiohttp import web
@@ -71,6 +72,14 @@ class Caller(Struct, frozen=True, gc=False):
         """Returns whether the caller may see the job's command line, output and results."""
         return self.reads_all or self.owns(job)
 
+    def may_forward(self, job: Job) -> bool:
+        """Returns whether the caller may connect to the ports that the job has declared."""
+        return self.owns(job) or (self.role == "user" and not {self.name, ALL_USERS}.isdisjoint(job.spec.share))
+
+    def stream_key(self, job: Job, key: str) -> str:
+        """Returns a scoped key. A guest's is another one, so that a former administrator cannot resume a shell."""
+        return self.scoped(key if self.owns(job) else f"{key}-guest")
+
     def may_control(self, job: Job) -> bool:
         """Returns whether the caller may cancel, hold or change the job."""
         return self.owns(job) or (self.role == "user" and self.others == "change")
@@ -92,6 +101,7 @@ class ServedRequest(Struct):
     permission: Permission
     token: str
     archived: Job | None = None  #: the job in its path, if that came from the archive
+    streamed_job: int = 0  #: the job into which it carries a stream
     answering: bool = False  #: the response has begun
     ended_by: Problem | None = None  #: why its task was cancelled
 

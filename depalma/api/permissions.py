@@ -19,6 +19,7 @@ from depalma.api.route_permissions import Permission
 from depalma.model import JobSpec
 from depalma.model.credential_headers import LOGIN_HEADER
 from depalma.model.names import normalised
+from depalma.model.ports import ALL_USERS
 from depalma.model.sources import jobs_read_by, source_jobs
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AddTasks, AnyCommand, ExecTask, RemoveSchedule, RetryJobs, SetJobs, SubmitJob
@@ -50,6 +51,11 @@ def check_role(caller: Caller, permission: Permission, request: web.Request) -> 
 
 def check_job(caller: Caller, permission: Permission, job: Job) -> None:
     """Returns if the caller has a permission for this job. Errors: Problem not_authorised."""
+    if permission is Permission.FORWARD:
+        if not caller.may_forward(job):
+            advice = f"its user can let you in with: depalmactl set {job.id} --share {caller.name}"
+            raise refusal(f"job {job.id} is not yours, and its ports are not shared with you; {advice}")
+        return
     if permission is Permission.OUTPUT:
         may = caller.may_read
     elif permission is Permission.CONTROL:
@@ -83,6 +89,7 @@ def permitted(command: AnyCommand, caller: Caller, state: ClusterState, request:
     It goes by the names of fields, so that a new command is covered without a line here.
     """
     _check_jobs_read(command, caller, state)
+    _check_guests(command.spec.share if type(command) is SubmitJob else _changed_share(command) or (), state)
     if type(command) is SubmitJob:
         return replace(command, spec=permitted_spec(command.spec, caller, request))
     given: Any = command
@@ -124,10 +131,23 @@ def _check_jobs(command: AnyCommand, caller: Caller, state: ClusterState) -> Non
         if job is None:  # not left to the state: by then it may be there, and be somebody else's
             raise Problem("unknown_job", f"there is no job {job_id}")
         check_job(caller, permission, job)
+        if _changed_share(command) is not None and not caller.owns(job):  # whatever `others` allows
+            raise refusal(f"job {job.id} is not yours, so you may not share it; ask its user or an administrator")
         if isinstance(command, SetJobs) and command.priority is not None:
             _check_priority(caller, command.priority, max(0, job.spec.priority))
         if isinstance(command, SetJobs | RetryJobs) and command.changes and command.changes.priority is not None:
             _check_priority(caller, command.changes.priority, max(0, job.spec.priority))
+
+
+def _changed_share(command: AnyCommand) -> tuple[str, ...] | None:
+    return command.changes.share if isinstance(command, SetJobs | RetryJobs) and command.changes else None
+
+
+def _check_guests(names: Iterable[str], state: ClusterState) -> None:
+    """Refuses a mistyped name, which would let in whoever gets that name later."""
+    for name in names:
+        if name != ALL_USERS and name not in state.users.by_name:
+            raise Problem("bad_field", f"share: there is no user {name[:80]!a}; give a user, `all`, or '' for nobody")
 
 
 def _check_jobs_read(command: Any, caller: Caller, state: ClusterState) -> None:

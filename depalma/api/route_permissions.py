@@ -22,6 +22,7 @@ class Permission(enum.Enum):
     OUTPUT = "the job's user and administrators; other users unless `others` is `list`", ("user", "admin")
     CONTROL = "the job's user and administrators; other users if `others` is `change`", ("user", "admin")
     ENTER = "the job's user and administrators", ("user", "admin")
+    FORWARD = "the job's user and administrators; for its declared ports, those in its `share`", ("user", "admin")
     HOST = "the host's user and administrators", ("viewer", "user", "admin")
     ADMIN = "administrators", ("admin",)
     AGENT = "agents", ("agent",)

@@ -24,6 +24,8 @@ class ChangeOptions(TypedDict, total=False):
     Default: any GPU."""
     gpu_model: str
     """Words of the GPU's name, such as `"a100"`, or several models: `"a100,h100"`. Default: any GPU."""
+    share: Sequence[str]
+    """The users who may `forward` the job's `ports`, or `["all"]`. Default: nobody else."""
     resources: Mapping[str, int]
     """Countable resources of the host, such as `{"licence": 1}`. Default: none."""
     timeout_s: float

@@ -62,6 +62,7 @@ class Capability:
     FREEING = LEVEL_0_5  #: masters and hosts say which blobs are in use, so that the others can be deleted at once
     LIVE_FILES = LEVEL_0_5  #: a host hands out the files of a running attempt
     JOB_REMOVAL = LEVEL_0_5  #: `rm` frees the files, results and checkpoints of a job
+    SHARED_PORTS = LEVEL_0_5  #: other users reach the declared ports of a job, and no others
     STORAGE_QUOTAS = LEVEL_0_5  #: quotas limit stored bytes, and hosts report their budgets and the files of users
     CHECKPOINT_ORIGINS = LEVEL_0_5  #: the state notes which attempt has left a version at its exit
     INHERITED_CHECKPOINTS = LEVEL_0_5  #: a job starts from the checkpoint of another

@@ -310,6 +310,9 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     image: Annotated[Image | None, Option("--image IMAGE", "text", "packages", since=Capability.IMAGES, label="Image",
         form="None", nested=False, help="Run in this container image: a name such as debian:12, or a file of "
         "`docker save`. With --project, the packages are the image's.")] = None
+    share: Annotated[tuple[str, ...], Option("--share USER", "texts", "other", since=Capability.SHARED_PORTS,
+        label="Shared with", form="Nobody", changeable=True, nested=False,
+        help="Let this user, or `all`, forward the ports of --port. '' means nobody.")] = ()
     # fmt: on
 
     def __post_init__(self) -> None:

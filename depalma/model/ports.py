@@ -7,6 +7,9 @@ from collections.abc import Mapping, Sequence
 
 MAX_PORTS = 8
 HIGHEST_PORT = 65_535
+#: In the `share` of a job, this stands for every user.
+ALL_USERS = "all"
+MAX_GUESTS = 100
 #: The tag of the jobs that `depalmactl notebook` starts, and the port of their JupyterLab.
 NOTEBOOK_TAG, NOTEBOOK_PORT = "depalma-notebook", "notebook"
 

@@ -588,6 +588,7 @@ class OpenTunnel(Frame, frozen=True, tag="tunnel_open"):
     job: int
     task: int
     attempt: int
+    guest: str = ""  #: the name of a user who may reach only the ports that the job shares
 
 
 class ConnectStream(Frame, frozen=True, tag="stream_connect"):

@@ -49,6 +49,8 @@ def entry_of(command: AnyCommand, origin: Origin, answer: Any, version: int) -> 
     """Returns the entry of a command that was applied with this answer."""
     if type(command) is SubmitJob:
         action, target, values = "job.submit", str(answer), _for(command.spec.user, origin)
+        if command.spec.share:
+            values["share"] = command.spec.share
     elif type(command) is AddTasks:
         action, target, values = "job.add_tasks", str(command.job), {"count": command.count}
     elif origin.action:

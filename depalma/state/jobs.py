@@ -394,8 +394,9 @@ class Job:
         """Returns what a task takes at a step of the job's range of memory."""
         request = request_of(spec_as(self.spec, memory_step), self.code_index, self.request.environment)
         if self.revision:  # older agents would go on with the specification that they were sent first
-            alternatives = tuple(each._replace(feature_level=Capability.JOB_CHANGES) for each in request.alternatives)
-            request = request._replace(feature_level=Capability.JOB_CHANGES, alternatives=alternatives)
+            level = max(request.feature_level, Capability.JOB_CHANGES)
+            alternatives = tuple(each._replace(feature_level=level) for each in request.alternatives)
+            request = request._replace(feature_level=level, alternatives=alternatives)
         return request
 
     @property

@@ -214,3 +214,33 @@ def test_only_those_who_may_enter_connect_and_a_revoked_token_is_cut(lab, client
             connection.recv(1)
         assert forward.exit_code() == 5
         forward.expect("error: the token is not valid")
+
+
+def test_a_guest_reaches_the_declared_ports_and_nothing_else_until_that_is_taken_back(lab, client, wait_until):
+    token_of = {}
+    for name in ("cat", "dan", "eve"):
+        file = lab.laptop / name
+        file.touch(0o600)
+        file.write_text(client.add_user(name).token)
+        token_of[name] = {"DEPALMA_TOKEN_FILE": str(file)}
+    cat, dan, eve = token_of.values()
+    assert "--port" in lab.ctl("submit", "--share", "dan", "true", env=cat, code=None).stderr
+    job = lab.ctl("submit", "--port", "web", "--share", "dan", "--", *SERVER, "{port}", env=cat).stdout.strip()
+    assert "no user 'dann'" in lab.ctl("set", job, "--share", "dann", env=cat, code=None).stderr
+    assert f"set {job} --share eve" in lab.ctl("forward", job, env=eve, code=5).stderr
+    with beside(lab, "forward", job, **dan) as forward, connect(forward.expect(URL), "echo\n") as connection:
+        assert connection.recv(1) == b"\n"
+        lab.ctl("exec", job, "--", "true", env=dan, code=125)
+        number = lab.ctl("exec", job, "--", "printenv", "DEPALMA_PORT_WEB", env=cat).stdout.strip()
+        with beside(lab, "forward", job, number, **dan) as by_number:
+            by_number.expect("shares only these ports: web")
+        lab.ctl("set", job, "--share", "", env=cat)
+        with pytest.raises(ConnectionResetError):
+            connection.recv(1)
+        assert forward.exit_code() == 5
+    lab.ctl("set", job, "--share", "all", env=cat)
+    assert "Shared with" in lab.ctl("show", job, env=cat).stdout
+    with beside(lab, "forward", job, **eve) as forward:
+        forward.expect(URL)
+    noted = ['{"share":["dan"]}', '{"changes":{"share":[]}}', '{"changes":{"share":["all"]}}']
+    wait_until(lambda: [line.detail for line in client.audit(person="cat") if "share" in line.detail] == noted)

@@ -78,7 +78,7 @@ async def start(api: Api, request: web.Request) -> web.StreamResponse:
     if repeated:  # the state records a key once, but each request opens a session
         await api.record("task.exec", f"{job.id}.{ref[1]}")
     opens = OpenExec(0, *ref, wanted.argv, wanted.tty, wanted.rows, wanted.columns, wanted.terminal)
-    return api.reply(request, _grant(api, key, opens, attempt.host), version=applied.version)
+    return api.reply(request, _grant(api, job, key, opens, attempt.host), version=applied.version)
 
 
 async def tunnel(api: Api, request: web.Request) -> web.StreamResponse:
@@ -90,8 +90,9 @@ async def tunnel(api: Api, request: web.Request) -> web.StreamResponse:
     ref, host = _target(api, job, wanted.task)
     if not _has_streams(api, host):
         raise Problem("rejected", f"the agent of host {host} is older than 0.4, and cannot forward ports; upgrade it")
+    guest = "" if api.caller.owns(job) else api.caller.name
     await api.record("task.forward", f"{job.id}.{ref[1]}")
-    return api.reply(request, _grant(api, key, OpenTunnel(*ref), host))
+    return api.reply(request, _grant(api, job, key, OpenTunnel(*ref, guest), host))
 
 
 async def attach(api: Api, request: web.Request) -> web.StreamResponse:
@@ -106,7 +107,7 @@ async def attach(api: Api, request: web.Request) -> web.StreamResponse:
     ref, host = _target(api, job, job.first if job.spec.hosts else wanted.task)
     await api.record("task.attach", f"{job.id}.{ref[1]}")
     opens = OpenTerminal(0, *ref, (), tty=True, rows=wanted.rows, columns=wanted.columns)
-    return api.reply(request, _grant(api, key, opens, host))
+    return api.reply(request, _grant(api, job, key, opens, host))
 
 
 def _key(request: web.Request) -> str:
@@ -131,9 +132,11 @@ def _has_streams(api: Api, host: str) -> bool:
     return agent is not None and min(agent.facts.feature_level, api.state.feature_level) >= Capability.STREAMS
 
 
-def _grant(api: Api, key: str, opens: OpenExec | OpenTunnel, host: str) -> ExecGranted:
+def _grant(api: Api, job: Job, key: str, opens: OpenExec | OpenTunnel, host: str) -> ExecGranted:
     exec_sessions = api.services.sessions.exec_sessions
-    exec_sessions.expect(api.caller.scoped(key), ExecRequest(opens, host, exec_sessions.clock() + COME_WITHIN_S))
+    exec_sessions.expect(
+        api.caller.stream_key(job, key), ExecRequest(opens, host, exec_sessions.clock() + COME_WITHIN_S)
+    )
     path = f"/v1/exec/{key}" if type(opens) is OpenExec else ""
     stream = f"/v1/streams/{opens.job}/{key}?host={quote(host)}" if not path or _has_streams(api, host) else ""
     return ExecGranted(key, path, f"{opens.job}.{opens.task}", opens.attempt, host, stream)
@@ -178,7 +181,7 @@ async def connect(api: Api, request: web.Request) -> web.StreamResponse:
 ROUTES = (
     Route("POST", "/v1/jobs/{job}/exec", Permission.ENTER, start, Mode.WRITE,
           "Request an exec session: a command, or a shell, in a running task", body=_EXEC, returns=ExecGranted),
-    Route("POST", "/v1/jobs/{job}/tunnel", Permission.ENTER, tunnel, Mode.WRITE,
+    Route("POST", "/v1/jobs/{job}/tunnel", Permission.FORWARD, tunnel, Mode.WRITE,
           "Request a tunnel to the ports of a running task", body=_TUNNEL, returns=ExecGranted),
     Route("POST", "/v1/jobs/{job}/attach", Permission.ENTER, attach, Mode.WRITE,
           "Request a session on the terminal of a running task", body=_ATTACH, returns=ExecGranted),

@@ -45,14 +45,18 @@ async def connect_user(api: Api, request: web.Request) -> web.StreamResponse:
     await api.services.barrier()  # a leader that was deposed may not know of a revocation
     await api.state_at_rest()
     api.access.confirm(api.caller, SERVED.get().token)
-    api.access.check_subject(Permission.ENTER, request)
+    api.access.check_subject(Permission.FORWARD, request)
     job = find_job(api, request.match_info["job"])
     key = request.match_info["visit"]
     if not key.isalnum():
         raise _gone()
     require_upgrade(request)
     agent = _agent(api, request.query.get("host", ""))
-    order = ConnectStream(secrets.token_hex(16), job.id, api.caller.scoped(key), patience_s)
+    # An older agent may have taken the task over, and would let a guest reach any port.
+    if not api.caller.owns(job) and agent.facts.feature_level < Capability.SHARED_PORTS:
+        raise _gone()
+    SERVED.get().streamed_job = job.id
+    order = ConnectStream(secrets.token_hex(16), job.id, api.caller.stream_key(job, key), patience_s)
     order = api.services.sessions.exec_sessions.with_request(order, agent.host)
     try:
         return await _relay(api, request, agent, order)
@@ -87,7 +91,7 @@ def _gone() -> Problem:
 
 def _is_revoked(api: Api) -> bool:
     try:
-        api.access.confirm(api.caller, SERVED.get().token)
+        api.access.confirm_open(api.caller, SERVED.get())
     except Problem as problem:
         return problem.code != "rights_changed"  # then the next connection shows what the user still may do
     return False
@@ -136,7 +140,7 @@ def _ticket(api: Api, request: web.Request) -> Ticket:
 
 
 ROUTES = (
-    Route("GET", "/v1/streams/{job}/{visit}", Permission.ENTER, connect_user, Mode.LEADER,
+    Route("GET", "/v1/streams/{job}/{visit}", Permission.FORWARD, connect_user, Mode.LEADER,
           "Connect to a stream into a task, or resume it (WebSocket)",
           query=frozenset({"host", "patience_s", "direct"}), other_statuses=(101,)),
     Route("GET", "/v1/agent/streams/{ticket}", Permission.AGENT, connect_agent, Mode.LEADER,

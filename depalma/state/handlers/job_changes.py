@@ -6,8 +6,9 @@ from collections.abc import Iterator
 from typing import Any
 
 from depalma.model import JobSpec
-from depalma.model.features import Capability
+from depalma.model.features import Capability, release_of_level
 from depalma.model.job_changes import MAX_EARLIER_REQUESTS, changed_spec, requests_of
+from depalma.model.jobs import spec_level
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import CommandRejected
 from depalma.state.handlers.validation import spec_problem
@@ -36,6 +37,12 @@ def change_problem(state: ClusterState, job: Job, changes: dict[str, Any], at: f
         for name in sorted({attempt.host for attempt in job.running.values()}):
             if state.hosts[name].feature_level < Capability.JOB_CHANGES:
                 message = f"job {job.id} runs on {name}, whose agent cannot change jobs; upgrade it to 0.4 or newer"
+                return CommandRejected("host_too_old", message)
+    level = spec_level(spec)
+    if level > max(Capability.JOB_CHANGES, spec_level(job.spec)):
+        for name in sorted({attempt.host for attempt in job.running.values()}):
+            if state.hosts[name].feature_level < level:
+                message = f"job {job.id} runs on {name}, whose agent needs Depalma {release_of_level(level)} for this"
                 return CommandRejected("host_too_old", message)
     return None
 

@@ -24,7 +24,7 @@ from depalma.model.gpu_fractions import parts_of
 from depalma.model.hub import ADDRESS_FORMS, is_hub_address, repository_of
 from depalma.model.images import image_problem
 from depalma.model.jobs import LATEST_AT, MAX_ALTERNATIVES, MAX_SURVIVE_S, OPTIONS, Alternative, DataVersion, wants_gpus
-from depalma.model.ports import unmet_rule
+from depalma.model.ports import MAX_GUESTS, unmet_rule
 from depalma.model.signals import WARNING_SIGNALS, is_warning_signal
 from depalma.state.commands import CommandRejected
 from depalma.state.printable_text import is_plain, shown
@@ -182,6 +182,10 @@ def _terminal_problem(spec: JobSpec) -> CommandRejected | None:
 
 
 def _ports_problem(spec: JobSpec) -> CommandRejected | None:
+    if spec.share and not spec.ports:
+        return bad_field("share", ", ".join(spec.share), "only in a job that was submitted with --port")
+    if len(spec.share) > MAX_GUESTS or not all(0 < len(name) <= 200 and is_plain(name) for name in spec.share):
+        return bad_field("share", ", ".join(spec.share), f"up to {MAX_GUESTS} names of users, or all")
     rule = unmet_rule(spec.ports, spec.argv)
     return bad_field("ports", ", ".join(spec.ports), rule) if rule else None
 

@@ -128,7 +128,7 @@ async def test_each_route_with_each_role(lab: Lab, settings: Settings) -> None:
         Permission.ANYBODY: set(everybody), Permission.VIEW: set(everybody), Permission.SUBMIT: users,
         Permission.BLOBS: users,
         Permission.OUTPUT: owners if settings.others == "list" else users, Permission.ENTER: owners,
-        Permission.HOST: owners,
+        Permission.HOST: owners, Permission.FORWARD: owners,
         Permission.CONTROL: users if settings.others == "change" else owners, Permission.SELF: {"ada"},
         Permission.ADMIN: {"ada"}, Permission.AGENT: set(), Permission.MASTER: set(),
     }  # fmt: skip
@@ -503,3 +503,15 @@ async def test_the_record_has_changes_and_believes_no_claimed_address(lab: Lab) 
         ("jürgen", False, "shared", "127.0.0.1", "code.retry", "h1", ""),
         ("ada", True, ada, "127.0.0.1", "snapshot.save", "", ""),
     ]
+
+
+@EACH_OTHERS
+async def test_only_its_user_shares_a_job(lab: Lab, settings: Settings) -> None:
+    job = await lab.submit("ann", ports=["web"])
+    sharing = {"jobs": [job.id], "changes": {"share": ["all"]}}
+    for action in ("set", "retry"):
+        await lab("bob", f"POST /v1/jobs/{action}", sharing, 403)
+    await lab("ann", "POST /v1/jobs/set", sharing)
+    await lab("vic", f"POST /v1/jobs/{job.id}/tunnel", {}, 403)
+    for way in ("exec", "attach"):
+        await lab("bob", f"POST /v1/jobs/{job.id}/{way}", {}, 403)

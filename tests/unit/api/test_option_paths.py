@@ -65,6 +65,7 @@ BY_KEYWORD = {
     "python": Sample(sys.executable, sys.executable),
     "restartable": Sample(True, False),
     "resume_on_timeout": Sample("3", 3, ("timeout_s",)),
+    "share": Sample("all", ["all"], ("ports",)),
     "signal": Sample("usr1@2m", "usr1@2m"),
     "stderr": Sample("err.txt", "err.txt", ("cwd",)),
 }
