@@ -217,8 +217,10 @@ class Trip:
             if self.words:
                 assert flag_of(self.option) in self.lab.ctl(command, self.id, self.words[-1], code=2)
             return
-        for change in (lambda job: method(job, **self.keywords), lambda job: self.lab.ctl(command, job, *self.words)):
-            job = self.client.command(["true"]).id
+        needed = dict(self.keywords)
+        own = {self.option.keyword: needed.pop(self.option.keyword)}
+        for change in (lambda job: method(job, **own), lambda job: self.lab.ctl(command, job, self.words[-1])):
+            job = self.client.command(["true"], **needed).id
             if command == "retry":
                 self.client.cancel(job)
             self.check(change(job))
