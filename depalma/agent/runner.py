@@ -488,6 +488,7 @@ class Runner:
             command, variables = self.images.for_worker(worker_key.image, user, scratch, variables, program)
         elif worker_key.python:
             command = self.project_runtime.worker_command(worker_key.python, *program)
+            variables = self.project_runtime.start_variables(worker_key)
         given = (*command, self.code_dir(code_index), self.output_limit_bytes, self.result_limit_bytes)
         words = [os.fsencode(str(word)) for word in given]
         number = _WORKERS_OF_USERS if worker_key.proven_user else _WORKERS

@@ -56,6 +56,7 @@ class Capability:
     TERMINALS = LEVEL_0_4
     USER_AGENT = LEVEL_0_4  #: a client sends this header, which is all that masters learn about its release
 
+    BUILD_SETTINGS = LEVEL_0_5  #: an environment says how its packages are built from source
     CARD_TRAITS = LEVEL_0_5  #: a card has its index for CUDA, and may be a MIG instance or in exclusive mode
     DATA_PATHS = LEVEL_0_5  #: a job says where its tasks find a data set
     JOB_FILES = LEVEL_0_5  #: hosts pack the files of a job, also unnamed ones, for other jobs and for data sets

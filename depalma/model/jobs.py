@@ -115,6 +115,7 @@ class Project(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     python: str = ""  #: the version of the environment's Python, such as `3.12`
     git_commit: str = ""
     git_dirty: bool = False  #: the directory had changes that were not committed
+    has_build_settings: bool = False  #: the environment has `builds`, which older agents would ignore
 
 
 class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True, kw_only=True):
@@ -346,6 +347,8 @@ def spec_level(spec: JobSpec) -> int:
         return Capability.HUB_DATA
     if spec.after and any(one.checkpoint or one.checkpoint_task is not None for one in spec.after):
         return Capability.INHERITED_CHECKPOINTS
+    if spec.project is not None and spec.project.has_build_settings:
+        return Capability.BUILD_SETTINGS
     for level, fields_of in _FIELDS_BY_LEVEL.items():
         if fields_of(spec) != _DEFAULTS_BY_LEVEL[level]:
             return level

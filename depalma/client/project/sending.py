@@ -206,6 +206,7 @@ class SentProject:
             packages_from=_printable(resolution.packages_from),
             package_count=resolution.package_count,
             python=resolution.python,
+            has_build_settings=bool(resolution.environment.builds),
         )
 
 
