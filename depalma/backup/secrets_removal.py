@@ -13,6 +13,7 @@ from msgspec.structs import asdict, replace
 from depalma.backup.snapshot_inspection import load
 from depalma.consensus import recovery
 from depalma.model import OutputTail, Payload
+from depalma.model.images import Image
 from depalma.model.users import HIDDEN
 from depalma.state.cluster_state import ClusterState
 from depalma.state.snapshot import codec
@@ -58,6 +59,8 @@ def _cleared(name: object, value: Any) -> Any:
     match value:
         case Payload():
             return Payload(size_bytes=value.size_bytes)
+        case Image():
+            return replace(value.summary(), reference=HIDDEN, packages=())
         case OutputTail():
             return None
         case str() if name in _TEXTS:

@@ -56,7 +56,6 @@ class ReferencedBlobs:
         self._unread: dict[int, set[str]] = {}  #: by job, blobs that may name attachments and are not here yet
         #: The jobs that the state has dropped since the last scan, which may not have seen their results.
         self._forgotten: deque[Job] = deque(maxlen=_MOST_FORGOTTEN)
-        self.image_layers: set[str] = set()  #: not even those who may read other users' jobs may read these
         self._owners: dict[str, tuple[Owner | None, ...]] = {}
 
     def changed(self, jobs: Iterable[int], forgotten: Iterable[Job] = ()) -> None:
@@ -79,13 +78,11 @@ class ReferencedBlobs:
             if owner not in known:
                 self._owners[digest] = known + alone
 
-    def _note_image(self, spec: JobSpec) -> None:
-        if spec.image is not None:
-            self.image_layers.update(layer.blob for layer in spec.image.layers)
-
     def _note_owner_of_spec(self, digests: set[str], owner: Owner, spec: JobSpec) -> None:
-        """Records the owner of a job's or a schedule's blobs, among which gated models stay private."""
+        """Records the owner of a job's or a schedule's blobs. Gated models and the layers of images stay private."""
         private = {data.tree.digest for data in spec.data if data.tree and data.hub and data.hub.private}
+        if spec.image is not None:
+            private.update(layer.blob for layer in spec.image.layers)
         if private:
             self.note_owner(digests & private, owner._replace(is_private=True))
             digests = digests - private
@@ -101,7 +98,6 @@ class ReferencedBlobs:
         for digest in self._owners.keys() - existing:
             del self._owners[digest]
         self.short_lived &= existing
-        self.image_layers &= existing
 
     async def scan(self) -> set[str]:
         """Returns all referenced blobs. References added during the scan may be missing: those blobs were just used."""
@@ -171,7 +167,6 @@ class ReferencedBlobs:
                 raise
             while self._forgotten:
                 job = self._forgotten.popleft()
-                self._note_image(job.spec)
                 self._note_owner_of_spec(await _collected(blobs_of_job(job)), owner_of(job), job.spec)
                 if len(self._forgotten) % _AT_ONCE == 0:
                     await asyncio.sleep(0)
@@ -222,7 +217,6 @@ class ReferencedBlobs:
         if job.removed:
             self._removed.add(job.id)
             self.short_lived.update(filter(is_chunked, self.of_job(job.id)))
-        self._note_image(job.spec)
         found = await _collected(blobs_of_job(job))
         if found and not job.spec.durable:
             self._transient[job.id] = await _collected(transient_results(job))
@@ -253,7 +247,6 @@ class ReferencedBlobs:
             found.add(data_set.tree.digest)
             self.short_lived.add(data_set.tree.digest)
         for schedule in list(state.schedules.values()):
-            self._note_image(schedule.spec)
             digests = await self.of_spec(schedule.spec)
             self._note_owner_of_spec(digests, Owner(schedule.spec.user, schedule.submitted_by), schedule.spec)
             found |= digests

@@ -92,16 +92,16 @@ def app(registry, layout) -> str:
 
 
 @contextmanager
-def cluster_without_root(start_cluster, top: Path, hosts: int) -> Iterator[LocalCluster]:
+def cluster_without_root(start_cluster, top: Path, hosts: int, kind: str = "namespaces") -> Iterator[LocalCluster]:
     """Each host has a GPU."""
     (top / "agent").mkdir(parents=True)
     Nvml(top / "driver", Device("GPU-1111", "A100", 40))
-    settings = CALM | {"shared_folders": [str(top / "driver")]}
+    settings = CALM | {"shared_folders": [str(top / "driver")], "run_as": "person" if kind == "accounts" else "agent"}
     made = start_cluster(masters=1, agents=hosts, slots=2, directory=top / "a, b", settings=settings, start_s=START_S)
     made._fork_server = None  # A fork would ignore the program that changes the account.
     try:
         for number in range(hosts):
-            restart_without_root(made, f"h{number + 1}")
+            restart_without_root(made, f"h{number + 1}", kind)
         yield made
     finally:
         assert made.stop() == []
@@ -398,6 +398,16 @@ def test_a_host_without_user_namespaces_takes_no_such_job(own, ctl, registry, la
     assert "apparmor_restrict_unprivileged_userns=0" in ctl("doctor", code=None, env=there).stdout
     restart_without_root(own, "h1")
     ctl("wait", "last", env=there)
+
+
+def test_an_image_runs_under_the_users_own_account(start_cluster, app):
+    with (
+        tempfile.TemporaryDirectory(dir="/var/tmp") as on_disk,  # This needs idmapped mounts.
+        cluster_without_root(start_cluster, Path(on_disk, "top"), hosts=1, kind="accounts") as own,
+        own.client() as shared,
+        Client(own.masters, token=shared.add_user("ann").token, ca=own.ca) as ann,
+    ):
+        assert output_of(ann.command(shell("id -un >>data; cat data"), image=app)) == "dataann"
 
 
 @contextmanager

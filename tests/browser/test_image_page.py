@@ -1,0 +1,37 @@
+"""The form submits a job in a container image, and the job's page shows what the image was pinned to."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+from playwright.sync_api import expect
+
+from depalma import LocalCluster
+from tests.browser.driver import chromium, sign_in
+from tests.support.images import Layout, missing_programs, running_registry
+from tests.system.calm import CALM, START_S
+
+PATIENCE_MS = 60_000
+
+
+@pytest.mark.skipif(bool(missing_programs()), reason=f"not installed: {missing_programs()}")
+def test_the_form_takes_an_image(tmp_path):
+    layout = Layout(tmp_path / "layout")
+    layout.add_bare("bare")
+    with (
+        running_registry(tmp_path / "registry") as registry,
+        LocalCluster(masters=1, agents=1, settings=CALM, start_s=START_S) as cluster,
+        chromium() as browser,
+    ):
+        image, page = registry.push(layout, "bare"), browser.new_page()
+        sign_in(page, cluster.masters[0], Path(cluster.token_file).read_text().strip())
+        page.get_by_role("button", name="Submit a job").first.click()
+        page.locator("dialog [name=text]").fill("true")
+        page.locator("dialog summary").first.click()
+        page.locator("dialog [name=image]").fill(f"{image}x")
+        page.keyboard.press("Control+Enter")
+        expect(page.get_by_role("alert")).to_contain_text("the registry has no image", timeout=PATIENCE_MS)
+        page.locator("dialog [name=image]").fill(image)
+        page.keyboard.press("Control+Enter")
+        expect(page.locator("main")).to_contain_text(registry.inspect(image)["Digest"], timeout=PATIENCE_MS)
