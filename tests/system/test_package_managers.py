@@ -12,6 +12,7 @@ from pathlib import Path
 
 import msgspec
 import pytest
+import tomli_w
 
 from depalma import Client, LocalCluster
 from depalma.client.project.request import ProjectError
@@ -217,14 +218,12 @@ conda-pypi-map = {{}}
 [dependencies]
 python = "{PYTHON}.*"
 six = "*"
-[pypi-options]
-index-url = "{index}"
 [pypi-dependencies]
 pie = "*"
 tools = {{path = "tools", editable = true}}
 forked = {{git = "file://{tmp_path}/forked"}}
 """
-    write(root, {"pixi.toml": manifest})
+    write(root, {"pixi.toml": manifest + tomli_w.dumps({"pypi-options": {"index-url": index}})})
     at_home("pixi install")
     assert same_packages(".pixi/envs/default") > {"apple 2.0", "pie 1.0", "tools 1.0", "forked 1.0"}
     check_advice("pixi.toml", "pixi add", "pixi lock")

@@ -39,7 +39,7 @@ def manifest_in(directory: Path, watched: WatchedFiles) -> dict[str, Any]:
 def uv_settings_of(manifest: dict[str, Any]) -> dict[str, Any]:
     """Returns which packages pixi builds without isolation, in the words of uv."""
     value = table_at(manifest, "pypi-options").get("no-build-isolation", [])
-    return {"no-build-isolation" if isinstance(value, bool) else "no-build-isolation-package": value}
+    return {"no-build-isolation" if isinstance(value, bool) else "no-build-isolation-package": value} if value else {}
 
 
 def read(lock: Path, platforms: Sequence[Platform], watched: WatchedFiles) -> PixiEnvironment:
