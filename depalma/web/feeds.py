@@ -87,7 +87,7 @@ class Watch:
         caller = self.caller
         # `last` and a name mean each user's own job, and a job's specification shows more to its owner.
         path = self.request.match_info
-        personal = any(map(str.isalpha, path.get("job") or path.get("task", "")))
+        personal = any(map(str.isalpha, path.get("job") or path.get("task") or self.request.query.get("job", "")))
         if personal or may_hold(self.route.returns, _OF_OWNERS) or not self.route.path.startswith(SHARED):
             return self.path, caller
         if caller.reads_all or caller.role == "viewer":

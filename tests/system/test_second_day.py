@@ -27,6 +27,8 @@ def test_a_training_goes_on_from_its_checkpoint(ctl: Ctl, client: Client) -> Non
     assert resumed.stdout == "2\nmore\n"
     assert "note" not in resumed.stderr
     assert client.submit_like("ck", checkpoint="ckpt=job:ck", after="ck").wait(60).logs() == "3\nmore\n"
+    detached = int(ctl("run", "--like", "ck", "--detach").stdout)
+    assert client.job(detached).wait(60).view().asked.terminal == "detached"
     plain = client.command(["true"])
     with pytest.raises(Rejected, match="was submitted without --checkpoint"):
         client.command(["true"], checkpoint=f"ckpt=job:{plain.id}")

@@ -158,7 +158,8 @@ async def test_a_bad_key_is_refused(bench: Bench) -> None:
     [
         ("/v1/jobs/77", 404, "unknown_job", "there is no job 77"),
         ("/v1/jobs/last", 404, "unknown_job", "there is no job yet"),
-        ("/v1/jobs/seven", 400, "bad_field", "job: 'seven' given; allowed: a whole number, 1 or more"),
+        ("/v1/jobs/seven", 404, "unknown_job", "you have no job named 'seven'"),
+        ("/v1/jobs/7-", 400, "bad_field", "job: '7-' given; allowed: a whole number, 1 or more"),
         ("/v1/jobs/77/tasks", 404, "unknown_job", "there is no job 77"),
         ("/v1/jobs/77/explain", 404, "unknown_job", "there is no job 77"),
         ("/v1/tasks/77.0", 404, "unknown_job", "there is no job 77"),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import logging
 import random
 import runpy
@@ -515,3 +516,12 @@ async def test_only_its_user_shares_a_job(lab: Lab, settings: Settings) -> None:
     await lab("vic", f"POST /v1/jobs/{job.id}/tunnel", {}, 403)
     for way in ("exec", "attach"):
         await lab("bob", f"POST /v1/jobs/{job.id}/{way}", {}, 403)
+
+
+async def test_neither_a_name_nor_a_checkpoint_leads_to_the_job_of_another_user(lab: Lab) -> None:
+    spec = {"kind": "command", "argv": ["true"], "name": "mine.py", "checkpoint": "ckpt"}
+    job = json.loads((await lab.raw("ann", "POST", "/v1/jobs", spec))[1])["id"]
+    heir = spec | {"after": [{"job": job, "when": "any", "checkpoint": True}]}
+    for who, statuses in (("bob", (404, 403)), ("ann", (200, 201))):
+        by_name = await lab.raw(who, "GET", "/v1/jobs/mine.py")
+        assert (by_name[0], (await lab.raw(who, "POST", "/v1/jobs", heir))[0]) == statuses

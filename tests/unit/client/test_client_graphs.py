@@ -70,7 +70,7 @@ def test_after_takes_ids_handles_and_words():
     assert "after_each" not in values
 
 
-@pytest.mark.parametrize("given", ["x", "4:never", 0, -1, True, None, [[3]], 1.5])
+@pytest.mark.parametrize("given", ["x:y", "4:never", 0, -1, True, None, [[3]], 1.5])
 def test_anything_else_is_refused(given):
     if given is None:  # as for every option: not given
         assert "after" not in specs.fields({"after": None})

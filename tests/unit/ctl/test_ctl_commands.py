@@ -275,7 +275,7 @@ def test_mistyped_command_gets_a_suggestion(words: list[str], near: str) -> None
     [
         (["show", "0"], "'0' is not a job or a task"),
         (["hold", "42.7"], "42.7"),
-        (["cancel", "42.x"], "42.x"),
+        (["cancel", "42.1.2"], "42.1.2"),
         (["wait", "5-4"], "5-4"),
         (["submit", "--array", "5", "--", "true"], "'5' is not an array"),
         (["submit", "--memory", "lots", "--", "true"], "'lots' is not a size"),

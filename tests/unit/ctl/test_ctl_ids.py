@@ -25,7 +25,7 @@ def test_jobs(text: str, expected: list[str]) -> None:
 
 
 @pytest.mark.parametrize("kind", [ids.JOB, ids.JOBS, ids.TARGET])
-@pytest.mark.parametrize("text", ["", "0", "-1", "x", "1.", ".1", "1.2.3", "9-", "5-4", "1-999999", "latest", "4２"])
+@pytest.mark.parametrize("text", ["", "0", "-1", "1.", ".1", "1.2.3", "9-", "5-4", "1-999999", "4２"])
 def test_refused(kind: click.ParamType[Any], text: str) -> None:
     with pytest.raises(click.BadParameter) as caught:
         kind.convert(text, None, None)

@@ -43,7 +43,7 @@ def test_a_map_is_shown_as_typed_and_can_be_edited(words: list[str], columns: in
 
 def test_random_lines_of_maps_come_back() -> None:
     rng = random.Random(1)
-    pieces = ["{1}", "{2.}", "{#}", " ", "x", "'a {1} $1'", '"{2} $HOME"', "$(cat {1/})", " | ", "\\'"]
+    pieces = ["{1}", "{2.}", "{#}", " ", "x", " 'a {1} $1'", '"{2} $HOME"', "$(cat {1/})", " | ", "\\'"]
     for _ in range(300):
         line = "echo {2} " + "".join(rng.choices(pieces, k=6))
         assert command_line(map_job([line], 2)) == line

@@ -52,6 +52,9 @@ def test_tasks_get_the_checkpoint_of_equal_index_or_the_chosen_one(bench: Any) -
 
 def test_without_a_checkpoint_the_job_does_not_start_afresh(bench: Any) -> None:
     bench.host()
+    bench.ok(
+        c.RaiseFeatureLevel(Capability.INHERITED_CHECKPOINTS, tuple(one.id for one in bench.state.masters), bench.now)
+    )
     first = bench.submit(checkpoint="ckpt")
     second = heir_of(bench, first)
     run(bench, first, 0, outcome="failed", exit_code=1)
