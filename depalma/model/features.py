@@ -67,6 +67,7 @@ class Capability:
     STORAGE_QUOTAS = LEVEL_0_5  #: quotas limit stored bytes, and hosts report their budgets and the files of users
     CHECKPOINT_ORIGINS = LEVEL_0_5  #: the state notes which attempt has left a version at its exit
     INHERITED_CHECKPOINTS = LEVEL_0_5  #: a job starts from the checkpoint of another
+    PAUSES = LEVEL_0_5  #: a new job records for how long it has only waited for retries
     COMPACT_FILES = LEVEL_0_5  #: data sets and checkpoints omit holes, and the contents of further hard links
     HASH_WITHOUT_WORDING = LEVEL_0_5  #: the state's hash covers the code of a refusal, but not its message
     SETTLED_GPU_HIDING = LEVEL_0_5  #: all masters take the leader's default of `hide_gpus` when the level rises

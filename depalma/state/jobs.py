@@ -106,6 +106,7 @@ class Job:
         "chunks",
         "code_index",
         "counted",
+        "counts_pauses",
         "cursor",
         "delayed",
         "done",
@@ -153,6 +154,7 @@ class Job:
         #: A pause is a time in which a job has had a task come back for another attempt, and has none on a host.
         self.paused_since: float | None = None
         self.paused_s = 0.0  #: the sum of the pauses that are over
+        self.counts_pauses = False  #: only if all masters could at its submission, so that they agree
         self.open = spec.open
         self.held = spec.hold
         self.suspension: Suspension | None = None  #: nothing begins, and what is on a host stands still
@@ -515,7 +517,7 @@ class Job:
         """Takes back `end`, if the job has ended."""
         if self.is_final:
             yield from self.done.unseal()
-            self.paused_since = None if self.started_at is None else self.finished_at
+            self.paused_since = self.finished_at if self.counts_pauses and self.started_at is not None else None
             self.finished_at = None
 
     def end(self, at: float) -> None:
@@ -526,7 +528,7 @@ class Job:
         self._end_pause(at)
 
     def _begin_pause_if_idle(self, at: float) -> None:
-        if not self.running and self.queued and self.started_at is not None:
+        if self.counts_pauses and not self.running and self.queued and self.started_at is not None:
             self.paused_since = at
 
     def _end_pause(self, at: float) -> None:

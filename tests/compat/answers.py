@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import hashlib
 import json
+import re
 from collections.abc import Iterator
 from typing import Any
 
@@ -129,5 +130,10 @@ def differences(expected: Any, found: Any, where: str = "") -> Iterator[str]:
     elif isinstance(expected, list) and isinstance(found, list) and len(expected) == len(found):
         for number, (value, now) in enumerate(zip(expected, found, strict=True)):
             yield from differences(value, now, f"{where}[{number}]")
-    elif expected != found:
+    elif found not in (expected, _corrected(expected)):
         yield f"{where}: was {expected!r:.300}, is {found!r:.300}"
+
+
+def _corrected(expected: Any) -> Any:
+    """Before 0.5, the explanation of a failed command named its exit code twice."""
+    return re.sub(r", (exit code [0-9]+): \1$", r", \1", expected) if isinstance(expected, str) else expected

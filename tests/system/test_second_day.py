@@ -58,6 +58,7 @@ def test_a_failure_shows_its_cause_and_retry_tells_of_edits(ctl: Ctl, client: Cl
     (tmp_path / "a.py").touch()
     assert "snapshot" not in ctl("retry", "a.py").stderr
     client.job(job.id).wait(60)
+    assert client.job(job.id).view().paused_s > 0
     (tmp_path / "a.py").write_text("print('mended')")
     assert "has changed since (a.py)" in ctl("submit", "--like", "a.py").stderr
     advised = ctl("retry", str(job.id)).stderr.partition("for your edits: depalmactl submit ")[2]

@@ -6,6 +6,7 @@ Each function checks everything first and then changes the state; a refusal chan
 from __future__ import annotations
 
 from depalma.model import MAX_TASKS, JobSpec
+from depalma.model.features import Capability
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AddTasks, Applied, CancelJobs, CloseJob, CommandRejected, ForgetJobs, SubmitJob
 from depalma.state.handlers.validation import arguments_problem, bad_field, range_problem, spec_problem
@@ -43,6 +44,7 @@ def create(state: ClusterState, spec: JobSpec, at: float) -> Job:
     """Makes the next job, of a spec that was checked."""
     job = state.jobs[state.next_job] = Job(state.next_job, spec, state.code_index_for(spec), at)
     job.set_submitter(state.authenticated_user)
+    job.counts_pauses = state.feature_level >= Capability.PAUSES
     state.next_job += 1
     state.timers.add_job(job)
     if job.total:

@@ -67,6 +67,7 @@ class JobRecord(Struct, array_like=True, gc=False):
 
     paused_s: float = 0.0
     paused_since: float | None = None
+    counts_pauses: bool = False
 
 
 class HostRecord(Struct, array_like=True, gc=False):
@@ -161,6 +162,7 @@ def job_record(
         job.unmet_need,
         job.paused_s,
         job.paused_since,
+        job.counts_pauses,
     )
 
 
@@ -168,7 +170,7 @@ def job_of(record: JobRecord, seen: dict[Payload, Payload]) -> Job:
     """Returns the job of a record; `seen` makes equal results one object. What else is derived is not there yet."""
     job = Job(record.id, record.spec, record.code_index, record.submitted_at)
     job.started_at, job.finished_at = record.started_at, record.finished_at
-    job.paused_s, job.paused_since = record.paused_s, record.paused_since
+    job.paused_s, job.paused_since, job.counts_pauses = record.paused_s, record.paused_since, record.counts_pauses
     job.open, job.held = record.open, record.held
     job.set_submitter(record.submitted_by)
     job.cancelled, job.cancelled_by = record.cancelled, record.cancelled_by

@@ -518,6 +518,7 @@ async def test_only_its_user_shares_a_job(lab: Lab, settings: Settings) -> None:
         await lab("bob", f"POST /v1/jobs/{job.id}/{way}", {}, 403)
 
 
+@pytest.mark.parametrize("settings", [Settings(others="list")])
 async def test_neither_a_name_nor_a_checkpoint_leads_to_the_job_of_another_user(lab: Lab) -> None:
     spec = {"kind": "command", "argv": ["true"], "name": "mine.py", "checkpoint": "ckpt"}
     job = json.loads((await lab.raw("ann", "POST", "/v1/jobs", spec))[1])["id"]

@@ -7,12 +7,16 @@ from typing import Any
 from depalma.jobarchive import record
 from depalma.model import Dependency
 from depalma.model.checkpoints import Checkpoint
-from depalma.model.features import Capability
+from depalma.model.features import CURRENT_LEVEL, Capability
 from depalma.model.jobs import spec_level
 from depalma.state import commands as c
 from depalma.state.jobs import Job
 from depalma.state.queries.failure_groups import FailureGroups
 from depalma.state.steps import at_once
+
+
+def raise_level(bench: Any) -> None:
+    bench.ok(c.RaiseFeatureLevel(CURRENT_LEVEL, tuple(one.id for one in bench.state.masters), bench.now))
 
 
 def run(bench: Any, job: Job, index: int, saves: str = "", **report: object) -> None:
@@ -52,9 +56,7 @@ def test_tasks_get_the_checkpoint_of_equal_index_or_the_chosen_one(bench: Any) -
 
 def test_without_a_checkpoint_the_job_does_not_start_afresh(bench: Any) -> None:
     bench.host()
-    bench.ok(
-        c.RaiseFeatureLevel(Capability.INHERITED_CHECKPOINTS, tuple(one.id for one in bench.state.masters), bench.now)
-    )
+    raise_level(bench)
     first = bench.submit(checkpoint="ckpt")
     second = heir_of(bench, first)
     run(bench, first, 0, outcome="failed", exit_code=1)
@@ -67,6 +69,7 @@ def test_without_a_checkpoint_the_job_does_not_start_afresh(bench: Any) -> None:
 
 def test_waiting_for_a_retry_is_not_run_time(bench: Any) -> None:
     bench.host()
+    raise_level(bench)
     job = bench.submit(retries=1)
     run(bench, job, 0, outcome="failed", exit_code=1)
     assert job.paused_until(bench.tick(600)) == 600
