@@ -495,6 +495,7 @@ class SimAgent:
             | protocol.MastersChanged
             | protocol.ToEnvironments
             | protocol.AskMember
+            | protocol.GangIdle
             | protocol.RendezvousStep
             | protocol.Question
             | protocol.ToStream

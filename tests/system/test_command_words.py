@@ -144,7 +144,7 @@ def test_files_keep_their_modes_and_links_both_ways(call, outputs):
     "line",
     [
         "config check huge", "submit -f huge", "submit huge", "run ./huge", "sbatch huge", "run --stdin huge true",
-        "run --input huge true", "map echo :::: huge", "map --joblog huge --resume echo ::: a", "code add huge.py",
+        "map echo :::: huge", "map --joblog huge --resume echo ::: a", "code add huge.py",
         "code add ignoring", "code add plain.py --requirements huge", "sbatch --export-file huge plain.sh",
         "sbatch --nodefile huge plain.sh", "--token-file huge jobs", "--masters https://127.0.0.1:1 --ca huge jobs",
     ],

@@ -265,9 +265,9 @@ class StagingDirectory:
         except OSError:  # a failed disk, which the health checks report
             return
         for directory in directories:
-            ref = ref_of(re.sub(r"\.(done|outputs|given|named)$", "", directory.name))
-            if ref is not None and ref not in live and ref not in self._clearing:
-                self.keep_interrupted(ref)
+            attempt = ref_of(re.sub(r"\.(done|outputs|given|named)$", "", directory.name))
+            if attempt is not None and attempt not in live and attempt not in self._clearing:
+                self.keep_interrupted(attempt)
                 _remove(directory)
 
 
