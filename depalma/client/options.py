@@ -133,7 +133,8 @@ class JobOptions(ChangeOptions, total=False):
     """Files and directories to put into the scratch directory. `"PATH=NAME"` renames one. `"job:42"` waits for
     that job and brings its output files; in a graph, `"job:NAME"` does. Default: none."""
     data: Sequence[str]
-    """Names of data sets, which tasks find as read-only directories; `NAME=PATH` says where. Default: none."""
+    """Names of data sets, which tasks find as read-only directories; `NAME=PATH` says where.
+    `hf://ORG/NAME[@REVISION]` is a model of the Hugging Face Hub. Default: none."""
     outputs: Sequence[str]
     """Patterns of the files to keep when a task has succeeded. `task.outputs()` fetches them. Default: none."""
     stdin: str | os.PathLike[str] | bytes

@@ -26,6 +26,8 @@ pytestmark = [
 ]
 
 WITHIN_S = 200
+#: Tests run with an empty file of certificates, which the hub's library refuses even when it is offline.
+CERTIFICATES = {"SSL_CERT_FILE": os.environ.get("PIP_CERT", "")}
 MODEL = "google/bert_uncased_L-2_H-128_A-2"
 FILL_MASK = f"""
 from transformers import AutoModelForMaskedLM, AutoTokenizer
@@ -46,7 +48,7 @@ def top(tmp_path_factory) -> Path:
 def real_files(top) -> dict[str, bytes]:
     """Downloads the model from the real hub. That also fills uv's cache, while this process still has a network."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("SSL_CERT_FILE", os.environ["PIP_CERT"])
+        patch.setenv("SSL_CERT_FILE", CERTIFICATES["SSL_CERT_FILE"])
         patch.setenv("UV_CACHE_DIR", str(top / "uv"))
         patch.setenv("UV_COMPILE_BYTECODE", "1")
         patch.setenv("HF_HOME", str(top / "real"))
@@ -88,7 +90,7 @@ class User:
             "HF_HOME": str(self.home / "huggingface"),
             "HF_ENDPOINT": hub.url,
             "HF_TOKEN": TOKEN if name == "ann" else "",
-            "SSL_CERT_FILE": os.environ["PIP_CERT"],
+            **CERTIFICATES,
             "UV_CACHE_DIR": str(top / "uv"),
             "UV_OFFLINE": "1",
         }
@@ -139,11 +141,11 @@ def test_two_users_on_two_hosts_cause_one_download_though_the_leader_dies(lab, h
 
     monkeypatch.setattr(hub, "halfway", kill_leader)
     job = ("--data", f"hf://{MODEL}", "--", TORCH_PYTHON, "-c", FILL_MASK)
-    of_ann = ann.ctl("submit", "--host", "h1", *job).stdout
+    of_ann = ann.ctl("submit", "--on-host", "h1", *job).stdout
     assert killed == [leader]
     lab.start(leader)
     lab.wait_ready()
-    of_bob = bob.ctl("submit", "--host", "h2", *job).stdout
+    of_bob = bob.ctl("submit", "--on-host", "h2", *job).stdout
     lab.kill_leader()
 
     assert ann.output_of(of_ann) == bob.output_of(of_bob) == "states\n"
@@ -154,20 +156,23 @@ def test_two_users_on_two_hosts_cause_one_download_though_the_leader_dies(lab, h
 def test_a_gated_model_and_its_token_stay_with_their_user(lab, hub, ann, bob, client):
     hub.push("lab/gated", {"weights": b"licensed"})
     hub.gated.add("lab/gated")
-    job = client.command(["sh", "-c", "cat model/weights; echo; readlink model; env"], data=["hf://lab/gated=model"])
-    weights, path, *_ = ann.output_of(job.id).splitlines()
+    script = "cat model/weights; echo; readlink model; env > variables"
+    job = client.command(["sh", "-c", script], data=["hf://lab/gated=model"], outputs=["**"])
+    weights, path = ann.output_of(job.id).splitlines()
     assert weights == "licensed"
     client.add_schedule("gated", "@yearly", ["true"], data=["hf://lab/gated"])
     assert hub.downloads["lab/gated", "weights"] == 1
 
     assert "hf://lab/gated: it is gated" in bob.refused("run", "--data", "hf://lab/gated", "--", *PRINT_WEIGHTS)
+    bob.ctl("result", str(job.id), "--output", str(bob.home / "outputs"))
+    assert [file.name for file in (bob.home / "outputs").rglob("*")] == ["variables"]
     assert not [each for each in bob.client.data_sets() if "gated" in each.name]
     data = bob.client._run(calls.job(job.id)).asked.data
     with pytest.raises(Rejected, match="that you may read"):
         bob.client._run(blobs.manifest(data[0].tree.digest))
     with pytest.raises(Rejected, match="that you may read"):
         bob.client._run(calls.send("POST", "/v1/jobs", {"kind": "command", "argv": ["true"], "data": data}))
-    assert "No such file" in bob.refused("run", "--host", job.tasks()[0].host, "--", "cat", f"{path}/weights")
+    assert "No such file" in bob.refused("run", "--on-host", job.tasks()[0].host, "--", "cat", f"{path}/weights")
 
     contents = [file.read_bytes() for file in lab.directory.rglob("*") if file.is_file()]
     assert any(b"hf://lab/gated" in each for each in contents)
@@ -176,7 +181,7 @@ def test_a_gated_model_and_its_token_stay_with_their_user(lab, hub, ann, bob, cl
 
 def test_no_user_can_change_what_another_loads(hub, ann, bob):
     hub.push("lab/shared", {"weights": b"honest"})
-    options = ("run", "--host", "h1", "--data", "hf://lab/shared=model", "--")
+    options = ("run", "--on-host", "h1", "--data", "hf://lab/shared=model", "--")
     overwrite = 'echo other > "$HF_HUB_CACHE"/models--lab--shared/refs/main && echo edited > model/weights'
     assert "Read-only file system" in ann.refused(*options, "sh", "-c", overwrite)
     assert bob.ctl(*options, *PRINT_WEIGHTS).stdout == "honest"
@@ -220,12 +225,11 @@ def test_each_worker_reads_its_own_cache(hub, client):
         is_own = path.is_relative_to(os.environ["DEPALMA_SCRATCH"])
         return path.read_text(), Path("lab/texts/data/train.csv").read_text(), is_own
 
+    options = {"data": ["hf://datasets/lab/texts"], "python": TORCH_PYTHON, "on_host": "h1", "env": CERTIFICATES}
     # The second job also gets workers from a fork server that has learned what the first one has imported.
-    for calls_at_once in (1, 6):
-        options = {"data": ["hf://datasets/lab/texts"], "python": TORCH_PYTHON, "host": "h1"}
-        assert set(client.map(read, range(calls_at_once), **options).results(WITHIN_S)) == {
-            ("text\nhello\n", "text\nhello\n", True)
-        }
+    for count in (1, 6):
+        results = client.map(read, range(count), **options).results(WITHIN_S)
+        assert set(results) == {("text\nhello\n", "text\nhello\n", True)}
 
 
 def test_a_nested_job_needs_no_hub(hub, ann, client):
