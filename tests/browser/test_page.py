@@ -25,6 +25,7 @@ from depalma.ctl.main import cli
 from tests.browser.driver import COMPLETE, call, chromium, sign_in, visit
 from tests.browser.lab import VIEWS, Lab
 from tests.command_line import root_context
+from tests.support.user_projects import make_wheel
 from tests.system.calm import START_S, STEADY
 
 pytestmark = pytest.mark.timeout(400)
@@ -658,6 +659,46 @@ def test_a_failed_job_offers_the_files_that_it_left(page: Page, lab: Lab) -> Non
     assert download.value.path().read_text().split() == list(map(str, range(1, 400_001)))
     expect(page.locator("main")).to_contain_text("Not shown: link")
     assert f"depalmactl result {job}.0 --all --output results" in check_commands(page)
+
+
+def test_a_running_task_offers_its_files_as_they_are(page: Page, lab: Lab) -> None:
+    job = lab.submit("writes", "sh", "-c", "echo half > '50% größe.txt'; echo written; exec sleep 600")
+    visit(page, f"/jobs/{job}")
+    expect(page.locator("[data-output]")).to_have_text("written")
+
+    button(page, "List the files").click()
+
+    expect(page.locator(".preview")).to_have_text("half")
+    lab.call("POST", "/v1/jobs/cancel", {"jobs": [job]})
+
+
+def test_a_failed_job_opens_with_its_exception_and_runs_again_with_an_edited_command(page: Page, lab: Lab) -> None:
+    visit(page, f"/jobs/{lab.submit('divides', sys.executable, '-c', 'print(6 // 0)')}")
+    expect(page.locator(".failure")).to_contain_text("ZeroDivisionError")
+    assert check_commands(page.locator(".failure"))
+    expect(page.locator("main h2").first).to_have_text("Output")
+    button(page, "Run again").click()
+
+    line = page.get_by_label("Command", exact=True)
+    line.fill(line.input_value().replace("// 0", "// 2"))
+    line.press("Control+Enter")
+
+    expect(page.locator("[data-output]")).to_have_text("3")
+
+
+def test_the_form_gives_a_job_packages_and_a_data_set(page: Page, lab: Lab, tmp_path: Path) -> None:
+    button(page, "Submit a job").click()
+    expect(page.get_by_label("Priority")).to_be_hidden()
+    page.get_by_label("Python packages").fill("a[b,c] >= 1, <2, d e==3")
+    expect(page.locator("dialog .command")).to_contain_text("--with 'a[b,c]>=1,<2' --with d --with e==3 --")
+    page.keyboard.press("Escape")
+    wheel, script = make_wheel(tmp_path, "shiny", "1.5"), tmp_path / "train.py"
+    script.write_text("import os, shiny; print(shiny.VERSION, *os.listdir('textures'))")
+
+    act(page, button(page, "Submit a job"), text=f"python3 {script}", packages=str(wheel), data="textures")
+
+    expect(page.locator("[data-output]")).to_contain_text("1.5 wood.png")
+    assert shown_job(page, lab)["name"] == "train.py"
 
 
 def test_the_menu_fits_a_low_window_and_a_phone_folds_the_filters(page: Page) -> None:

@@ -33,6 +33,9 @@ async function archiveOf(files) {
 
 export const isScript = (text, file) => Boolean(file) || text.trim().includes("\n");
 
+/** Returns the name for a job that runs a script. Everybody sees names, so no other argument may become one. */
+export const scriptName = (text, file) => file || /^\s*(?:[\w.-]+ +)*?(?:\S*\/)?([\w.-]+\.(?:py|sh|R|jl))(?!\S)/.exec(text)?.[1];
+
 /** Whether a script asks for something in its comments, which only `depalmactl` reads. */
 export const hasDirectives = (text) => /^#(SBATCH|DEPALMA| \/\/\/ script)\b/m.test(text);
 

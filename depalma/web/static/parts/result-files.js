@@ -3,7 +3,7 @@
 import { request, saveFile, useFetched } from "../core/api.js";
 import { size } from "../core/format.js";
 import { html, useEffect, useState } from "../core/html.js";
-import { listLeftFiles } from "../core/left-files.js";
+import { listLeftFiles, listLiveFiles } from "../core/host-files.js";
 import { useView } from "../core/live.js";
 import { setQuery, withQuery } from "../core/router.js";
 import { ctl } from "../core/text.js";
@@ -62,10 +62,10 @@ function Browser({ task, packedBytes, query }) {
   return loaded(view, show);
 }
 
-/** Give it a `key` that changes with the task and its attempt. */
-function LeftBrowser({ task, query }) {
+/** The files are listed once, and again when the `key` of this component changes. */
+function HostBrowser({ task, list, query }) {
   const [answer, setAnswer] = useState({});
-  useEffect(() => void listLeftFiles(task).then((data) => setAnswer({ data }), (error) => setAnswer({ error })), []);
+  useEffect(() => void list(task).then((data) => setAnswer({ data }), (error) => setAnswer({ error })), []);
   if (answer.error) return html`<${Notes} notes=${[answer.error.message]} />`;
   const show = (listed) => {
     const files = listed.filter(({ problem }) => !problem);
@@ -80,10 +80,24 @@ function LeftBrowser({ task, query }) {
   return loaded(answer, show);
 }
 
+/** The host has to walk the directory of a running task, so that waits until somebody asks. */
+export function LiveFiles({ task, query }) {
+  const [listings, setListings] = useState(0);
+  return html`
+    <${Card} title="Files so far" command=${ctl("result", task.id, "--all", "--output", "results")}>
+      ${listings > 0 && html`<${HostBrowser} key=${listings} task=${task} list=${listLiveFiles} query=${query} />`}
+      <div class="row">
+        <button onClick=${() => setListings(listings + 1)}>${listings ? "List them again" : "List the files"}</button>
+        <small>The task may still change them.</small>
+      </div>
+    <//>
+  `;
+}
+
 const LeftCard = ({ id, task, query, children }) => html`
   <${Card} title="Files left on ${task.host}" command=${ctl("result", id, "--all", "--output", "results")}>
     ${children}
-    <${LeftBrowser} key="${task.id}.${task.attempt}" task=${task} query=${query} />
+    <${HostBrowser} key="${task.id}.${task.attempt}" task=${task} list=${listLeftFiles} query=${query} />
   <//>
 `;
 

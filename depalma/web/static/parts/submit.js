@@ -5,7 +5,7 @@ import { capital, parseList, size } from "../core/format.js";
 import { html, useRef, useState } from "../core/html.js";
 import { useView } from "../core/live.js";
 import { href, navigate } from "../core/router.js";
-import { hasDirectives, isScript, programOf } from "../core/script-job.js";
+import { hasDirectives, isScript, programOf, scriptName } from "../core/script-job.js";
 import { ctl, flags } from "../core/text.js";
 import { Field } from "./actions.js";
 import { OPTIONS, optionsForm, optionWords, parseOptions, REQUESTS } from "./job-options.js";
@@ -93,6 +93,11 @@ function PackagesAndData({ values: { packages = "", data = "" }, change }) {
   `;
 }
 
+function parseDataSet(text) {
+  const [name, path] = text.split(/=(.*)/);
+  return { name, path };
+}
+
 function parseArray(text) {
   if (!text) return {};
   const [, first, last] = /^(\d+)-(\d+)$/.exec(text)?.map(Number) ?? [];
@@ -133,13 +138,16 @@ export function submitJob(me) {
     async run({ text, file, array, hosts, packages, data = "", ...values }) {
       if (!text.trim()) throw new Error("Type a command, or open a script.");
       const tasks = { ...parseArray(array.trim()), ...parseHosts(hosts.trim(), array.trim()) };
-      const options = { ...parseOptions(edited(values)), ...tasks };
-      if (data) options.data = parseList(data).map((name) => ({ name }));
+      const options = { name: scriptName(text, file), ...parseOptions(edited(values)), ...tasks };
+      if (data) options.data = parseList(data).map(parseDataSet);
       const program = await programOf(text, file, parsePackages(packages));
       return opened(await post("/v1/jobs", { kind: "command", ...program, ...options }));
     },
   };
 }
+
+/** `depalmactl` hands a single word to a shell, so a line that needs a shell stays in one piece. */
+const commandWords = (line) => (/^[\w./-]+( [\w .,:/=+{}-]*)?$/.test(line) ? line.split(/ +/) : line);
 
 export function submitLike(job) {
   const { fields, edited } = optionsForm([...REQUESTS, "name", "tag"], job);
@@ -151,7 +159,7 @@ export function submitLike(job) {
     about: "This submits a new job with the same code, files and variables. It does not wait for other jobs.",
     fields: job.kind === "command" ? [line, ...commonFirst(fields)] : commonFirst(fields),
     command: (values) =>
-      ctl("submit", "--like", job.id, optionWords(edited(values)), editedLine(values) ? ["--", editedLine(values)] : []),
+      ctl("submit", "--like", job.id, optionWords(edited(values)), editedLine(values) ? ["--", commandWords(editedLine(values))] : []),
     async run(values) {
       const copy = { changes: parseOptions(edited(values)), command_line: editedLine(values) };
       return opened(await post(`/v1/jobs/${job.id}/like`, copy));
