@@ -2,14 +2,16 @@
 """Runs the benchmarks of docs/scale.md one after the other, and writes their table into that page.
 
     benchmarks/table.py        on an otherwise idle machine, as root (some hosts are network namespaces)
+    benchmarks/table.py data_flow.py ports.py        measures only these, and leaves the other rows as they are
 
-It takes about 25 minutes, and 50 GB in the temporary directory.
+It takes about 35 minutes, and 50 GB in the temporary directory.
 Each JSON line of a benchmark that has the key `work` becomes a row (see `print_row` in rows.py).
 """
 
 from __future__ import annotations
 
 import json
+import re
 import shlex
 import subprocess
 import sys
@@ -34,6 +36,7 @@ COMMANDS = (
     "data_sets.py --gigabytes 10 --files 200000",
     "projects.py",
     "environments.py",
+    "images.py",
     "reports.py",
     "first_collective.py",
     "ports.py",
@@ -70,6 +73,12 @@ def rows_of(command: str) -> Iterator[str]:
             command_cell = "the same"
 
 
+def present_rows(page: str, command: str) -> list[str]:
+    """Returns the rows that the page has of a command."""
+    found = re.search(rf"^.* `{re.escape(command)}` \|\n(.* the same \|\n)*", page, re.MULTILINE)
+    return found[0].splitlines() if found else []
+
+
 def main() -> None:
     facts = machine(Path(tempfile.gettempdir()))
     table = [
@@ -79,11 +88,14 @@ def main() -> None:
         "| work | Depalma | compared with | command in `benchmarks/` |",
         "|---|---|---|---|",
     ]
+    page, wanted = PAGE.read_text(), sys.argv[1:]
     for command in COMMANDS:
+        if wanted and command.split()[0] not in wanted:
+            table += present_rows(page, command)
+            continue
         for row in rows_of(command):
             print(row, flush=True)
             table.append(row)
-    page = PAGE.read_text()
     before, after = page.partition(BEGIN)[0], page.partition(END)[2]
     PAGE.write_text(before + BEGIN + "\n" + "\n".join(table) + "\n\n" + END + after)
 
