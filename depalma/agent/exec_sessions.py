@@ -23,7 +23,7 @@ from msgspec.structs import replace
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.core.events import LocalAttempt
 from depalma.agent.files.agent_directory import UNTRUSTED
-from depalma.agent.files.project_source import start_directory
+from depalma.agent.files.project_snapshot import start_directory
 from depalma.agent.host import owner_activity
 from depalma.agent.host.host_facts import printable
 from depalma.agent.monitor import messages as msg

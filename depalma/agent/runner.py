@@ -32,7 +32,7 @@ from depalma.agent.core.events import (
 )
 from depalma.agent.core.outcomes import bare_report
 from depalma.agent.core.worker_key import WorkerKey, environment_of
-from depalma.agent.files import hub_cache, project_source
+from depalma.agent.files import hub_cache, project_snapshot
 from depalma.agent.files.agent_directory import OutputFiles, cut, empty_directory, read_slice
 from depalma.agent.files.interrupted_attempts import InterruptedAttempts
 from depalma.agent.files.scratch_meter import ScratchDirectories, ScratchMeter
@@ -219,7 +219,7 @@ class Runner:
         }
         if job.spec.image is None:
             variables.pop(JOB_IMAGE, None)
-        return project_source.with_project(variables, job.spec, self.root, job.template.proven_user)
+        return project_snapshot.with_project(variables, job.spec, self.root, job.template.proven_user)
 
     def task_variables(self, attempt: LocalAttempt, scratch: str) -> dict[bytes, bytes]:
         """Returns the variables of a command, or of what a user runs in a task, that differ from task to task."""
@@ -227,7 +227,7 @@ class Runner:
         if spec.data:
             variables |= {name.encode(): os.fsencode(text) for name, text in hub_cache.variables(spec, scratch).items()}
         if spec.project is not None and spec.project.import_paths:
-            variables |= project_source.command_paths(spec, scratch, self._command_environment(attempt.job))
+            variables |= project_snapshot.command_paths(spec, scratch, self._command_environment(attempt.job))
         return variables
 
     def in_image(
@@ -269,7 +269,7 @@ class Runner:
             job_slot = self._job_slot(job, slot) if JOB_SLOT in "".join(job.spec.argv) else 0
             self.commands[attempt.ref] = RunningCommand(key, attempt, slot, job_slot)
             files = (self._target(job.spec.stdout, attempt, ".out"), self._target(job.spec.stderr, attempt, ".err"))
-            cwd = project_source.start_directory(job.spec, scratch)
+            cwd = project_snapshot.start_directory(job.spec, scratch)
             if job.spec.checkpoint:
                 extra[CHECKPOINT_VARIABLE.encode()] = os.fsencode(_checkpoint_path(job, directory, str(slot)))
             if job_slot:

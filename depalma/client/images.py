@@ -18,7 +18,7 @@ from depalma.client.http.transport import JSON, Request
 from depalma.client.project.request import ProjectRequest, parse_toml
 from depalma.errors import Rejected
 from depalma.images.errors import ImageError, TransferFailed
-from depalma.images.manifests import ImageSource
+from depalma.images.manifests import ImageOrigin
 from depalma.images.registry import Registry
 from depalma.model.amounts import counted, size_text
 from depalma.model.attachments import AttachmentsMissing, AttachmentsToSend
@@ -86,7 +86,7 @@ class ImageSender:
             ) from None
         return answer
 
-    def _with_blobs(self, image: Image, source: ImageSource) -> Image:
+    def _with_blobs(self, image: Image, source: ImageOrigin) -> Image:
         """Uploads the layers that the store lacks, and returns the image with the blobs of all layers."""
         blobs = {layer: self._recall(fingerprint(layer), str, _CACHED_FOR_S) or "" for layer in image.layers}
         # The store frees what no job names, so it is reminded of the first layers after each further upload.
@@ -108,7 +108,7 @@ class ImageSender:
         ]
         return replace(image, platforms=tuple(platforms))
 
-    def _upload(self, layer: Layer, source: ImageSource) -> str:
+    def _upload(self, layer: Layer, source: ImageOrigin) -> str:
         from depalma.client import blobs
         from depalma.client.transfer_bar import TransferBar
 

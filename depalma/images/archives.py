@@ -14,10 +14,10 @@ from typing import IO
 
 from msgspec import Struct
 
-from depalma.images.errors import ImageError, NotInSource
+from depalma.images.errors import ImageError, NotAtOrigin
 from depalma.images.manifests import (
     Configuration,
-    ImageSource,
+    ImageOrigin,
     Kind,
     Manifest,
     Pieces,
@@ -37,7 +37,7 @@ class _SavedImage(Struct, rename="pascal"):
 
 
 @contextmanager
-def open_archive(path: Path) -> Iterator[ImageSource]:
+def open_archive(path: Path) -> Iterator[ImageOrigin]:
     """Opens a tar file, which may be compressed, or a directory. Errors: ImageError, OSError."""
     not_an_image = f"{path} is neither a complete archive of `docker save` or `podman save` nor an OCI layout"
     try:
@@ -64,7 +64,7 @@ class _Files:
         return not name.startswith("/") and ".." not in name.split("/") and (self.path / name).is_file()
 
     def open(self, name: str) -> IO[bytes]:
-        missing = NotInSource(f"{self.path} is incomplete: it lacks {name[:200]!r}")
+        missing = NotAtOrigin(f"{self.path} is incomplete: it lacks {name[:200]!r}")
         if not self.has(name):
             raise missing
         if self._archive is None:
@@ -85,7 +85,7 @@ class _Files:
             raise ImageError(f"{self.path} holds {count} images; save exactly one")
 
 
-class _OciLayout(ImageSource):
+class _OciLayout(ImageOrigin):
     def __init__(self, files: _Files) -> None:
         self.name = files.path.name
         self._files = files
@@ -104,7 +104,7 @@ class _OciLayout(ImageSource):
         return pieces_of(self._files.open(name))
 
 
-class _DockerArchive(ImageSource):
+class _DockerArchive(ImageOrigin):
     """This format has no manifest with digests, so the image is pinned to the id that `docker images` shows."""
 
     def __init__(self, files: _Files) -> None:

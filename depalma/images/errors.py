@@ -7,7 +7,7 @@ class ImageError(ConfigError):
     """The image cannot be used."""
 
 
-class NotInSource(ImageError):
+class NotAtOrigin(ImageError):
     """The registry or archive lacks the image, or a part of it."""
 
 

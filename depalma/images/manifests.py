@@ -13,7 +13,7 @@ from typing import IO, Literal, TypeVar
 import msgspec
 from msgspec import Struct
 
-from depalma.images.errors import ImageError, NotInSource, TransferFailed
+from depalma.images.errors import ImageError, NotAtOrigin, TransferFailed
 from depalma.model.images import DIGEST, Image, Layer, PlatformImage, image_problem
 
 T = TypeVar("T")
@@ -88,7 +88,7 @@ class Configuration(_Platform):
         )
 
 
-class ImageSource(ABC):
+class ImageOrigin(ABC):
     """A registry or an archive. All methods may raise ImageError."""
 
     name: str  #: becomes `Image.reference`
@@ -124,7 +124,7 @@ class ImageSource(ABC):
                 raise ImageError(f"the image {self.name} has more than {_MAX_MANIFESTS} manifests")
             try:
                 manifest = self._document("manifests", current, Manifest)
-            except NotInSource:
+            except NotAtOrigin:
                 if current == digest:
                     raise
                 continue  # `docker save` lists all platforms, but holds only those that were pulled.

@@ -17,9 +17,9 @@ from urllib.parse import urlencode
 
 from msgspec import Struct
 
-from depalma.images.errors import ImageError, NotInSource, TransferFailed
+from depalma.images.errors import ImageError, NotAtOrigin, TransferFailed
 from depalma.images.logins import TOKEN_USER, Login, find_login
-from depalma.images.manifests import ImageSource, Kind, Pieces, decode, digest_of, pieces_of, whole
+from depalma.images.manifests import ImageOrigin, Kind, Pieces, decode, digest_of, pieces_of, whole
 from depalma.images.references import DOCKER_HUB, DOCKER_HUB_SERVER, parse_reference
 from depalma.model.images import DIGEST
 
@@ -57,7 +57,7 @@ class _TlsHandler(urllib.request.AbstractHTTPHandler):
         return self.do_open(HTTPSConnection, self.do_request_(request), context=self._context)
 
 
-class Registry(ImageSource):
+class Registry(ImageOrigin):
     """One image in its registry. Only with `may_log_in` are the logins of this account read."""
 
     def __init__(self, name: str, *, may_log_in: bool = False, timeout_s: float = 30.0) -> None:
@@ -147,7 +147,7 @@ class Registry(ImageSource):
         except HTTPError as error:
             error.close()
             if error.code == HTTPStatus.NOT_FOUND:
-                raise NotInSource(f"the registry has no image {self.name}") from None
+                raise NotAtOrigin(f"the registry has no image {self.name}") from None
             if error.code not in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN):
                 raise TransferFailed(f"{registry} answers {error.code} ({error.reason}) for {self.name}") from None
             why = "refuses your login" if self._login else "needs a login"

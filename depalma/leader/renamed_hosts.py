@@ -42,8 +42,8 @@ def hand_over(old: Host, new: Host, at: float) -> Iterator[AnyCommand]:
     )
     if old.owner_given and not new.owner_given:
         yield SetOwner("", new.name, msgspec.structs.asdict(old.owner_policy), at)
-    if old.kept_cards and not new.kept_cards:
-        yield SetOwner("", new.name, {"keep_gpus": ",".join(old.kept_cards)}, at)
+    if old.withheld_cards and not new.withheld_cards:
+        yield SetOwner("", new.name, {"keep_gpus": ",".join(old.withheld_cards)}, at)
     if old.person and not new.person:
         yield SetHostUser("", new.name, old.person, at)
     if old.drain is not None and new.drain is None:

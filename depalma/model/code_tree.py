@@ -41,7 +41,7 @@ class CodeEntry(Struct, frozen=True, kw_only=True):
         return self.chunked or self.digest
 
 
-def tree_at(entries: Sequence[CodeEntry], index: int) -> dict[str, CodeEntry]:
+def code_tree_at(entries: Sequence[CodeEntry], index: int) -> dict[str, CodeEntry]:
     """Returns the entry of each name that is in force at `index`. `entries`: the log from 1 on."""
     spans: list[tuple[int, int]] = []
     end = min(index, len(entries))
@@ -68,11 +68,11 @@ def tree_digest(tree: dict[str, CodeEntry]) -> str:
 
 def tree_digests(entries: Sequence[CodeEntry], first: int, last: int) -> dict[int, str]:
     """Returns the digests of the trees at each index from `first` to `last`, computed in one pass."""
-    tree = tree_at(entries, first - 1)
+    tree = code_tree_at(entries, first - 1)
     digests: dict[int, str] = {}
     for entry in entries[first - 1 : last]:
         if entry.rollback_of:
-            tree = tree_at(entries, entry.index)
+            tree = code_tree_at(entries, entry.index)
         elif entry.kind != COMMAND:
             tree[entry.name] = entry
         digests[entry.index] = tree_digest(tree)

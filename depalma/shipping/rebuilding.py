@@ -24,7 +24,7 @@ from types import FunctionType
 from typing import Any
 
 from depalma.shipping import class_building, loaded_functions, merging_keys, script, script_classes
-from depalma.shipping.script import KeptClass, Load, running_load
+from depalma.shipping.script import LastingClass, Load, running_load
 
 Default = Callable[..., Any]
 #: The name of a file, the number of the first line, and the text from there on.
@@ -220,7 +220,7 @@ def _class_of_task(load: Load, class_id: str, outline: class_building.Outline) -
             current.provisional.discard(class_id)
             load.unfilled[id(cls)] = cls
         return cls
-    kept = script.kept_classes.get(class_id)
+    kept = script.lasting_classes.get(class_id)
     cls = class_building.make(outline) if kept is None else kept.cls
     current.classes[class_id] = load.unfilled[id(cls)] = cls
     script_classes.track(class_id, cls)
@@ -259,14 +259,14 @@ def _fill_class(
 def _fill_class_of_task(load: Load, class_id: str, cls: type, body: class_building.Body) -> None:
     current = load.script_to_extend()
     assigned_by_tasks = {}
-    if class_id in script.kept_classes:
-        sent = script.kept_classes[class_id].sent
+    if class_id in script.lasting_classes:
+        sent = script.lasting_classes[class_id].sent
         assigned_by_tasks = {name: value for name, value in vars(cls).items() if sent.get(name, value) is not value}
     class_building.fill(cls, body)
     if body.reducer is not None:
         current.reducers[cls] = body.reducer
     if load.task.keeps_state:
-        script.kept_classes[class_id] = KeptClass(cls, dict(vars(cls)), current)
+        script.lasting_classes[class_id] = LastingClass(cls, dict(vars(cls)), current)
         class_building.set_attributes(cls, assigned_by_tasks)
 
 

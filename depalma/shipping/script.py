@@ -40,7 +40,7 @@ class Script:
         return [self.globals, self.other_names, self.classes, self.reducers, self.pickles]
 
 
-class KeptClass(NamedTuple):
+class LastingClass(NamedTuple):
     """A class in a worker that keeps its state, where objects of earlier tasks must stay its instances."""
 
     cls: type
@@ -83,7 +83,7 @@ class Load:
 
 #: None for any pickle that is not loaded through this module, such as a result.
 running_load: ContextVar[Load | None] = ContextVar("running_load", default=None)
-kept_classes: dict[str, KeptClass] = {}
+lasting_classes: dict[str, LastingClass] = {}
 _task: Task | None = None
 
 
@@ -142,7 +142,7 @@ def resume(script: Script | None) -> bool:
     if _task is None or script is None:
         return True
     for class_id, cls in script.classes.items():
-        if class_id in kept_classes and kept_classes[class_id].script is not script:
+        if class_id in lasting_classes and lasting_classes[class_id].script is not script:
             return False
         script_classes.track(class_id, cls)
     _leave_script()

@@ -7,7 +7,7 @@ from collections import deque
 from msgspec import Struct, field
 
 from depalma.model import JobSpec, MasterAddress
-from depalma.model.code_tree import CodeEntry, tree_at, tree_digest
+from depalma.model.code_tree import CodeEntry, code_tree_at, tree_digest
 from depalma.model.data_sets import DataSet
 from depalma.model.features import (
     LEVEL_0_1,
@@ -156,7 +156,7 @@ class ClusterState:
 
     def code_in_force(self) -> dict[str, CodeEntry]:
         """Returns the newest tree: the entry of each name."""
-        return tree_at(self.code, self.code_index)
+        return code_tree_at(self.code, self.code_index)
 
     def lowest_level(self) -> int:
         """Returns the feature level that all masters and hosts have, also hosts that are down and may come back."""
@@ -170,7 +170,7 @@ class ClusterState:
         if digest is None:
             if not 0 <= index <= len(self.code):
                 raise KeyError(index)
-            digest = self._trees[index] = tree_digest(tree_at(self.code, index))
+            digest = self._trees[index] = tree_digest(code_tree_at(self.code, index))
         return digest
 
     def cancel_in_steps(

@@ -90,10 +90,43 @@ class Host:
     """
 
     __slots__ = (
-        "_fits", "_fits_made_of", "acknowledgements", "added_at", "attempts", "by_job", "cards", "code_index",
-        "configured_slots", "drain", "environments", "facts", "from_file", "gpus", "groups", "incarnation",
-        "installing", "kept_cards", "labels", "lag", "name", "over", "owner_given", "owner_policy", "pause", "person",
-        "presence", "priority", "reason", "removing", "resources", "runs", "since", "stamp", "state", "taken", "used",
+        "_fits",
+        "_fits_made_of",
+        "acknowledgements",
+        "added_at",
+        "attempts",
+        "by_job",
+        "cards",
+        "code_index",
+        "configured_slots",
+        "drain",
+        "environments",
+        "facts",
+        "from_file",
+        "gpus",
+        "groups",
+        "incarnation",
+        "installing",
+        "labels",
+        "lag",
+        "name",
+        "over",
+        "owner_given",
+        "owner_policy",
+        "pause",
+        "person",
+        "presence",
+        "priority",
+        "reason",
+        "removing",
+        "resources",
+        "runs",
+        "since",
+        "stamp",
+        "state",
+        "taken",
+        "used",
+        "withheld_cards",
         "workers",
     )  # fmt: skip
 
@@ -114,7 +147,7 @@ class Host:
         self.configured_slots = slots  #: 0 = what the agent says
         self.gpus = gpus
         self.cards: tuple[Card, ...] = ()  #: the GPUs that its agent has found, by their numbers
-        self.kept_cards: tuple[str, ...] = ()  #: the UUIDs of those that its owner keeps out
+        self.withheld_cards: tuple[str, ...] = ()  #: the UUIDs of those that its owner keeps out
         self._fits: dict[tuple[int, CardFilter], GpuFit] = {}  #: what `gpu_fit` has answered
         self._fits_made_of: object = None
         self.added_at = added_at
@@ -229,7 +262,9 @@ class Host:
         configured = self.gpus or (self.facts.gpus if self.facts is not None else 0)
         if not self.cards:
             return range(configured)
-        usable = [gpu for gpu, card in enumerate(self.cards) if not (card.is_missing or card.uuid in self.kept_cards)]
+        usable = [
+            gpu for gpu, card in enumerate(self.cards) if not (card.is_missing or card.uuid in self.withheld_cards)
+        ]
         return usable[: configured or None]
 
     @property
@@ -250,7 +285,7 @@ class Host:
 
     def gpu_fit(self, request: ResourceRequest) -> GpuFit:
         """Returns how a request that needs GPUs fits its own."""
-        made_of = self.cards, self.kept_cards, self.gpus, self.facts
+        made_of = self.cards, self.withheld_cards, self.gpus, self.facts
         if made_of != self._fits_made_of or len(self._fits) > _KEEP_FITS:
             self._fits, self._fits_made_of = {}, made_of
         asked = dict(request.needs)[GPUS], request.cards

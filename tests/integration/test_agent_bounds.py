@@ -6,7 +6,7 @@ import os
 import sys
 from pathlib import Path
 
-from depalma.agent.code.log_replay import TREES_KEPT
+from depalma.agent.code.log_replay import CACHED_CODE_TREES
 from depalma.agent.files.blob_cache import MOST_CACHED, BlobCache
 from depalma.archive import pack
 from depalma.model import JobSpec
@@ -31,12 +31,12 @@ async def test_old_code_goes_unless_it_is_used_and_comes_back_when_needed(
     leader.job(2, JobSpec(kind="command", argv=("sleep", "600")), code_index=2)
     await leader.assign(Assignment(1, 0, 1, 1), Assignment(2, 0, 1, 1))
     assert (await leader.report((1, 0, 1))).exit_code == 101
-    for index in range(3, 4 + TREES_KEPT):
+    for index in range(3, 4 + CACHED_CODE_TREES):
         await add(index)
 
     (code,) = (path.parent for path in tmp_path.rglob("trees"))
-    await wait_until(lambda: len(os.listdir(code / "store")) == 2 * (TREES_KEPT + 1), "the end of old archives")
-    assert sorted(map(int, os.listdir(code / "trees"))) == [0, 2, *range(4, 4 + TREES_KEPT)]
+    await wait_until(lambda: len(os.listdir(code / "store")) == 2 * (CACHED_CODE_TREES + 1), "the end of old archives")
+    assert sorted(map(int, os.listdir(code / "trees"))) == [0, 2, *range(4, 4 + CACHED_CODE_TREES)]
     await leader.assign(Assignment(1, 1, 1, 1))
     assert (await leader.report((1, 1, 1))).exit_code == 101
 

@@ -11,7 +11,7 @@ from typing import Any
 
 from depalma.archive import pack
 from depalma.model import JobSpec, Report
-from depalma.model.code_tree import CodeEntry, tree_at, tree_digest
+from depalma.model.code_tree import CodeEntry, code_tree_at, tree_digest
 from depalma.model.protocol import Assignment
 from tests.support.fake_leader import TOKEN, AgentProcess, FakeLeader, wait_until
 
@@ -49,7 +49,7 @@ async def test_tasks_run_on_exactly_their_tree(leader: FakeLeader, agent: AgentP
 
     await wait_until(lambda: leader.acknowledged and leader.acknowledged[-1].index == 5, "acknowledgement")
     acknowledged = leader.acknowledged[-1]
-    digests = {index: tree_digest(tree_at(entries, index)) for index in range(6)}
+    digests = {index: tree_digest(code_tree_at(entries, index)) for index in range(6)}
     assert acknowledged.tree_digest == digests[5]
     said = f"h1\x005\x00{digests[5]}".encode()
     assert acknowledged.signature == hmac.new(TOKEN.encode(), said, hashlib.sha256).hexdigest()

@@ -14,7 +14,7 @@ import pytest
 
 from depalma.archive import pack
 from depalma.model import JobSpec, Report
-from depalma.model.code_tree import CodeEntry, command_digest, sign, tree_at, tree_digest
+from depalma.model.code_tree import CodeEntry, code_tree_at, command_digest, sign, tree_digest
 from depalma.model.protocol import Assignment, CodeAcknowledged
 from tests.support.fake_leader import TOKEN, AgentProcess, FakeLeader, wait_until
 
@@ -94,7 +94,7 @@ async def test_every_entry_is_acknowledged_and_signed(leader: FakeLeader, agent:
 
     assert [said.index for said in leader.acknowledged] == [1, 2, 3, 4, 5]
     for said in leader.acknowledged:
-        tree = tree_digest(tree_at(entries, said.index))
+        tree = tree_digest(code_tree_at(entries, said.index))
         assert (said.tree_digest, said.signature) == (tree, sign(TOKEN, "h1", said.index, tree))
     leader.acknowledged.clear()
     await leader.code(*entries[2:])
@@ -231,7 +231,7 @@ async def test_a_rollback_brings_the_old_tree(leader: FakeLeader, agent: AgentPr
     entries.append(msgspec.structs.replace(entries[0], index=3, rollback_of=1))
     await leader.code(*entries)
 
-    assert (await reached(leader, 3)).tree_digest == tree_digest(tree_at(entries, 1))
+    assert (await reached(leader, 3)).tree_digest == tree_digest(code_tree_at(entries, 1))
     assert await value_of(leader, 1, "m:f", 3) == 1
 
 
@@ -330,7 +330,7 @@ async def test_the_directory_of_another_log_is_thrown_away(
     assert leader.hellos[-1].code_index == 0
     await leader.code(*ours)
 
-    assert (await reached(leader, 3)).tree_digest == tree_digest(tree_at(ours, 3))
+    assert (await reached(leader, 3)).tree_digest == tree_digest(code_tree_at(ours, 3))
     assert await value_of(leader, 1, "ours1:f", 3) == 5
 
 

@@ -18,7 +18,7 @@ import pytest
 from depalma import Client, LocalCluster
 from depalma.archive import pack
 from depalma.model import HostView, TaskView
-from depalma.model.code_tree import CodeEntry, tree_at, tree_digest
+from depalma.model.code_tree import CodeEntry, code_tree_at, tree_digest
 
 Fresh = Callable[..., LocalCluster]
 WaitUntil = Callable[..., Any]
@@ -93,7 +93,7 @@ def test_a_hundred_rapid_changes_under_load(fresh_cluster: Fresh, tmp_path: Path
         log = log_of(client)
         for index, job in jobs:
             job.wait(120)
-            wanted = tree_digest(tree_at(log, index))
+            wanted = tree_digest(code_tree_at(log, index))
             for task in job.tasks():
                 assert (task.state, task.code_index, task.code_digest) == ("succeeded", index, wanted), task
                 assert job.logs(task.index).strip() == seen[index]
@@ -144,7 +144,7 @@ class Faults:
             tree = self.cluster.directory / host / "code" / "trees" / str(newest) / "pkg"
             name, kind, data = pack(tree, "pkg")
             digest = hashlib.sha256(data).hexdigest()
-            assert digest == tree_at(log_of(self.client), newest)["pkg"].digest, (host, name, kind)
+            assert digest == code_tree_at(log_of(self.client), newest)["pkg"].digest, (host, name, kind)
         return time.monotonic() - began_s
 
     def check_tasks(self) -> None:
@@ -154,7 +154,7 @@ class Faults:
             job.wait(100)
             for task in job.tasks():
                 assert (task.state, task.code_index) == ("succeeded", index), task
-                assert task.code_digest == tree_digest(tree_at(log, index))
+                assert task.code_digest == tree_digest(code_tree_at(log, index))
                 assert job.logs(task.index).strip() == self.seen[index]
         starts = [event for event in self.client.events() if event.kind == "task.assigned"]
         assert starts
@@ -306,4 +306,4 @@ def test_what_is_added_after_a_restart_of_everything(fresh_cluster: Fresh, tmp_p
         assert (back.index, back.digest, back.missing) == (3, first.digest, ())
         tasks: list[TaskView] = client.command(["sh", "-c", LOOK]).wait(60).tasks()
         assert client.job(1).logs().strip() == saw
-        assert tasks[0].code_digest == tree_digest(tree_at(log_of(client), 1))
+        assert tasks[0].code_digest == tree_digest(code_tree_at(log_of(client), 1))

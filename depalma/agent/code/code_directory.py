@@ -21,10 +21,10 @@ from pathlib import Path
 
 import msgspec
 
-from depalma.agent.files.agent_directory import remove_tree
+from depalma.agent.files.agent_directory import remove_recursively
 from depalma.archive import MODULE_MEMBER, unpack
 from depalma.deploy.launch import boot_id
-from depalma.model.code_tree import CodeEntry, tree_at, tree_digest, tree_digests
+from depalma.model.code_tree import CodeEntry, code_tree_at, tree_digest, tree_digests
 
 #: Path below the archive's directory, size, times of the last change of content and of anything, inode.
 _File = tuple[str, int, int, int, int]
@@ -76,7 +76,7 @@ class CodeDirectory:
 
     def digest(self, index: int) -> str:
         """Returns the digest of the tree at `index`."""
-        return tree_digest(tree_at(self.entries, index))
+        return tree_digest(code_tree_at(self.entries, index))
 
     def digests(self, first: int, last: int) -> dict[int, str]:
         """Returns the digests of the trees at these indices (blocks for a long log)."""
@@ -99,7 +99,7 @@ class CodeDirectory:
             (fresh / "files").write_bytes(files)
             (fresh / "files").rename(listing)
         finally:
-            remove_tree(fresh)
+            remove_recursively(fresh)
 
     def is_sound(self, digest: str) -> bool:
         """Returns whether an archive is unpacked here and its files are unchanged (blocks).
@@ -143,12 +143,12 @@ class CodeDirectory:
     def remove(self, indices: set[int]) -> None:
         """Removes trees, and the archives that no other tree has (blocks)."""
         for index in indices:
-            remove_tree(self._trees / str(index))
-        needed = {entry.digest for index in self.built() for entry in tree_at(self.entries, index).values()}
+            remove_recursively(self._trees / str(index))
+        needed = {entry.digest for index in self.built() for entry in code_tree_at(self.entries, index).values()}
         for listing in list(self._store.glob("*.files")):
             if listing.stem not in needed:
                 listing.unlink()
-                remove_tree(listing.with_suffix(""))
+                remove_recursively(listing.with_suffix(""))
 
     def is_built(self, index: int, tree: dict[str, CodeEntry]) -> bool:
         """Returns whether the tree at `index` is there, with exactly the links that it should have (blocks)."""

@@ -19,7 +19,7 @@ from depalma.agent.code.host_commands import Interrupted
 from depalma.agent.files.blob_transfer import BlobTransfer
 from depalma.archive import ArchiveError
 from depalma.errors import DepalmaError
-from depalma.model.code_tree import ARCHIVE_KINDS, COMMAND, CodeEntry, requirements_of, tree_at
+from depalma.model.code_tree import ARCHIVE_KINDS, COMMAND, CodeEntry, code_tree_at, requirements_of
 
 log = logging.getLogger(__name__)
 
@@ -28,7 +28,7 @@ _ACKNOWLEDGED_AT_ONCE = 1000
 #: After so long a missing blob is reported; a transfer may take longer.
 _FETCH_FOR_S = 10.0
 #: The newest trees stay although nothing uses them.
-TREES_KEPT = 10
+CACHED_CODE_TREES = 10
 
 
 class EntryApplied(Struct, frozen=True):
@@ -165,7 +165,7 @@ class CodeLogReplay:
 
     def requirements(self, index: int) -> tuple[str, ...]:
         """Returns the digests of the requirements at an index of this host's log."""
-        return requirements_of(tree_at(self.directory.entries, index))
+        return requirements_of(code_tree_at(self.directory.entries, index))
 
     def drop_coming(self) -> None:
         """Forgets entries that were taken and not applied."""
@@ -193,7 +193,7 @@ class CodeLogReplay:
 
     async def _ready(self, entries: list[CodeEntry], index: int) -> None:
         """Completes and checks the tree at an index, and installs its environment."""
-        tree = tree_at(entries, index)
+        tree = code_tree_at(entries, index)
         async with self._lock:
             await self._complete(tree)
             await asyncio.get_running_loop().run_in_executor(None, self.directory.build, index, tree)
@@ -208,7 +208,7 @@ class CodeLogReplay:
         """
         broken: set[int] = set()
         for index in sorted(indices):
-            tree = tree_at(self.directory.entries, index)
+            tree = code_tree_at(self.directory.entries, index)
             async with self._lock:
                 if index > self.directory.index:
                     continue
@@ -220,7 +220,7 @@ class CodeLogReplay:
     async def evict(self, in_use: Callable[[], frozenset[int]], on_evicted: Callable[[int], None]) -> None:
         """Removes old trees that nothing uses; `have` builds them again. Errors: OSError."""
         async with self._lock:
-            old = set(sorted(self.directory.built())[:-TREES_KEPT]) - in_use()
+            old = set(sorted(self.directory.built())[:-CACHED_CODE_TREES]) - in_use()
             if old and not self._applying.locked():  # the tree of an entry that is being applied is not in the log yet
                 for index in old:
                     on_evicted(index)  # first, so that a task that comes meanwhile waits for the lock

@@ -285,13 +285,13 @@ def empty_directory(directory: Path) -> None:
         return
     for entry in entries:
         if entry.is_dir() and not entry.is_symlink():
-            remove_tree(entry)
+            remove_recursively(entry)
         else:
             with contextlib.suppress(OSError):
                 entry.unlink(missing_ok=True)
 
 
-def remove_tree(directory: Path) -> None:
+def remove_recursively(directory: Path) -> None:
     """Removes a directory with everything below it, however deep and whatever its permissions (blocks).
 
     Deeper directories are moved up first, so that neither the stack, nor the number of descriptors, nor the length of

@@ -69,7 +69,7 @@ class AttemptInputs:
                 attempt = self._core.attempts.get((job, task, number))
             if attempt is None:
                 raise _Unavailable("the attempt has ended")
-            await (self._source_of(attempt) if kind == "source" else self._stage(attempt))
+            await (self._snapshot_of(attempt) if kind == "source" else self._stage(attempt))
         except ArchiveError as error:
             self._deliver(ev.Unprepared(need, printable(str(error)), for_good=True))
         except _Unavailable as error:
@@ -79,7 +79,7 @@ class AttemptInputs:
             self._deliver(ev.Prepared(need, ""))
         self._blobs.cache.evict()
 
-    async def _source_of(self, attempt: ev.LocalAttempt) -> Path | None:
+    async def _snapshot_of(self, attempt: ev.LocalAttempt) -> Path | None:
         project = attempt.job.spec.project
         if project is None or project.source is None:
             return None
@@ -91,7 +91,7 @@ class AttemptInputs:
     async def _stage(self, attempt: ev.LocalAttempt) -> None:
         spec, template = attempt.job.spec, attempt.job.template
         files = InputFiles(
-            source=await self._source_of(attempt), start_in=spec.project.directory if spec.project else ""
+            source=await self._snapshot_of(attempt), start_in=spec.project.directory if spec.project else ""
         )
         for data in spec.data:
             digest = data.tree.digest if data.tree else ""

@@ -7,7 +7,7 @@ import errno
 import os
 from pathlib import Path
 
-from depalma.agent.files.agent_directory import remove_tree
+from depalma.agent.files.agent_directory import remove_recursively
 from depalma.model.amounts import size_text
 
 #: What a full, read-only or failing disk answers.
@@ -60,4 +60,4 @@ class Ballast:
     def release(self) -> None:
         """Gives it up."""
         self._is_whole = False
-        remove_tree(self._directory)
+        remove_recursively(self._directory)

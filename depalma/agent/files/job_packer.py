@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from depalma.agent.files import leftover_files
-from depalma.agent.files.agent_directory import remove_tree
+from depalma.agent.files.agent_directory import remove_recursively
 from depalma.agent.files.blob_transfer import BlobTransfer
 from depalma.agent.files.trees import FETCH_FOR_S
 from depalma.errors import DepalmaError
@@ -53,7 +53,7 @@ class JobPacker:
         self._blobs = blobs
         self._root = blobs.cache.directory.with_name("packing")
         self._works: dict[_Order, _Work] = {}
-        remove_tree(self._root)
+        remove_recursively(self._root)
 
     async def reply_to(self, order: _Order) -> Reply:
         """Starts the work unless it is under way or done, and says how far it is."""
@@ -115,7 +115,7 @@ class JobPacker:
         try:
             yield place
         finally:
-            await asyncio.to_thread(remove_tree, place)
+            await asyncio.to_thread(remove_recursively, place)
 
     def _restore(self, left: Iterable[LeftBy], top: Path) -> dict[str, str]:
         top.mkdir()

@@ -26,7 +26,7 @@ import msgspec
 from msgspec.structs import replace
 
 from depalma.agent.files import scratch_walk
-from depalma.agent.files.agent_directory import read_slice, remove_tree
+from depalma.agent.files.agent_directory import read_slice, remove_recursively
 from depalma.files import links
 from depalma.files.walker import Found, look_at, shared_inode
 from depalma.files.writer import Attributes, BadEntry, DirectoryWriter
@@ -110,7 +110,7 @@ def remove_unnamed(directory: Path) -> None:
     """Removes the files of an attempt that its job has not named as outputs."""
     named_count = _named_count(directory)
     if not named_count:
-        remove_tree(directory)
+        remove_recursively(directory)
         return
     with contextlib.suppress(OSError, ValueError):  # Another thread has removed all, or the index is damaged.
         before, unnamed = directory.stat(), _files_from(directory, named_count)

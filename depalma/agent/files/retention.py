@@ -22,7 +22,7 @@ import msgspec
 
 from depalma.agent.core.events import LocalAttempt
 from depalma.agent.files import leftover_files
-from depalma.agent.files.agent_directory import OutputFiles, remove_tree
+from depalma.agent.files.agent_directory import OutputFiles, remove_recursively
 from depalma.agent.pace import until_wakeup_s
 from depalma.model.amounts import size_text
 
@@ -180,7 +180,7 @@ class OutputRetention:
         too_much = sum(one.unnamed_bytes for one in counted if one.until >= now) - room_bytes
         for directory in directories:
             if directory.until < now:
-                remove_tree(directory.path)
+                remove_recursively(directory.path)
             elif too_much > 0 and not directory.is_fresh:
                 too_much -= directory.unnamed_bytes
                 leftover_files.remove_unnamed(directory.path)
@@ -232,7 +232,7 @@ class OutputRetention:
 
 def _remove_left_files(directories: list[Path], is_short: Callable[[], bool]) -> None:
     """Removes files while the disk `is_short`. Named outputs go only when no attempt has other files left."""
-    for remove in (leftover_files.remove_unnamed, remove_tree):
+    for remove in (leftover_files.remove_unnamed, remove_recursively):
         for directory in directories:
             if not is_short():
                 return

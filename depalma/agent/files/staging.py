@@ -26,7 +26,7 @@ from msgspec.structs import replace
 
 from depalma.agent.checkpoints.directory import FileState
 from depalma.agent.files import hub_cache, leftover_files, live_files, scratch_walk
-from depalma.agent.files.agent_directory import remove_tree
+from depalma.agent.files.agent_directory import remove_recursively
 from depalma.agent.monitor import scratch_links
 from depalma.archive import ArchiveError
 from depalma.files import merging, task_files, walker
@@ -97,7 +97,7 @@ class StagingDirectory:
         self._keeping_interrupted = threading.Lock()
         if not in_use:  # by the commands of an earlier agent
             self.sweep(())
-            remove_tree(self._root)
+            remove_recursively(self._root)
         self._root.mkdir(mode=0o700, parents=True, exist_ok=True)
 
     def place_files(self, files: InputFiles, ref: AttemptRef) -> dict[str, str]:
@@ -106,7 +106,7 @@ class StagingDirectory:
         Returns the optional files of other jobs that were left out, with the reasons.
         """
         target = self._root / name_of(ref)
-        remove_tree(target)
+        remove_recursively(target)
         with tempfile.TemporaryDirectory(prefix=".", dir=self._root) as name:
             building = Path(name)
             _gather(files, building / "given", building / "next")
@@ -143,7 +143,7 @@ class StagingDirectory:
             raise ArchiveError(f"the checkpoint directory {name!r} cannot be made: an input is in its way")
         target.mkdir(parents=True, exist_ok=True)
         if archive is not None:
-            remove_tree(target)
+            remove_recursively(target)
             task_files.unpack(archive, target)
             entries = walker.walk(str(target), prefix=f"{name}/")
             self._committed[ref] = {_version(found) for found in entries if not found.is_directory}
@@ -319,7 +319,7 @@ def _unpack(output: OutputsOfJob, top: Path, start_in: str) -> None:
 
 
 def _remove(directory: Path) -> None:
-    remove_tree(directory)
+    remove_recursively(directory)
     with contextlib.suppress(OSError):  # a task has put a file or a link in the place of its directory
         directory.unlink()
 

@@ -31,7 +31,7 @@ from pathlib import Path
 import msgspec
 from msgspec import Struct
 
-from depalma.agent.files.agent_directory import remove_tree
+from depalma.agent.files.agent_directory import remove_recursively
 from depalma.agent.files.blob_cache import Derived
 from depalma.agent.files.blob_transfer import BlobTransfer
 from depalma.archive import ArchiveError
@@ -390,6 +390,6 @@ def _found_in(root: Path) -> Iterator[_Held]:
 
 
 def _delete(path: Path) -> None:
-    remove_tree(path)
+    remove_recursively(path)
     with contextlib.suppress(OSError):
         path.unlink()

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from depalma.agent.files import leftover_files
-from depalma.agent.files.agent_directory import remove_tree
+from depalma.agent.files.agent_directory import remove_recursively
 from depalma.agent.sandboxes.homes import Homes
 from depalma.model.blob_protocol import FileSizes
 
@@ -49,7 +49,7 @@ class UserFiles:
             for job in jobs:
                 self._left_bytes.pop(job, None)
                 for directory in list(self.output.glob(f"{job}/*{leftover_files.ENDING}")):
-                    remove_tree(directory)
+                    remove_recursively(directory)
 
         async with self._one_at_a_time:
             await asyncio.to_thread(remove)

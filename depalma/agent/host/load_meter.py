@@ -25,7 +25,7 @@ PERIOD_S = 1.0
 #: After so many samples file systems are measured again.
 _ROOM_SAMPLES = 10
 #: Measuring the processes of tasks takes at most this share of one CPU; with thousands of them it is done less often.
-_TREE_SHARE = 0.01
+_MEASURING_SHARE = 0.01
 
 
 class _Counters(NamedTuple):
@@ -156,7 +156,7 @@ class _TasksCpu:
         # Read again: what tasks use while this thread is paused within a measurement must not count as foreign.
         self._busy, self._ticks = kernel_counters.cpu_ticks()
         # By wall time, a pause of half a second would mean no measurement for the next 50.
-        self._next_s = time.monotonic() + (time.thread_time() - began_cpu_s) / _TREE_SHARE
+        self._next_s = time.monotonic() + (time.thread_time() - began_cpu_s) / _MEASURING_SHARE
 
 
 def _counters() -> _Counters:

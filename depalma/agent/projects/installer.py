@@ -28,7 +28,7 @@ if __name__ == "__main__":  # Started by file name: the package is found above t
 
 import msgspec
 
-from depalma.agent.files.agent_directory import remove_tree
+from depalma.agent.files.agent_directory import remove_recursively
 from depalma.agent.projects import activation
 from depalma.agent.projects.directory import ACTIVATION, BROUGHT, DESCRIPTION, EXIT_CODES, FILE_LIST, FROM_OTHER_HOST
 from depalma.agent.projects.pythons import directories_with
@@ -87,7 +87,7 @@ class Installation:
 
     def run(self, runtime: Path) -> None:
         """Errors: PackageProblem, OSError."""
-        remove_tree(self._path)
+        remove_recursively(self._path)
         if self._wanted.conda:
             self._create_with_micromamba()
             activated = activation.activate(self._path)
@@ -282,10 +282,10 @@ def prune(own: Path, remaining: list[str]) -> None:
     for name in names:
         if name.endswith((".conda", ".tar.bz2")):
             (own / "mamba" / "pkgs" / name).unlink(missing_ok=True)
-            remove_tree(own / "mamba" / "pkgs" / name.removesuffix(".conda").removesuffix(".tar.bz2"))
+            remove_recursively(own / "mamba" / "pkgs" / name.removesuffix(".conda").removesuffix(".tar.bz2"))
     incomplete = [path for path in own.glob("?" * 64) if path.name not in remaining]
     for directory in (*unneeded, *incomplete, *own.glob("files/*/.*"), own / "tmp"):
-        remove_tree(directory)
+        remove_recursively(directory)
 
 
 def _disk_error(error: Exception) -> str:

@@ -11,7 +11,7 @@ import re
 import stat
 from pathlib import Path
 
-from depalma.agent.files.agent_directory import move, opened_directory, read_slice, remove_tree
+from depalma.agent.files.agent_directory import move, opened_directory, read_slice, remove_recursively
 from depalma.agent.monitor.spool_labels import LABEL_BYTES, LABEL_ENDING
 
 _FILE = re.compile(r"[0-9]+\.[0-9]+\.(out|err|order)")
@@ -51,7 +51,7 @@ def _keep(source: Path, between: Path, directory: Path, name: str, *, was_runnin
         move(str(source), str(between))
         found = between.lstat()
         if stat.S_ISDIR(found.st_mode):
-            remove_tree(between)
+            remove_recursively(between)
         elif stat.S_ISREG(found.st_mode) and found.st_size and _FILE.fullmatch(name):
             directory.mkdir(mode=0o700, parents=True, exist_ok=True)
             between.rename(directory / name)

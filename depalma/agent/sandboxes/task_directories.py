@@ -23,7 +23,7 @@ from collections.abc import Callable, Container, Iterable
 from pathlib import Path
 
 from depalma.agent.core.events import LocalAttempt
-from depalma.agent.files.agent_directory import move, opened_directory, remove_tree
+from depalma.agent.files.agent_directory import move, opened_directory, remove_recursively
 from depalma.agent.files.staging import name_of
 from depalma.agent.sandboxes.leftover_output import keep_left_output
 from depalma.model import AttemptRef
@@ -188,7 +188,7 @@ class TaskDirectories:
                 continue
             keep_left_output(own, root / "output")
             for part in ("work", "given", "jobs"):
-                remove_tree(own / part)
+                remove_recursively(own / part)
 
     def keep_left_output(self) -> None:
         """Keeps what has been printed in the sandboxes, all of which are dead or about to be."""

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from depalma.files.walker import Found
 
 #: The variable that names the host's copy of a project's snapshot.
-SOURCE_TREE = "DEPALMA_SOURCE_TREE"
+SNAPSHOT_DIRECTORY = "DEPALMA_SOURCE_TREE"
 #: A worker's copy has the name of its scratch directory, and this.
 COPY_SUFFIX = ".project"
 _OWN_PROGRAMS = ".depalma-packages/bin"  # below model.projects.OWN_PACKAGES, which would cost an import of msgspec
@@ -51,7 +51,7 @@ class ProjectCopy:
         # The caller's directory is on its path too.
         self.variables = search_paths(self.top, [directory, *project.get("import_paths", ())], variables)
         self._scratch = scratch
-        self._tree = variables[SOURCE_TREE]
+        self._tree = variables[SNAPSHOT_DIRECTORY]
         began_s = process_time()
         self._originals = _entries(self._tree)
         self._copied: dict[str, tuple[int, int, int]] = {}  #: the `_version` of each copy

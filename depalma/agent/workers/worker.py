@@ -44,7 +44,7 @@ from depalma.agent.workers.library_globals import LibraryGlobals
 from depalma.agent.workers.messages import CALLER_PYTHON, MESSAGE_BYTES, Outcome, WorkerTask
 from depalma.agent.workers.object_snapshot import ObjectSnapshot
 from depalma.agent.workers.output_pipes import WorkerOutput, prepare_streams
-from depalma.agent.workers.project_copy import SOURCE_TREE, ProjectCopy
+from depalma.agent.workers.project_copy import SNAPSHOT_DIRECTORY, ProjectCopy
 from depalma.agent.workers.usage import UsageMeter
 from depalma.model.function_names import find
 from depalma.model.in_task import CHECKPOINT_VARIABLE, OUTPUT_NOT_WRITTEN
@@ -328,7 +328,7 @@ class Worker:
 
     def _enter(self, job: WorkerJob) -> None:
         """Sets up what the tasks of a job share. Errors: OSError, ValueError."""
-        if SOURCE_TREE in job.environment:  # All jobs of a worker have the same snapshot.
+        if SNAPSHOT_DIRECTORY in job.environment:  # All jobs of a worker have the same snapshot.
             self._project = self._project or ProjectCopy(self.scratch, job.environment)
             job.environment.update(self._project.variables)
         python_path = job.environment.get("PYTHONPATH", "")

@@ -17,7 +17,7 @@ from depalma.api.views.parameters import PAGE_QUERY, page_of
 from depalma.archive import ArchiveError
 from depalma.blobs.service import UnknownBlob
 from depalma.model.cluster_views import CodeDiff, CodePage, CodeRow, FileChange
-from depalma.model.code_tree import COMMAND, CodeEntry, tree_at
+from depalma.model.code_tree import COMMAND, CodeEntry, code_tree_at
 from depalma.state.queries.views import is_awaited
 
 
@@ -50,7 +50,7 @@ async def diff(api: Api, request: web.Request) -> web.StreamResponse:
     earlier = query_integer(request, "from", to - 1)
     if max(earlier, to) > len(entries):
         raise Problem("unknown_code", f"there is no code entry {max(earlier, to)}; the newest is {len(entries)}")
-    old, new = tree_at(entries, earlier), tree_at(entries, to)
+    old, new = code_tree_at(entries, earlier), code_tree_at(entries, to)
     files: list[FileChange] = []
     async with request.app[CACHES].unpacking:
         for name in sorted(old.keys() | new.keys()):

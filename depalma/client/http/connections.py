@@ -28,7 +28,7 @@ NEEDS_CA = (
     "TLS: the proxy's CA, or a bundle such as /etc/ssl/certs/ca-certificates.crt)"
 )
 #: Idle connections kept per master.
-KEPT_PER_MASTER = 8
+IDLE_PER_MASTER = 8
 #: Bodies up to this size are sent with their headers (one packet, one wake-up of the master).
 _JOIN_BYTES = 256 * 1024
 #: What a server that closed an idle connection looks like from here: most likely the request was not processed.
@@ -303,7 +303,7 @@ class ConnectionPool:
         """Keeps an idle connection, or closes it."""
         with self._lock:
             idle = self._idle.setdefault(url, [])
-            if not self.is_closed and len(idle) < KEPT_PER_MASTER:
+            if not self.is_closed and len(idle) < IDLE_PER_MASTER:
                 idle.append(connection)
                 return
         connection.close()

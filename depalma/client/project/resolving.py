@@ -17,7 +17,7 @@ from depalma.client.project.credentials import public_url, without_credentials
 from depalma.client.project.local_packages import LocalPackages
 from depalma.client.project.lock import Package, file_entries, lock_text
 from depalma.client.project.request import ProjectError, ProjectRequest
-from depalma.client.project.sources import Resolver
+from depalma.client.project.resolver import Resolver
 from depalma.client.project.uv_settings import build_settings
 from depalma.files.package_files import PackageProblem
 from depalma.model.environments import Platform

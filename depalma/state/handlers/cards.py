@@ -44,7 +44,7 @@ def named_cards(state: ClusterState, host: Host, names: object) -> tuple[str, ..
     listed = {name.strip() for name in str(names).split(",")}
     if not host.cards:
         # A host that is renamed takes over the list of its old name before its agent has told any card.
-        if any(listed == set(other.kept_cards) for other in state.hosts.values()):
+        if any(listed == set(other.withheld_cards) for other in state.hosts.values()):
             return tuple(sorted(listed))
         return bad_field("keep_gpus", names, f"none, since the agent of {host.name} has reported no GPU")
     known = {card.uuid: card.uuid for card in host.cards} | {str(gpu): card.uuid for gpu, card in enumerate(host.cards)}

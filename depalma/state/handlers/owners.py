@@ -30,16 +30,16 @@ def set_owner(state: ClusterState, command: SetOwner) -> Applied | CommandReject
         return CommandRejected("owner_given", f"what the owner of host {host.name} allows was said before")
     # The kept cards are no field of the policy, which older agents and clients could then not read.
     changes = dict(command.changes)
-    kept = () if command.anew else host.kept_cards
-    named = named_cards(state, host, changes.pop("keep_gpus")) if "keep_gpus" in changes else kept
+    withheld = () if command.anew else host.withheld_cards
+    named = named_cards(state, host, changes.pop("keep_gpus")) if "keep_gpus" in changes else withheld
     if isinstance(named, CommandRejected):
         return named
     try:
         policy = changed(OwnerPolicy() if command.anew else host.owner_policy, changes)
     except BadOwnerPolicy as wrong:
         return bad_field(wrong.field, wrong.given, wrong.allowed)
-    if (policy, named) != (host.owner_policy, host.kept_cards):
-        host.owner_policy, host.kept_cards = policy, named
+    if (policy, named) != (host.owner_policy, host.withheld_cards):
+        host.owner_policy, host.withheld_cards = policy, named
         state.events.add("host.changed", command.at, host=host.name, detail={"fields": "owner"})
     host.owner_given = True
     state.changes.hosts.add(host.name)

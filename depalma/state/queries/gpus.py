@@ -38,7 +38,7 @@ def statuses(host: Host, busy: Container[int] = (), problem: str = "") -> Iterat
         if card.is_missing:
             state, reason = "away", "its agent no longer finds it"
         elif gpu not in offered:
-            is_owners = card.uuid in host.kept_cards
+            is_owners = card.uuid in host.withheld_cards
             state, reason = "kept", "its owner keeps it" if is_owners else f"the host offers only {len(offered)}"
         elif problem:
             state, reason = "away", problem

@@ -102,7 +102,7 @@ class HostRecord(Struct, array_like=True, gc=False):
     environments: list[str] = []
     installing: list[str] = []
     cards: tuple[Card, ...] = ()
-    kept_cards: tuple[str, ...] = ()
+    withheld_cards: tuple[str, ...] = ()
     workers: list[KeptWorker] = []  #: without their calls
 
 
@@ -232,7 +232,7 @@ def host_record(host: Host) -> HostRecord:
         sorted(host.environments),
         sorted(host.installing),
         host.cards,
-        host.kept_cards,
+        host.withheld_cards,
         workers=[replace(worker, calls={}) for worker in host.workers.values()],
     )
 
@@ -244,7 +244,7 @@ def host_of(record: HostRecord) -> Host:
     host.incarnation, host.over = record.incarnation, record.over
     host.facts, host.code_index, host.acknowledgements = record.facts, record.code_index, record.acknowledgements
     host.from_file, host.drain, host.removing = record.from_file, record.drain, record.removing
-    host.cards, host.kept_cards = record.cards, record.kept_cards
+    host.cards, host.withheld_cards = record.cards, record.withheld_cards
     host.lag, host.runs = record.lag, record.runs
     host.owner_policy, host.owner_given, host.presence = record.owner_policy, record.owner_given, record.presence
     host.resources, host.person, host.pause = record.resources, record.person, record.pause

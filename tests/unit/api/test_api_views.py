@@ -14,7 +14,7 @@ import pytest
 
 from depalma.api.app import API, ROUTES
 from depalma.model import CodeView, EventView, HostView, LoadFigures, LoadHistory, LoadPoint, MasterView, Report
-from depalma.model.code_tree import sign, tree_at, tree_digest
+from depalma.model.code_tree import code_tree_at, sign, tree_digest
 from depalma.state.commands import AckCode
 
 if TYPE_CHECKING:
@@ -173,7 +173,7 @@ async def test_code_is_added_listed_and_waited_for(bench: Bench) -> None:
     waiting = asyncio.create_task(bench.get("/v1/code/1?wait=20s&until=acknowledged"))
     await bench.get("/v1/code")
     assert not waiting.done()
-    tree = tree_digest(tree_at(bench.master.state.code, 1))
+    tree = tree_digest(code_tree_at(bench.master.state.code, 1))
     bench.master.apply(AckCode("h1", "h1-1", 1, tree, "signature", 5.0))
     assert (await waiting)["acknowledged"] == ["h1"]
     assert len((await bench.get("/v1/code"))["entries"]) == 1

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from depalma.model import Load
-from depalma.model.code_tree import command_digest, requirements_of, tree_at, tree_digest
+from depalma.model.code_tree import code_tree_at, command_digest, requirements_of, tree_digest
 from depalma.state import commands as c
 from depalma.state import hosts
 from depalma.state.queries import views
@@ -51,7 +51,7 @@ def test_entries_are_numbered(bench):
     assert [entry.index for entry in bench.state.code] == [1, 2, 3]
     assert bench.state.tree_digest(0) == ""
     for index in (1, 2, 3):
-        assert bench.state.tree_digest(index) == tree_digest(tree_at(bench.state.code, index))
+        assert bench.state.tree_digest(index) == tree_digest(code_tree_at(bench.state.code, index))
     assert len({bench.state.tree_digest(index) for index in range(4)}) == 4
     with pytest.raises(KeyError):
         bench.state.tree_digest(4)

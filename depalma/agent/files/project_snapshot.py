@@ -8,7 +8,7 @@ from pathlib import Path
 
 import msgspec
 
-from depalma.agent.workers.project_copy import COPY_SUFFIX, SOURCE_TREE, search_paths
+from depalma.agent.workers.project_copy import COPY_SUFFIX, SNAPSHOT_DIRECTORY, search_paths
 from depalma.model.jobs import JobSpec, has_staged_files
 from depalma.model.nesting import JOB_PROJECT
 from depalma.model.submit_directory import SUBMIT_DIR_ID
@@ -16,13 +16,13 @@ from depalma.model.submit_directory import SUBMIT_DIR_ID
 
 def with_project(variables: dict[str, str], spec: JobSpec, root: Path, user: str) -> dict[str, str]:
     """Returns the variables of a job, with those that describe its project."""
-    for name in (JOB_PROJECT, SOURCE_TREE):  # They may have come with the environment of another task.
+    for name in (JOB_PROJECT, SNAPSHOT_DIRECTORY):  # They may have come with the environment of another task.
         variables.pop(name, None)
     project = spec.project
     if project is not None:
         variables[JOB_PROJECT] = msgspec.json.encode(project).decode()
     if project is not None and project.source is not None:
-        variables[SOURCE_TREE] = f"{root}/trees/{user or '-'}/{project.source.digest}"
+        variables[SNAPSHOT_DIRECTORY] = f"{root}/trees/{user or '-'}/{project.source.digest}"
         variables.pop(SUBMIT_DIR_ID, None)  # The snapshot is used even where the original is shared.
     return variables
 
