@@ -156,7 +156,7 @@ async def test_the_environment_is_that_of_the_contract(leader: FakeLeader, agent
     expected = {
         "DEPALMA_JOB_ID": "7", "DEPALMA_TASK_INDEX": "3", "DEPALMA_ATTEMPT": "2", "DEPALMA_FENCE": "99",
         "DEPALMA_HOST": "h1", "DEPALMA_CPUS": "2", "DEPALMA_CODE_INDEX": "0", "MINE": "yes",
-        "PATH": os.environ["PATH"],
+        "PATH": f"{values['DEPALMA_PIP']}/bin:{values['DEPALMA_PIP_TARGET']}/bin:{os.environ['PATH']}",
     }  # fmt: skip
     assert expected.items() <= values.items()
     assert lines[-1] == values["DEPALMA_SCRATCH"]
