@@ -145,9 +145,9 @@ def test_a_notebook_outlives_the_leader_its_host_and_its_job(lab, page):
         twin = {"type": "file", "format": "text", "content": "twin"}
         assert page.request.put(contents("Model.py"), data=twin).ok
         # The user has to learn of a save that the cluster has not got.
-        admin.exec(int(job), ["mkdir", ".notebooks/.depalma-new"])
+        lab.ctl("exec", job, "--", "mkdir", ".notebooks/.depalma-new", env=env)
         assert "only on this host" in page.request.put(contents("Model.py"), data=twin).json()["message"]
-        admin.exec(int(job), ["rmdir", ".notebooks/.depalma-new"])
+        lab.ctl("exec", job, "--", "rmdir", ".notebooks/.depalma-new", env=env)
         assert page.request.patch(contents("study.ipynb"), data={"path": "final.ipynb"}).ok
         lose_host(lab, admin, task["host"])
         ctl.expect("now leads to")
