@@ -238,7 +238,7 @@ def _commit_written_files(saved: SavedFiles, written: WrittenFiles, turn: thread
 
 def _warn(text: str) -> None:
     """`depalmactl notebook` shows lines of this form."""
-    sys.stderr.write(f"[depalma: {text}]\n")
+    sys.stderr.write(f"depalma: {text}\n")
 
 
 def _commit(saved: SavedFiles) -> str:
