@@ -285,7 +285,7 @@ def test_a_private_image_is_only_its_users(ann, cluster, tokens, layout, top):
                 del layer["blob"]
             assert "needs a login" in post_job(bob, spec).wait(100).tasks()[0].error
             images = directory_of(cluster, "h1") / "images"
-            looked = bob.command(shell(f"cd {images}; ls . roots; ! touch roots/bob/x"), on_host="h1")
+            looked = bob.command(shell(f"cd '{images}'; ls . roots; ! touch roots/bob/x"), on_host="h1")
             assert output_of(looked).split() == [".:", "roots", "roots:", "bob"]
     stored = b"".join(path.read_bytes() for path in directory_of(cluster, "m1").rglob("*") if path.is_file())
     assert name.encode() in stored

@@ -140,7 +140,8 @@ export function submitJob(me) {
       const tasks = { ...parseArray(array.trim()), ...parseHosts(hosts.trim(), array.trim()) };
       const options = { name: scriptName(text, file), ...parseOptions(edited(values)), ...tasks };
       if (data) options.data = parseList(data).map(parseDataSet);
-      const program = await programOf(text, file, parsePackages(packages));
+      if (options.image) options.image.packages = parsePackages(packages); // The image may have no pip.
+      const program = await programOf(text, file, options.image ? [] : parsePackages(packages));
       return opened(await post("/v1/jobs", { kind: "command", ...program, ...options }));
     },
   };
