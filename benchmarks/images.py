@@ -1,6 +1,7 @@
 """Starts in a container image, beside Charliecloud, skopeo and umoci: `python benchmarks/images.py [--gigabytes 5]`.
 
 It needs the programs that the tests of images need, and `ch-run`. With --gigabytes it measures only memory.
+Run it with the Python of the `.venv` that bin/quickstart makes.
 """
 
 from __future__ import annotations

@@ -33,6 +33,7 @@ FREE_TEXT_AT = {
     "/v1/jobs/{job}/why": {"gpu_model"},
     "/v1/gpus": {"model"},
     "/v1/ps": {"job"},
+    "/v1/tasks/{task}/live-files": {"path"},
     "/v1/history/marks": {"without"},
     "/v1/agent/blobs": {"incarnation"},
     "/v1/blobs/{digest}/manifest": {"ticket", "base"},
