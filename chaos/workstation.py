@@ -117,7 +117,8 @@ class Workstation:
     def as_root(self, script: str) -> str:
         """Runs shell commands there, without a login, and returns their output. Errors: ToolFailed."""
         self.wait()  # before that, its first process still sees this machine's files
-        return run("nsenter", "--all", "--target", self._init_pid(), "sh", "-ec", script, timeout_s=120)
+        on_its_bus = ("env", "-u", "DBUS_SYSTEM_BUS_ADDRESS")
+        return run("nsenter", "--all", "--target", self._init_pid(), *on_its_bus, "sh", "-ec", script, timeout_s=120)
 
     def freeze(self) -> None:
         """Stops all its processes, so that several machines can lose their power in the same moment."""

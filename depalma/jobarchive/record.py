@@ -64,6 +64,7 @@ class Head(Struct, frozen=True, array_like=True, gc=False):
     submitted_by: str = ""
     paused_s: float = 0.0
     cause: str = ""
+    removed: bool = False
 
 
 class Record(Struct, frozen=True, array_like=True, gc=False):
@@ -139,7 +140,7 @@ def take(job: Job) -> Generator[None, None, RawRecord | None]:
         spec.kind, spec.priority, spec.tags, spec.group, job.code_index, tuple(job.tally[code] for code in _TALLIED),
         job.exit_code, job_reason(job)[:ERROR_CHARACTERS], command_of(spec)[:ERROR_CHARACTERS],
         first.cpus, first.memory_bytes, fixed_gpus(first), hosts, tuple(others), job.submitted_by,
-        job.paused_s, job_cause(job),
+        job.paused_s, job_cause(job), job.removed,
     )  # fmt: skip
     stored = job_record(job, None, histories, [])
     env = {SUBMIT_DIR: spec.env[SUBMIT_DIR]} if SUBMIT_DIR in spec.env else {}
@@ -276,6 +277,7 @@ def view(record: Record) -> JobView:
         submitted_by=head.submitted_by,
         paused_s=head.paused_s,
         cause=head.cause,
+        removed=head.removed,
     )
 
 

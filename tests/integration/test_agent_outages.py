@@ -180,6 +180,8 @@ async def test_the_next_agent_finishes_the_upload_of_a_command_whose_slot_is_tak
     host.leader.takes_blobs = True
     await host.start()
 
-    assert (await host.leader.report(ended)).outputs.digest in host.leader.blobs
+    report = await host.leader.report(ended)
+    assert report.outcome == "succeeded", report
+    assert report.outputs.digest in host.leader.blobs
     assert (await host.leader.ask_output(following)).data == b"next\n"
     await host.end(following)
