@@ -572,7 +572,7 @@ class Agent:
             ev.RequestLeases: lambda a: self._session.send(AskLeases(a.leases)),
             ev.ConfirmWorkersEnded: lambda a: self._session.send(WorkersEnded(a.workers)),
             ev.LetOutlive: lambda a: self._runner.let_outlive(a.command),
-            ev.Release: lambda a: self._link.send(msg.Release(a.attempt)),
+            ev.Release: lambda a: self._runner.release(a.attempt),
             ev.ApplyCode: lambda a: self._spawn(self._code_reconciler.apply(a.entries, again=a.again)),
             ev.ResetCode: lambda a: self._reset_code(),
             ev.Reconnect: self._reconnect,

@@ -142,6 +142,8 @@ class Runner:
         self.project_runtime = ProjectRuntime(root)
         self.images = ImageRuntime(root, shared_directories)
         self.commands: dict[AttemptRef, RunningCommand] = {}
+        #: The keys of the commands that the next agent would take over, also of those that have ended and upload.
+        self._outliving: dict[AttemptRef, int] = {}
         self.queues: dict[int, CommandQueue] = {}  #: by slot
         self.workers: dict[int, WorkerHandle] = {}
         self.fork_servers = ForkServerClients(
@@ -297,9 +299,15 @@ class Runner:
         """Tells the monitor that a command is to go on if this agent ends."""
         running = self.commands.get(command.ref)
         if running is not None:
+            self._outliving[command.ref] = running.key
             self.link.send(
                 msg.LetOutlive(running.key, (command.ref, running.job_slot, msgspec.msgpack.encode(command)))
             )
+
+    def release(self, ref: AttemptRef) -> None:
+        """Tells the monitor that no further agent has to take a command over."""
+        self._outliving.pop(ref, None)
+        self.link.send(msg.Release(ref))
 
     def take_over(self, inheritance: Inheritance, attempts: Mapping[AttemptRef, LocalAttempt]) -> None:
         """Takes the commands of an earlier agent, as far as the core has made `attempts` of them."""
@@ -309,12 +317,14 @@ class Runner:
             if attempt is not None:
                 self._ports.assign(attempt, self._handed_out())
                 self._by_key[key] = attempt.ref
+                self._outliving[attempt.ref] = key
                 self.commands[attempt.ref] = RunningCommand(key, attempt, command.slot, job_slot)
                 self.queues.setdefault(command.slot, CommandQueue(attempt.executor)).refs[attempt.ref] = None
 
     def renew(self, until_s: float, longer: Mapping[AttemptRef, float]) -> None:
         """Tells the monitor the end of the host's lease, and of the longer ones, each for its process."""
         by_key = {self.commands[ref].key: longer[ref] for ref in longer if ref in self.commands}
+        by_key |= {self._outliving[ref]: longer[ref] for ref in longer if ref in self._outliving}
         for handle in self.workers.values():
             running = next(iter(handle.sent), None)
             if running is not None and running in longer:
@@ -705,6 +715,7 @@ class Runner:
         self.fork_servers.forget_all()
         self.directories.keep_left_output()
         self.interrupted.put_aside(())
+        self._outliving.clear()
         for known in (self.workers, self.commands, self.queues, self._by_key, self._known_environments):
             known.clear()
         self._argument_files.clear()

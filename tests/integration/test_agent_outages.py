@@ -168,6 +168,7 @@ async def test_commands_die_with_a_monitor_that_was_taken_over(host: Host) -> No
 
 
 async def test_the_next_agent_finishes_the_upload_of_a_command_whose_slot_is_taken_again(host: Host) -> None:
+    _, short = await running(host, "ann")
     host.leader.takes_blobs = False
     script = f"until [ -e {host.common}/gate ]; do sleep 0.1; done; echo x > kept"
     ended = await host.submit("ann", shell(script, outputs=("kept",), survive_s=LONG_S))
@@ -177,6 +178,7 @@ async def test_the_next_agent_finishes_the_upload_of_a_command_whose_slot_is_tak
     following, _ = await running(host, "ann", "echo next", survive_s=LONG_S)
 
     await kill_agent(host)
+    await wait_until(lambda: is_dead(short), "end of the host's lease")
     host.leader.takes_blobs = True
     await host.start()
 
