@@ -26,11 +26,13 @@ class ForkedDaemon:
         self.pid = pid
         self.returncode: int | None = None
         self._server = server
+        self._lock = threading.Lock()
 
     def poll(self) -> int | None:
         """Returns the exit code, None while it runs."""
-        if self.returncode is None:
-            self.returncode = self._server.exit_code(self.pid)
+        with self._lock:  # The server can reap a daemon only once.
+            if self.returncode is None:
+                self.returncode = self._server.exit_code(self.pid)
         return self.returncode
 
 

@@ -74,7 +74,7 @@ def eventually(look: Callable[[], Any], until: Callable[[Any], object] = bool) -
 def test_idle_hosts_stay_while_the_first_one_is_used(client: Client) -> None:
     job = client.command(["sleep", "600"], hosts=2, idle_s=6)
     clock = client.command(["sleep", "600"], hosts=2, idle_s=9)
-    wait_until(lambda: job.state == "running", within_s=60, what="the start of the job")
+    wait_until(lambda: job.tasks()[0].state == "running", within_s=60, what="the start of the first task")
     while clock.state in ("queued", "running"):
         client.run_in(job, ["sleep", "1"], task=0)
     assert "idle for 9 s" in clock.view().reason
