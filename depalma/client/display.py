@@ -7,7 +7,7 @@ import time
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from html import escape
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, SupportsIndex, TypeVar, overload
 
 from depalma.client import api_call
 from depalma.client.api_call import ApiCall
@@ -32,7 +32,16 @@ _COLUMNS: dict[type, tuple[str, ...]] = {
 
 
 class Rows(list[T]):
-    """A list that notebooks show as a table."""
+    """A list that notebooks show as a table. So is a slice of it."""
+
+    @overload
+    def __getitem__(self, index: SupportsIndex, /) -> T: ...
+    @overload
+    def __getitem__(self, index: slice, /) -> Rows[T]: ...
+    def __getitem__(self, index: SupportsIndex | slice, /) -> T | Rows[T]:
+        if isinstance(index, slice):
+            return Rows(super().__getitem__(index))
+        return super().__getitem__(index)
 
     def _repr_html_(self) -> str | None:
         columns = _COLUMNS.get(type(self[0])) if self else None

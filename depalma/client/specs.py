@@ -42,8 +42,9 @@ def fields(options: Mapping[str, Any], also: Iterable[str] = (), **further: Any)
         from difflib import get_close_matches
 
         allowed = sorted({*_JOB_KEYWORDS, *also, *further})
-        meant = "".join(f"; did you mean {name!r}?" for name in get_close_matches(unknown[0], allowed, 1, 0.7))
-        raise TypeError(f"unknown option {unknown[0]!r}; allowed: {', '.join(allowed)}{meant}")
+        near = get_close_matches(unknown[0], allowed, 1, 0.7)
+        advice = f"did you mean {near[0]!r}?" if near else f"allowed: {', '.join(allowed)}"
+        raise TypeError(f"unknown option {unknown[0]!r}; {advice}")
     values = new_job_fields({**options, **further})
     for name, value in (options.get("env") or {}).items():
         if isinstance(value, FutureArgument | Nested):

@@ -101,4 +101,8 @@ def _usage_message(error: click.UsageError) -> str:
     if message.split(" ", 1)[0] in _CLICK_WORDS:
         message = message[:1].lower() + message[1:]
     path = error.ctx.command_path if error.ctx is not None else "depalmactl"
+    if isinstance(error, click.MissingParameter) and error.ctx is not None:
+        arguments = [one for one in error.ctx.command.params if isinstance(one, click.Argument)]
+        if error.param in arguments[1:]:  # The user may just as well have left out an earlier one.
+            message += f" (the arguments are {' '.join(one.human_readable_name for one in arguments)})"
     return f"{message}{'' if message.endswith('?') else '.'} Try: {path} --help"

@@ -28,6 +28,7 @@ def test_a_notebook_shows_progress_and_is_restarted_with_pending_calls(
         assert "0 of 2 tasks" in first
         assert '<progress value="2" max="2"></progress> 2 of 2 tasks, 1 failed' in last
         assert "<td>&lt;lambda&gt;</td>" in cell("c.jobs()")[0]
+        assert "<td>&lt;lambda&gt;</td>" in cell("c.jobs()[:3]")[0]
         cell("async with AsyncClient() as a: assert await (await a.submit(abs, -1)) == 1")
         cell("ex = c.executor(name='left', hold=True); values = ex.map(abs, range(100))")
         manager.shutdown_wait_time = 600  # it must end by itself

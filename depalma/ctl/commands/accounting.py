@@ -36,8 +36,9 @@ _USED = (
     Column("LOST", lambda row: row["lost"], right=True, wide=True),
     Column("CANCELLED", lambda row: row["cancelled"], right=True, wide=True),
     Column("ATTEMPTS", lambda row: row["attempts"], right=True, optional=True),
-    Column("WAITED", lambda row: duration(row["wait_s"]), right=True, optional=True),
-    Column("RAN", lambda row: duration(row["run_s"]), right=True),
+    # Waiting and run time belong to whole jobs. A host has only the time of the attempts that ran on it.
+    Column("WAITED", lambda row: "-" if "host" in row else duration(row["wait_s"]), right=True, optional=True),
+    Column("RAN", lambda row: duration(row["attempt_s" if "host" in row else "run_s"]), right=True),
     Column("SLOT TIME", lambda row: duration(row["slot_s"]), right=True),
     Column("GIB HOURS", lambda row: f"{row['memory_byte_s'] / 2**30 / 3600:.2f}", right=True, wide=True),
     Column("GPU TIME", lambda row: duration(row["gpu_s"]), right=True, wide=True),

@@ -62,7 +62,7 @@ def cancel(session: CliSession, jobs: tuple[list[ids.Target], ...], yes: bool) -
     _say_cancelled(session, cancelled, "job")
     _say_cancelled(session, cancelled_tasks, "task")
     if over:
-        session.narrate(f"already ended: {listed(over, limit=20)}")
+        session.narrate(f"already ended: {listed(over, limit=20)} (`rm JOB` frees the files of an ended job)")
 
 
 def _cancel_tasks(session: CliSession, tasks: list[str], whole: list[int]) -> list[str]:

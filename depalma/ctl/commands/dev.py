@@ -79,9 +79,13 @@ def dev(
         return
     directory = (directory or default_directory()).resolve()
     from depalma.local import LocalCluster
+    from depalma.local.directory import CLUSTER_FILE
 
+    if (directory / CLUSTER_FILE).exists():
+        session.narrate("continuing with the jobs and hosts of the last start; for an empty cluster, give a new --dir")
     session.narrate(f"starting {count(int(masters), 'master')} and {count(agents, 'agent')} in {directory} …")
     with _orderly_termination(), LocalCluster(int(masters), agents, slots=slots, directory=directory) as cluster:
+        _adopt_earlier_hosts(session, cluster, slots)
         name = context_name(directory)
         _add_context(name, cluster, directory, use=detach)
         try:
@@ -94,6 +98,21 @@ def dev(
             if not detach:
                 session.narrate("stopping …")
                 _remove_context(name, directory)
+
+
+def _adopt_earlier_hosts(session: CliSession, cluster: LocalCluster, slots: int | None) -> None:
+    """Applies --slots to the hosts of an earlier start, and names those that are left out this time.
+
+    The masters read a host from the cluster file only once, so a new number in that file would have no effect.
+    """
+    started = {entry.id for entry in cluster.processes if entry.role == "agent"}
+    with cluster.client() as client:
+        hosts = client.hosts()
+        for host in hosts:
+            if host.name in started and slots not in (None, host.slots):
+                client.set_host(host.name, slots=slots)
+    if absent := [host.name for host in hosts if host.name not in started]:
+        session.narrate(f"note: these hosts of an earlier start stay down (see --agents): {listed(absent, limit=10)}")
 
 
 def default_directory() -> Path:

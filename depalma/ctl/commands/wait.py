@@ -94,7 +94,9 @@ def print_endings(session: CliSession, views: Sequence[Mapping[str, Any]]) -> No
         print_document(session, views[0] if len(views) == 1 else views)
     elif not session.quiet:
         for view in views:
-            session.narrate("\n".join([*failure_report(session, view), ending(view)]))
+            report = failure_report(session, view)
+            is_reason_told = bool(report) and view["reason"].endswith(view["failure"]["cause"])
+            session.narrate("\n".join([*report, ending(view, with_reason=not is_reason_told)]))
 
 
 @contextmanager

@@ -40,11 +40,11 @@ def cause(view: Mapping[str, Any]) -> str:
     return clean(view["reason"]).removeprefix(f"{view['state']}: ")
 
 
-def ending(view: Mapping[str, Any]) -> str:
+def ending(view: Mapping[str, Any], *, with_reason: bool = True) -> str:
     """Returns one line that says how a job ended."""
     tasks = view["tasks"]
     took = duration((view["finished_at"] or 0) - view["submitted_at"]) if view["finished_at"] else ""
     parts = [f"{tasks[state]} {state}" for state in ("succeeded", "failed", "cancelled", "lost") if tasks[state]]
-    reason = f": {cause(view)}" if view.get("reason") else ""
+    reason = f": {cause(view)}" if with_reason and view.get("reason") else ""
     counted = f" ({', '.join(parts)} of {tasks['total']})" if tasks["total"] > 1 else ""
     return f"job {view['id']} {view['state']}{counted} after {took}{reason}"

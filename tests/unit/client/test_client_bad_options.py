@@ -76,10 +76,11 @@ BAD = [
     ("start_at", "tomorrow", "'tomorrow' given"),
     ("name", "3", "3 given"),
     ("user", "[]", "[] given"),
-    ("comand", "1", "unknown option 'comand'; allowed: after, "),
-    ("comand", "1", " arguments, array, "),
-    ("comand", "1", " command, "),
-    ("comand", "1", " cwd, "),
+    ("comand", "1", "unknown option 'comand'; did you mean 'command'"),
+    ("xyz", "1", "unknown option 'xyz'; allowed: after, "),
+    ("xyz", "1", " arguments, array, "),
+    ("xyz", "1", " command, "),
+    ("xyz", "1", " cwd, "),
 ]
 
 

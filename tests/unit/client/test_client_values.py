@@ -121,7 +121,7 @@ def test_bad_sizes_are_refused(bad: str) -> None:
 
 
 def test_an_unknown_option_is_refused_and_the_known_ones_are_named() -> None:
-    with pytest.raises(TypeError, match=r"unknown option 'retires'; allowed: .*retries"):
+    with pytest.raises(TypeError, match=r"unknown option 'retires'; did you mean 'retries'\?$"):
         specs.fields({"retires": 2})
 
 
