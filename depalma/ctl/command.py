@@ -14,8 +14,9 @@ import click
 
 from depalma.client.ctrl_c import plain_ctrl_c
 from depalma.ctl import failures, habits, standard_streams
-from depalma.ctl.global_options import inherited_options
+from depalma.ctl.global_options import GlobalOption, inherited_options
 from depalma.ctl.render.help_screens import OptionGroups, grouped_options, write_examples, write_options
+from depalma.ctl.render.short_help import one_screen, option_rows, screen_formatter
 from depalma.ctl.session import CliSession
 
 #: Where a command finds its arguments as they were typed (click itself forgets whether there was a `--`).
@@ -33,15 +34,42 @@ class Entry(NamedTuple):
     text: str
 
 
+def _print_short_help(ctx: click.Context, _option: click.Parameter, is_given: bool) -> None:
+    if is_given and not ctx.resilient_parsing:
+        assert isinstance(ctx.command, CliCommand | SubGroup)
+        click.echo(ctx.command.help_on_one_screen(ctx))
+        ctx.exit()
+
+
+_SHORT_HELP = click.Option(
+    ["-h"],
+    is_flag=True,
+    is_eager=True,
+    expose_value=False,
+    allow_from_autoenv=False,
+    callback=_print_short_help,
+    help="Show one screen of help and exit.",
+)
+
+
 class CliCommand(click.Command):
-    """A command that takes the global options too, and whose help has groups of options and examples."""
+    """A command that takes the global options too, and whose help has groups of options and examples.
+
+    A command with more options than fit a screen names its `main_options` for `-h`: each flag with one short line.
+    """
 
     def __init__(
-        self, *args: Any, examples: Sequence[str] = (), option_groups: OptionGroups | None = None, **kwargs: Any
+        self,
+        *args: Any,
+        examples: Sequence[str] = (),
+        option_groups: OptionGroups | None = None,
+        main_options: Mapping[str, str] | None = None,
+        **kwargs: Any,
     ) -> None:
         super().__init__(*args, **kwargs)
         self.examples = tuple(examples)
         self.option_groups = option_groups or {}
+        self.main_options = main_options or {}
         self.params += inherited_options(self.params)
 
     def get_params(self, ctx: click.Context) -> list[click.Parameter]:
@@ -55,7 +83,11 @@ class CliCommand(click.Command):
                 name = next((name for name in option.opts if name.startswith("--")), None)
                 if name and ctx.auto_envvar_prefix:
                     option.envvar = f"{ctx.auto_envvar_prefix}_{name[2:].replace('-', '_').upper()}"
-        return parameters
+        return [*parameters, _SHORT_HELP]
+
+    def help_on_one_screen(self, ctx: click.Context) -> str:
+        """Returns what `-h` prints."""
+        return one_screen(ctx, "Main options", option_rows(ctx, self.main_options), self.examples)
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         ctx.meta[ARGUMENTS] = list(args)
@@ -86,6 +118,8 @@ class CliCommand(click.Command):
         # The examples come last, because the end of a long help is what stays on the screen.
         write_examples(formatter, self.examples)
         formatter.write("\nFor -o json, -q, --context and other global options, see: depalmactl help\n")
+        if self.main_options:
+            formatter.write(f"For the main options on one screen, see: {ctx.command_path} -h\n")
         super().format_epilog(ctx, formatter)
 
 
@@ -104,6 +138,13 @@ class SubGroup(click.Group):
             click.echo(ctx.get_help())
             ctx.exit()
         return super().parse_args(ctx, args)
+
+    def get_params(self, ctx: click.Context) -> list[click.Parameter]:
+        return [*super().get_params(ctx), _SHORT_HELP]
+
+    def help_on_one_screen(self, ctx: click.Context) -> str:
+        """Returns what `-h` prints."""
+        return one_screen(ctx, "Commands", list(self.summaries().items()), self.examples)
 
     def summaries(self) -> dict[str, str]:
         """Returns the commands that the help lists, each with its line."""
@@ -184,13 +225,18 @@ class Root(SubGroup):
         whole = super().get_help(ctx)
         if not sys.stdout.isatty() or len(whole.splitlines()) < shutil.get_terminal_size().lines:
             return whole
-        formatter = ctx.make_formatter()
+        return self.help_on_one_screen(ctx)
+
+    def help_on_one_screen(self, ctx: click.Context) -> str:
+        formatter = screen_formatter()
         self.format_usage(ctx, formatter)
         first, *others = self._sections
         self._write_section(formatter, first)
         formatter.write_paragraph()
-        formatter.write_dl([(f"{title}:", " ".join(self._sections[title])) for title in others], col_spacing=1)
-        formatter.write("\n`depalmactl help` describes them all, and `depalmactl help COMMAND` one.")
+        title_columns = max(len(f"{title}:") for title in others)
+        for title in others:
+            formatter.write(f"{title + ':':<{title_columns}} {' '.join(self._sections[title])}\n")
+        formatter.write("\n`depalmactl help` describes them all, and `depalmactl COMMAND -h` one.")
         return formatter.getvalue()
 
     def _write_section(self, formatter: click.HelpFormatter, title: str) -> None:
@@ -237,7 +283,7 @@ def refuse_without(ctx: click.Context, needed: str, *dependent: str) -> None:
 
 def _typed_options(ctx: click.Context) -> list[list[str]]:
     """Returns the flags of each of the command's own options that is on the command line."""
-    own = (option for options in grouped_options(ctx.command).values() for option in options)
+    own = (one for one in ctx.command.params if isinstance(one, click.Option) and not isinstance(one, GlobalOption))
     typed = click.core.ParameterSource.COMMANDLINE
     return [option.opts for option in own if ctx.get_parameter_source(str(option.name)) is typed]
 

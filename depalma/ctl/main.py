@@ -105,9 +105,9 @@ OLDER_COMMANDS = {
         "depalmactl dev --detach  # start a cluster on this machine",
         "depalmactl run -- echo hello",
         "depalmactl submit --memory 4G --timeout 2h train.sh",
-        "depalmactl help submit  # show the options of a command",
+        "depalmactl submit -h  # the main options of a command; --help has all",
     ),
-    context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100, "auto_envvar_prefix": "DEPALMA"},
+    context_settings={"max_content_width": 100, "auto_envvar_prefix": "DEPALMA"},
 )
 @click.version_option(__version__, prog_name="depalmactl", message="%(prog)s %(version)s")
 @click.pass_context

@@ -16,6 +16,7 @@ _HEAD = """\
 Made by `bin/make_cli_docs.py` from the commands themselves; do not edit.
 
 `depalmactl` prints data on stdout and messages on stderr. `-q` turns the messages off.
+`-h` shows one screen of help for any command, and `--help` shows all of it.
 
 ## Which cluster
 

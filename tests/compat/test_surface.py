@@ -32,6 +32,10 @@ def test_all_that_a_release_offered_is_there(recorded: Path, today: Surface) -> 
     for route, (media, kind) in MISDECLARED.items():
         if offered["http"][route].pop("answer 200 application/octet-stream", None):
             offered["http"][route][f"answer 200 {media}"] = {"gives": [kind]}
+    # Since 0.5, -h prints an excerpt of --help. Both have to stay, but no longer as two names of one option.
+    for options in offered["commands"].values():
+        for flag in options.keys() & {"-h", "--help"}:
+            options[flag].pop("names", None)
     problems = broken(offered, today)
     assert not problems, f"offered by {recorded.stem}, and not kept:\n" + "\n".join(problems)
 

@@ -18,7 +18,7 @@ import depalma
 from depalma import AsyncClient, Client, LocalCluster
 from tests.system.calm import START_S, STEADY
 from tests.system.conftest import Ctl
-from tests.system.tmux import Terminal
+from tests.system.tmux import Terminal, found
 
 Call = Callable[..., Any]
 
@@ -44,12 +44,6 @@ def terminal(environment: dict[str, str], tmp_path: Path, wait_until: Call) -> I
         yield made
 
 
-def found(pattern: str, text: str) -> str:
-    match = re.search(pattern, text, re.MULTILINE)
-    assert match, f"no {pattern!r} in:\n{text}"
-    return match[1]
-
-
 def until_exists(path: Path) -> str:
     return f"until [ -e {shlex.quote(str(path))} ]; do sleep 0.05; done"
 
@@ -64,7 +58,7 @@ def test_the_help_alone_leads_through_a_day_on_a_small_terminal(terminal: Termin
 
     def command_for(wish: str, option: str = "") -> str:
         name = found(rf"^  (\w+) .*{wish}", overview)
-        assert not option or option in terminal.run(f"{name} --help")
+        assert not option or option in terminal.run(f"{name} -h")
         return name
 
     submit = command_for("script in the background", "--timeout")
@@ -101,11 +95,11 @@ def test_the_help_alone_leads_through_a_day_on_a_small_terminal(terminal: Termin
     assert max(map(len, failures.splitlines())) <= 80
     retry = command_for("more memory", "--memory")
     assert "\n" not in terminal.run(found(rf"depalmactl ({retry} .*100M)", terminal.run(f"show {fitting}")))
-    assert re.fullmatch(rf"job {fitting} succeeded after \S+", terminal.run(f"wait {fitting}"))
+    assert re.fullmatch(rf"get the output files .*\njob {fitting} succeeded after \S+", terminal.run(f"wait {fitting}"))
     terminal.run(f"{command_for('result files', '--output DIR')} {fitting} --output results")
     assert (tmp_path / "results" / "model.txt").read_text() == "fitted"
 
-    about_hosts = terminal.run(f"{found(r'^Administration: (host)', overview)} --help")
+    about_hosts = terminal.run(f"{found(r'^Administration: (host)', overview)} -h")
     terminal.run("host " + found(r"^  (\w+) .*out of service", about_hosts) + " h1 --wait")
     assert re.search(r"^h1 +drained", terminal.run("nodes"), re.MULTILINE)
     terminal.run("host " + found(r"^  (\w+) .*back into service", about_hosts) + " h1")
@@ -237,3 +231,31 @@ def test_dev_stops_the_cluster_of_the_current_context(ctl: Ctl, tmp_path: Path) 
         assert str(tmp_path / "lab") in ctl("dev", "--stop", env=own).stderr
     finally:
         ctl("dev", "--stop", "--dir", "lab", env=own, code=None)
+
+
+def test_dev_applies_slots_to_the_hosts_of_an_earlier_start(ctl: Ctl, value: Call) -> None:
+    start = "dev", "--detach", "--masters", "1", "--dir", "lab"
+    try:
+        assert "continuing" not in ctl(*start, "--agents", "2", "--slots", "1").stderr
+        ctl("dev", "--stop", "--dir", "lab")
+        assert re.search(r"continuing.*stay down.*: h2", ctl(*start, "--agents", "1", "--slots", "4").stderr, re.DOTALL)
+        assert value("host", "show", "h1", "--context", "dev-lab", env={"DEPALMA_TOKEN_FILE": ""})["slots"] == 4
+    finally:
+        ctl("dev", "--stop", "--dir", "lab", code=None)
+
+
+def test_time_is_added_only_to_a_limit_that_all_jobs_share(client: Client, ctl: Ctl) -> None:
+    jobs = [str(client.command(["true"], hold=True, timeout_s=limit_s).id) for limit_s in (60, 60, 0)]
+    assert "no time limit" in ctl("set", *jobs, "--timeout", "+1m", code=2).stderr
+    ctl("set", *jobs[:2], "--timeout", "+1m")
+    ctl("set", jobs[0], "--timeout", "+1m")
+    assert "different time limits" in ctl("set", *jobs[:2], "--timeout", "+1m", code=2).stderr
+    assert [client.get(f"/v1/jobs/{job}")["asked"]["timeout_s"] for job in jobs] == [180, 120, 0]
+
+
+def test_a_time_out_is_told_once_and_its_time_counts_for_the_host(ctl: Ctl) -> None:
+    told = ctl("submit", "--wait", "--tag", "slow", "--timeout", "0.3", "--", "sleep", "600", code=None).stderr
+    assert told.count("ran longer") == 1, told
+    *_, waited, ran, slot_time = ctl("usage", "--by", "host", "--tag", "slow").stdout.split()
+    assert waited == "-"
+    assert ran == slot_time != "0.0s"

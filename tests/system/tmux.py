@@ -12,6 +12,13 @@ from pathlib import Path
 from typing import Any
 
 
+def found(pattern: str, text: str) -> str:
+    """Returns the first group of the pattern, which must be in the text."""
+    match = re.search(pattern, text, re.MULTILINE)
+    assert match, f"no {pattern!r} in:\n{text}"
+    return match[1]
+
+
 class Terminal:
     """A tmux server of its own. `depalmactl` is in its PATH."""
 

@@ -18,7 +18,7 @@ from depalma.ctl.render.text_format import ago, clean
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.bash_functions import with_functions
 from depalma.ctl.spec.command_words import job_spec, read_command
-from depalma.ctl.spec.flags import OPTION_GROUPS, given_values, spec_options
+from depalma.ctl.spec.flags import OPTION_GROUPS, given_values, main_spec_options, spec_options
 from depalma.ctl.spec.unknown_targets import warn_of_unknown_places
 from depalma.errors import DepalmaError
 from depalma.model.jobs import OPTIONS
@@ -48,6 +48,7 @@ def cron() -> None:
 @cron.command(
     "add",
     option_groups={"Schedule": ("--zone", "--catch-up", "--overlap"), **OPTION_GROUPS},
+    main_options=main_spec_options("--data", "--output", "--zone", "--overlap"),
     examples=(
         "depalmactl cron add nightly '0 3 * * *' --zone Europe/Berlin -- ./backup",
         "depalmactl cron add poll '*/5 * * * mon-fri' --overlap skip -- ./poll",

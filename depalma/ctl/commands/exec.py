@@ -20,6 +20,7 @@ from depalma.ctl.session import CliSession
         "depalmactl exec 42                        # a shell in the only task of job 42 that runs",
         "depalmactl exec 42.7 -- nvidia-smi",
         "depalmactl exec 42.7 -- py-spy dump --pid 1234",
+        "depalmactl exec 42 -- tensorboard --logdir runs --port 6006  # see `forward`",
         "depalmactl exec -t 42 -- htop",
         "tar c data | depalmactl exec 42 -- tar x",
     ),

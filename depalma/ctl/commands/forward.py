@@ -28,6 +28,8 @@ if TYPE_CHECKING:
         "depalmactl forward 42.7 web",
         "depalmactl forward llm 8000:api           # your job named llm, on port 8000 here",
         "depalmactl forward 42 6006                # a server that chose its own number",
+        "depalmactl exec 42 -- tensorboard --logdir runs --port 6006  # start that one",
+        "depalmactl set 42 --share ann             # let ann reach the ports of its --port",
     ),
 )
 @click.argument("job", metavar="JOB[.TASK]|NAME", shell_complete=ids.JOB.shell_complete)

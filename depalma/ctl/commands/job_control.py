@@ -14,15 +14,31 @@ from depalma.ctl.command import command
 from depalma.ctl.render.output import show_ids, show_value
 from depalma.ctl.render.text_format import clean, listed
 from depalma.ctl.session import CliSession
-from depalma.ctl.spec.flags import OPTION_GROUPS, change_options, given_values
+from depalma.ctl.spec.flags import OPTION_GROUPS, ExtraSeconds, change_options, given_values, main_change_options
 from depalma.errors import Rejected
 
 _JOBS = click.argument("jobs", nargs=-1, required=True, type=ids.JOBS, metavar="JOB…")
 
 
-def _changes(options: Mapping[str, Any]) -> dict[str, Any] | None:
+def _changes(session: CliSession, jobs: tuple[list[str], ...], options: Mapping[str, Any]) -> dict[str, Any] | None:
     """Returns the options that were given as the API names them; None if there are none."""
-    return as_changes(fields_of(given_values(options))) or None
+    given = given_values(options)
+    if isinstance(given.get("timeout_s"), ExtraSeconds):
+        given["timeout_s"] += _common_time_limit_s(session, ids.resolve(session, jobs))
+    return as_changes(fields_of(given)) or None
+
+
+def _common_time_limit_s(session: CliSession, jobs: Sequence[int]) -> float:
+    """Returns the limit to add to. One request changes all jobs alike, so they must agree. Errors: click.UsageError."""
+    limits: set[float] = set()
+    for job in jobs:
+        asked = session.get(f"/v1/jobs/{job}").get("asked") or {}  # Masters before 0.4 do not tell.
+        if not asked.get("timeout_s"):
+            raise click.UsageError(f"job {job} shows no time limit to add to; give the whole limit, without the +")
+        limits.add(asked["timeout_s"])
+    if len(limits) > 1:
+        raise click.UsageError(f"{_named(jobs)} have different time limits; extend them one by one")
+    return limits.pop()
 
 
 @command("hold", examples=("depalmactl hold 42", "depalmactl hold 40-45 last"))
@@ -65,6 +81,7 @@ def resume(session: CliSession, jobs: tuple[list[str], ...]) -> None:
 @command(
     "retry",
     option_groups=OPTION_GROUPS,
+    main_options=main_change_options(),
     examples=("depalmactl retry 42", "depalmactl retry 42 --memory 8G", "depalmactl retry 40-45 --timeout 4h"),
 )
 @change_options()
@@ -80,7 +97,7 @@ def retry(session: CliSession, /, jobs: tuple[list[str], ...], **options: Any) -
     """
     from depalma.client.old_snapshots import notes_on_edits
 
-    fields = {"changes": _changes(options), "cancelled": True}
+    fields = {"changes": _changes(session, jobs, options), "cancelled": True}
     why_not = "no task has failed; `submit --like` repeats a job, and with `--checkpoint DIR=job:N` goes on from it"
     retried = _control(session, "retry", jobs, "retried", why_not, fields)
     for note in session.run(notes_on_edits(retried)):
@@ -90,6 +107,7 @@ def retry(session: CliSession, /, jobs: tuple[list[str], ...], **options: Any) -
 @command(
     "set",
     option_groups=OPTION_GROUPS,
+    main_options=main_change_options("--share", "--name"),
     examples=(
         "depalmactl set 42 --timeout 48h",
         "depalmactl set 42 --memory 8G --cpus 4",
@@ -120,7 +138,7 @@ def set_command(
     """
     if tags and no_tags:
         raise click.UsageError("give --tag or --no-tags, not both")
-    changes = _changes(options)
+    changes = _changes(session, jobs, options)
     fields = {"priority": priority, "name": name, "tags": list(tags) if tags or no_tags else None, "changes": changes}
     if all(value is None for value in fields.values()):
         raise click.UsageError("nothing to change: give an option such as --timeout, --memory or --priority")

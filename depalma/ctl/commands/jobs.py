@@ -40,6 +40,18 @@ def _states(text: str) -> str:
 
 @command(
     "jobs",
+    main_options={
+        "--me": "List only your own jobs.",
+        "--failed": "List the jobs that failed, timed out or were lost.",
+        "--waiting": "List the queue, in the order in which jobs get hosts.",
+        "--state": "List only these states, such as running or succeeded.",
+        "--since": "List jobs back to this time: yesterday, 2d, 03:00.",
+        "--all": "List all jobs, not only those of the last hour.",
+        "--user": "List only the jobs of this user.",
+        "--tag": "List only jobs with this tag.",
+        "--watch": "Print a line for each change, until Ctrl-C.",
+        "--do": "Act on all these jobs, such as with cancel or retry.",
+    },
     option_groups={
         "Which jobs": (
             "--me", "--failed", "--waiting", "--state", "--since", "--until", "--all",

@@ -27,7 +27,7 @@ from depalma.errors import Rejected
 @command(
     "result",
     examples=(
-        "depalmactl result 42 --output results/",
+        "depalmactl result 42 --output results/  # also while it runs, or if it failed",
         "depalmactl result 42 --checkpoint",
         "depalmactl result 42.7",
         "depalmactl result last -o json",

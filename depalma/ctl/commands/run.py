@@ -18,7 +18,7 @@ from depalma.ctl.render.text_format import clean
 from depalma.ctl.render.working_directories import tell_directories
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.command_words import job_spec, read_command
-from depalma.ctl.spec.flags import OPTION_GROUPS, spec_options
+from depalma.ctl.spec.flags import OPTION_GROUPS, main_spec_options, spec_options
 from depalma.ctl.spec.post_job import post_job
 from depalma.ctl.spec.similar_job import LIKE, changes_of, earlier_job, post_copy
 from depalma.ctl.standard_streams import has_unread_input, unbuffered
@@ -29,6 +29,7 @@ from depalma.model.images import IMAGE_COMMAND
     "run",
     context_settings=PASS_THROUGH,
     option_groups=OPTION_GROUPS,
+    main_options=main_spec_options("--data", "--output", "--checkpoint", "--port", "--name", "--like", "--detach"),
     examples=(
         "depalmactl run -- echo hello",
         "depalmactl run --project . -- python train.py",

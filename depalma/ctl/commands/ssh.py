@@ -44,7 +44,8 @@ _SETTINGS = {
     examples=(
         "depalmactl ssh 42",
         "depalmactl ssh 42.7 -L 6006:localhost:6006",
-        "depalmactl ssh --config >> ~/.ssh/config   # then: rsync -a data/ 42.depalma:data/",
+        "depalmactl ssh --config >> ~/.ssh/config   # once, for rsync and the like",
+        "rsync -a data/ 42.depalma:data/",
     ),
 )
 @click.option("--config", is_flag=True, help="Print an entry for ~/.ssh/config.")

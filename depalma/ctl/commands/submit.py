@@ -15,7 +15,7 @@ from depalma.ctl.render.text_format import count
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.command_words import Command, follows_dashes, job_spec, read_command
 from depalma.ctl.spec.dry_run import show_trial
-from depalma.ctl.spec.flags import OPTION_GROUPS, spec_options
+from depalma.ctl.spec.flags import OPTION_GROUPS, main_spec_options, spec_options
 from depalma.ctl.spec.post_job import post_job
 from depalma.ctl.spec.project_options import given_options
 from depalma.ctl.spec.similar_job import LIKE, changes_of, earlier_job, post_copy
@@ -26,6 +26,7 @@ from depalma.model.images import IMAGE_COMMAND
     "submit",
     context_settings=PASS_THROUGH,
     option_groups=OPTION_GROUPS,
+    main_options=main_spec_options("--data", "--output", "--checkpoint", "--array", "--name", "--like", "--wait"),
     examples=(
         "depalmactl submit --project . --gpus 1 --timeout 2d -- python train.py",
         "depalmactl submit train.sh --epochs 3    # reads its #SBATCH lines",

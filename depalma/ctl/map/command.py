@@ -27,7 +27,7 @@ from depalma.ctl.render.output import show_rows
 from depalma.ctl.render.text_format import count
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.command_words import Command, follows_dashes, job_spec, read_command
-from depalma.ctl.spec.flags import OPTION_GROUPS, spec_options
+from depalma.ctl.spec.flags import OPTION_GROUPS, main_spec_options, spec_options
 from depalma.ctl.spec.job_options import payload_of
 from depalma.ctl.spec.post_job import post_job
 from depalma.model.jobs import SCRIPT_START
@@ -73,6 +73,7 @@ class _Map(CliCommand):
     cls=_Map,
     context_settings=PASS_THROUGH,
     option_groups=_OPTION_GROUPS,
+    main_options=main_spec_options("--data", "--output", "--max-running", "--retries", "--name", "--wait", "--print"),
     examples=(
         "depalmactl map 'gzip -k {}' ::: /data/*.log",
         "depalmactl map --project . 'python train.py --rate {}' ::: 0.1 0.01",

@@ -14,7 +14,7 @@ from depalma.ctl.failures import Failure
 from depalma.ctl.interruptions import attending, watching
 from depalma.ctl.notebook.job import local_root, notebook_spec
 from depalma.ctl.session import CliSession
-from depalma.ctl.spec.flags import OPTION_GROUPS, spec_options
+from depalma.ctl.spec.flags import OPTION_GROUPS, main_spec_options, spec_options
 from depalma.ctl.spec.post_job import post_job
 from depalma.model.ports import NOTEBOOK_TAG
 
@@ -22,6 +22,7 @@ from depalma.model.ports import NOTEBOOK_TAG
 @command(
     "notebook",
     option_groups=OPTION_GROUPS,
+    main_options=main_spec_options("--with", "--data", "--idle"),
     examples=(
         "depalmactl notebook --gpus 1",
         "depalmactl notebook --with matplotlib --memory 32G --idle 8h",

@@ -36,10 +36,10 @@ def write_options(
     """Writes one group of options."""
     records = [option.get_help_record(ctx) for option in options]
     with formatter.section(title):
-        formatter.write_dl([_without_range(*record) for record in records if record], col_max=_FLAG_COLUMNS)
+        formatter.write_dl([without_range(*record) for record in records if record], col_max=_FLAG_COLUMNS)
 
 
-def _without_range(flags: str, text: str) -> tuple[str, str]:
+def without_range(flags: str, text: str) -> tuple[str, str]:
     """Turns click's `Text.  [default: 5; x>=1]` into `Text (default: 5).` A value out of range is told its range."""
     sentence, _, extras = text.partition("  [")
     kept = [extra for extra in extras.removesuffix("]").split("; ") if extra.startswith(("default", "required"))]

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import inspect
 import textwrap
 from importlib import import_module
+from types import ModuleType
 
 import click
 
@@ -25,8 +27,7 @@ class SlurmCommand(click.Command):
         try:
             options, words = module.OPTIONS.parse(ctx.params["arguments"], anywhere=self.name not in ("sbatch", "srun"))
             if options.keys() & {"help", "usage"}:
-                click.echo(f"Usage: {self.name} [OPTIONS] ...\n\n{module.main.__doc__}\n")
-                click.echo(textwrap.fill(f"Options, as in Slurm: {module.OPTIONS}", 100, break_on_hyphens=False))
+                click.echo(self._help(module, is_short=ctx.params["arguments"] == ["-h"]))
             elif "version" in options:
                 click.echo(f"slurm {SLURM_RELEASE} (depalma {__version__})")
             else:
@@ -38,3 +39,9 @@ class SlurmCommand(click.Command):
             click.echo(f"{self.name}: error: {error}{hint}", err=True)
             return 1
         return 0
+
+    def _help(self, module: ModuleType, *, is_short: bool) -> str:
+        options = f"{module.OPTIONS.with_letters()}. --help lists all." if is_short else module.OPTIONS
+        description = inspect.cleandoc(module.main.__doc__).split("\n\n")
+        paragraphs = [f"Usage: {self.name} [OPTIONS] ...", *description, f"Options, as in Slurm: {options}"]
+        return "\n\n".join(textwrap.fill(text, 80, break_on_hyphens=False) for text in paragraphs)

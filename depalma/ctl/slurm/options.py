@@ -34,6 +34,10 @@ class OptionTable:
     def __str__(self) -> str:
         return ", ".join(f"--{name}" for name in sorted(self._kinds))
 
+    def with_letters(self) -> str:
+        """Returns the options that also have a letter, as a list for the help."""
+        return ", ".join(sorted(f"--{name}" for letter, name in self._letters.items() if letter))
+
     def parse(self, words: Sequence[str], *, anywhere: bool = False) -> tuple[dict[str, str], list[str]]:
         """Returns the values by long name, and the other words. Errors: ValueError.
 

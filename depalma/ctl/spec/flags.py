@@ -15,7 +15,7 @@ from depalma.model.arrays import MAX_HOSTS, Array, parse_array
 from depalma.model.id_lists import parse_ids
 from depalma.model.jobs import EXIT_CODES, OPTIONS
 from depalma.model.options import GROUPS, Option
-from depalma.model.quantities import parse_size_range
+from depalma.model.quantities import parse_duration, parse_size_range
 from depalma.model.signals import parse_signal_option
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -26,16 +26,71 @@ _WITH_FLAGS = [option for option in OPTIONS.values() if option.usage]
 OPTION_GROUPS = {title: [one.flags[0] for one in _WITH_FLAGS if one.group == name] for name, title in GROUPS.items()}
 OPTION_GROUPS[GROUPS["common"]] += ["--wait", "--like", "--dry-run", "--tty", "--detach", "--pass-stdin"]
 OPTION_GROUPS[GROUPS["when"]] += ["--file"]
+#: What `-h` says of an option. Each text has to fit one line beside the longest flag.
+_SHORT_TEXTS = {
+    "--project": "Run in a snapshot of DIR, with its packages.",
+    "--with": "Install this package too.",
+    "--cpus": "CPUs for each task (default: 1).",
+    "--memory": "Memory for each task, such as 500M or 2G.",
+    "--gpus": "GPUs for each task.",
+    "--timeout": "The time limit of each task, such as 15m or 2d.",
+    "--idle": "End the job when it has been unused for this long.",
+    "--data": "Read a data set that `data add` has stored.",
+    "--output": "Keep these files. `result` fetches them.",
+    "--checkpoint": "Keep DIR across attempts, or go on from job N's.",
+    "--array": "Run a task for each index, such as 0-99.",
+    "--max-running": "Run at most N tasks at once.",
+    "--retries": "Run a failed task again up to N times.",
+    "--priority": "Jobs with a higher number start first.",
+    "--on-host": "Run only on this host.",
+    "--port": "Give a server a free port, as {port}.",
+    "--share": "Let this user, or `all`, reach the job's ports.",
+    "--name": "A name that works in place of the job's id.",
+    "--like": "Repeat this job, changed by the other options.",
+    "--wait": "Wait for the job and exit with its code.",
+    "--print": "Wait, and print the output of each task.",
+    "--detach": "Start a shell in the background, for `attach`.",
+    "--zone": "The time zone, like Europe/Berlin (default: UTC).",
+    "--overlap": "If the last job still runs: `run` or `skip`.",
+}
+_NEW_TIME_LIMIT = "The new time limit, such as 2d. +1h adds an hour."
+
+
+class ExtraSeconds(float):
+    """A duration that was written with a plus, and is to be added to a job's time limit."""
+
+
+def main_spec_options(*further: str) -> dict[str, str]:
+    """Returns the options that `-h` shows for a command that submits: the usual ones, and these flags."""
+    return {flag: _SHORT_TEXTS[flag] for flag in ("--project", "--cpus", "--memory", "--gpus", "--timeout", *further)}
+
+
+def main_change_options(*further: str) -> dict[str, str]:
+    """Returns the options that `-h` shows for `set` or `retry`: the usual ones, and these flags."""
+    flags = "--memory", "--gpus", "--priority", "--max-running", "--retries", "--on-host", *further
+    return {"--timeout": _NEW_TIME_LIMIT, "--cpus": OPTIONS["cpus"].help} | {flag: _SHORT_TEXTS[flag] for flag in flags}
 
 
 def spec_options(command: str) -> Callable[[F], F]:
     """Returns the decorator that gives a command its options of a job."""
-    return _decorator(option for option in _WITH_FLAGS if command not in option.not_in)
+
+    def settings_of(option: Option) -> dict[str, Any]:
+        is_refused = command == "cron" and not option.scheduled
+        return _settings(option) | {"hidden": is_refused or command in option.hidden_in}
+
+    return _decorator((option for option in _WITH_FLAGS if command not in option.not_in), settings_of)
 
 
 def change_options() -> Callable[[F], F]:
     """Returns the decorator for `set` and `retry`. Their help names no defaults, since what is not given stays."""
-    return _decorator(option._replace(unset="") for option in _WITH_FLAGS if option.changeable)
+
+    def settings_of(option: Option) -> dict[str, Any]:
+        settings = _settings(option._replace(unset=""))
+        if option.keyword == "timeout_s":
+            settings |= {"type": Parsed("duration", _new_time_limit), "help": _NEW_TIME_LIMIT}
+        return settings
+
+    return _decorator((option for option in _WITH_FLAGS if option.changeable), settings_of)
 
 
 def given_values(parameters: Mapping[str, Any]) -> dict[str, Any]:
@@ -52,10 +107,10 @@ def _parameter_name(option: Option) -> str:
     return f"not_{option.keyword}" if option.default is True else option.keyword
 
 
-def _decorator(options: Iterable[Option]) -> Callable[[F], F]:
+def _decorator(options: Iterable[Option], settings_of: Callable[[Option], dict[str, Any]]) -> Callable[[F], F]:
     def decorate(function: F) -> F:
         for option in reversed(list(options)):
-            function = click.option(*option.flags, _parameter_name(option), **_settings(option))(function)
+            function = click.option(*option.flags, _parameter_name(option), **settings_of(option))(function)
         return function
 
     return decorate
@@ -81,6 +136,10 @@ def _type_of(option: Option) -> Any:
     if option.kind in ("whole", "wholes"):  # Too high a number is left to the masters, whose limits may differ.
         return Whole(int(option.range[0]) if option.range else 0)
     return {"number": Number(0), "size": SIZE, "duration": DURATION, "moment": MOMENT}.get(str(option.kind))
+
+
+def _new_time_limit(text: str) -> float:
+    return ExtraSeconds(parse_duration(text[1:])) if text.startswith("+") else parse_duration(text)
 
 
 def _array(text: str) -> Array:

@@ -5,17 +5,65 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
+import click
 import pytest
 from click.testing import CliRunner, Result
 
 from depalma.ctl import habits
 from depalma.ctl.main import OLDER_COMMANDS, cli
+from depalma.ctl.reference import leaves
+from depalma.ctl.render.help_screens import grouped_options
 
 pytestmark = pytest.mark.usefixtures("own_environment")
+LEAVES = leaves()
+GROUPS = sorted({name.rpartition(" ")[0] for name in LEAVES})
+#: In Slurm's other commands, -h does not ask for help.
+SLURM_COMMANDS = ["sbatch", "srun", "sacct", "scontrol", "sacctmgr"]
 
 
 def ctl(line: str) -> Result:
     return CliRunner().invoke(cli, line.split())
+
+
+@pytest.mark.parametrize("name", [*GROUPS, *LEAVES, *SLURM_COMMANDS])
+def test_short_help_fits_a_screen_with_the_next_prompt(name: str) -> None:
+    result = ctl(f"{name} -h")
+    lines = result.stdout.splitlines()
+    assert (result.exit_code, lines[0].startswith("Usage: ")) == (0, True)
+    assert len(lines) < 24
+    assert max(map(len, lines)) <= 80
+
+
+@pytest.mark.parametrize("name", LEAVES)
+def test_short_help_has_the_essentials_and_long_help_has_all(name: str) -> None:
+    short, whole = ctl(f"{name} -h").stdout, ctl(f"{name} --help").stdout
+    group, _, word = name.rpartition(" ")
+    assert LEAVES[name].hidden or word in ctl(f"{group} -h").stdout.split()
+    assert "Examples:" in short
+    is_whole = sorted(re.findall(r"\w+", short)) == sorted(re.findall(r"\w+", whole))
+    assert is_whole or f"depalmactl {name} --help" in short
+    assert all(line in short for line in LEAVES[name].main_options.values())
+    for options in grouped_options(LEAVES[name]).values():
+        assert all(option.opts[-1] in whole for option in options)
+        assert all(option.opts[-1] in short for option in options if option.required)
+
+
+@pytest.mark.parametrize(
+    ("name", "words"),
+    [
+        ("notebook", "--after-each 1"),
+        ("notebook", "--pack"),
+        ("notebook", "--retry-exit-code 3"),
+        ("run", "--pack true"),
+        ("cron add", "--after 1 nightly @daily true"),
+    ],
+)
+def test_an_option_without_sense_is_not_offered_but_still_read(name: str, words: str) -> None:
+    flag = words.split(maxsplit=1)[0]
+    assert flag in ctl("submit --help").stdout
+    assert flag not in ctl(f"{name} --help").stdout
+    values, _, _ = LEAVES[name].make_parser(click.Context(LEAVES[name])).parse_args(words.split())
+    assert values[next(option.name for option in LEAVES[name].params if flag in option.opts)]
 
 
 def test_older_commands_are_not_listed_and_name_their_successors() -> None:
@@ -28,7 +76,7 @@ def test_older_commands_are_not_listed_and_name_their_successors() -> None:
         assert option in ctl(f"{successor} --help").stdout
 
 
-@pytest.mark.parametrize("line", ["help host drain", "host help drain", "help drain", "node cordon -h"])
+@pytest.mark.parametrize("line", ["help host drain", "host help drain", "help drain", "node cordon --help"])
 def test_help_is_a_command_too(line: str) -> None:
     assert ctl(line).stdout == ctl("host drain --help").stdout != ""
 
@@ -44,6 +92,10 @@ def test_each_habit_leads_to_its_command() -> None:
     ("line", "advice"),
     [
         ("stop 3", "`cancel JOB`"),
+        *((word, "`rm JOB` frees") for word in ("clean", "prune", "delete 3")),
+        *((word, "`usage --users`") for word in ("du -h", "df")),
+        ("data add images/", "the arguments are NAME DIR"),
+        ("notebook 3 --pack", "--pack cannot be used with JOB"),
         ("submit --time=10 -- true", "use --timeout"),
         ("submit -p gpu -- true", "use --group"),
         ("run -d true", "`submit`"),
