@@ -358,9 +358,9 @@ def spec_level(spec: JobSpec) -> int:
         if fields_of(spec) != _DEFAULTS_BY_LEVEL[level]:
             return level
     if takes_job_outputs(spec):
-        return LEVEL_0_4
+        return Capability.RESULTS_AS_INPUTS
     if spec.alternatives and any(each.gpu_memory_bytes or each.gpu_model for each in spec.alternatives):
-        return LEVEL_0_4
+        return Capability.GPU_CARDS
     return LEVEL_0_1
 
 

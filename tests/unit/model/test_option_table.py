@@ -52,7 +52,7 @@ def test_each_field_names_the_release_that_brought_it() -> None:
 
 def test_a_job_and_its_changes_need_the_level_of_their_options() -> None:
     for option in OPTIONS.values():
-        if option.field not in ("after", "alternatives"):  # Their level depends on what is inside.
+        if option.field not in ("after", "alternatives", "data", "project"):  # Their level depends on what is inside.
             assert spec_level(JobSpec(kind="command", **{option.field: 17})) == option.since, option
         if option.changeable:
             assert job_changes.JobChanges(**{option.field: 17}).needed_level() == max(LEVEL_0_4, option.since)
