@@ -455,12 +455,14 @@ class Monitor:
                 if process.exec_task is not None:
                     process.kill()
             commands = [process for process in self.by_key.values() if process.slot >= 0]
-            for command in commands:
-                self._kill(command.key, grace_s)
+            self._attribute_orphans()
             told = [pid for command in commands for pid in (command.pid, *command.orphans)]
             # The monitors in sandboxes get this message too.
             told += [process.pid for process in self.by_key.values() if process.slot == SANDBOX]
             process_tree.send_to_descendants(os.getpid(), signal.SIGTERM, without=told)
+            # Commands come last. Once a script has died, its children would pass for strangers and be signalled again.
+            for command in commands:
+                self._kill(command.key, grace_s)
             process_tree.send_to_descendants(os.getpid(), signal.SIGCONT)  # a stopped process cannot handle SIGTERM
             end = boottime() + grace_s
             while self.by_key and boottime() < min(end, self.due_s):
