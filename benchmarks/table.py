@@ -36,7 +36,6 @@ COMMANDS = (
     "data_sets.py --gigabytes 10 --files 200000",
     "projects.py",
     "environments.py",
-    "images.py",
     "reports.py",
     "first_collective.py",
     "ports.py",
