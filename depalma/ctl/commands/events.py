@@ -113,6 +113,7 @@ def _show_recent(session: CliSession, wanted: _Filter, after: int | None, last: 
     found: Iterable[Row] = ()
     if after is None:
         found, after = _last_events(session, wanted, last)
+        session.be_patient()
     elif not follow:
         found = filter(wanted.matches, _until_now(session, after))
     if follow:

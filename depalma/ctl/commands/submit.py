@@ -123,8 +123,6 @@ def _submit_like(ctx: click.Context, like: str, given: Command | None, *, dry_ru
 
 def announce(session: CliSession, job: int, tasks: int, *, waits: bool = False, indices: Sequence[int] = ()) -> None:
     """Says that a job was submitted: in one line at a terminal, and with the bare id on stdout for a script."""
-    if waits:  # The cluster has just answered, so even the first look at the job can wait for a master.
-        session.be_patient()
     if session.structured:
         if not waits:  # Otherwise the finished job is the one value that is printed.
             show_value(session, {"id": job, "tasks": tasks}, [], key="id")
