@@ -12,8 +12,9 @@ LEVEL_0_1 = 1
 LEVEL_0_2 = 2
 LEVEL_0_4 = 4
 LEVEL_0_5 = 5
+LEVEL_0_6 = 6
 #: The level of this release.
-CURRENT_LEVEL = LEVEL_0_5
+CURRENT_LEVEL = LEVEL_0_6
 #: The version that 0.1, 0.2 and 0.3 all report. They can be told apart only by what else they send.
 UNNUMBERED = "0.1.0"
 
