@@ -12,7 +12,7 @@ T = TypeVar("T")
 
 
 class TooLate(AssertionError):
-    """The condition did not hold in time."""
+    """A wait has timed out. CI may repeat the test, so a wrong value or a broken guarantee must not raise this."""
 
 
 def wait_until(

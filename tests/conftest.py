@@ -19,6 +19,7 @@ import psutil
 import pytest
 
 from depalma.local.forked_daemons import DaemonForkServer
+from tests.support.seeds import SEED
 
 #: Inherited by every process that a test starts, so that those that left our process tree are found too.
 MARK = "DEPALMA_TEST_RUN"
@@ -57,6 +58,13 @@ os.environ.pop("PYTHONUNBUFFERED", None)
 gc.set_threshold(20_000)
 _mark = uuid4().hex
 os.environ[MARK] = _mark
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_configure(config: pytest.Config) -> None:
+    """Gives Hypothesis our seed, before its own plugin reads the option."""
+    if config.getoption("hypothesis_seed", None) is None:
+        config.option.hypothesis_seed = str(SEED)
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

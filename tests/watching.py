@@ -10,6 +10,7 @@ from typing import Any
 
 import aiohttp
 
+from chaos.waiting import TooLate
 from depalma.web.patches import apply
 
 
@@ -30,7 +31,8 @@ class Watching:
         while path not in self.views or not ready(self.views[path]):
             frame = await self.socket.receive(60)
             assert frame.type is aiohttp.WSMsgType.TEXT, (frame, self.views)
-            assert asyncio.get_running_loop().time() < deadline, self.views
+            if asyncio.get_running_loop().time() > deadline:
+                raise TooLate(self.views)
             for message in frame.json():
                 self.messages.append(message)
                 kind, name = message["type"], message.get("path", "status")

@@ -14,6 +14,7 @@ import aiohttp
 import msgspec
 import pytest
 
+from chaos.waiting import TooLate
 from depalma import items
 from depalma.audit.log import AuditQuery
 from depalma.config import ClusterConfig, MasterConfig, load_secrets
@@ -68,7 +69,8 @@ def url_of(master: Master) -> str:
 async def eventually(ready: Callable[[], Any], timeout_s: float = 30) -> None:
     deadline = time.monotonic() + timeout_s
     while not (seen := ready()):
-        assert time.monotonic() < deadline, f"last seen: {seen!r}"
+        if time.monotonic() > deadline:
+            raise TooLate(f"last seen: {seen!r}")
         await asyncio.sleep(0.01)
 
 

@@ -13,6 +13,7 @@ import urllib.error
 import urllib.request
 from pathlib import Path
 
+from chaos.waiting import TooLate
 from depalma.local.directory import free_ports
 
 LIMIT = 64
@@ -30,7 +31,7 @@ def wait_ready(port: int, process: subprocess.Popen[bytes], timeout_s: float = 6
         except (OSError, urllib.error.HTTPError) as error:
             seen = error
         time.sleep(0.05)
-    raise AssertionError(f"not ready after {timeout_s} s, last: {seen}")
+    raise TooLate(f"not ready after {timeout_s} s, last: {seen}")
 
 
 def status_of(connection: http.client.HTTPConnection, path: str, token: str) -> int:
@@ -45,7 +46,8 @@ def wait_for_line(path: Path, text: bytes, process: subprocess.Popen[bytes], tim
     deadline = time.monotonic() + timeout_s
     while text not in path.read_bytes():
         assert process.poll() is None, path.read_text()
-        assert time.monotonic() < deadline, f"no {text!r} in the log:\n{path.read_text()}"
+        if time.monotonic() > deadline:
+            raise TooLate(f"no {text!r} in the log:\n{path.read_text()}")
         time.sleep(0.05)
 
 

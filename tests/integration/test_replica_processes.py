@@ -15,6 +15,7 @@ from pathlib import Path
 
 import pytest
 
+from chaos.waiting import TooLate
 from depalma.local.directory import free_ports
 from tests.support.certificates import throwaway_secrets
 from tests.support.replicas import Replicas
@@ -94,14 +95,16 @@ class Cluster:
                 return after[count - 1]
             dead = [name for name, process in self.processes.items() if process.poll() is not None]
             assert not dead, "\n".join((self.directory / f"{name}.log").read_text() for name in dead)
-            assert time.monotonic() < deadline, f"{len(after)} acknowledgements of {count} within {within_s} s"
+            if time.monotonic() > deadline:
+                raise TooLate(f"{len(after)} acknowledgements of {count} within {within_s} s")
             time.sleep(0.01)
 
     def wait_until_formed(self, within_s: float = 60.0) -> None:
         """Until then two of them may not elect each other (`joined` in DESIGN.md), and no leader may be taken away."""
         deadline = time.monotonic() + within_s
         while missing := [name for name in self.processes if not (self.directory / f"{name}.formed").exists()]:
-            assert time.monotonic() < deadline, f"{missing} have not joined within {within_s} s"
+            if time.monotonic() > deadline:
+                raise TooLate(f"{missing} have not joined within {within_s} s")
             time.sleep(0.01)
 
     def leader(self) -> str:

@@ -45,9 +45,9 @@ def test_an_agent_rejoins_if_its_frozen_monitor_dies_while_it_is_cut_off() -> No
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-def test_fresh_seeds_keep_every_promise() -> None:
-    """Other seeds at each run (.ci/run does many more of them); a failure names them."""
-    done = simulate("--seeds", "4", "--fresh")
+def test_fresh_seeds_are_named() -> None:
+    """None of them is run, since a test's seeds follow from the commit. .ci/run simulates those."""
+    done = simulate("--seeds", "0", "--fresh")
 
     assert "again: bin/simulate --start" in done.stdout
     assert done.returncode == 0, done.stdout + done.stderr

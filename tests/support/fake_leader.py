@@ -21,6 +21,7 @@ from typing import Any
 
 from aiohttp import WSMsgType, web
 
+from chaos.waiting import TooLate
 from depalma.agent.core.agent_core import NO_SLOT
 from depalma.agent.monitor import process_tree
 from depalma.local.forked_daemons import DaemonForkServer, ForkedDaemon
@@ -36,14 +37,14 @@ _WAIT_S = 30.0
 
 
 async def wait_until(look: Callable[[], Any], what: str, *, for_s: float = _WAIT_S) -> Any:
-    """Returns the first true value of `look`. Errors: AssertionError, which shows the last value."""
+    """Returns the first true value of `look`. Errors: TooLate, which shows the last value."""
     began_s = time.monotonic()
     while True:
         seen = look()
         if seen:
             return seen
         if time.monotonic() > began_s + for_s:
-            raise AssertionError(f"after {for_s} s there is no {what}; last seen: {seen!r}")
+            raise TooLate(f"after {for_s} s there is no {what}; last seen: {seen!r}")
         await asyncio.sleep(pause_s(began_s, longest_s=0.05))
 
 

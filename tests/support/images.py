@@ -17,6 +17,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+from chaos.waiting import TooLate
+
 PROGRAMS = ("docker-registry", "skopeo", "umoci", "mmdebstrap", "crun", "gcc", "htpasswd")
 LOGIN = "ann:correct-horse"
 _MIRROR = "http://deb.debian.org/debian"
@@ -150,7 +152,8 @@ def running_registry(directory: Path, *, needs_login: bool = False) -> Iterator[
             deadline_s = time.monotonic() + 60
             while not (listening := re.search(r'listening on ([0-9.:]+)"', log.read_text())):
                 assert server.poll() is None, log.read_text()
-                assert time.monotonic() < deadline_s, log.read_text()
+                if time.monotonic() > deadline_s:
+                    raise TooLate(log.read_text())
                 time.sleep(0.02)
             yield RunningRegistry(listening[1], directory)
         finally:

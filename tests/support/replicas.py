@@ -9,6 +9,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from chaos.waiting import TooLate
 from depalma.consensus import Member, NotLeader, OutcomeUnknown, Replica, ReplicaSettings
 from depalma.local.directory import free_ports
 from depalma.security.certificates import CertificateFiles
@@ -17,10 +18,11 @@ from tests.support.certificates import CLUSTER, throwaway_secrets
 
 
 async def wait_until(condition: Callable[[], object], *, within_s: float = 30.0, what: Callable[[], object]) -> None:
-    """Return once the condition holds. Raises AssertionError, which shows `what()`, after the deadline."""
+    """Return once the condition holds. Raises TooLate, which shows `what()`, after the deadline."""
     deadline = time.monotonic() + within_s
     while not condition():
-        assert time.monotonic() < deadline, f"not within {within_s} s; last seen: {what()}"
+        if time.monotonic() > deadline:
+            raise TooLate(f"not within {within_s} s; last seen: {what()}")
         await asyncio.sleep(0.01)
 
 
@@ -88,7 +90,8 @@ class Replicas:
             try:
                 return await leader.propose(command, timeout_s=2.0)
             except (NotLeader, OutcomeUnknown):
-                assert time.monotonic() < deadline, self.describe()
+                if time.monotonic() > deadline:
+                    raise TooLate(self.describe()) from None
 
     async def wait_for_agreement(self) -> None:
         """Return once all running replicas have the same state."""

@@ -17,6 +17,7 @@ from typing import Any, TypeVar
 
 import pytest
 
+from chaos.waiting import TooLate
 from depalma import Client, LocalCluster
 from depalma.local.forked_daemons import DaemonForkServer
 from depalma.local.polling import pause_s
@@ -35,7 +36,8 @@ def _wait_until(look: Callable[[], T], until: Callable[[T], object] = bool, time
         seen = look()
         if until(seen):
             return seen
-        assert time.monotonic() < deadline, f"after {timeout_s:g} s still: {seen!r}"
+        if time.monotonic() > deadline:
+            raise TooLate(f"after {timeout_s:g} s still: {seen!r}")
         time.sleep(pause_s(began, 0.01, 0.25))  # each look costs the masters a request
 
 

@@ -16,6 +16,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from chaos.waiting import TooLate
 from depalma import AsyncClient, Client, LocalCluster, NoLeader, Rejected
 from depalma.client.http.transport import Request
 from depalma.config import load
@@ -38,7 +39,8 @@ def set_mode(cluster: LocalCluster, mode: str) -> None:
             with Client(entry.url.replace("http", scheme), token_file=cluster.token_file, ca=cluster.ca) as client:
                 deadline = time.monotonic() + 60
                 while any(master.role == "unreachable" for master in client.masters()):
-                    assert time.monotonic() < deadline, client.masters()
+                    if time.monotonic() > deadline:
+                        raise TooLate(client.masters())
                     time.sleep(0.02)
 
 

@@ -21,6 +21,7 @@ from typing import Any
 
 import pytest
 
+from chaos.waiting import TooLate
 from depalma import LocalCluster
 from tests.system.calm import STEADY
 
@@ -215,7 +216,8 @@ class Screen:
         deadline = time.monotonic() + timeout_s
         drawn = ""
         while not re.search(pattern, drawn):
-            assert time.monotonic() < deadline, f"no {pattern!r} in {drawn[-3000:]!r}"
+            if time.monotonic() > deadline:
+                raise TooLate(f"no {pattern!r} in {drawn[-3000:]!r}")
             if select.select([self._terminal], [], [], 0.1)[0]:
                 drawn += os.read(self._terminal, 65536).decode("utf-8", "replace")
         self.text = drawn

@@ -19,6 +19,7 @@ import aiohttp
 import psutil
 import pytest
 
+from chaos.waiting import TooLate
 from depalma import AsyncClient, Client, LocalCluster, Rejected
 from depalma.client.exec import ExecResult
 from depalma.client.http.connections import ConnectionPool
@@ -172,7 +173,8 @@ class Terminal:
     def until(self, text: str, timeout_s: float = 60.0) -> None:
         end = time.monotonic() + timeout_s
         while text.encode() not in self.seen:
-            assert time.monotonic() < end, f"no {text!r} in {self.seen!r}"
+            if time.monotonic() > end:
+                raise TooLate(f"no {text!r} in {self.seen!r}")
             if select.select([self.fd], [], [], 0.1)[0]:
                 self.seen += os.read(self.fd, 4096)
 

@@ -20,6 +20,7 @@ import msgspec
 import pytest
 from aiohttp import web
 
+from chaos.waiting import TooLate
 from depalma.api.app import make_app
 from depalma.api.event_loop_lag import EventLoopLag
 from depalma.api.listener import Listener
@@ -347,7 +348,8 @@ async def wait_until(look: Callable[[], Any], timeout_s: float = 30.0) -> Any:
     """Returns the first true value of `look()`. Fails with the last one it saw."""
     deadline = time.monotonic() + timeout_s
     while not (seen := look()):
-        assert time.monotonic() < deadline, f"last seen: {seen!r}"
+        if time.monotonic() > deadline:
+            raise TooLate(f"last seen: {seen!r}")
         await asyncio.sleep(0.005)
     return seen
 

@@ -10,6 +10,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from chaos.waiting import TooLate
 from depalma.client.http.connections import ConnectionPool
 from depalma.client.http.transport import Endpoints
 from depalma.client.job_results import JobResults
@@ -58,7 +59,8 @@ class Feeds:
 def wait_until(said: Callable[[], object], timeout_s: float = PATIENCE_S) -> None:
     deadline = time.monotonic() + timeout_s
     while not said():
-        assert time.monotonic() < deadline, f"still {said()!r} after {timeout_s} s"
+        if time.monotonic() > deadline:
+            raise TooLate(f"still {said()!r} after {timeout_s} s")
         time.sleep(0.005)
 
 

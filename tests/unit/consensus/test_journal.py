@@ -13,6 +13,7 @@ from random import Random
 
 import pytest
 
+from chaos.waiting import TooLate
 from depalma.consensus.disk import LARGE_BYTES, FileDisk
 from depalma.consensus.errors import DirectoryInUse, DiskFailed, JournalDamaged
 from depalma.consensus.journal import MAGIC, Journal
@@ -414,7 +415,8 @@ def test_the_space_of_a_large_file_is_given_back_by_another_thread(
     assert "large" not in disk.names()
     deadline = time.monotonic() + 30
     while not freed_by:
-        assert time.monotonic() < deadline, "the file is still held"
+        if time.monotonic() > deadline:
+            raise TooLate("the file is still held")
         time.sleep(0.01)
     assert freed_by != [threading.current_thread()]
     disk.close()

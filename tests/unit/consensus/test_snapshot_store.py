@@ -10,6 +10,7 @@ from random import Random
 
 import pytest
 
+from chaos.waiting import TooLate
 from depalma.consensus.disk import FileDisk
 from depalma.consensus.errors import SnapshotDamaged
 from depalma.consensus.snapshot import SnapshotStore
@@ -148,7 +149,8 @@ def test_another_leaders_snapshot_of_the_same_entry_is_another_file(disk: SimDis
 def wait_for(writer: ForkedSnapshots, within_s: float = 20.0) -> bool:
     deadline = time.monotonic() + within_s
     while (written := writer.poll()) is None:
-        assert time.monotonic() < deadline, "the child is not ready"
+        if time.monotonic() > deadline:
+            raise TooLate("the child is not ready")
         time.sleep(0.005)
     return written
 

@@ -13,6 +13,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from chaos.waiting import TooLate
 from depalma.jobarchive import files
 from depalma.jobarchive.archive import ArchiveLimits, ArchivePaused, JobArchive
 from depalma.jobarchive.database import Database
@@ -128,7 +129,8 @@ async def ids(archive: JobArchive) -> list[int]:
 async def until(look: Callable[[], object], timeout_s: float = 20.0) -> None:
     deadline = time.monotonic() + timeout_s
     while not look():
-        assert time.monotonic() < deadline, "it did not come to that"
+        if time.monotonic() > deadline:
+            raise TooLate("it did not come to that")
         await asyncio.sleep(0.01)
 
 

@@ -3,21 +3,19 @@
 import contextlib
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from depalma.model.quantities import parse_size_range
 from depalma.model.signals import WARNING_SIGNALS, parse_signal_option
 
 
-@settings(derandomize=True)
 @given(st.sampled_from(WARNING_SIGNALS), st.sampled_from(["", "SIG"]), st.integers(1, 999), st.integers(0, 999))
 def test_what_is_written_is_read_back(name, prefix, number, more):
     assert parse_signal_option(f"{prefix}{name}@{number}".lower()) == (name, number)
     assert parse_size_range(f"{number}M .. {number + more}MiB") == (number << 20, (number + more) << 20)
 
 
-@settings(derandomize=True)
 @given(st.lists(st.sampled_from(["USR1", "@", "..", ".", "1", "0", "G", " ", "-", "²"]), max_size=6).map("".join))
 def test_any_text_is_refused_or_gives_usable_values(text):
     with contextlib.suppress(ValueError):

@@ -303,7 +303,7 @@ SPECS = st.fixed_dictionaries(
 )
 
 
-@settings(max_examples=150, derandomize=True, database=None)
+@settings(max_examples=150)
 @given(specs=st.lists(SPECS, max_size=12), slots=st.lists(st.integers(1, 3), min_size=1, max_size=3), data=st.data())
 @pytest.mark.one_python
 def test_no_lower_one_starts_while_a_higher_could(make_bench, specs, slots, data):

@@ -263,7 +263,7 @@ SMALL = st.fixed_dictionaries({"timeout_s": st.integers(1, 300), "cpus": st.samp
 
 
 @pytest.mark.long
-@settings(max_examples=40, derandomize=True, database=None)
+@settings(max_examples=40)
 @given(first=st.lists(SMALL, min_size=3, max_size=6), others=st.lists(SMALL, max_size=12), slots=st.integers(3, 5))
 @pytest.mark.one_python
 def test_backfill_never_delays_the_head(make_bench, first, others, slots):

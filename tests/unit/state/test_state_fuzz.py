@@ -16,11 +16,10 @@ from depalma.state import commands, jobs
 from depalma.state.machine import ClusterStateMachine, UnknownCommand, digest_of
 from depalma.state.snapshot.new_cluster import blobs_of_job
 from depalma.state.task_states import QUEUED
+from tests.support.seeds import SEED
 
 #: How many commands `test_random_commands` makes; the state machine of test_state_hypothesis.py makes a quarter more.
 COMMANDS = int(os.environ.get("DEPALMA_FUZZ_COMMANDS", "10000"))
-#: Another one for other commands; each run with the same number is the same.
-SEED = int(os.environ.get("DEPALMA_FUZZ_SEED", "0"))
 RUN = 400
 
 

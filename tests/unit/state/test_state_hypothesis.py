@@ -14,7 +14,7 @@ from depalma.model import FINAL_STATES, Dependency, Payload, Report
 from depalma.state import commands as c
 from tests.unit.state.fuzzed_values import fuzzed
 from tests.unit.state.kind_examples import ACCEPTED, FACTS, REFUSED
-from tests.unit.state.test_state_fuzz import COMMANDS, SEED
+from tests.unit.state.test_state_fuzz import COMMANDS
 
 HOSTS = st.sampled_from(["h1", "h2"])
 STEPS = 40  #: commands an example, about: a rule may make none, or a few
@@ -187,7 +187,5 @@ def test_any_sequence_of_commands(make_bench, make_fuzzer):
             stateful_step_count=STEPS,
             deadline=None,
             suppress_health_check=list(HealthCheck),
-            derandomize=not SEED,
-            database=None,
         ),
     )

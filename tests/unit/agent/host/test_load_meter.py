@@ -17,6 +17,7 @@ from types import SimpleNamespace
 import psutil
 import pytest
 
+from chaos.waiting import TooLate
 from depalma.agent.host import kernel_counters
 from depalma.agent.host.load_meter import LoadMeter
 
@@ -38,7 +39,8 @@ sys.stdin.read()
 def wait_until(look: Callable[[], object], what: str, timeout_s: float = 20.0) -> None:
     deadline = time.monotonic() + timeout_s
     while not look():
-        assert time.monotonic() < deadline, f"no {what} within {timeout_s} s"
+        if time.monotonic() > deadline:
+            raise TooLate(f"no {what} within {timeout_s} s")
         time.sleep(0.01)
 
 

@@ -14,6 +14,7 @@ from typing import Any
 
 import pytest
 
+from chaos.waiting import TooLate
 from depalma.agent.host import owner_activity
 from depalma.agent.host.owner_activity import (
     ForeignCpu,
@@ -43,7 +44,8 @@ sys.stdin.read()
 def wait_until(look: Callable[[], Any], what: str, for_s: float = 20.0) -> Any:
     end = time.monotonic() + for_s
     while not (seen := look()):
-        assert time.monotonic() < end, what
+        if time.monotonic() > end:
+            raise TooLate(what)
         time.sleep(0.01)
     return seen
 
