@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from depalma import __version__
 from depalma.agent.core import events as ev
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.core.outliving_commands import on_distinct_slots
@@ -28,7 +29,7 @@ from tests.support.sim_wire import NetworkCuts, OneWayLink, ServerSocket
 if TYPE_CHECKING:
     from tests.support.sim_hosts import SimHosts
 
-_FACTS = HostFacts(SLOTS, 2, 8 << 30, 1, "0.5.0", "3.11", "simulated")
+_FACTS = HostFacts(SLOTS, 2, 8 << 30, 1, __version__, "3.11", "simulated")
 #: intervals and timeouts, as in agent/session.py and agent/leader_connection.py
 _LOOK_S, _TICK_S, _PATIENCE_S, _GIVE_UP_S = 0.05, 0.1, 0.3, 2.0
 #: a monitor tries for this long to report that its agent is dead

@@ -21,6 +21,7 @@ import pytest
 from aiohttp import web
 
 from chaos.waiting import TooLate
+from depalma import __version__
 from depalma.api.app import make_app
 from depalma.api.event_loop_lag import EventLoopLag
 from depalma.api.listener import Listener
@@ -60,7 +61,7 @@ from depalma.state.machine import ClusterStateMachine
 from depalma.state.steps import Steps, at_once
 
 SECRETS = Secrets(token="u" * 40, agent_token="a" * 40, raft_secret=b"r" * 40, folder=Path("secrets"))
-FACTS = HostFacts(slots=4, cpus=4, memory_bytes=2**33, gpus=0, version="0.5.0", python="3.11", address="127.0.0.1")
+FACTS = HostFacts(slots=4, cpus=4, memory_bytes=2**33, gpus=0, version=__version__, python="3.11", address="127.0.0.1")
 
 
 @dataclass

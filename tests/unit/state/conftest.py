@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from depalma import __version__
 from depalma import items
 from depalma.dispatcher import Assignment, HostOffer, parts, plan
 from depalma.model import AttemptRef, EventView, HostFacts, JobSpec, Load, MasterAddress, Payload, Report
@@ -38,7 +39,7 @@ WATCHED_TASKS = 300
 
 def facts(slots: int = 2, **changes: object) -> HostFacts:
     values: dict[str, object] = {
-        "slots": slots, "cpus": slots, "memory_bytes": 8 << 30, "gpus": 0, "version": "0.5.0", "python": "3.11",
+        "slots": slots, "cpus": slots, "memory_bytes": 8 << 30, "gpus": 0, "version": __version__, "python": "3.11",
         "address": "10.0.0.11",
     }  # fmt: skip
     return HostFacts(**(values | changes))  # type: ignore[arg-type]
