@@ -9,8 +9,7 @@ from typing import Any
 
 import pytest
 
-from depalma import __version__
-from depalma import items
+from depalma import __version__, items
 from depalma.dispatcher import Assignment, HostOffer, parts, plan
 from depalma.model import AttemptRef, EventView, HostFacts, JobSpec, Load, MasterAddress, Payload, Report
 from depalma.model.checkpoints import Checkpoint
