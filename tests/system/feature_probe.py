@@ -16,7 +16,12 @@ class Probe:
 
     def __call__(self, argument):
         self.argument, self.rank = argument, int(os.environ.get("DEPALMA_GANG_RANK", "0"))
-        return {feature: getattr(self, feature)() for feature in self.features}
+        return {feature: self.use(feature) for feature in self.features}
+
+    def use(self, feature):
+        """Names the feature first, so that the output of a task that fails or hangs shows which one is at fault."""
+        print("using the feature", feature, file=sys.stderr, flush=True)
+        return getattr(self, feature)()
 
     def checkpoint(self):
         """The first attempt commits and fails, so the other features are used by an attempt that has resumed."""

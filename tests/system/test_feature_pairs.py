@@ -1,4 +1,7 @@
-"""Every pair of the large features works on a real cluster, or is refused at submission with a reason."""
+"""Every pair of the large features works on a real cluster, or is refused at submission with a reason.
+
+A job for each pair would be slow, so the jobs use a few larger sets of features. Two tests check what the sets cover.
+"""
 
 from __future__ import annotations
 
@@ -7,15 +10,16 @@ import runpy
 import socket
 from collections.abc import Iterator
 from concurrent.futures import Future
+from contextlib import suppress
 from dataclasses import dataclass
-from itertools import combinations
+from itertools import combinations, permutations
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
 import pytest
 
-from depalma import Client, JobHandle, LocalCluster, Rejected
+from depalma import Client, DepalmaError, JobHandle, LocalCluster, Rejected
 from tests.support.gpus import Device, Nvml
 from tests.support.user_projects import package_index, pyproject, uv_variables, write
 from tests.system.calm import START_S, STEADY
@@ -42,6 +46,46 @@ NEVER_KEPT = {"hosts", "ports"}
 
 def without(*left_out: str) -> tuple[str, ...]:
     return tuple(feature for feature in FEATURES if feature not in left_out)
+
+
+#: In a large set, one feature could work only because another one has prepared something, such as a directory.
+SMALL_SETS = [
+    ("checkpoint", "project", "data_set", "kept_workers"),
+    ("checkpoint", "gpus", "futures", "ports"),
+    ("project", "gpus", "hosts"),
+    ("futures", "sandbox", "kept_workers"),
+    ("data_set", "sandbox", "hosts", "ports"),
+]
+#: In each of these pairs, one feature switches the other off.
+RIVALS = [("hosts", "kept_workers"), ("ports", "kept_workers")]
+#: The sets of features that each kind of job is run with.
+SETS = {
+    "map": [*SMALL_SETS, tuple(FEATURES), without(*NEVER_KEPT), *RIVALS],
+    "executor": [without("hosts"), without(*NEVER_KEPT), without("hosts", "kept_workers")],
+    "command": [tuple(name for name in features if name != "kept_workers") for features in (*SMALL_SETS, FEATURES)],
+}
+#: The features that each kind of job can have.
+OFFERED = {"map": tuple(FEATURES), "executor": without("hosts"), "command": without("kept_workers")}
+
+
+def covers(kind: str, features: tuple[str, ...], wanted: set[str]) -> bool:
+    """Returns whether a set has the wanted features, and no further feature that switches one of them off."""
+    switched_off_by = {} if kind == "command" else {"kept_workers": NEVER_KEPT, "futures": {"hosts"}}
+    rivals = [switched_off_by[feature] for feature in wanted if feature in switched_off_by]
+    return wanted <= set(features) and all((rival - wanted).isdisjoint(features) for rival in rivals)
+
+
+@pytest.mark.parametrize("kind", SETS)
+def test_each_pair_of_features_is_in_some_set(kind: str) -> None:
+    for pair in combinations(OFFERED[kind], 2):
+        assert any(covers(kind, features, set(pair)) for features in SETS[kind]), f"no set has {pair}"
+
+
+@pytest.mark.parametrize("kind", ["map", "command"])
+def test_each_feature_is_also_used_without_each_other_one(kind: str) -> None:
+    for used, absent in permutations(OFFERED[kind], 2):
+        candidates = [features for features in SETS[kind] if absent not in features]
+        assert any(covers(kind, features, {used}) for features in candidates), f"no set has {used} without {absent}"
 
 
 @dataclass
@@ -99,6 +143,9 @@ def finish(client: Client, job: JobHandle, features: tuple[str, ...]) -> None:
     except Exception as error:
         error.add_note("\n".join([*job.explain(), *job.explain(0)]))
         job.cancel()  # It would hold the room that the next test needs.
+        for task in job.tasks():
+            with suppress(DepalmaError):  # A task that has never started has no output.
+                error.add_note(f"stderr of task {task.index}:\n{job.logs(task.index, 'stderr')}")
         raise
 
 
@@ -118,9 +165,7 @@ def check_results(seen: list[dict[str, object]], features: tuple[str, ...]) -> N
     assert seen == [expected_of(features)] * 2
 
 
-@pytest.mark.parametrize(
-    "features", [*combinations(FEATURES, 2), without("futures"), without(*NEVER_KEPT)], ids="+".join
-)
+@pytest.mark.parametrize("features", SETS["map"], ids="+".join)
 def test_a_map(lab: Lab, features: tuple[str, ...]) -> None:
     client = lab.client_for(features)
     future = held_future(client, features) if "futures" in features else None
@@ -139,11 +184,8 @@ def test_a_map(lab: Lab, features: tuple[str, ...]) -> None:
     check_results(list(job.results()), features)
 
 
-@pytest.mark.parametrize(
-    "features", [without("hosts"), without(*NEVER_KEPT), without("hosts", "kept_workers")], ids="+".join
-)
+@pytest.mark.parametrize("features", SETS["executor"], ids="+".join)
 def test_an_executor(lab: Lab, features: tuple[str, ...]) -> None:
-    """An executor takes no `hosts`. These few sets have all other pairs in them."""
     client, probe = lab.client_for(features), lab.probe_for(features)
     future = held_future(client, features)
 
@@ -157,7 +199,7 @@ def test_an_executor(lab: Lab, features: tuple[str, ...]) -> None:
     check_results([call.result(WAIT_S) for call in calls], features)
 
 
-@pytest.mark.parametrize("features", [*combinations(without("kept_workers"), 2), without("kept_workers")], ids="+".join)
+@pytest.mark.parametrize("features", SETS["command"], ids="+".join)
 def test_a_command(lab: Lab, features: tuple[str, ...]) -> None:
     client, options = lab.client_for(features), options_for(features)
     if "futures" in features:
