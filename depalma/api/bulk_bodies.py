@@ -20,33 +20,32 @@ async def whole_body(request: web.Request, limit_bytes: int) -> Bytes:
         check_encoding(request)
         with _refusing_a_standstill():
             return await receive_batch(request.content, request.content_length, BODY_TIMEOUT_S)
-    pieces, size_bytes = [], 0
-    async for piece in body_pieces(request, limit_bytes):
-        pieces.append(piece)
-        size_bytes += len(piece)
-        if size_bytes > limit_bytes:
-            raise too_large(limit_bytes, "more")
+    pieces = [piece async for piece in body_pieces(request, limit_bytes)]
     return pieces[0] if len(pieces) == 1 else b"".join(pieces)
 
 
 def body_pieces(request: web.Request, limit_bytes: int) -> AsyncIterator[Bytes]:
     """Yields the pieces of a body, which may take as long as it makes progress.
 
-    Errors: Problem too_large (by Content-Length), body_timeout; ConnectionError.
+    Errors: Problem too_large, body_timeout; ConnectionError.
     """
     check_encoding(request)
     if (request.content_length or 0) > limit_bytes:
         raise too_large(limit_bytes, f"{request.content_length} bytes")
-    return _pieces(request)
+    return _pieces(request, limit_bytes)
 
 
-async def _pieces(request: web.Request) -> AsyncIterator[Bytes]:
+async def _pieces(request: web.Request, limit_bytes: int) -> AsyncIterator[Bytes]:
+    arrived_bytes = 0
     with _refusing_a_standstill():
         while True:
             async with asyncio.timeout(BODY_TIMEOUT_S):
                 piece = await request.content.readany()
             if not piece:
                 return
+            arrived_bytes += len(piece)
+            if arrived_bytes > limit_bytes:
+                raise too_large(limit_bytes, "more")
             yield piece
 
 

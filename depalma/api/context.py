@@ -165,7 +165,9 @@ class Api:
 
     async def _propose(self, command: AnyCommand) -> Applied:
         await self.state_at_rest()  # the job of a paused dry run must not pass for the caller's: its id goes to another
-        return await self.services.execute(self.permitted(command), self.origin(command))
+        applied = await self.services.execute(self.permitted(command), self.origin(command))
+        self.services.blobs.admission.note_committed()
+        return applied
 
     def permitted(self, command: AnyCommand) -> AnyCommand:
         """Returns a command as the caller may propose it now. Errors: Problem."""

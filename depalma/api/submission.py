@@ -11,6 +11,7 @@ import msgspec
 
 from depalma import items
 from depalma.api.caller import CALLER
+from depalma.api.plain_uploads import store_inline
 from depalma.api.problems import Problem, bad_field
 from depalma.blobs.service import BlobService, UnknownBlob, is_digest
 from depalma.model import INLINE_LIMIT_BYTES, MAX_TASKS, JobSpec, Payload
@@ -101,7 +102,7 @@ async def prepare_payload(payload: Payload, field: str, blobs: BlobService) -> P
         return payload if payload.size_bytes == size else Payload(digest=payload.digest, size_bytes=size)
     size = len(payload.inline)
     if size > INLINE_LIMIT_BYTES or (size and field == "inputs"):  # agents take inputs only as a blob
-        return Payload(digest=await blobs.put_bytes(payload.inline), size_bytes=size)
+        return Payload(digest=await store_inline(blobs, CALLER.get(), payload.inline), size_bytes=size)
     return payload if payload.size_bytes == size else Payload(inline=payload.inline, size_bytes=size)
 
 
@@ -115,7 +116,7 @@ async def require_blob(digest: str, size_bytes: int, field: str, blobs: BlobServ
         size = await blobs.ensure_majority(digest)
     except UnknownBlob as error:
         raise Problem("unknown_blob", f"{field}: {error}") from None
-    blobs.admission.forget_upload(digest)
+    blobs.admission.note_named(digest)
     if size_bytes not in (0, size):
         raise bad_field(f"{field}.size_bytes", size_bytes, f"the blob's size ({size}), or leave it out")
     return size

@@ -5,12 +5,17 @@ Nothing here applies to agents, so no checkpoint or result of a running job is l
 
 from __future__ import annotations
 
+import asyncio
 import time
+from collections import defaultdict
 from collections.abc import Collection
 from typing import TYPE_CHECKING, NamedTuple
+from weakref import WeakKeyDictionary
 
 from depalma.blobs.errors import OverQuota
+from depalma.blobs.ledger import Account
 from depalma.model.amounts import size_text
+from depalma.model.manifests import CHUNKED_FROM_BYTES, is_chunked
 from depalma.model.storage import STORAGE
 from depalma.state.queue.quotas import Holder
 
@@ -26,10 +31,43 @@ _DEFAULT_RULE = "while others have data, a user may take half of the masters' bu
 class _Admitted(NamedTuple):
     """An upload that no job or data set has named yet."""
 
-    user: str
     size_bytes: int
     on_masters: bool
     at_s: float
+
+
+class _UserUploads:
+    """The admitted uploads of one user. The sums are kept up to date, because one map may upload thousands of blobs."""
+
+    def __init__(self) -> None:
+        self.by_digest: dict[str, _Admitted] = {}
+        self._master_bytes = self._host_bytes = 0
+
+    def add(self, digest: str, upload: _Admitted) -> None:
+        self.remove(digest)
+        self.by_digest[digest] = upload
+        if upload.on_masters:
+            self._master_bytes += upload.size_bytes
+        else:
+            self._host_bytes += upload.size_bytes
+
+    def remove(self, digest: str) -> _Admitted | None:
+        self._master_bytes, self._host_bytes = self.bytes_beside(digest)
+        return self.by_digest.pop(digest, None)
+
+    def bytes_beside(self, digest: str) -> tuple[int, int]:
+        """Returns the bytes of all other uploads: those on masters, and those on hosts."""
+        upload = self.by_digest.get(digest)
+        if upload is None:
+            return self._master_bytes, self._host_bytes
+        if upload.on_masters:
+            return self._master_bytes - upload.size_bytes, self._host_bytes
+        return self._master_bytes, self._host_bytes - upload.size_bytes
+
+
+def is_charged(caller: Caller) -> bool:
+    """Returns whether the caller's uploads belong to a user. Those of agents and of the shared token do not."""
+    return caller.kind != "machine" and not caller.claims_names
 
 
 class _Halves(NamedTuple):
@@ -45,7 +83,8 @@ class Admission:
     def __init__(self, blobs: BlobService) -> None:
         self._blobs = blobs
         self._ledger = blobs.ledger
-        self._admitted: dict[str, _Admitted] = {}  #: by digest
+        self._admitted: defaultdict[str, _UserUploads] = defaultdict(_UserUploads)  #: by user
+        self._named: WeakKeyDictionary[object, set[str]] = WeakKeyDictionary()  #: digests, by the task of a request
 
     def quota_bytes(self, holder: Holder, *, has_token: bool) -> int | None:
         """Returns how much a user, a tag or a group may store now; None if there is no limit."""
@@ -94,49 +133,89 @@ class Admission:
             return True
         # These bytes may just have been removed. Now they need the grace period again, to wait for their job.
         self._blobs.referenced.short_lived.discard(digest)
-        if caller.claims_names:
+        is_small = not is_chunked(digest) and size_bytes < CHUNKED_FROM_BYTES
+        # A running job must be able to submit further jobs, whose code and arguments are small blobs.
+        if not is_charged(caller) or (is_small and caller.kind == "task"):
             return True
-        await self._ledger.refresh_if_cheap()
+        earlier = self._admitted[caller.name].by_digest.get(digest)
+        if earlier is not None:
+            size_bytes = max(size_bytes, earlier.size_bytes)  # A repeat that breaks off frees nothing.
+        elif not (is_small and self._blobs.leads):  # The leader also refreshes its ledger every few seconds.
+            await self._ledger.refresh_if_cheap()
         try:
             return self._admit(caller, digest, size_bytes)
         except OverQuota:
             await self._ledger.refresh()
+            self.expire()
             return self._admit(caller, digest, size_bytes)
+
+    async def renew_upload(self, caller: Caller, digest: str, size_bytes: int) -> None:
+        """Keeps an upload counted, or admits it again if it has expired during a pause. Errors: OverQuota."""
+        uploads = self._admitted[caller.name]
+        if upload := uploads.by_digest.get(digest):
+            uploads.add(digest, upload._replace(at_s=time.monotonic()))
+        else:
+            await self.admit_upload(caller, digest, size_bytes)
 
     def _admit(self, caller: Caller, digest: str, size_bytes: int) -> bool:
         blobs, holder = self._blobs, ("user", caller.name)
-        account = self._ledger.of(holder)
+        account, uploads = self._ledger.of(holder), self._admitted[caller.name]
         if digest in account.digests:
             return True
-        self._admitted = {other: each for other, each in self._admitted.items() if self._takes_room(other, each)}
-        own = [each for other, each in self._admitted.items() if each.user == caller.name and other != digest]
-        master_bytes = account.master_bytes + sum(each.size_bytes for each in own if each.on_masters)
-        host_bytes = account.host_bytes + sum(each.size_bytes for each in own if not each.on_masters)
+        unnamed_master_bytes, unnamed_host_bytes = uploads.bytes_beside(digest)
+        master_bytes = account.master_bytes + unnamed_master_bytes
+        host_bytes = account.host_bytes + unnamed_host_bytes
         quota_bytes = self.quota_bytes(holder, has_token=caller.proven)
         fits = quota_bytes is None or master_bytes + host_bytes + size_bytes <= quota_bytes
         on_masters = True
         if caller.proven and (halves := self._halves(holder)):
-            files = blobs.store.chunked
-            room_bytes = min(blobs.limit_bytes, blobs.budget_bytes - sum(files.sizes.values()))
-            has_room = size_bytes <= room_bytes or files.has_any_of(digest)
             is_within_half = master_bytes + size_bytes <= halves.master_bytes
-            on_masters = is_within_half and (has_room or not halves.host_bytes)
-            fits = fits and (on_masters or host_bytes + size_bytes <= halves.host_bytes)
+            if is_chunked(digest):
+                files = blobs.store.chunked
+                room_bytes = min(blobs.limit_bytes, blobs.budget_bytes - sum(files.sizes.values()))
+                has_room = size_bytes <= room_bytes or files.has_any_of(digest)
+                on_masters = is_within_half and (has_room or not halves.host_bytes)
+                fits = fits and (on_masters or host_bytes + size_bytes <= halves.host_bytes)
+            elif size_bytes >= CHUNKED_FROM_BYTES:  # Hosts take no plain blobs, and most jobs need some small ones.
+                fits = fits and is_within_half
         if not fits:
-            unnamed_bytes = sum(each.size_bytes for each in own)
-            beside = f" beside {size_text(unnamed_bytes)} that no job or data set names yet" if own else ""
+            unnamed_bytes = unnamed_master_bytes + unnamed_host_bytes
+            beside = f" beside {size_text(unnamed_bytes)} that no job or data set names yet" if unnamed_bytes else ""
             raise self._refusal(holder, f"{size_text(size_bytes)} cannot be uploaded{beside}")
-        self._admitted[digest] = _Admitted(caller.name, size_bytes, on_masters, time.monotonic())
+        uploads.add(digest, _Admitted(size_bytes, on_masters, time.monotonic()))
         return on_masters
 
-    def _takes_room(self, digest: str, upload: _Admitted) -> bool:
+    def expire(self) -> None:
+        """Stops counting the uploads that were given up or deleted, and those that the ledger counts by now."""
+        for user, uploads in self._admitted.items():
+            in_ledger = self._ledger.of(("user", user)).digests
+            for digest, upload in list(uploads.by_digest.items()):
+                is_recent = time.monotonic() - upload.at_s < _BEGINS_WITHIN_S
+                if digest in in_ledger or not (is_recent or self._takes_room(digest)):
+                    uploads.remove(digest)
+
+    def _takes_room(self, digest: str) -> bool:
         blobs = self._blobs
         is_stored = blobs.has(digest) or bool(blobs.copies.durable_holders(digest))
-        return is_stored or blobs.store.chunked.is_arriving(digest) or time.monotonic() - upload.at_s < _BEGINS_WITHIN_S
+        return is_stored or blobs.store.chunked.is_arriving(digest)
 
-    def forget_upload(self, digest: str) -> None:
-        """Stops counting an upload by itself, because it could not begin, or because a job or a data set names it."""
-        self._admitted.pop(digest, None)
+    def abandon_upload(self, caller: Caller, digest: str) -> None:
+        """Stops counting an upload that has failed, unless its bytes are stored all the same."""
+        if not self._takes_room(digest):
+            self._admitted[caller.name].remove(digest)
+
+    def note_named(self, digest: str) -> None:
+        """Notes that the current request names a blob. The upload still counts, since the request may be refused."""
+        self._named.setdefault(asyncio.current_task(), set()).add(digest)
+
+    def note_committed(self) -> None:
+        """Moves the uploads that the current request has named to the ledger."""
+        for digest in self._named.pop(asyncio.current_task(), ()):
+            for user, uploads in self._admitted.items():
+                if upload := uploads.remove(digest):
+                    account = self._ledger.accounts.setdefault(("user", user), Account())
+                    if digest not in account.digests:
+                        account.add(digest, upload.size_bytes, on_hosts=not upload.on_masters)
 
     def _refusal(self, holder: Holder, what: str) -> OverQuota:
         account = self._ledger.of(holder)

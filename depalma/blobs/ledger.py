@@ -40,6 +40,14 @@ class Account:
         """The bytes that count towards a quota."""
         return self.master_bytes + self.host_bytes
 
+    def add(self, digest: str, size_bytes: int, *, on_hosts: bool) -> None:
+        """Counts a blob that the account does not have yet."""
+        self.digests.add(digest)
+        if on_hosts:
+            self.host_bytes += size_bytes
+        else:
+            self.master_bytes += size_bytes
+
 
 class Ledger:
     """The accounts as one master sees them. Only the leader knows the sizes of blobs on hosts."""
@@ -83,11 +91,7 @@ class Ledger:
                 size_bytes = sizes[digest] = self.size(digest)
                 total_bytes += size_bytes
                 if digest not in account.digests:
-                    account.digests.add(digest)
-                    if self._is_on_hosts(digest):
-                        account.host_bytes += size_bytes
-                    else:
-                        account.master_bytes += size_bytes
+                    account.add(digest, size_bytes, on_hosts=self._is_on_hosts(digest))
                 await slices.pause_if_due()
             return total_bytes
 

@@ -84,6 +84,7 @@ class BlobUpkeep:
         grace_s = self._grace_s + self._longest_outage_s() + self._blobs.uploads.longest_s()
         deleted = await self._collect(here - referenced, begin_s, grace_s)
         self._blobs.uploads.expire()
+        self._blobs.admission.expire()
         self._blobs.plain_names.keep_only(referenced)
         missing = self.referenced.durable(referenced) - here
         try:

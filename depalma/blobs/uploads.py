@@ -187,6 +187,10 @@ class Uploads:
                 if task not in done or not task.result():
                     self._late_s[peer] = time.monotonic()
 
+    def size_bytes(self, digest: str, user: str) -> int:
+        """Returns the size of an upload that is under way. Errors: BadBlob."""
+        return self._upload(digest, user).size_bytes
+
     def _upload(self, digest: str, user: str) -> _Upload:
         upload = self._uploads.get((digest, user))
         if upload is None:

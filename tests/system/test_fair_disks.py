@@ -18,7 +18,7 @@ import pytest
 
 import depalma
 from depalma import Client, LocalCluster
-from depalma.client import blobs
+from depalma.client import blobs, calls
 from depalma.errors import DepalmaError, Rejected
 from depalma.model import FINAL_STATES
 from depalma.model.digests import is_chunked, is_digest
@@ -126,6 +126,21 @@ def test_a_quota_refuses_new_work_but_not_the_result_of_a_running_job(
 
     assert ann.remove_jobs(job).freed_bytes // MIB == 4
     ann.command(["true"], hold=True, tags=["video"])
+
+
+def test_small_uploads_to_different_masters_share_one_quota(cluster: LocalCluster, client: Client) -> None:
+    token = client.add_user("cyd").token
+    client.set_quota("user", "cyd", {"storage_bytes": 2500})
+
+    def upload_to(master: str) -> None:
+        with Client([master], token=token) as cyd:  # The first request of a client goes to the master that it names.
+            cyd._run(calls.upload(os.urandom(1000)))
+
+    upload_to(cluster.masters[0])
+    upload_to(cluster.masters[1])
+    for master in cluster.masters:
+        with pytest.raises(Rejected, match="cannot be uploaded beside"):
+            upload_to(master)
 
 
 def test_in_a_full_store_tasks_wait_and_say_so_until_removed_data_gives_way(

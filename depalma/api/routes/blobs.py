@@ -13,8 +13,9 @@ from depalma.api.blob_download import send_file
 from depalma.api.bulk_bodies import body_pieces
 from depalma.api.context import Api
 from depalma.api.forwarding import FORWARDED
+from depalma.api.plain_uploads import ADMISSION_PATH, AdmissionRequest, PlainUpload, refusal_of
 from depalma.api.problems import Problem
-from depalma.api.request_parsing import query_choice
+from depalma.api.request_parsing import BodyDecoder, query_choice
 from depalma.api.route import Mode, Permission, Route
 from depalma.api.schemas import BlobStored
 from depalma.api.submission import check_digest
@@ -22,9 +23,11 @@ from depalma.blobs.errors import BadBlob
 from depalma.blobs.readers import is_restricted, not_readable
 from depalma.blobs.service import TAKES_ATTACHMENTS
 from depalma.model.digests import is_chunked
-from depalma.model.manifests import CHUNKED_FROM_BYTES, Bytes
+from depalma.model.manifests import Bytes
 from depalma.model.protocol import HOST_HEADER
 from depalma.security.tokens import proof
+
+_ADMISSION = BodyDecoder(AdmissionRequest)
 
 
 async def put(api: Api, request: web.Request) -> web.StreamResponse:
@@ -33,12 +36,15 @@ async def put(api: Api, request: web.Request) -> web.StreamResponse:
     blobs, body = api.services.blobs, _chunks(api, request)
     if is_restricted(api.caller):
         body = _verified(body, digest)
-    size_bytes = request.content_length or 0
-    if size_bytes >= CHUNKED_FROM_BYTES:  # For a small blob it is enough that its submission is checked.
-        await blobs.admission.admit_upload(api.caller, digest, size_bytes)
-    new = await blobs.put(body, digest, size_bytes)
+    leader = None if api.leads else api.services.replica.leader_id
+    new = await PlainUpload(blobs, api.caller, digest, leader).store(body, request.content_length or 0)
     await blobs.readers.note_upload(api.caller, digest)
     return _stored(api, request, digest, new)
+
+
+async def admit(api: Api, request: web.Request) -> web.StreamResponse:
+    """Counts an upload that another master receives. Answers why it is refused, or with an empty string."""
+    return api.reply(request, await refusal_of(api.services.blobs, await api.parsed(request, _ADMISSION)))
 
 
 async def put_here(api: Api, request: web.Request) -> web.StreamResponse:
@@ -147,4 +153,9 @@ def _routes(path: str, public: bool) -> tuple[Route, ...]:
     )  # fmt: skip
 
 
-ROUTES = (*_routes("/v1/blobs/{digest}", True), *_routes("/internal/blobs/{digest}", False))
+ROUTES = (
+    *_routes("/v1/blobs/{digest}", True),
+    *_routes("/internal/blobs/{digest}", False),
+    Route("POST", ADMISSION_PATH, Permission.MASTER, admit, Mode.LOCAL, "Count an upload towards its user's quota",
+          body=_ADMISSION, returns=str),
+)  # fmt: skip

@@ -55,7 +55,7 @@ async def put_manifest(api: Api, request: web.Request) -> web.StreamResponse:
     try:
         return await _polled(api, request, blobs.uploads.begin(manifest, sender, request.query.get("base", "")))
     except BadBlob:
-        blobs.admission.forget_upload(digest)
+        blobs.admission.abandon_upload(api.caller, digest)
         raise
 
 
@@ -63,7 +63,7 @@ async def put_chunks(api: Api, request: web.Request) -> web.StreamResponse:
     """Stores chunks of an upload."""
     digest, numbers = chunked_digest_in(request), parse_numbers(request.query.get("numbers", ""))
     data = await whole_body(request, BATCH_BYTES)
-    await api.services.blobs.uploads.write(digest, _user(api), numbers, data)
+    await api.services.blobs.uploads.write(digest, await _admitted_user(api, digest), numbers, data)
     recycle(data)
     return api.reply(request, Empty())
 
@@ -73,7 +73,7 @@ async def commit(api: Api, request: web.Request) -> web.StreamResponse:
     digest, blobs = chunked_digest_in(request), api.services.blobs
 
     async def make_durable() -> None:
-        await blobs.uploads.commit(digest, _user(api))
+        await blobs.uploads.commit(digest, await _admitted_user(api, digest))
         await blobs.readers.note_upload(api.caller, digest)
 
     return await _polled(api, request, make_durable())
@@ -81,6 +81,13 @@ async def commit(api: Api, request: web.Request) -> web.StreamResponse:
 
 def _user(api: Api) -> str:
     return api.caller.name if is_restricted(api.caller) else ""
+
+
+async def _admitted_user(api: Api, digest: str) -> str:
+    """Returns the user of an upload that is under way, and keeps it counted. Errors: BadBlob, OverQuota."""
+    blobs, user = api.services.blobs, _user(api)
+    await blobs.admission.renew_upload(api.caller, digest, blobs.uploads.size_bytes(digest, user))
+    return user
 
 
 async def _polled(api: Api, request: web.Request, work: Awaitable[list[int] | None]) -> web.Response:
@@ -95,8 +102,8 @@ async def _polled(api: Api, request: web.Request, work: Awaitable[list[int] | No
 
 async def holder_to_write(api: Api, request: web.Request) -> web.StreamResponse:
     """Introduces the sender of an upload to the host that takes its chunks, if a host does."""
-    uploads = api.services.blobs.uploads
-    return api.reply(request, await uploads.introduce(chunked_digest_in(request), _user(api), _avoided(request)))
+    digest, uploads = chunked_digest_in(request), api.services.blobs.uploads
+    return api.reply(request, await uploads.introduce(digest, await _admitted_user(api, digest), _avoided(request)))
 
 
 async def holder_to_read(api: Api, request: web.Request) -> web.StreamResponse:

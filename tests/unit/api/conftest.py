@@ -181,6 +181,7 @@ class OneMaster:
         self.audit.take(changes.audited)
         self.archive.take(changes.forgotten)
         self.history.changed(changes.jobs)
+        self.blobs.referenced.changed(changes.jobs, changes.forgotten)
         self.notifier.publish([*keys, *([HOSTS] if changes.hosts else []), *([CODE] if changes.code else [])])
         if isinstance(outcome, RefusedCommand):
             raise Rejected(outcome.message, code=outcome.code)

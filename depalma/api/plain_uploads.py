@@ -1,0 +1,101 @@
+"""Stores the plain blobs that callers send, and counts their bytes towards the quota as they arrive.
+
+Any master takes a plain blob, but only the leader knows all that a user stores, so a follower asks the leader.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from collections.abc import AsyncIterator
+
+import msgspec
+
+from depalma.api.caller import Caller
+from depalma.blobs.admission import is_charged
+from depalma.blobs.errors import OverQuota
+from depalma.blobs.service import BlobService
+from depalma.model.attachments import Digest
+from depalma.model.manifests import Bytes
+
+ADMISSION_PATH = "/internal/admitted-uploads"
+_ANSWER_S = 2.0
+#: The leader stops counting an upload of which it sees no sign, so a slow upload is admitted again this often.
+_RENEW_S = 20.0
+
+
+class AdmissionRequest(msgspec.Struct, frozen=True):
+    """How many bytes of a caller's upload are to count."""
+
+    caller: Caller
+    digest: Digest
+    size_bytes: int | None  #: None: the upload has failed
+
+
+async def refusal_of(blobs: BlobService, request: AdmissionRequest) -> str:
+    """Counts an upload on this master. Returns why it is refused, or an empty string."""
+    if request.size_bytes is None:
+        blobs.admission.abandon_upload(request.caller, request.digest)
+        return ""
+    try:
+        await blobs.admission.admit_upload(request.caller, request.digest, request.size_bytes)
+    except OverQuota as error:
+        return str(error)
+    return ""
+
+
+async def store_inline(blobs: BlobService, caller: Caller, data: bytes) -> str:
+    """Stores bytes that came inside a submission, and returns their digest. Errors: as `PlainUpload.store`."""
+
+    async def body() -> AsyncIterator[Bytes]:
+        yield data
+
+    digest = await blobs.store.digest_of(data)
+    await PlainUpload(blobs, caller, digest).store(body())
+    blobs.admission.note_named(digest)
+    return digest
+
+
+class PlainUpload:
+    """One upload. `leader` is the id of the leader, if that is another master."""
+
+    def __init__(self, blobs: BlobService, caller: Caller, digest: str, leader: str | None = None) -> None:
+        self._blobs = blobs
+        self._caller = caller
+        self._digest = digest
+        self._leader = leader
+
+    async def store(self, body: AsyncIterator[Bytes], declared_bytes: int = 0) -> bool:
+        """Returns whether the blob was new here, once it is durable. Errors: OverQuota, BadBlob, NoMajority."""
+        if not is_charged(self._caller):
+            return await self._blobs.put(body, self._digest, declared_bytes)
+        if declared_bytes:
+            await self._count(declared_bytes)
+        try:
+            return await self._blobs.put(self._counted(body, declared_bytes), self._digest, declared_bytes)
+        except BaseException:
+            await self._count(None)
+            raise
+
+    async def _counted(self, body: AsyncIterator[Bytes], declared_bytes: int) -> AsyncIterator[Bytes]:
+        arrived_bytes, counted_s = 0, time.monotonic()
+        async for piece in body:
+            arrived_bytes += len(piece)
+            if arrived_bytes > declared_bytes or time.monotonic() - counted_s > _RENEW_S:
+                await self._count(max(arrived_bytes, declared_bytes))
+                counted_s = time.monotonic()
+            yield piece
+
+    async def _count(self, size_bytes: int | None) -> None:
+        if refusal := await self._ask(AdmissionRequest(self._caller, self._digest, size_bytes)):
+            raise OverQuota(refusal)
+
+    async def _ask(self, request: AdmissionRequest) -> str:
+        if self._leader is not None:
+            with contextlib.suppress(TimeoutError):
+                asking = self._blobs.ask_peer(self._leader, ADMISSION_PATH, msgspec.msgpack.encode(request))
+                if answer := await asyncio.wait_for(asking, _ANSWER_S):
+                    return msgspec.msgpack.decode(answer, type=str)
+            self._leader = None  # The leader is down or of an older release, so this master judges by what it knows.
+        return await refusal_of(self._blobs, request)
