@@ -10,7 +10,7 @@ from msgspec import Struct
 
 from depalma.api.auth import UnknownToken, bearer_token
 from depalma.api.caller import CALLER, SERVED, Caller, ServedRequest
-from depalma.api.permissions import check_host, check_job, check_role
+from depalma.api.permissions import check_host, check_job, check_role, logins_of
 from depalma.api.problems import Problem
 from depalma.api.route_permissions import Permission
 from depalma.http_server import abort
@@ -37,6 +37,15 @@ class _Watched(Struct):
 
     def abort(self, _: object) -> None:
         abort(self.transport)
+
+
+def _own_names() -> tuple[str, ...]:
+    """Returns the spellings of the caller's name. With the shared token, that is the login in the request, if any."""
+    caller = CALLER.get()
+    if not caller.claims_names:
+        return (caller.name,)
+    login = next(iter(logins_of(SERVED.get().request)), "")
+    return spellings(login) if login else ()
 
 
 class Access:
@@ -113,17 +122,17 @@ class Access:
         return self._api.state.jobs.get(int(text)) if text.isdecimal() and len(text) < 20 else None
 
     def last_job(self) -> Job | None:
-        """Returns the caller's newest job; everybody's for viewers and for the shared token."""
-        caller, jobs = CALLER.get(), reversed(self._api.state.jobs.values())
-        if caller.claims_names or caller.role == "viewer":
+        """Returns the caller's newest job; anybody's for a viewer, who has none, and for a caller without a name."""
+        users, jobs = _own_names(), reversed(self._api.state.jobs.values())
+        if not users or CALLER.get().role == "viewer":
             return next(jobs, None)
-        return next((job for job in jobs if caller.name in (job.spec.user, job.submitted_by)), None)
+        return next((job for job in jobs if job.spec.user in users or job.submitted_by in users), None)
 
     def job_named(self, name: str) -> Job | None:
-        """Returns the caller's newest job of that name. The shared token names no user, so it gets anybody's."""
-        caller, names = CALLER.get(), spellings(name)
+        """Returns the caller's newest job of that name; anybody's for a caller without a name."""
+        users, names = _own_names(), spellings(name)
         jobs = (job for job in reversed(self._api.state.jobs.values()) if job.spec.name in names)
-        return next((job for job in jobs if caller.claims_names or caller.name == job.spec.user), None)
+        return next((job for job in jobs if not users or job.spec.user in users), None)
 
     def confirm(self, caller: Caller, token: str) -> None:
         """Returns if a token still stands for the same caller. Errors: Problem of status 401, rights_changed."""

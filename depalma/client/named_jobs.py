@@ -1,7 +1,7 @@
-"""Finds the job that a name stands for: the caller's newest of that name.
+"""Finds the job that `last` or a name stands for: the caller's newest, or the newest of that name.
 
-The client does this by the list of jobs. Only the client knows its user when the token is shared, the list includes
-the archive, and masters of every release have it.
+The client does this by the list of jobs. Masters before 0.6 answer with anybody's job when the token is shared,
+whereas masters of every release have the list, and it includes the archive.
 """
 
 from __future__ import annotations
@@ -28,7 +28,23 @@ def newest_named(name: str) -> ApiCall[int | None]:
     caller = (yield Request("GET", "/v1/whoami")).json()
     user = caller["name"] if caller["proven"] else os.environ.get(JOB_USER, login_name())
     literal = re.sub(r"[*?[]", r"[\g<0>]", name)  # The list takes a pattern.
-    query = {"name": literal, "user": user, "all": 1, "limit": 1}
+    return (yield from _newest(name=literal, user=user))
+
+
+def _last_job() -> ApiCall[int]:
+    identity = yield Request("GET", "/v1/whoami", raw=True)
+    is_shared = identity.status != 200 or identity.json()["kind"] == "shared"  # Masters of 0.1 lack the route.
+    if not is_shared:  # The master also knows which jobs the token has submitted for others.
+        return int((yield Request("GET", "/v1/jobs/last")).json()["id"])
+    user = os.environ.get(JOB_USER, login_name())
+    job = yield from _newest(user=user)
+    if job is None:
+        raise Rejected(f"last: there is no job of yours ({user}) yet; see: depalmactl jobs --all", code="unknown_job")
+    return job
+
+
+def _newest(**filters: str) -> ApiCall[int | None]:
+    query = {**filters, "all": 1, "limit": 1}
     while True:  # The archive is searched in parts, so a page may be empty without being the last.
         page = (yield Request("GET", f"/v1/jobs?{urlencode(query)}")).json()
         if page["jobs"] or page.get("next") is None:
@@ -38,6 +54,8 @@ def newest_named(name: str) -> ApiCall[int | None]:
 
 def find_job(text: str) -> ApiCall[int]:
     """Returns the id for a name, for `last`, or for a number. Errors: Rejected (unknown_job)."""
+    if text == "last":
+        return (yield from _last_job())
     if not is_job_name(text):
         return int(text if text.isdecimal() else (yield Request("GET", f"/v1/jobs/{segment(text)}")).json()["id"])
     job = yield from newest_named(text)

@@ -1,6 +1,6 @@
 """How jobs and tasks are named on the command line: `42`, `42.7`, `40-45`, `3,4,5`, `last`, `train.py`.
 
-Commands never see names: `CliCommand.invoke` has `with_ids` replace them first.
+Commands never see names or `last`: `CliCommand.invoke` has `with_ids` replace them first.
 """
 
 from __future__ import annotations
@@ -48,12 +48,13 @@ class JobType(AnyType):
         return self.parse(value.strip(), param, ctx)
 
     def with_ids(self, session: CliSession, value: Any) -> Any:
-        """Returns a converted value as if ids had been typed for its names. Errors: Rejected (unknown_job)."""
+        """Returns a converted value as if ids had been typed for names and `last`. Errors: Rejected."""
         if not isinstance(value, _Named):
-            return value
+            return _without_last(session, value)
         # A name may have blanks, so only commas part the entries of a list with names.
         parts = value.text.split(",") if self.is_list else [value.text]
-        return self.parse(",".join(_as_number(session, part.strip()) for part in parts), None, None)
+        parsed = self.parse(",".join(_as_number(session, part.strip()) for part in parts), None, None)
+        return _without_last(session, parsed)
 
     def parse(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         """Reads an argument without names. Errors: click.BadParameter."""
@@ -101,6 +102,17 @@ TARGET = TargetType()
 JOBS = JobsType()
 
 
+def _without_last(session: CliSession, parsed: Any) -> Any:
+    """Replaces `last` by its id in a job, a `Target`, or a list of these."""
+    if isinstance(parsed, list | tuple):
+        return type(parsed)(_without_last(session, part) for part in parsed)
+    if parsed != "last":
+        return parsed
+    from depalma.client.named_jobs import find_job
+
+    return str(session.run(find_job(parsed)))
+
+
 def _as_number(session: CliSession, text: str) -> str:
     from depalma.client.named_jobs import find_task
 
@@ -129,9 +141,7 @@ def resolve(session: CliSession, arguments: tuple[list[str], ...]) -> list[int]:
 
 def job_id(session: CliSession, name: str) -> int:
     """Returns the number of a job given as `42`, as `last` or by its name."""
-    if name != "last":
-        return int(JOB.with_ids(session, JOB.convert(name, None, None)))
-    return int(session.get("/v1/jobs/last")["id"])
+    return int(JOB.with_ids(session, JOB.convert(name, None, None)))
 
 
 def tasks(

@@ -26,7 +26,7 @@ The first that is given counts: `--masters` or `--context`; `DEPALMA_MASTERS`; t
 
 ## How jobs and tasks are named
 
-`42` is a job, `42.7` its task 7, `40-45` a range of jobs, `last` the newest job.
+`42` is a job, `42.7` its task 7, `40-45` a range of jobs, `last` your newest job.
 A name such as `train.py` is your newest job of that name.
 
 ## Formats

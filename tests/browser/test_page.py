@@ -372,6 +372,7 @@ def test_what_an_administrator_changes_is_done_and_recorded(page: Page, lab: Lab
     act(page, button(page, "Add a schedule"), name="yearly", cron="@yearly", line="echo 'a b'")
     act(page, button(row(page, "yearly"), "Remove"))
     visit(page, "/data")
+    expect(button(row(page, "drafts"), "Remove")).to_have_attribute("title", re.compile(r"data set drafts of \w"))
     assert act(page, button(row(page, "drafts"), "Remove")) == "depalmactl data rm drafts"
     expect(row(page, "drafts")).to_have_count(0)
     expect(row(page, "depalmactl data rm textures")).to_have_count(1)

@@ -101,7 +101,7 @@ class JobMethods:
         found = []
         for task in several("tasks", tasks, str):
             job, _, index = task.rpartition(".")
-            found.append(f"{(yield from find_job(job))}.{index}" if is_job_name(job) else task)
+            found.append(f"{(yield from find_job(job))}.{index}" if job == "last" or is_job_name(job) else task)
         return (yield from calls.cancel_tasks(found))
 
     @api_method

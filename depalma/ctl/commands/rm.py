@@ -11,10 +11,12 @@ from depalma.ctl import ids
 from depalma.ctl.command import command
 from depalma.ctl.commands.cancel import Targets
 from depalma.ctl.render.output import show_ids, show_value
-from depalma.ctl.render.text_format import listed, size
+from depalma.ctl.render.text_format import clean, listed, size
 from depalma.ctl.session import CliSession
 
 _PATH = "/v1/jobs/remove"
+_CONTENTS = "the files, results and checkpoints"
+_PAGE = 1000
 
 
 @command("rm", examples=("depalmactl rm 42", "depalmactl rm 40-45 last", "depalmactl rm -y 1-500 -o json"))
@@ -34,7 +36,8 @@ def rm(session: CliSession, jobs: tuple[list[ids.Target], ...], yes: bool) -> No
     if not yes and sys.stdin.isatty():
         planned = session.post(_PATH, {"jobs": numbers, "dry_run": True})
         if planned["removed"]:
-            question = f"Delete {_contents_of(planned['removed'])}, to free {size(planned['freed_bytes'])}?"
+            owned = _with_owners(session, planned["removed"])
+            question = f"Delete {_CONTENTS} of {owned}, to free {size(planned['freed_bytes'])}?"
             click.confirm(question, abort=True, err=True)
     done = session.post(_PATH, {"jobs": numbers, "by": login_name()})
     if session.structured:
@@ -42,12 +45,27 @@ def rm(session: CliSession, jobs: tuple[list[ids.Target], ...], yes: bool) -> No
         return
     show_ids(session, done["removed"])
     if done["removed"]:
-        session.narrate(f"removed {_contents_of(done['removed'])}, which frees {size(done['freed_bytes'])}")
+        session.narrate(
+            f"removed {_CONTENTS} of {_listed_jobs(done['removed'])}, which frees {size(done['freed_bytes'])}"
+        )
     if done["shared_bytes"]:
         session.narrate(f"{size(done['shared_bytes'])} stay, because other jobs or data sets have them too")
     if others := sorted(set(numbers).difference(done["removed"])):
         session.narrate(f"already removed or archived: {listed(others, limit=20)}")
 
 
-def _contents_of(jobs: list[int]) -> str:
-    return f"the files, results and checkpoints of job{'s' if len(jobs) > 1 else ''} {listed(jobs, limit=10)}"
+def _listed_jobs(jobs: list[int]) -> str:
+    return f"job{'s' if len(jobs) > 1 else ''} {listed(jobs, limit=10)}"
+
+
+def _with_owners(session: CliSession, jobs: list[int]) -> str:
+    """Returns a text like `jobs 3, 4 of ann and job 5 of bob`. It may leave out ids, but never an owner."""
+    users: dict[int, str] = {}
+    for job in sorted(jobs, reverse=True):
+        if job not in users:  # One page of the list covers a whole range of ids.
+            page = session.get("/v1/jobs", all="1", before=job + 1, limit=min(len(jobs), _PAGE))
+            users |= {row["id"]: row["user"] for row in page["jobs"]}
+    by_owner: dict[str, list[int]] = {}
+    for job in jobs:
+        by_owner.setdefault(users.get(job, "an unknown user") or "the shared token", []).append(job)
+    return " and ".join(f"{_listed_jobs(owned)} of {clean(owner)}" for owner, owned in by_owner.items())

@@ -13,6 +13,7 @@ from depalma.ctl.commands import accounting
 from depalma.ctl.commands.order import order_users
 from depalma.ctl.csv_option import OUTPUT_WITH_CSV, refuse_csv
 from depalma.ctl.failures import Failure
+from depalma.ctl.ids import job_id
 from depalma.ctl.option_values import Whole
 from depalma.ctl.render.output import Column, is_read_at_terminal, show_rows
 from depalma.ctl.render.text_format import clean, duration, size
@@ -98,7 +99,7 @@ def _show_advice(session: CliSession, name: str | None, user: str | None, runs: 
 
     jobs = ended(name)
     if not jobs and name and (name == "last" or name.isdecimal()):
-        name = str(session.get(f"/v1/jobs/{name}")["name"])
+        name = str(session.get(f"/v1/jobs/{job_id(session, name)}")["name"])
         jobs = [job for job in ended(name.replace("[", "[[]")) if job["name"] == name]
     if not jobs and name:
         raise Failure(f"no job named {clean(name)} has finished yet; see: depalmactl jobs --all", code="unknown_job")

@@ -13,6 +13,12 @@ const outcome = new Store(null);
 
 export const ask = (action) => asked.set(action);
 
+/** The common part of all actions that delete something for good: the question names the owner. */
+export function removal(what, owner) {
+  if (owner === undefined) throw new TypeError(`The owner of ${what} is missing.`);
+  return { title: `Remove ${what} of ${owner || "the shared token"}`, verb: "Remove", danger: true };
+}
+
 /** Does something without asking, and reports how it went. */
 export async function perform(run, message) {
   try {

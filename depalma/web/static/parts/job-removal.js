@@ -4,6 +4,7 @@ import { post } from "../core/api.js";
 import { size } from "../core/format.js";
 import { html, useEffect, useState } from "../core/html.js";
 import { ctl } from "../core/text.js";
+import { removal } from "./actions.js";
 import { Problem } from "./layout.js";
 
 const PATH = "/v1/jobs/remove";
@@ -22,11 +23,10 @@ function Forecast({ id }) {
   return html`<p>This frees ${size(planned.freed_bytes)}.${shared}</p>`;
 }
 
-export const removeJob = (id) => ({
-  title: `Remove the files of job ${id}`,
+export const removeJob = ({ id, user }) => ({
+  ...removal(`the files of job ${id}`, user),
   verb: "Remove files",
   about: "Its inputs, files, results and checkpoints are deleted, so it cannot run again. Its record and its logs stay.",
-  danger: true,
   lead: () => html`<${Forecast} id=${id} />`,
   command: () => ctl("rm", [id]),
   async run() {

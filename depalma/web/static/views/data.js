@@ -6,7 +6,7 @@ import { html } from "../core/html.js";
 import { useView } from "../core/live.js";
 import { path } from "../core/router.js";
 import { ctl } from "../core/text.js";
-import { ActionButton } from "../parts/actions.js";
+import { ActionButton, removal } from "../parts/actions.js";
 import { removeJob } from "../parts/job-removal.js";
 import { Card, hostLink, jobLink, loaded, Page, when } from "../parts/layout.js";
 import { Meter } from "../parts/state.js";
@@ -14,11 +14,9 @@ import { PagedTable } from "../parts/table.js";
 
 const NAMED_HOSTS = 4;
 
-const remove = ({ name }) => ({
-  title: `Remove the data set ${name}`,
-  verb: "Remove",
+const remove = ({ name, user }) => ({
+  ...removal(`the data set ${name}`, user),
   about: "Jobs and schedules keep their versions. The disk space is freed as soon as none of them has it.",
-  danger: true,
   command: () => ctl("data", "rm", name),
   run: () => call("DELETE", path`/v1/data/${name}`),
 });
@@ -56,7 +54,8 @@ function Largest({ users = [], me }) {
   rows.sort((one, other) => other.size_bytes - one.size_bytes);
   const button = (item) => {
     if (!me.owns(item) || item.is_active || item.kind === "schedule") return null;
-    const action = item.kind === "job" ? removeJob(Number(item.id)) : remove({ name: item.id });
+    const { kind, id, user } = item;
+    const action = kind === "job" ? removeJob({ id: Number(id), user }) : remove({ name: id, user });
     return html`<${ActionButton} action=${action}>Free<//>`;
   };
   const howToFree = ({ command, is_active }) => html`<span><code>${command}</code>${is_active && ", once it has ended"}</span>`;

@@ -203,7 +203,7 @@ function Actions({ job, me }) {
     me.mayControl(job) && !FINAL.includes(job.state) && html`<${ActionButton} action=${editJob(job)}>Edit<//>`,
     hasFiles && job.asked && html`<${ActionButton} action=${submitLike(job)}>Run again<//>`,
     verbs.map((verb) => html`<${ActionButton} key=${verb} action=${control(verb)}>${capital(verb)}<//>`),
-    hasFiles && FINAL.includes(job.state) && html`<${ActionButton} action=${removeJob(job.id)} />`,
+    hasFiles && FINAL.includes(job.state) && html`<${ActionButton} action=${removeJob(job)} />`,
   ];
 }
 

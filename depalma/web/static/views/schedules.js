@@ -7,7 +7,7 @@ import { useView } from "../core/live.js";
 import { zone } from "../core/preferences.js";
 import { path } from "../core/router.js";
 import { ctl } from "../core/text.js";
-import { ActionButton } from "../parts/actions.js";
+import { ActionButton, removal } from "../parts/actions.js";
 import { Card, jobLink, loaded, Page, when } from "../parts/layout.js";
 import { PagedTable } from "../parts/table.js";
 
@@ -32,11 +32,9 @@ const add = () => ({
     post("/v1/schedules", { ...schedule, job: { kind: "command", argv: ["sh", "-c", line] } }),
 });
 
-const remove = ({ name }) => ({
-  title: `Remove the schedule ${name}`,
-  verb: "Remove",
+const remove = ({ name, spec, by }) => ({
+  ...removal(`the schedule ${name}`, spec.user || by),
   about: "Jobs that it has submitted go on.",
-  danger: true,
   command: () => ctl("cron", "rm", name),
   run: () => call("DELETE", path`/v1/schedules/${name}`),
 });

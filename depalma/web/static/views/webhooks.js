@@ -6,7 +6,7 @@ import { html } from "../core/html.js";
 import { useView } from "../core/live.js";
 import { path } from "../core/router.js";
 import { ctl, flags } from "../core/text.js";
-import { ActionButton } from "../parts/actions.js";
+import { ActionButton, removal } from "../parts/actions.js";
 import { Card, Empty, Facts, loaded, Notice, Page, tags } from "../parts/layout.js";
 import { State } from "../parts/state.js";
 
@@ -32,7 +32,7 @@ const ADD = {
   },
 };
 
-const actionsOf = ({ name, oldest, last }) => [
+const actionsOf = ({ name, by, oldest, last }) => [
   {
     title: `Send a test event to ${name}`,
     verb: "Test",
@@ -56,10 +56,8 @@ const actionsOf = ({ name, oldest, last }) => [
     run: ({ from }) => post(path`/v1/webhooks/${name}/replay`, { from: Number(from) }),
   },
   {
-    title: `Remove the webhook ${name}`,
-    verb: "Remove",
+    ...removal(`the webhook ${name}`, by),
     about: "Events that wait are not delivered.",
-    danger: true,
     command: () => ctl("webhook", "remove", name),
     run: () => call("DELETE", path`/v1/webhooks/${name}`),
   },

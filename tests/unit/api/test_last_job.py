@@ -1,0 +1,94 @@
+"""`last` is the caller's own newest job under the shared token too, and questions before a deletion name the owner."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+from collections.abc import Iterator
+from pathlib import Path
+from types import SimpleNamespace
+
+import click
+import pytest
+
+import depalma
+from depalma.api.access import Access
+from depalma.client.login import login_name
+from depalma.ctl import ids
+from depalma.ctl.main import cli
+from depalma.ctl.session import CliSession
+from depalma.errors import Rejected
+from tests.unit.api.test_option_paths import Lab, lab
+
+__all__ = ["lab"]
+
+
+async def test_a_master_goes_by_the_login_that_older_clients_send_too(bench) -> None:
+    of_ann, of_bob = bench.submit(user="ann", name="train"), bench.submit(user="bob", name="train")
+    for path in ("/v1/jobs/last", "/v1/jobs/train"):
+        assert (await bench.get(path, headers={"Depalma-Login": "ann,bob"}))["id"] == of_ann
+        await bench.get(path, 404, headers={"Depalma-Login": "cyd"})
+        assert (await bench.get(path))["id"] == of_bob, "a request without a login is nobody's"
+
+
+@pytest.fixture
+def own(lab: Lab, bench, monkeypatch: pytest.MonkeyPatch) -> int:
+    """The caller's job, with a colleague's after it, on a master that resolves `last` as releases before 0.6 do."""
+    monkeypatch.setattr(Access, "last_job", lambda _: bench.master.state.jobs[lab.last()])
+    job = bench.submit(user=login_name(), name="own", outputs=("out",))
+    bench.submit(user="colleague")
+    return job
+
+
+def commands_of(group: click.Group) -> Iterator[click.Command]:
+    ctx = click.Context(group)
+    for name in group.list_commands(ctx):
+        command = group.get_command(ctx, name)
+        yield from commands_of(command) if isinstance(command, click.Group) else [command]
+
+
+async def test_no_command_gets_last_unresolved(own: int) -> None:
+    types = {one.type for command in commands_of(cli) for one in command.params if isinstance(one.type, ids.JobType)}
+    session = CliSession()
+    try:
+        for kind in types:
+            resolved = await asyncio.to_thread(kind.with_ids, session, kind.convert("last", None, None))
+            assert resolved == kind.convert(str(own), None, None)
+    finally:
+        session.close()
+
+
+@pytest.mark.parametrize("option", ["--after=last", "--input=job:last", "--like=last"])
+async def test_options_mean_the_own_job(lab: Lab, own: int, option: str) -> None:
+    spec = lab.newest(await asyncio.to_thread(lab.ctl, "submit", option, "--", "true"))
+    assert spec.outputs == ("out",) if "like" in option else spec.after[0].job == own
+
+
+async def test_rm_spares_the_colleague_and_its_question_names_owners(lab: Lab, own: int, monkeypatch) -> None:
+    def scenario() -> None:
+        assert json.loads(lab.ctl("show", "last", "-o", "json"))["id"] == own
+        assert lab.client.cancel_tasks("last.0") == [f"{own}.0"]
+        lab.client.cancel(1, own + 1)
+        assert lab.client.remove_jobs("last", dry_run=True).removed == (own,)
+        monkeypatch.setattr("depalma.ctl.commands.rm.sys", SimpleNamespace(stdin=SimpleNamespace(isatty=lambda: True)))
+        questions = []
+        monkeypatch.setattr(click, "confirm", lambda question, **_: questions.append(question))
+        lab.ctl("rm", "last")
+        assert [job.id for job in lab.master.state.jobs.values() if job.removed] == [own]
+        lab.ctl("rm", f"1-{own + 1}")
+        assert f"job {own} of {login_name()}," in questions[0]
+        assert f"job 1 of the shared token and job {own + 1} of colleague," in questions[1]
+
+    await asyncio.to_thread(scenario)
+
+
+async def test_a_user_without_jobs_gets_nobody_elses(lab: Lab) -> None:
+    with pytest.raises(Rejected, match="no job of yours"):
+        await asyncio.to_thread(lab.client.job, "last")
+
+
+def test_the_page_makes_every_removal_with_the_function_that_names_the_owner() -> None:
+    scripts = (Path(depalma.__file__).parent / "web" / "static").rglob("*.js")
+    with_own_title = {path.name for path in scripts if re.search(r"title: .(Remove|Delete)", path.read_text())}
+    assert with_own_title == {"actions.js", "users.js"}  # A user has no owner.
