@@ -9,12 +9,14 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
 VENV = ROOT / ".venv"
+#: What environment.sh makes instead where `.venv` is a user's installation.
+SPARE_VENV = ROOT / ".venv-checkout"
 
 
 def settle() -> None:
     """Goes on with the Python of `.venv`. Where there is none, this one will do if it can; if not, `.venv` is made."""
     sys.path[0] = str(ROOT)
-    if Path(sys.prefix).resolve() == VENV.resolve():
+    if Path(sys.prefix).resolve() in (VENV.resolve(), SPARE_VENV.resolve()):
         return
     python = VENV / "bin" / "python"
     if not python.exists():

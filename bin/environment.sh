@@ -46,16 +46,46 @@ install_checkout() {
   "${pip[@]}" ${2:+--no-compile} "${wanted[@]}"
 }
 
-# ensure_venv DIRECTORY EXTRAS [PYTHON]: the environment holds this checkout and these extras. Nothing is done when a stamp
-# says that the same pyproject.toml was installed with them before, from the same place (scripts name their directory).
+# Prints what a stamp holds: the checkout's place (installed scripts name it) and the checksum of pyproject.toml.
+current_stamp() { printf '%s' "$root $(cksum <"$root/pyproject.toml")"; }
+
+# has_users_copy DIRECTORY: somebody has installed a copy of Depalma there, as the README says. These scripts only ever
+# install a link to the checkout.
+has_users_copy() {
+  local package
+  for package in "$1"/lib/python*/site-packages/depalma/__init__.py; do [ ! -f "$package" ] || return 0; done
+  return 1
+}
+
+# is_in_use DIRECTORY: a process has loaded a compiled module from there, as each master and agent does.
+is_in_use() { [ -d "$1" ] && grep -qsF " $(cd "$1" && pwd -P)/" /proc/[0-9]*/maps; }
+
+# is_current DIRECTORY EXTRAS: the environment holds this checkout and these extras.
+is_current() {
+  local stamp="$1/.installed-${2:-plain}"
+  ! has_users_copy "$1" && [ -f "$stamp" ] && [ "$(cat "$stamp")" = "$(current_stamp)" ] &&
+    "$1/bin/python" -c '' >/dev/null 2>&1
+}
+
+# may_change DIRECTORY: installing there takes no files away from a cluster. A user's copy stays even while nothing runs
+# from it here, since a service or another machine may use it.
+may_change() { ! has_users_copy "$1" && ! is_in_use "$1"; }
+
+# use_venv EXTRAS [PYTHON]: sets `venv` to an environment with this checkout and these extras. That is .venv, or
+# .venv-checkout if .venv has to stay as it is.
+use_venv() {
+  venv="$root/.venv"
+  is_current "$venv" "$1" || may_change "$venv" || venv="$root/.venv-checkout"
+  ensure_venv "$venv" "$@"
+}
+
+# ensure_venv DIRECTORY EXTRAS [PYTHON]: installs this checkout and these extras there, unless they are there already.
 ensure_venv() {
-  local directory=$1 extras=$2 python=${3:-} stamp wanted log part
+  local directory=$1 extras=$2 python=${3:-} stamp log part
+  if is_current "$directory" "$extras"; then return; fi
+  may_change "$directory" ||
+    die "$directory needs other packages, but it is in use. Stop what runs from it, remove it, and try again."
   stamp="$directory/.installed-${extras:-plain}"
-  wanted="$root $(cksum <"$root/pyproject.toml")"
-  if [ -f "$stamp" ] && [ "$(cat "$stamp")" = "$wanted" ] && [ -x "$directory/bin/python" ] &&
-    "$directory/bin/python" -c '' >/dev/null 2>&1; then
-    return
-  fi
   if ! "$directory/bin/python" -m pip --version >/dev/null 2>&1 || { [ -f "$stamp" ] && ! grep -qF "$root " "$stamp"; }; then
     [ -n "$python" ] || python=$(find_python)
     say "making ${directory#"$root"/} with $("$python" -V) ($python)"
@@ -67,5 +97,5 @@ ensure_venv() {
     die "pip could not install depalma (see above); is a package index reachable?"
   fi
   # Whoever asks for only one of these extras, or for none, need not install again.
-  for part in plain $extras ${extras//,/ }; do printf '%s' "$wanted" >"$directory/.installed-$part"; done
+  for part in plain $extras ${extras//,/ }; do current_stamp >"$directory/.installed-$part"; done
 }

@@ -2,8 +2,8 @@
 # A tour of depalmactl on a local cluster of its own: start, run, map, look, kill the leader, go on, stop.
 set -euo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/../bin/environment.sh"
-ensure_venv "$root/.venv" ""
-export PATH="$root/.venv/bin:$PATH"
+use_venv ""
+export PATH="$venv/bin:$PATH"
 folder=$(mktemp -d)
 export XDG_CONFIG_HOME="$folder" # the tour leaves your own contexts alone
 trap 'depalmactl -q dev --stop --dir "$folder/lab" >/dev/null || true; rm -rf "$folder"' EXIT

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import mmap
 import os
 import shutil
 import subprocess
@@ -114,6 +115,30 @@ def test_a_failed_install_is_not_remembered(checkout: Path) -> None:
     assert [done.returncode for done in runs] == [1, 1]
     assert "package index" in runs[0].stderr
     assert len((checkout / "calls").read_text().splitlines()) == 2
+
+
+def test_a_users_installation_stays_even_where_the_scripts_made_the_environment(checkout: Path) -> None:
+    fake_pip(checkout, 0)
+    assert run(checkout, 'use_venv test; echo "$venv"').stdout == f"{checkout}/.venv\n"
+    package = checkout / ".venv/lib/python3.11/site-packages/depalma"
+    package.mkdir(parents=True)
+    (package / "__init__.py").touch()
+
+    assert run(checkout, 'use_venv test; echo "$venv"').stdout == f"{checkout}/.venv-checkout\n"
+    assert "it is in use" in run(checkout, 'ensure_venv "$root/.venv" test').stderr
+
+
+def test_an_environment_from_which_a_process_runs_is_used_but_not_changed(checkout: Path) -> None:
+    fake_pip(checkout, 0)
+    run(checkout, 'use_venv ""')
+    module = checkout / ".venv/module.so"
+    module.write_bytes(b"code")
+
+    with module.open("rb") as file, mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ):
+        assert run(checkout, 'use_venv ""; echo "$venv"').stdout == f"{checkout}/.venv\n"
+        assert run(checkout, 'use_venv test; echo "$venv"').stdout == f"{checkout}/.venv-checkout\n"
+
+    assert not (checkout / ".venv/.installed-test").exists()
 
 
 def test_the_real_thing_has_a_python() -> None:
