@@ -57,6 +57,13 @@ class Judge:
                 f"{what}{f' ({about})' if about else ''}: {value:.2f} {unit}, allowed {at_most * self.slack:g}"
             )
 
+    def guarantee(self, what: str, value: float, at_most: float, unit: str = "s") -> None:
+        """Reports a measured value whose limit is a guarantee. Beyond the limit the run is broken."""
+        figure = Figure(what, value, at_most, unit)
+        self._keep_worst(figure)
+        self.note(str(figure))
+        self.require(value <= at_most * self.slack, str(figure))
+
     def expect_many(self, what: str, value: float, at_least: float) -> None:
         """Reports a count below which the run says too little, and then counts as slow."""
         figure = Figure(what, value, at_least, "", at_least=True)

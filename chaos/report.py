@@ -71,7 +71,11 @@ class FaultReport:
         """The result in one word; see docs/chaos.md."""
         if self.skipped:
             return "skipped"
-        return "void" if self.void else "BROKEN" if self.violations else "slow" if self.misses else "pass"
+        if self.violations:
+            return "BROKEN"
+        if self.void:
+            return "void"
+        return "slow" if self.misses else "pass"
 
     def lines(self) -> list[str]:
         """Returns the whole report as text."""

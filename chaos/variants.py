@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterable
 from pathlib import Path
-from random import SystemRandom
+from random import Random
 from typing import Any
 
 import msgspec
@@ -23,6 +23,7 @@ from depalma.state.steps import Steps
 
 #: a file; the leader proposes a malformed command before one command in `ONE_IN`, and adds a line to the file each time
 POISON = "DEPALMA_CHAOS_POISON"
+POISON_SEED = "DEPALMA_CHAOS_POISON_SEED"
 ONE_IN = 20
 #: a file; this master knows the command LATER, and proposes it once when the file exists
 NEWER = "DEPALMA_CHAOS_NEWER"
@@ -35,7 +36,7 @@ BUG = "DEPALMA_CHAOS_BUG"
 def install() -> None:
     """Modifies the master of this process according to the environment."""
     if POISON in os.environ:
-        before_each_proposal(Poisoner(Path(os.environ[POISON])))
+        before_each_proposal(Poisoner(Path(os.environ[POISON]), os.environ[POISON_SEED]))
     if NEWER in os.environ:
         know_later()
         before_each_proposal(LaterOnce(Path(os.environ[NEWER])))
@@ -60,9 +61,9 @@ def before_each_proposal(extra: Callable[[bytes], Iterable[bytes]]) -> None:
 class Poisoner:
     """Yields malformed commands, which no master would propose."""
 
-    def __init__(self, told: Path) -> None:
+    def __init__(self, told: Path, seed: str) -> None:
         self._told = told
-        self._random = SystemRandom()
+        self._random = Random(seed)
 
     def __call__(self, command: bytes) -> Iterable[bytes]:
         if self._random.randrange(ONE_IN):

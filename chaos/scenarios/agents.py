@@ -118,7 +118,7 @@ def cut_agent_off(trial: Trial, times: int) -> None:
             host = running.busiest()
             cut_s = time.monotonic()
             trial.network.cut(host, trial.cluster.masters)
-            trial.expect("its trees dead", running.dead(host, cut_s, STOP_WITHIN_S), STOP_WITHIN_S)
+            trial.guarantee("its trees dead", running.dead(host, cut_s, STOP_WITHIN_S), STOP_WITHIN_S)
             trial.expect("all run elsewhere", running.moved(cut_s), MOVED_WITHIN_S)
             healed_s = time.monotonic()
             trial.network.heal()
@@ -146,7 +146,7 @@ def freeze_agent(trial: Trial, times: int) -> None:
                 )
                 frozen_s = time.monotonic()
                 trial.cluster.signal(signal.SIGSTOP, host)
-                trial.expect("its trees dead", running.dead(host, frozen_s, STOP_WITHIN_S), STOP_WITHIN_S)
+                trial.guarantee("its trees dead", running.dead(host, frozen_s, STOP_WITHIN_S), STOP_WITHIN_S)
                 trial.expect("all run elsewhere", running.moved(frozen_s), MOVED_WITHIN_S)
                 trial.cluster.signal(signal.SIGCONT, host)
                 back(trial, host, time.monotonic())
@@ -165,21 +165,18 @@ def freeze_agent(trial: Trial, times: int) -> None:
 def kill_agent(trial: Trial, times: int) -> None:
     """No process of a task may survive its agent, and the tasks move at once, without waiting for the lease."""
     trial.begin()
-    survivors = killed = 0
+    killed = 0
     with hiding(trial, tasks=4) as running:
         for _ in range(times):
             host = running.busiest()
             killed += len(running.on(host))
             killed_s = time.monotonic()
             trial.cluster.kill(host)
-            took_s = running.dead(host, killed_s, SURVIVE_S)
-            survivors += took_s > SURVIVE_S * trial.slack
-            trial.expect("its trees dead", took_s, SURVIVE_S)
+            trial.guarantee("its trees dead", running.dead(host, killed_s, SURVIVE_S), SURVIVE_S)
             trial.expect("all run elsewhere", running.moved(killed_s), MOVED_WITHIN_S)
             trial.cluster.start(host)
             back(trial, host, time.monotonic())
-    trial.note(f"{killed} processes of killed agents, {survivors} times one was there after {SURVIVE_S:g} s")
-    trial.require(not survivors, "a process survived its agent")
+    trial.note(f"{killed} processes of killed agents")
 
 
 @scenario("F27", "clocks whose rate is off by 5 %", short={"times": 1}, whole={"times": 10}, agents=3,
@@ -200,7 +197,7 @@ def wrong_rates(trial: Trial, times: int) -> None:
             host = running.busiest()
             cut_s = time.monotonic()
             trial.network.cut(host, trial.cluster.masters)
-            trial.expect("its trees dead", running.dead(host, cut_s, 2.0), 2.0 / 0.95 + 0.5)
+            trial.guarantee("its trees dead", running.dead(host, cut_s, 2.0), 2.0 / 0.95 + 0.5)
             running.moved(cut_s)
             trial.network.heal()
             back(trial, host, time.monotonic())

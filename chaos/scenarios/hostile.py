@@ -43,7 +43,7 @@ def hostile_peers(trial: Trial, idle: int, garbage: int, seconds: float) -> None
     ]
     trial.run_for(seconds)
     growth = {name: (memory_bytes(trial, name) - began[name]) / MIB for name in began}
-    trial.expect("growth of memory", max(growth.values()), GROWTH_MIB, "MiB")
+    trial.guarantee("growth of memory", max(growth.values()), GROWTH_MIB, "MiB")
     trial.expect("longest time without an acknowledged write", _longest_gap(trial, began_s), 0.5)
     trial.expect("leader changes", trial.watch.changes(began_s), 0, "")
     _judge_accepting(trial)

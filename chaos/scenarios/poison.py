@@ -17,7 +17,7 @@ from chaos.poison import damaged, fuzz, logged_commands
 from chaos.scenarios.crash import rejoined
 from chaos.scenarios.registry import scenario
 from chaos.trial import Trial
-from chaos.variants import POISON
+from chaos.variants import POISON, POISON_SEED
 from chaos.waiting import wait_until
 from depalma.consensus import messages, tls
 from depalma.consensus.messages import Append, PreVote, Vote
@@ -36,7 +36,10 @@ FINE = frozenset({400, 404, 409, 413, 415, 421, 503})
 def poison_all(trial: Trial, fuzzed: int, logged: int, bodies: int, frames: int) -> None:
     """All masters must refuse malformed commands in the log, HTTP bodies and Raft messages, and continue to work."""
     for name in trial.cluster.masters:
-        trial.cluster.environ[name] = {POISON: str(trial.directory / f"poison-{name}")}
+        trial.cluster.environ[name] = {
+            POISON: str(trial.directory / f"poison-{name}"),
+            POISON_SEED: f"{trial.report.seed} {name}",
+        }
     trial.begin()
     began_s = time.monotonic()
     poisoned = wait_until(

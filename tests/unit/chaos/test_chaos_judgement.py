@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from chaos import task_log
+from chaos.judge import Judge
 from chaos.report import FaultReport, Figure, percentile, table
 from chaos.task_log import Run
 from depalma.model import JobView, TaskCounts
@@ -96,6 +97,19 @@ def test_percentiles_are_values_that_were_seen() -> None:
     assert percentile([5.0], 99) == 5.0
     assert percentile([float(i) for i in range(1, 101)], 99) == 99.0
     assert percentile([3.0, 1.0, 2.0], 50) == 2.0
+
+
+def test_no_other_verdict_hides_a_broken_guarantee() -> None:
+    assert FaultReport("F1", "kill", 1, violations=["I1"], misses=["late"], void="no load").verdict == "BROKEN"
+
+
+def test_a_missed_time_is_slow_unless_it_is_a_guarantee(tmp_path) -> None:
+    judge = Judge("F14", "cut", tmp_path, seed=1)
+    judge.expect("all run elsewhere", 6.0, 5.0)
+    judge.guarantee("its trees dead", 2.0, 2.0)
+    assert judge.report.verdict == "slow"
+    judge.guarantee("its trees dead", 2.1, 2.0)
+    assert judge.report.verdict == "BROKEN"
 
 
 def test_the_table_sums_runs_and_shows_the_worst_verdict() -> None:
