@@ -1,162 +1,224 @@
 #!/usr/bin/env python3
-"""Runs pytest for CI, and in the end once more, alone on the machine, what has failed.
+"""Runs pytest for CI. A wrong result fails at once; only a test whose wait timed out is repeated.
 
-.ci/tests.py run RECORDS [pytest arguments]
-    One run, by the Python that runs this; its outcome goes to the directory RECORDS.
-    Exit code 0: it has run to its end, even if tests failed.
-.ci/tests.py judge RECORDS
-    Prints the slowest tests, tries again what failed in any of the runs, and sums up.
-    Exit code 0: everything has passed, at most three tests only now (FLAKY).
-
-A test that failed is tried by itself. Where it was a fixture, its whole file is: other tests share what the fixture
-made, or may be those that left something behind. That is one flake, however many tests it hit.
+Each `run` leaves a record in a directory. `judge` reads these records when all runs have ended.
 """
 
 from __future__ import annotations
 
+import argparse
 import json
 import os
+import shlex
 import subprocess
 import sys
 import tempfile
 from collections import Counter
+from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any
 from uuid import uuid4
 
-MOST_FLAKY = 3
+#: A test that timed out must pass this often in a row.
+REPEATS = 3
+#: More timeouts than these in one CI run are no accident of a busy machine.
+MOST_REPEATED = 3
 SLOWEST_SHOWN = 25
+#: Where nothing else may be skipped, a reason that begins so is accepted, since no installation could remove it.
+KERNEL_LACKS = "this kernel "
+#: The variables that make a test do the same again.
+REPEATING_VARIABLES = ("DEPALMA_TEST_SEED", "DEPALMA_TEST_PYTHON")
+DURATIONS = Path("tests/durations.json")
+
+
+@dataclass
+class Record:
+    """The outcome of one run of pytest, and what is needed to repeat a part of it."""
+
+    python: str
+    variables: dict[str, str]
+    #: `passed`, `skipped`, `timed out` or `failed`, by test
+    outcomes: dict[str, str] = field(default_factory=dict)
+    #: the output of each failure, by what has to run again: a test, or its whole file if a fixture timed out
+    timeouts: dict[str, str] = field(default_factory=dict)
+    #: by test, with its fixtures
+    seconds: dict[str, float] = field(default_factory=dict)
+
+    def tests(self, outcome: str) -> list[str]:
+        return [test for test, found in self.outcomes.items() if found == outcome]
+
+    def command(self, test: str) -> str:
+        """Returns the shell command that repeats a test or a file."""
+        names = [name for name in REPEATING_VARIABLES if name in self.variables]
+        settings = [f"{name}={shlex.quote(self.variables[name])}" for name in names]
+        return " ".join([*settings, "bin/test --long", shlex.quote(test)])
 
 
 class Recorder:
-    """A plugin of pytest that notes how each test ended."""
+    """A plugin of pytest that fills a record, and stops the run at the first wrong result."""
 
-    def __init__(self) -> None:
-        self.outcomes: dict[str, str] = {}
-        self.shared: set[str] = set()  #: files in which a fixture failed
-        self.seconds: dict[str, float] = {}  #: by test, with its fixtures
-        self.collected = 0
-        self.uncollected: list[str] = []
+    def __init__(self, record: Record, *, may_skip: bool, may_repeat: bool, keep_going: bool) -> None:
+        self.record = record
+        self.session: Any = None
+        self._may_skip = may_skip
+        self._may_repeat = may_repeat
+        self._keep_going = keep_going
 
-    def pytest_runtest_logreport(self, report: Any) -> None:
-        self.seconds[report.nodeid] = self.seconds.get(report.nodeid, 0.0) + report.duration
-        if report.failed:
-            self.outcomes[report.nodeid] = "failed"
-            if report.when in ("setup", "teardown"):
-                self.shared.add(file_of(report.nodeid))
-        elif report.skipped or report.when == "call":
-            self.outcomes.setdefault(report.nodeid, report.outcome)
+    def pytest_sessionstart(self, session: Any) -> None:
+        self.session = session
 
     def pytest_collectreport(self, report: Any) -> None:
-        if report.failed:
-            self.uncollected.append(report.nodeid)
+        if report.failed or self._is_forbidden_skip(report):
+            self._fail(report)
 
-    def pytest_sessionfinish(self, session: Any) -> None:
-        self.collected = session.testscollected
+    def pytest_runtest_logreport(self, report: Any) -> None:
+        record, test = self.record, report.nodeid
+        record.seconds[test] = record.seconds.get(test, 0.0) + report.duration
+        if record.outcomes.get(test) == "failed":
+            return
+        if report.failed and self._may_repeat and getattr(report, "timed_out", False):
+            record.outcomes[test] = "timed out"
+            # Other tests share what a fixture makes, or have left it in the state in which it timed out.
+            again = test if report.when == "call" else file_of(test)
+            record.timeouts.setdefault(again, "\n".join([report.longreprtext, report.capstdout, report.capstderr]))
+        elif report.failed or self._is_forbidden_skip(report):
+            self._fail(report)
+        elif report.skipped or report.when == "call":
+            record.outcomes.setdefault(test, report.outcome)
 
-    def count(self, outcome: str) -> int:
-        return list(self.outcomes.values()).count(outcome)
+    def _is_forbidden_skip(self, report: Any) -> bool:
+        if self._may_skip or not report.skipped or hasattr(report, "wasxfail"):
+            return False
+        return not _reason_of_skip(report).startswith(KERNEL_LACKS)
 
-    def again(self) -> dict[str, list[str]]:
-        """Returns what to run again, and the failed tests that are in it."""
-        found: dict[str, list[str]] = {}
-        for test in (test for test, outcome in self.outcomes.items() if outcome == "failed"):
-            found.setdefault(file_of(test) if file_of(test) in self.shared else test, []).append(test)
-        return found
+    def _fail(self, report: Any) -> None:
+        self.record.outcomes[report.nodeid] = "failed"
+        if report.skipped:
+            print(f"\nerror: {report.nodeid} may not be skipped here: {_reason_of_skip(report)}")
+        if not self._keep_going:
+            # With pytest-xdist, the session that hands out the tests is another object.
+            runner = self.session.config.pluginmanager.get_plugin("dsession") or self.session
+            runner.shouldstop = "a test has failed"
+
+
+def _reason_of_skip(report: Any) -> str:
+    _file, _line, message = report.longrepr
+    return str(message).removeprefix("Skipped: ")
 
 
 def file_of(test: str) -> str:
     return test.split("::")[0]
 
 
-def run(records: Path, arguments: list[str]) -> int:
-    """Returns the exit code: that of pytest, but 0 when there are failed tests and nothing else was wrong."""
+def read_records(directory: Path) -> list[Record]:
+    return [Record(**json.loads(path.read_text(encoding="utf-8"))) for path in sorted(directory.glob("*.json"))]
+
+
+def run(options: argparse.Namespace) -> int:
+    """Runs pytest. Returns 0 if every test has ended, and none has failed but by a wait that may be repeated."""
     import pytest
 
     sys.path[0] = os.getcwd()  # as with `python -m pytest`
-    recorder = Recorder()
-    code = int(pytest.main(["--tb=short", *arguments], plugins=[recorder]))  # logs of CI are cut
-    failures = recorder.count("failed")
-    problem = ""
-    if recorder.uncollected:
-        problem = f"could not be collected: {', '.join(recorder.uncollected)}"
-    elif code != (pytest.ExitCode.TESTS_FAILED if failures else pytest.ExitCode.OK):
-        problem = f"pytest ended with exit code {code} after {failures} failed tests"
-    elif len(recorder.outcomes) != recorder.collected:
-        problem = f"{len(recorder.outcomes)} of {recorder.collected} tests have ended"
-    if problem:
-        print(f"error: this run cannot be judged: {problem}", file=sys.stderr)
-        return code or 1
-    record = {
-        "python": sys.executable,
-        "temporary": tempfile.gettempdir(),
-        "passed": recorder.count("passed"),
-        "skipped": recorder.count("skipped"),
-        "again": recorder.again(),
-        "seconds": recorder.seconds,
+    variables = {
+        name: value
+        for name, value in os.environ.items()
+        if name.startswith("DEPALMA_") or name in ("PATH", "PYTHONHASHSEED")
     }
-    (records / f"{uuid4().hex}.json").write_text(json.dumps(record), encoding="utf-8")
+    record = Record(sys.executable, {**variables, "TMPDIR": tempfile.gettempdir()})
+    recorder = Recorder(
+        record, may_skip=not options.no_skips, may_repeat=not options.no_repeats, keep_going=options.keep_going
+    )
+    code = pytest.main(["--tb=short", "-p", "tests.timeouts", *options.arguments], plugins=[recorder])
+    (options.records / f"{uuid4().hex}.json").write_text(json.dumps(asdict(record)), encoding="utf-8")
+
+    if failed := record.tests("failed"):
+        print("error: these commands repeat what has failed:", *map(record.command, failed), sep="\n  ")
+    elif code != (pytest.ExitCode.TESTS_FAILED if record.timeouts else pytest.ExitCode.OK):
+        print(f"error: pytest has ended with exit code {int(code)}")
+    elif len(record.outcomes) != recorder.session.testscollected:
+        print(f"error: {len(record.outcomes)} of {recorder.session.testscollected} tests have ended")
+    else:
+        return 0
+    return 1
+
+
+def passes_again(record: Record, what: str) -> bool:
+    """Runs a test or a file once more, with the Python, seed and file system of its first run."""
+    tests = [test for test in record.outcomes if what in (test, file_of(test))]
+    with tempfile.TemporaryDirectory() as directory:
+        argv = [record.python, __file__, "run", "--no-repeats", directory, "-q", *tests]
+        if subprocess.run(argv, env=os.environ | record.variables, check=False).returncode:
+            return False
+        (repeat,) = read_records(Path(directory))
+    return all(repeat.outcomes.get(test) == "passed" for test in tests if record.outcomes[test] != "skipped")
+
+
+def judge(options: argparse.Namespace) -> int:
+    """Repeats what has timed out, and sums up. Returns 0 if all tests have passed in the end."""
+    records = read_records(options.records)
+    print_slowest(records)
+    counts = Counter(outcome for record in records for outcome in record.outcomes.values())
+    timeouts = [(record, what) for record in records for what in record.timeouts]
+    lines = [f"FAILED: {record.command(test)}" for record in records for test in record.tests("failed")]
+    if len(timeouts) > MOST_REPEATED:
+        lines.append(f"error: more than {MOST_REPEATED} waits have timed out, so none is repeated")
+    is_good = not lines
+    for record, what in timeouts:
+        print(f"\n== timed out: {what}\n{record.timeouts[what]}", flush=True)
+        is_good = is_good and all(passes_again(record, what) for _ in range(REPEATS))
+        verdict = f"TIMED OUT, then passed {REPEATS} times" if is_good else "FAILED"
+        lines.append(f"{verdict}: {record.command(what)}")
+    counts["passed" if is_good else "failed"] += counts["timed out"]
+    print("", *lines, f"{counts['passed']} passed, {counts['failed']} failed, {counts['skipped']} skipped", sep="\n")
+    return 0 if is_good and counts["passed"] else 1
+
+
+def seconds_of_files(record: Record) -> Counter[str]:
+    files: Counter[str] = Counter()
+    for test, seconds in record.seconds.items():
+        files[file_of(test)] += seconds
+    return files
+
+
+def print_slowest(records: list[Record]) -> None:
+    """Prints where the time went. A test that ran on several Pythons counts each time."""
+    files = sum(map(seconds_of_files, records), Counter())
+    tests = sum((Counter(record.seconds) for record in records), Counter())
+    for title, totals in (("files", files), ("tests", tests)):
+        print(f"\nthe slowest {title}, of {totals.total():.0f} s in all processes:")
+        for name, seconds in totals.most_common(SLOWEST_SHOWN):
+            print(f"{seconds:7.1f} s  {name[:160]}")
+
+
+def record_durations(options: argparse.Namespace) -> int:
+    """Writes the seconds of each test file to tests/durations.json, by which the longest files begin first."""
+    longest: Counter[str] = Counter()
+    for record in read_records(options.records):
+        longest |= seconds_of_files(record)
+    if not longest:
+        print(f"error: {options.records} has no records; run .ci/run first")
+        return 1
+    # A run that was stopped has not reached all files.
+    earlier = json.loads(DURATIONS.read_text(encoding="utf-8")) if DURATIONS.exists() else {}
+    durations = {file: round(seconds) for file, seconds in {**earlier, **longest}.items() if Path(file).exists()}
+    DURATIONS.write_text(json.dumps(durations, indent=0, sort_keys=True) + "\n", encoding="utf-8")
     return 0
 
 
-def passes_alone(first_run: dict[str, Any], what: str, tests: list[str], records: Path) -> bool:
-    """Returns whether all of a file, or one test, passes now: with the same Python, on the same file system."""
-    directory = records / uuid4().hex
-    directory.mkdir()
-    print(f"\n== once more, alone: {what}", flush=True)
-    argv = [first_run["python"], __file__, "run", str(directory), "-q", what]
-    done = subprocess.run(argv, env={**os.environ, "TMPDIR": first_run["temporary"]}, check=False)
-    if done.returncode:
-        return False
-    (record,) = (json.loads(path.read_text(encoding="utf-8")) for path in directory.glob("*.json"))
-    return not record["again"] and record["passed"] >= len(tests)
-
-
-def print_slowest(runs: list[dict[str, Any]]) -> None:
-    """Prints where the time went. A test that ran on several Pythons counts each time."""
-    tests: Counter[str] = Counter()
-    files: Counter[str] = Counter()
-    for record in runs:
-        for test, seconds in record["seconds"].items():
-            tests[test] += seconds
-            files[file_of(test)] += seconds
-    for title, totals in (("files", files), ("tests", tests)):
-        print(f"\nthe slowest {title}, of {totals.total():.0f} s in all processes:", flush=True)
-        for name, seconds in totals.most_common(SLOWEST_SHOWN):
-            print(f"{seconds:7.1f} s  {name[:160]}", flush=True)
-
-
-def judge(records: Path) -> int:
-    """Returns the exit code. Once it is certain that CI fails, nothing more is tried."""
-    runs = [json.loads(path.read_text(encoding="utf-8")) for path in sorted(records.glob("*.json"))]
-    print_slowest(runs)
-    passed, failed = sum(run["passed"] for run in runs), 0
-    flaky, lines = 0, []
-    for first_run, what, tests in ((run, *pair) for run in runs for pair in run["again"].items()):
-        lost = failed or flaky > MOST_FLAKY
-        good = not lost and passes_alone(first_run, what, tests, records)
-        flaky += good
-        if good and flaky <= MOST_FLAKY:
-            passed += len(tests)
-        else:
-            failed += len(tests)
-        hit = "" if tests == [what] else f" (fixtures of {', '.join(test.partition('::')[2] for test in tests)})"
-        lines.append(f"{'FLAKY' if good else 'FAILED'} {what}{hit}{', not tried again' if lost else ''}")
-    lines.append(f"{passed} passed, {failed} failed, {sum(run['skipped'] for run in runs)} skipped")
-    print("", *lines, sep="\n", flush=True)
-    if flaky > MOST_FLAKY:
-        print(f"error: more than {MOST_FLAKY} tests passed only when they were tried again", file=sys.stderr)
-    return 1 if failed or not passed else 0
-
-
 def main() -> int:
-    match sys.argv[1:]:
-        case ["run", records, *arguments]:
-            return run(Path(records), arguments)
-        case ["judge", records]:
-            return judge(Path(records))
-    print(__doc__, file=sys.stderr)
-    return 2
+    parser = argparse.ArgumentParser(description=__doc__)
+    commands = parser.add_subparsers(required=True)
+    for name, action in (("run", run), ("judge", judge), ("durations", record_durations)):
+        command = commands.add_parser(name, help=action.__doc__)
+        command.add_argument("records", type=Path, help="The directory of the records; .ci/run uses .cache/ci.")
+        command.set_defaults(action=action)
+    running = commands.choices["run"]
+    running.add_argument("--no-skips", action="store_true", help="Fail a test that skips for a missing tool.")
+    running.add_argument("--no-repeats", action="store_true", help="Fail a test whose wait times out.")
+    running.add_argument("--keep-going", action="store_true", help="Run the other tests after one has failed.")
+    running.add_argument("arguments", nargs=argparse.REMAINDER, help="These go to pytest.")
+    options = parser.parse_args()
+    return int(options.action(options))
 
 
 if __name__ == "__main__":

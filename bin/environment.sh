@@ -3,6 +3,7 @@
 # shellcheck shell=bash
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd -P)
+all_extras=test,lint,libraries,browser,docs
 
 # The tests start thousands of processes, each of which would compile all that it imports anew.
 unset PYTHONDONTWRITEBYTECODE

@@ -26,7 +26,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("scenarios", nargs="*", metavar="FAULT", help="F1 F9 …; see --list")
     parser.add_argument("--all", action="store_true", help="every scenario")
     parser.add_argument("--list", action="store_true", help="say which there are")
-    parser.add_argument("--short", action="store_true", help="the short form of each, as in every test run")
+    parser.add_argument("--short", action="store_true", help="the short form of each, as in the tests")
     parser.add_argument(
         "--size", nargs="*", default=[], metavar="NAME=NUMBER", help="other sizes of one scenario, such as kills=10"
     )
@@ -42,7 +42,7 @@ def main(argv: list[str] | None = None) -> int:
     options = _parser().parse_args(argv)
     if options.list:
         for one in _in_order():
-            _say(f"{one.id:4} {one.title}{'' if one.quick else '  (not in the short set)'}")
+            _say(f"{one.id:4} {one.title}")
         return 0
     names = [one.id for one in _in_order()] if options.all else [name.upper() for name in options.scenarios]
     unknown = [name for name in names if name not in SCENARIOS]

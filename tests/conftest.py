@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import gc
+import json
+import math
 import os
 import signal
 import ssl
@@ -26,17 +28,8 @@ MARK = "DEPALMA_TEST_RUN"
 #: Under this name a worker of pytest-xdist tells what its tests have left behind.
 LEFT = "depalma_left_behind"
 GRACE_S = 20.0
-#: Files that take longest or wait most. They begin first, while other work fills the cores that they leave idle.
-LONGEST = (
-    "test_several_hosts", "test_slurm_nodes", "test_sessions", "test_notebook", "test_blob_faults", "test_data_disks",
-    "test_mixed_releases", "test_page", "test_stored", "test_slurm_tools",
-    "test_jobs_by_schedule", "test_code_log", "test_ctl_faults", "test_agent_code_entries", "test_hosts_run_time",
-    "test_example_runs", "test_client_faults", "test_masters_change", "test_jobs_in_order",
-    "test_webhooks", "test_replica_processes", "test_joining", "test_deploy_keeper", "test_cluster_certificates",
-    "test_agent_forks", "test_owners", "test_bad_hosts", "test_libraries", "test_local_cluster", "test_revocation",
-    "test_selftest", "test_jobs_in_time", "test_exec", "test_leader_sessions", "test_replica_tls", "test_agent_mounts",
-    "test_scheduling_policy", "test_load_and_ps", "test_users",
-)  # fmt: skip
+#: The seconds of each test file, as `.ci/tests.py durations` has recorded them.
+DURATIONS = Path(__file__).with_name("durations.json")
 
 # Whoever starts the tests in the background may have these ignored, which every process started here would inherit.
 for _number in (signal.SIGINT, signal.SIGQUIT, signal.SIGHUP):
@@ -68,8 +61,10 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Brings the longest files to the front; all else stays as it is."""
-    items.sort(key=lambda item: LONGEST.index(item.path.stem) if item.path.stem in LONGEST else len(LONGEST))
+    """Runs the longest files first, so that no process is left with one when the others have ended."""
+    seconds = json.loads(DURATIONS.read_text(encoding="utf-8"))
+    # A file that is not recorded yet may be a long one.
+    items.sort(key=lambda item: seconds.get(item.nodeid.partition("::")[0], math.inf), reverse=True)
 
 
 def pytest_collection_finish() -> None:
@@ -152,8 +147,10 @@ def fork_server() -> Iterator[DaemonForkServer]:
 def hanging(tmp_path: Path) -> Iterator[Path]:
     """A directory on a file system that answers nobody; who waits for it is let go when the test is over. The process
     ids of these are in the file `hanging.waiting` beside it, a line each."""
-    if os.geteuid() != 0 or not os.path.exists("/dev/fuse"):
-        pytest.skip("a file system that hangs needs root and /dev/fuse")
+    if os.geteuid() != 0:
+        pytest.skip("a file system that hangs needs root")
+    if not os.path.exists("/dev/fuse"):
+        pytest.skip("this kernel has no FUSE")
     directory = tmp_path / "hanging"
     directory.mkdir()
     directory.with_name("hanging.waiting").touch()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import os
 import shutil
 import subprocess
 from collections.abc import Iterator, Sequence
@@ -51,7 +50,7 @@ class Nginx(NamedTuple):
 @contextlib.contextmanager
 def running_nginx(masters: Sequence[str], directory: Path) -> Iterator[Nginx]:
     """Runs nginx in front of three masters."""
-    if shutil.which("nginx") is None and not os.environ.get("DEPALMA_CHAOS_REQUIRED"):
+    if shutil.which("nginx") is None:
         pytest.skip("no nginx on PATH")
     tls_port, port = free_port(), free_port()
     nginx = Nginx(

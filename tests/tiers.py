@@ -2,15 +2,18 @@
 
 A plugin of pytest: `-p tests.tiers --tier quick` or `--tier long`. Each test is in exactly one of the two.
 The quick tier should take about five minutes on two cores, and may need nothing but the extra `test`.
+The tiers `interpreter` and `dependencies` are the tests that CI repeats with other Pythons.
 """
 
 from __future__ import annotations
 
 from fnmatch import fnmatch
+from functools import cache
 from pathlib import Path
 
 import pytest
 
+ROOT = Path(__file__).parents[1]
 #: The files of the quick tier. A `*` also matches subdirectories.
 QUICK_FILES = (
     "tests/test_architecture.py",
@@ -24,34 +27,73 @@ QUICK_FILES = (
     "tests/integration/test_agent_watchdog.py",
     "tests/system/test_client_faults.py",
 )
-#: A test with one of these markers is in the long tier, whatever its file.
+#: What relies on details of the interpreter: pickled code, workers, asyncio and TLS, and the library's file formats.
+#: Another test compares the replicated state between the oldest and the newest Python.
+INTERPRETER_FILES = (
+    "tests/unit/agent/workers/*",
+    "tests/unit/agent/monitor/test_monitor.py",
+    "tests/unit/agent/test_image_layers.py",
+    "tests/unit/client/test_*",
+    "tests/unit/security/*",
+    "tests/unit/shipping/*",
+    "tests/unit/test_archive.py",
+    "tests/unit/test_event_loop.py",
+    "tests/unit/test_trees.py",
+    "tests/integration/test_agent_clean_workers.py",
+    "tests/system/test_script_constructs.py",
+)
+#: What relies on the interpreter or on a dependency. Of the pure core, that is only its encoding.
+DEPENDENCY_FILES = (
+    *INTERPRETER_FILES,
+    "tests/unit/*",
+    "!tests/unit/agent/core/*",
+    "!tests/unit/scheduler/*",
+    "!tests/unit/state/*",
+    "tests/unit/state/test_state_kinds.py",
+    "tests/unit/state/test_state_snapshot.py",
+    "tests/system/test_ctl_work.py",
+)
+FILES = {"quick": QUICK_FILES, "interpreter": INTERPRETER_FILES, "dependencies": DEPENDENCY_FILES}
+#: A test with one of these markers is only in the long tier, whatever its file.
 LONG_MARKERS = ("long", "one_python")
 
 
-def _is_quick_file(path: Path, config: pytest.Config) -> bool:
-    name = path.relative_to(config.rootpath).as_posix()
-    return any(fnmatch(name, pattern) for pattern in QUICK_FILES)
+@cache
+def _has_file(tier: str, path: Path) -> bool:
+    """The last pattern that matches decides, and one with `!` excludes, as in .gitignore."""
+    name = path.relative_to(ROOT).as_posix()
+    matching = [pattern for pattern in FILES[tier] if fnmatch(name, pattern.removeprefix("!"))]
+    return bool(matching) and not matching[-1].startswith("!")
 
 
-def _tier_of(item: pytest.Item) -> str:
-    is_marked = any(item.get_closest_marker(marker) for marker in LONG_MARKERS)
-    return "quick" if _is_quick_file(item.path, item.config) and not is_marked else "long"
+def _has_test(tier: str, item: pytest.Item) -> bool:
+    if tier == "long":
+        return not _has_test("quick", item)
+    return _has_file(tier, item.path) and not any(item.get_closest_marker(marker) for marker in LONG_MARKERS)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--tier", choices=("quick", "long"), default="quick", help="Run only the tests of this tier.")
+    parser.addoption("--tier", choices=("long", *FILES), default="quick", help="Run only the tests of this tier.")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    """Refuses a pattern whose files have moved, since their tests would leave the tier unnoticed."""
+    for pattern in FILES.get(config.getoption("tier"), ()):
+        if not any(path.suffix == ".py" for path in ROOT.glob(pattern.removeprefix("!"))):
+            raise pytest.UsageError(f"tests/tiers.py: no file matches {pattern}")
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Keeps the quick tier from importing other files, which may need packages that are not installed."""
-    if config.getoption("tier") != "quick":
+    """Keeps a tier from importing other files, which may need packages that are not installed."""
+    tier = config.getoption("tier")
+    if tier == "long":
         return None
     # Entering a directory imports its conftest.py.
     files = collection_path.rglob("test_*.py") if collection_path.is_dir() else [collection_path]
-    return None if any(_is_quick_file(file, config) for file in files) else True
+    return None if any(_has_file(tier, file) for file in files) else True
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item], config: pytest.Config) -> None:
     tier = config.getoption("tier")
-    config.hook.pytest_deselected(items=[item for item in items if _tier_of(item) != tier])
-    items[:] = [item for item in items if _tier_of(item) == tier]
+    config.hook.pytest_deselected(items=[item for item in items if not _has_test(tier, item)])
+    items[:] = [item for item in items if _has_test(tier, item)]

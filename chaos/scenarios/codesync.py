@@ -44,7 +44,7 @@ CUTS = (
 
 
 @scenario("F23", "disconnect a host during a code transfer", short={"times": 2}, whole={"times": 10},
-          quick=False, needs=("tc",),
+          needs=("tc",),
           settings={**SETTINGS, "code_lag_s": 1.0, "code_kick_s": 60.0})  # fmt: skip
 def cut_transfer(trial: Trial, times: int) -> None:
     """After the reconnection the transfer must continue where it stopped, and the host end with the leader's code. No

@@ -63,7 +63,7 @@ def _trial(sizes: dict[str, int], *arguments: Any, **options: Any) -> Trial:
 
 
 @scenario("F30", "long counters under outages", short={"counters": 4, "rounds": 1}, whole={"counters": 20, "rounds": 3},
-          needs=(".git",), quick=False, trial=_trial, clients=1, floor=1.0, load={"pause_s": 0.2},
+          needs=(".git",), trial=_trial, clients=1, floor=1.0, load={"pause_s": 0.2},
           settings={"lease_s": LEASE_S})  # fmt: skip
 def long_counters(trial: Trial, counters: int, rounds: int) -> None:
     """No two attempts overlap, none resumes from before a commit, and no outage within the deadline costs one."""

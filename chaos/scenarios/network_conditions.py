@@ -67,7 +67,7 @@ def flap(trial: Trial, seconds: int, converged_s: float) -> None:
     trial.expect("all masters back after the last link came up", time.monotonic() - healed_s, converged_s)
 
 
-@scenario("F12", "100 ms latency, 10 % packet loss", short={"seconds": 25}, whole={"seconds": 300}, quick=False,
+@scenario("F12", "100 ms latency, 10 % packet loss", short={"seconds": 25}, whole={"seconds": 300},
           load={"clients": 48, "deadline_s": 20.0, "pause_s": 0.15},
           settings={"election_s": [2.0, 4.0], "lease_s": 10.0, "heartbeat_s": 1.0})  # fmt: skip
 def bad_line(trial: Trial, seconds: int) -> None:

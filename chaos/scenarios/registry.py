@@ -28,14 +28,12 @@ class Scenario:
     id: str
     title: str
     run: Run
-    #: the sizes of a short run, as in every test run, and of a whole one
+    #: the sizes of a short run, as in the tests, and of a whole one
     short: Mapping[str, Any]
     whole: Mapping[str, Any]
     needs: tuple[str, ...] = ()
     #: options of the trial
     options: Mapping[str, Any] = field(default_factory=dict)
-    #: whether the short run is part of every test run
-    quick: bool = True
     cluster: bool = True
     #: makes a trial that depends on the sizes, which are its first argument
     trial: Callable[..., Trial] | None = None
@@ -69,7 +67,6 @@ def scenario(
     short: Mapping[str, Any] | None = None,
     whole: Mapping[str, Any] | None = None,
     needs: tuple[str, ...] = (),
-    quick: bool = True,
     cluster: bool = True,
     trial: Callable[..., Trial] | None = None,
     **options: Any,
@@ -79,9 +76,7 @@ def scenario(
     def register(run: Run) -> Run:
         if id_ in SCENARIOS:
             raise ValueError(f"two scenarios are called {id_}")
-        SCENARIOS[id_] = Scenario(
-            id_, title, run, short or {}, whole or short or {}, needs, options, quick, cluster, trial
-        )
+        SCENARIOS[id_] = Scenario(id_, title, run, short or {}, whole or short or {}, needs, options, cluster, trial)
         return run
 
     return register

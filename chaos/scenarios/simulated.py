@@ -17,7 +17,7 @@ WITHIN_S = 600.0
 
 @scenario("F20", "simulated clusters: crashes, disks that forget, networks that lose",
           short={"seeds": 40, "again": 2}, whole={"seeds": 1000, "again": 10}, cluster=False,
-          needs=("bin/simulate",), quick=False)  # fmt: skip
+          needs=("bin/simulate",))  # fmt: skip
 def simulate(judge: Judge, seeds: int, again: int) -> None:
     """Runs new seeds. One of them is repeated, and must give the same run each time."""
     start = judge.report.seed

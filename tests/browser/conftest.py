@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import os
-
 import pytest
 
 from tests.browser.driver import find_chromium
@@ -11,5 +9,5 @@ from tests.browser.driver import find_chromium
 
 @pytest.fixture(autouse=True, scope="session")
 def _needs_chromium() -> None:
-    if find_chromium() is None and not os.environ.get("DEPALMA_BROWSER_REQUIRED"):
+    if find_chromium() is None:
         pytest.skip("no chromium on PATH: install it, or name it in CHROMIUM")

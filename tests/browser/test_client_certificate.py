@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import json
-import os
 from pathlib import Path
 
 import pytest
 
-if not os.environ.get("DEPALMA_BROWSER_REQUIRED"):
-    pytest.importorskip("playwright", reason="tests of the web UI need Chromium and `pip install -e '.[browser]'`")
+pytest.importorskip("playwright", reason="tests of the web UI need Chromium and `pip install -e '.[browser]'`")
 
 from depalma import LocalCluster
 from tests.browser.driver import chromium

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import shutil
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -13,34 +12,31 @@ from chaos import network, requirements
 from chaos.marks import mark
 from chaos.mounts import mounted_below, private_mounts
 from chaos.shell import run
+from tests.support.seeds import SEED
 
-#: Set where nothing may be skipped (CI): a missing tool is then a failure.
-REQUIRED = "DEPALMA_CHAOS_REQUIRED"
-#: Of the tests of faults and of the harness, CI has time for those with these words in their names.
-IN_CI = (*(f"[F{number}]" for number in (1, 2, 5, 7, 9, 13, 18, 21, 22, 28, 29)), "swept", "pid")
+TURNS = 3
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    for item in items:
-        if item.path.stem in ("test_chaos_faults", "test_chaos_harness") and not any(map(item.name.count, IN_CI)):
-            item.add_marker("chaos_extra")
+    """Marks the tests that take turns and whose turn it is not, before `-m` selects."""
+    taking_turns = [item for item in items if item.get_closest_marker("takes_turns")]
+    for position, item in enumerate(taking_turns):
+        if position % TURNS != SEED % TURNS:
+            item.add_marker("another_turn")
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    config.addinivalue_line("markers", "chaos_short: real faults on real processes, in their short form")
-    config.addinivalue_line("markers", "chaos_extra: real faults that CI leaves out")
+    config.addinivalue_line("markers", "takes_turns: CI runs a third of these, as the seed decides")
+    config.addinivalue_line("markers", "another_turn: takes turns, and has none with this seed")
 
 
 @pytest.fixture(scope="session")
 def needs() -> Callable[..., None]:
-    """`needs("strace")` skips the test (in CI: fails it) unless this machine can do it."""
+    """`needs("strace")` skips the test unless this machine can do it."""
 
     def check(*tools: str) -> None:
-        reason = requirements.missing(*tools)
-        if reason and os.environ.get(REQUIRED):
-            pytest.fail(f"nothing may be skipped here, but it {reason}")
-        if reason:
+        if reason := requirements.missing(*tools):
             pytest.skip(reason)
 
     return check

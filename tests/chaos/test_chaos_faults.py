@@ -5,37 +5,41 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable
 from pathlib import Path
-from random import SystemRandom
 
 import pytest
 
 from chaos import variants
 from chaos.scenarios import SCENARIOS
+from chaos.waiting import TooLate
+from tests.support.seeds import SEED
 
 #: Times are stretched: this machine may run other things. What is broken stays broken on any machine.
 SLACK = 3.0
-TRIES = 2
+#: CI runs these for every change. All others, a new one too, take turns.
+IN_EVERY_RUN = ("F1", "F2", "F5", "F7", "F9", "F13", "F18", "F21", "F22", "F28", "F29")
+FAULTS = [pytest.param(name, marks=() if name in IN_EVERY_RUN else pytest.mark.takes_turns) for name in SCENARIOS]
 
 
-@pytest.mark.chaos_short
-@pytest.mark.timeout(300)
-@pytest.mark.parametrize("name", [one.id for one in SCENARIOS.values() if one.quick])
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("name", FAULTS)
 def test_fault(name: str, needs: Callable[..., None], tmp_path: Path) -> None:
-    """No promise is broken; a run that was too slow, or had too little load, is repeated once."""
+    """No guarantee is broken. Only a run that was too slow, or had too little load, counts as a wait that timed out."""
     scenario = SCENARIOS[name]
     needs(*scenario.needs)
-    lines: list[str] = []
-    for _ in range(TRIES):
-        report = scenario.execute(tmp_path, seed=SystemRandom().randrange(1_000_000), whole=False, slack=SLACK)
-        lines += report.lines()
-        if report.verdict in ("pass", "BROKEN"):
-            break
+    try:
+        report = scenario.execute(tmp_path, seed=SEED, whole=False, slack=SLACK)
+    except (Exception, pytest.fail.Exception) as error:
+        # Even after a timeout it must not be repeated: nobody has checked whether it lost a write.
+        raise AssertionError("the run has ended without a verdict") from error
 
-    sys.stdout.write("\n".join(lines) + "\n")  # `pytest -rP` shows what was measured
-    assert report.verdict == "pass", "\n".join(lines)
+    text = "\n".join(report.lines())
+    sys.stdout.write(text + "\n")  # `pytest -rP` shows what was measured
+    if report.verdict in ("slow", "void"):
+        raise TooLate(text)
+    assert report.verdict == "pass", text
 
 
-@pytest.mark.chaos_extra
+@pytest.mark.takes_turns
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize(("bug", "words"), [("early-deadline", "_cut_briefly"), ("stale-commit", "resumed from")])
 def test_the_long_counters_find_a_planted_bug(bug, words, needs, tmp_path, monkeypatch):

@@ -28,7 +28,7 @@ from chaos.trial import Trial
 from chaos.waiting import wait_until
 from chaos.wire import slow_wire
 
-pytestmark = [pytest.mark.chaos_short, pytest.mark.timeout(300), pytest.mark.usefixtures("unseen")]
+pytestmark = [pytest.mark.takes_turns, pytest.mark.timeout(300), pytest.mark.usefixtures("unseen")]
 
 
 def reaches(net: Network, source: str, target: str) -> bool:

@@ -46,7 +46,7 @@ def test_the_limits_of_an_outer_group_count(tmp_path, monkeypatch, files):
 def test_a_real_limit_of_memory_counts():
     own = own_places().get("memory", "")
     if not os.access(own, os.W_OK):
-        pytest.skip("needs a memory controller in which this account may make groups")
+        pytest.skip("this kernel has no memory controller in which this account may make groups")
     group = Path(own, f"allotment-{os.getpid()}")
     group.mkdir()
     try:

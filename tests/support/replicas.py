@@ -90,8 +90,9 @@ class Replicas:
             try:
                 return await leader.propose(command, timeout_s=2.0)
             except (NotLeader, OutcomeUnknown):
-                if time.monotonic() > deadline:
-                    raise TooLate(self.describe()) from None
+                pass
+            if time.monotonic() > deadline:
+                raise TooLate(self.describe())
 
     async def wait_for_agreement(self) -> None:
         """Return once all running replicas have the same state."""

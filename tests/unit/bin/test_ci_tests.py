@@ -1,7 +1,8 @@
-""".ci/tests.py tries failed tests again, and still fails where something is wrong."""
+""".ci/tests.py forgives no wrong result, and repeats only a wait that timed out."""
 
 from __future__ import annotations
 
+import json
 import os
 import subprocess
 import sys
@@ -13,97 +14,162 @@ pytestmark = pytest.mark.long  # of the tests, not of the product
 
 PROGRAM = Path(__file__).parents[3] / ".ci" / "tests.py"
 
-#: `first("name")` is true the first time that it is asked.
-ONCE = """
+#: `runs("name")` notes the seed and the temporary directory in the file `name`, and returns how often it has done so.
+HEAD = """
 import os, pathlib, pytest
-def first(name):
-    file = pathlib.Path(__file__).with_name(name)
-    return not file.exists() and file.write_text("seen") > 0
+from chaos.waiting import TooLate
+def runs(name):
+    with open(name, "a") as file:
+        print(os.environ["DEPALMA_TEST_SEED"], os.environ["TMPDIR"], file=file)
+    return len(pathlib.Path(name).read_text().splitlines())
 """
-FLAKY = "def test_{0}(): assert not first('{0}')\n"
+LATE_ONCE = "def test_{0}():\n    if runs('{0}') == 1: raise TooLate('still ' + 'queued')\n"
 GOOD = "def test_good(): pass\n"
+WORKER = ("-p", "xdist", "-n1")
+AGAIN = "DEPALMA_TEST_SEED=7 bin/test --long test_one.py"
 
 
-def call(directory: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
+def call(directory: Path, *arguments: str, **variables: str) -> subprocess.CompletedProcess[str]:
     # Most of what a short run takes is to import plugins.
-    environment = {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
-    # or it would first remove what earlier runs of all tests left
-    environment["PYTEST_DEBUG_TEMPROOT"] = str(directory)
+    environment = {"PATH": os.environ["PATH"], "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", **variables}
     argv = [sys.executable, str(PROGRAM), *arguments]
     return subprocess.run(argv, cwd=directory, env=environment, capture_output=True, text=True, timeout=100)
 
 
-def run(folder: Path, text: str, *options: str) -> int:
-    """Runs one test file as CI does. Returns the exit code."""
+def run(folder: Path, text: str, *options: str, rules: str = "") -> subprocess.CompletedProcess[str]:
+    """Runs one test file as CI does."""
     (folder / "pytest.ini").write_text("[pytest]\n")
-    (folder / "test_one.py").write_text(ONCE + text)
+    (folder / "test_one.py").write_text(HEAD + text)
     (folder / "records").mkdir()
-    return call(folder, "run", "records", "-q", *options).returncode
+    return call(folder, "run", *rules.split(), "records", "-q", *options, DEPALMA_TEST_SEED="7", TMPDIR=str(folder))
 
 
 def judge(directory: Path) -> tuple[int, list[str]]:
     """Returns the exit code and the lines that close the output."""
     done = call(directory, "judge", "records")
-    return done.returncode, done.stdout.rpartition("\n\n")[2].splitlines()
+    return done.returncode, done.stdout.rpartition("\n\n")[2].strip().splitlines()
 
 
-def test_what_passes_alone_is_flaky(tmp_path: Path) -> None:
-    crash = "def test_crash():\n    if first('crash'): os._exit(3)\n"
-    skipped = "def test_no(): pytest.skip('no')\n@pytest.mark.skip\ndef test_never(): pass\n"
+def outcomes(directory: Path) -> dict[str, str]:
+    (record,) = (directory / "records").iterdir()
+    return {
+        test.rpartition("test_")[2]: outcome for test, outcome in json.loads(record.read_text())["outcomes"].items()
+    }
 
-    assert run(tmp_path, GOOD + skipped + FLAKY.format("a") + crash, "-p", "xdist", "-n1") == 0
+
+def test_a_wrong_value_fails_at_once_and_is_never_repeated(tmp_path: Path) -> None:
+    done = run(tmp_path, "def test_a(): assert runs('a') > 1\n" + GOOD)
+
+    assert done.returncode == 1
+    assert f"{AGAIN}::test_a\n" in done.stdout
+    assert judge(tmp_path) == (1, [f"FAILED: {AGAIN}::test_a", "0 passed, 1 failed, 0 skipped"])
+
+
+def test_only_waits_count_as_timed_out(tmp_path: Path) -> None:
+    text = """
+import asyncio, concurrent.futures, subprocess, threading
+@pytest.fixture
+def late_end():
+    yield
+    raise TooLate
+@pytest.fixture
+def wrong_end():
+    yield
+    assert False
+def test_late_wait(): raise TooLate
+def test_late_future(): concurrent.futures.Future().result(0)
+def test_late_process(): subprocess.run(["sleep", "60"], timeout=0.01)
+def test_late_coroutine(): asyncio.run(asyncio.wait_for(asyncio.sleep(60), 0.01))
+@pytest.mark.timeout(0.5, func_only=True)
+def test_late_test(): threading.Event().wait()
+def test_exception(): raise KeyError
+def test_only_the_word(): pytest.fail("Timeout")
+def test_group(): raise ExceptionGroup("", [TooLate(), KeyError()])
+def test_wrong_then_late(late_end): assert False
+def test_first_late_then_wrong(wrong_end): raise TooLate
+def test_cleanup():
+    try: assert False
+    finally: raise TooLate from None
+def test_crash(): os._exit(3)
+"""
+    assert run(tmp_path, text, "-p", "timeout", *WORKER, rules="--keep-going").returncode == 1
+
+    found = outcomes(tmp_path)
+    assert len(found) == text.count("def test_")
+    assert found == {name: "timed out" if name.startswith("late") else "failed" for name in found}
+
+
+def test_a_timeout_is_shown_and_passes_three_times_with_its_seed_and_file_system(tmp_path: Path) -> None:
+    assert run(tmp_path, GOOD + LATE_ONCE.format("a")).returncode == 0
+
+    done = call(tmp_path, "judge", "records")
+
+    assert done.returncode == 0
+    assert "TooLate: still queued" in done.stdout
+    assert done.stdout.endswith(f"TIMED OUT, then passed 3 times: {AGAIN}::test_a\n2 passed, 0 failed, 0 skipped\n")
+    assert (tmp_path / "a").read_text() == f"7 {tmp_path}\n" * 4
+
+
+@pytest.mark.parametrize("last", ["raise TooLate", "pytest.skip('no')"])
+def test_two_passes_of_three_are_not_enough(tmp_path: Path, last: str) -> None:
+    assert run(tmp_path, GOOD + LATE_ONCE.format("a") + f"    if runs('b') == 3: {last}\n").returncode == 0
+
+    assert judge(tmp_path) == (1, [f"FAILED: {AGAIN}::test_a", "1 passed, 1 failed, 0 skipped"])
+
+
+def test_a_release_repeats_nothing(tmp_path: Path) -> None:
+    assert run(tmp_path, LATE_ONCE.format("a"), rules="--no-repeats").returncode == 1
+
+
+def test_a_fourth_timeout_fails(tmp_path: Path) -> None:
+    assert run(tmp_path, GOOD + "".join(map(LATE_ONCE.format, "abcd"))).returncode == 0
+
     code, lines = judge(tmp_path)
 
-    assert sorted(lines[:-1]) == ["FLAKY test_one.py::test_a", "FLAKY test_one.py::test_crash"]
-    assert (code, lines[-1]) == (0, "3 passed, 0 failed, 2 skipped")
+    assert (code, lines[-1]) == (1, "1 passed, 4 failed, 0 skipped")
 
 
-def test_the_slowest_files_and_tests_are_printed(tmp_path: Path) -> None:
-    assert run(tmp_path, GOOD) == 0
+def test_a_fixture_that_timed_out_is_repeated_with_its_file(tmp_path: Path) -> None:
+    fixture = "@pytest.fixture(scope='module')\ndef shared():\n    if runs('a') == 1: raise TooLate\n"
 
-    printed = call(tmp_path, "judge", "records").stdout
+    assert run(tmp_path, fixture + "def test_a(shared): pass\ndef test_b(shared): pass\n").returncode == 0
 
-    assert " s  test_one.py\n" in printed
-    assert " s  test_one.py::test_good\n" in printed
-
-
-def test_what_fails_again_fails(tmp_path: Path) -> None:
-    assert run(tmp_path, GOOD + "def test_bad(): assert False\n") == 0
-
-    assert judge(tmp_path) == (1, ["FAILED test_one.py::test_bad", "1 passed, 1 failed, 0 skipped"])
+    assert judge(tmp_path) == (0, [f"TIMED OUT, then passed 3 times: {AGAIN}", "2 passed, 0 failed, 0 skipped"])
 
 
-def test_it_is_tried_again_on_the_file_system_where_it_failed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    (tmp_path / "disk").mkdir()
-    with monkeypatch.context() as patch:
-        patch.setenv("TMPDIR", str(tmp_path / "disk"))
-        assert run(tmp_path, "def test_bad(): assert not os.environ.get('TMPDIR', '').endswith('/disk')\n") == 0
+@pytest.mark.parametrize(
+    ("text", "rules", "code"),
+    [
+        ("def test_no(): pytest.skip('needs nft')", "", 0),
+        ("def test_no(): pytest.skip('needs nft')", "--no-skips", 1),
+        ("pytest.importorskip('missing')", "--no-skips", 1),
+        ("def test_no(): pytest.skip('this kernel has no autogroups')", "--no-skips", 0),
+    ],
+)
+def test_with_root_only_the_kernel_excuses_a_skip(tmp_path: Path, text: str, rules: str, code: int) -> None:
+    (tmp_path / "test_other.py").write_text(GOOD)
 
-    assert judge(tmp_path) == (1, ["FAILED test_one.py::test_bad", "0 passed, 1 failed, 0 skipped"])
+    assert run(tmp_path, text, *WORKER, rules=rules).returncode == code
 
 
-def test_a_fourth_flake_fails(tmp_path: Path) -> None:
-    assert run(tmp_path, "".join(map(FLAKY.format, "abcd"))) == 0
+def test_durations_are_printed_and_recorded(tmp_path: Path) -> None:
+    assert run(tmp_path, GOOD).returncode == 0
+    durations = tmp_path / "tests/durations.json"
+    durations.parent.mkdir()
+    durations.write_text(json.dumps({"test_one.py": 999, "test_gone.py": 5, "test_not_reached.py": 5}))
+    (tmp_path / "test_not_reached.py").touch()
 
-    lines = [*(f"FLAKY test_one.py::test_{name}" for name in "abcd"), "3 passed, 1 failed, 0 skipped"]
-    assert judge(tmp_path) == (1, lines)
+    assert " s  test_one.py::test_good\n" in call(tmp_path, "judge", "records").stdout
+    assert call(tmp_path, "durations", "records").returncode == 0
 
-
-def test_what_a_fixture_has_failed_is_run_again_by_the_file(tmp_path: Path) -> None:
-    fixture = "@pytest.fixture(scope='module')\ndef {0}():\n    {1}\n    assert not first('{0}')\n"
-    fixtures = fixture.format("before", "pass") + fixture.format("after", "yield")
-
-    assert (
-        run(tmp_path, fixtures + "def test_a(before): pass\ndef test_b(before): pass\ndef test_c(after): pass\n") == 0
-    )
-
-    lines = ["FLAKY test_one.py (fixtures of test_a, test_b, test_c)", "3 passed, 0 failed, 0 skipped"]
-    assert judge(tmp_path) == (0, lines)
+    recorded = json.loads(durations.read_text())
+    assert recorded.pop("test_one.py") != 999
+    assert recorded == {"test_not_reached.py": 5}
 
 
 @pytest.mark.parametrize("options", [[], ["-p", "xdist", "-n1"]], ids=["alone", "worker"])
 def test_what_cannot_be_collected_fails_at_once(tmp_path: Path, options: list[str]) -> None:
-    assert run(tmp_path, "import missing\n", *options) > 0
+    assert run(tmp_path, "import missing\n", *options).returncode == 1
 
 
 @pytest.mark.parametrize(
@@ -120,5 +186,4 @@ def test_a_run_that_is_no_proof_fails_at_once(tmp_path: Path, text: str) -> None
         (tmp_path / "conftest.py").write_text(text)
         text = GOOD
 
-    assert run(tmp_path, text) > 0
-    assert not list((tmp_path / "records").iterdir())
+    assert run(tmp_path, text).returncode == 1

@@ -86,7 +86,7 @@ def test_what_never_has_the_same_process_id_for_long_dies_at_the_deadline(monito
 def test_control_groups_are_used_where_they_can_be_and_removed(monitor) -> None:
     ready = monitor.listen(lambda: [message for message in monitor.heard if message[0] == "ready"], "its first word")
     if "kill" not in ready[0][1]:
-        pytest.skip("this machine lets us make no control group of version 2")
+        pytest.skip("this kernel lets us make no control group of version 2")
     own = Path(own_places()["v2"]) / f"depalma-{monitor.process.pid}"
     assert str(monitor.process.pid) in (own / "tasks" / "cgroup.procs").read_text().split()
     monitor.lease()
@@ -103,7 +103,7 @@ def test_control_groups_are_used_where_they_can_be_and_removed(monitor) -> None:
 
 def test_groups_of_a_killed_monitor_are_removed_by_the_next(supervise, tmp_path: Path) -> None:
     if "v2" not in own_places():
-        pytest.skip("this machine has no control groups of version 2")
+        pytest.skip("this kernel has no control groups of version 2")
     (tmp_path / "a").mkdir()
     (tmp_path / "b").mkdir()
     first = supervise(tmp_path / "a")

@@ -191,7 +191,7 @@ def test_the_limits_of_the_task_are_its_own(monitor, visit):
     assert said == (monitor.root / "spool" / "0.out").read_text()
     assert said.endswith("\n77\n")
     if any(kind in own_places() for kind in ("memory", "v2")) and "/k1\n" not in said:
-        pytest.skip("this machine lets us make no control group: only the rlimits were compared")
+        pytest.skip("this kernel lets us make no control group: only the rlimits were compared")
 
 
 #: As a worker with an isolated function: the task is a process of its own below it, which knows its limits.

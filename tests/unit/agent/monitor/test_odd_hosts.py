@@ -76,14 +76,14 @@ def test_an_agent_says_that_its_kernel_is_too_old() -> None:
     assert "Linux 5.3" in python(NO_PIDFD + start, code=2)
 
 
-@pytest.mark.skipif(not os.path.exists("/proc/self/autogroup"), reason="the kernel has no autogroups")
+@pytest.mark.skipif(not os.path.exists("/proc/self/autogroup"), reason="this kernel has no autogroups")
 def test_all_sessions_are_lowered_although_the_kernel_takes_ten_a_second() -> None:
     python(LOWER, *(("setpriv", "--bounding-set", "-sys_admin,-sys_nice") if os.geteuid() == 0 else ()))
 
 
 def test_oomd_finds_each_task_in_a_group_of_its_own_and_spares_the_monitor(monitor) -> None:
     if "kill" not in monitor.heard[0][1]:
-        pytest.skip("this machine lets us make no control group of version 2")
+        pytest.skip("this kernel lets us make no control group of version 2")
     own = own_places(str(monitor.process.pid))["v2"]
     assert os.getxattr(own, "user.oomd_omit") == b"1"
     monitor.lease()

@@ -1,0 +1,111 @@
+# Sourced by .ci/run: installs the programs and Pythons that the tests need.
+# shellcheck shell=bash
+
+# Root can install everything, so nothing may be missing there. Other accounts go without, and tests skip.
+go_without() {
+  [ "$(id -u)" != 0 ] || die "missing: $*"
+  say "missing, so its tests are skipped: $*"
+}
+
+# The programs that tests drive, with the Debian packages that hold them.
+install_tools() {
+  local pair missing=()
+  for pair in ip:iproute2 nft:nftables strace:strace ps:procps tmux:tmux nsenter:util-linux prlimit:util-linux \
+    rsync:rsync cron:cron loginctl:systemd pkaction:polkitd dbus-daemon:dbus \
+    mount:mount losetup:mount mkfs.ext4:e2fsprogs faketime:faketime parallel:parallel nginx:nginx-light git:git curl:curl \
+    docker-registry:docker-registry skopeo:skopeo umoci:umoci mmdebstrap:mmdebstrap crun:crun htpasswd:apache2-utils \
+    chromium-headless-shell:chromium-headless-shell ssh:openssh-client sshd:openssh-server tcsh:tcsh fish:fish; do
+    command -v "${pair%%:*}" >/dev/null || missing+=("${pair##*:}")
+  done
+  /usr/bin/python3 -c 'import ensurepip' 2>/dev/null || missing+=(python3-venv)
+  compgen -G "/lib/*/security/pam_systemd.so" >/dev/null || missing+=(libpam-systemd)
+  [ ${#missing[@]} -gt 0 ] || return 0
+  if [ "$(id -u)" != 0 ] || ! command -v apt-get >/dev/null; then
+    go_without "${missing[*]} (installing needs root and apt-get)"
+    return 0
+  fi
+  export DEBIAN_FRONTEND=noninteractive
+  apt-get update -qq || true
+  apt-get install -y -qq --no-install-recommends "${missing[@]}" >/dev/null || go_without "${missing[*]}"
+}
+
+# find_version VERSION [CODE]: prints an interpreter of that version that can run the code, or nothing.
+find_version() {
+  local candidate
+  for candidate in "/usr/bin/python$1" "$root/.venv-python$1/bin/python" "python$1" \
+    "${PYENV_ROOT:-$HOME/.pyenv}"/versions/"$1".*/bin/python; do
+    if "$candidate" -c "import venv, ensurepip; ${2:-}" >/dev/null 2>&1; then printf '%s' "$candidate"; return; fi
+  done
+}
+
+# The builds of a distribution or of conda-forge are optimised: tests take a third less time than with pyenv's.
+fetch_python() {
+  [ -x "/usr/bin/python$1" ] || [ -d "$root/.venv-python$1" ] || ! command -v micromamba >/dev/null ||
+    micromamba create -q -y --no-pyc -p "$root/.venv-python$1" -c conda-forge "python=$1" >/dev/null ||
+    say "conda-forge gave no Python $1"
+}
+
+# install_python VERSION: makes .venv-VERSION, with the checkout and the extra `test`.
+install_python() {
+  local python
+  fetch_python "$1"
+  python=$(find_version "$1")
+  if [ -n "$python" ]; then ensure_venv "$root/.venv-$1" test "$python"; else go_without "Python $1"; fi
+}
+
+# Makes .venv-cpython from a Python that has its own tests of executors. Many builds come without them.
+install_python_with_its_tests() {
+  local version python
+  for version in 3.13 3.12 3.11; do
+    python=$(find_version "$version" 'import test.test_concurrent_futures.util')
+    [ -n "$python" ] || continue
+    ensure_venv "$root/.venv-cpython" test "$python"
+    return
+  done
+  go_without "a Python from 3.11 to 3.13 with the package test.test_concurrent_futures"
+}
+
+# For the tests of training. The build of conda-forge for the CPU comes without PyPI's gigabytes for CUDA.
+install_pytorch() {
+  local python=.venv-torch/bin/python libraries=(deepspeed lightning transformers accelerate)
+  "$python" -c 'import torch, msgspec' 2>/dev/null ||
+    micromamba create -q -y --no-pyc -p "$root/.venv-torch" -c conda-forge python=3.11 pytorch-cpu nomkl msgspec ||
+    { make_venv "$venv/bin/python" "$root/.venv-torch" && .venv-torch/bin/pip install --quiet torch numpy msgspec; }
+  "$DEPALMA_UV" pip install --quiet --python "$python" "${libraries[@]}" ||
+    "$python" -m pip install --quiet --no-compile "${libraries[@]}"
+}
+
+# The two implementations have programs and libraries of the same names, so each gets an environment of its own.
+install_mpi() {
+  local mpi
+  for mpi in mpich openmpi; do
+    [ -x ".venv-$mpi/bin/mpirun" ] ||
+      micromamba create -q -y --no-pyc -p "$root/.venv-$mpi" -c conda-forge python=3.11 "$mpi" mpi4py ||
+      { make_venv "$venv/bin/python" "$root/.venv-$mpi" && ".venv-$mpi/bin/pip" install --quiet "$mpi" mpi4py; }
+  done
+}
+
+# The tools whose locks Depalma honours. The versions of `pdm[locked]` are those that PDM was tested with.
+install_package_managers() {
+  local wanted
+  for wanted in 'poetry poetry-plugin-export' 'pdm[locked]' pipenv; do
+    local directory="$root/.venv-${wanted%%[ []*}"
+    [ -d "$directory" ] || "$DEPALMA_UV" venv --quiet --python "$venv/bin/python" "$directory"
+    xargs "$DEPALMA_UV" pip install --quiet --python "$directory" <<<"$wanted" ||
+      xargs "$venv/bin/python" -m pip --python "$directory" install --quiet --no-compile <<<"$wanted"
+  done
+  [ -x .venv-pixi/bin/pixi ] || micromamba create -q -y -p "$root/.venv-pixi" -c conda-forge pixi || go_without pixi
+}
+
+# Prints the oldest releases that pyproject.toml allows, as constraints of pip.
+oldest_releases() {
+  "$venv/bin/python" - <<'END'
+import re
+import tomllib
+from pathlib import Path
+
+project = tomllib.loads(Path("pyproject.toml").read_text())["project"]
+for wanted in (*project["dependencies"], *project["optional-dependencies"]["fast"]):
+    print(re.sub(">=([^,]+).*", r"==\1", wanted))
+END
+}

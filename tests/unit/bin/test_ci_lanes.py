@@ -1,0 +1,60 @@
+"""The shell of .ci/run fails for a part that fails, wherever that happens, and for what root cannot install."""
+
+from __future__ import annotations
+
+import subprocess
+from pathlib import Path
+
+import pytest
+
+pytestmark = pytest.mark.long  # of the tests, not of the product
+
+ROOT = Path(__file__).parents[3]
+HEAD = """
+set -euo pipefail
+. bin/environment.sh; . .ci/install.sh; . .ci/lanes.sh
+records=$1
+trap stop_lanes EXIT
+good() { echo all is well; }
+bad() { echo the cause; false; echo not reached; }
+endless() { sleep 600; }
+"""
+
+
+def run(records, script):
+    argv = ["bash", "-c", HEAD + script, "bash", records]
+    return subprocess.run(argv, cwd=ROOT, capture_output=True, text=True, timeout=100, check=False)
+
+
+def test_parts_that_pass_are_shown_and_timed(tmp_path):
+    done = run(tmp_path, "begin_lane good good; begin_lane good; join_lanes; print_times; require_no_failure")
+
+    assert (done.returncode, done.stdout.count("all is well"), done.stdout.count("\ngood  ")) == (0, 3, 3)
+
+
+def test_a_failure_in_the_middle_of_a_part_ends_all_lanes(tmp_path):
+    done = run(tmp_path, "begin_lane endless good; begin_lane bad good; join_lanes; good")
+
+    assert done.returncode == 1
+    assert "have failed (see above): bad" in done.stderr
+    assert "the cause" in done.stdout
+    assert "not reached" not in done.stdout
+    assert "all is well" not in done.stdout
+
+
+def test_a_run_that_keeps_going_fails_in_the_end(tmp_path):
+    done = run(tmp_path, "keep_going=1; begin_lane bad good; join_lanes; good; require_no_failure")
+
+    assert (done.returncode, done.stdout.count("all is well")) == (1, 2)
+
+
+def test_a_lane_that_is_killed_fails(tmp_path):
+    assert run(tmp_path, "begin_lane endless; kill -KILL -- -$!; join_lanes").returncode == 1
+
+
+@pytest.mark.parametrize(("account", "code"), [(0, 1), (1000, 0)])
+def test_a_missing_python_fails_only_for_root(tmp_path, account, code):
+    done = run(tmp_path, f"id() {{ echo {account}; }}; micromamba() {{ false; }}; install_python 3.99")
+
+    assert done.returncode == code
+    assert "missing" in done.stderr
