@@ -1,6 +1,8 @@
 # Shortcuts; the scripts do the work.
 .PHONY: quickstart test check format bench clean
 
+PYTHON := $(firstword $(wildcard .venv-checkout/bin/python) .venv/bin/python)
+
 quickstart:
 	bin/quickstart
 
@@ -12,11 +14,11 @@ check:
 	.ci/run
 
 format:
-	.venv/bin/python -m ruff check --fix
-	.venv/bin/python -m ruff format
+	$(PYTHON) -m ruff check --fix
+	$(PYTHON) -m ruff format
 
 bench:
-	.venv/bin/python benchmarks/run.py --quick
+	$(PYTHON) benchmarks/run.py --quick
 
 clean:
 	rm -rf .venv .venv-* site .quickstart .dev .pytest_cache .mypy_cache .ruff_cache .hypothesis
