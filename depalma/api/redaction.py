@@ -1,37 +1,33 @@
 """Hides from a response what its caller may not see.
 
-Views are found by their types, at any depth, so that a new route that shows a job cannot forget it. Errors of tasks
-count as output: they quote arguments and command lines.
+Views are found by their types, at any depth, so that a new route that shows a job cannot forget it. This module decides
+to which audience of a view the caller belongs, and model/visibility.py says which fields that audience sees.
 """
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable
-from functools import cache
+from functools import cache, cached_property
 from typing import Any, TypeVar, cast, get_args
 
 from msgspec import Struct, structs
 from msgspec.structs import replace
 
 from depalma.api.caller import Caller
+from depalma.api.hidden_fields import hides_fields, shown_to
+from depalma.api.quotes import without_code_log_quotes, without_job_quotes
 from depalma.api.schemas import HostAcknowledgement, HostCode, Lines
 from depalma.model import CodeView, EventView, HostView, JobSpec, JobView, ProcessView, ScheduleView, TaskView
+from depalma.model.data_sets import DataSetView
+from depalma.model.images import ImageAnswer
 from depalma.model.job_views import WhyWaiting
+from depalma.model.policy_views import TrialView
 from depalma.model.users import HIDDEN
+from depalma.model.visibility import AUDIENCES, PUBLIC_DETAILS, Audience
 from depalma.state.jobs import Job
 
 T = TypeVar("T")
-#: Where the state's sentences go on with the last line of a task's error, or with the command of an exec session.
-_QUOTE = re.compile(
-    r"((?:attempt \d+ on \S+:|task \d+\.\d+) (?:failed|timed_out|cancelled|lost|moved|returned|succeeded|on)\b[^:]*: "
-    r"|queued again: |task\.visited: [^(]*)(?!(?:exit code|signal) \d+$).*",
-    re.DOTALL,
-)
-
-
-def _without_quotes(text: str) -> str:
-    return _QUOTE.sub(rf"\1{HIDDEN}", text)
+_EVENTS_OF_JOBS = ("job.", "task.", "schedule.")
 
 
 def _hidden(text: str) -> str:
@@ -44,7 +40,7 @@ class Redaction:
     def __init__(self, caller: Caller, find_job: Callable[[int | None], Job | None]) -> None:
         self._caller = caller
         self._find_job = find_job
-        self._kinds = hidden_kinds(caller)
+        self._kinds = _hidden_kinds(caller.reads_all)
 
     def of(self, value: T) -> T:
         """Returns the value as the caller may see it."""
@@ -59,75 +55,70 @@ class Redaction:
             return replace(value, **{name: self.of(getattr(value, name)) for name in fields})
         return value
 
-    def _may_read(self, job_id: int | None) -> bool:
-        return self._caller.reads_all or ((job := self._find_job(job_id)) is not None and self._caller.may_read(job))
+    def _audience(self, job_id: int | None) -> Audience:
+        """Views of jobs and tasks show their owner no more than any reader, so that watchers can share them."""
+        if self._caller.reads_all or ((job := self._find_job(job_id)) is not None and self._caller.may_read(job)):
+            return Audience.READERS
+        return Audience.EVERYBODY
 
-    def _spec(self, spec: JobSpec, submitted_by: str = "") -> JobSpec:
+    @cached_property
+    def _audience_of_path(self) -> Audience:
+        """Finding a job by its name reads all jobs, which must not happen for each row."""
+        return self._audience(None)
+
+    def _audience_of_spec(self, spec: JobSpec, submitted_by: str = "") -> Audience:
         if self._caller.is_owner(spec.user, submitted_by):
-            return replace(spec, env=dict.fromkeys(spec.env, HIDDEN))
-        spec = replace(spec, env={}, function_pickle=None, arguments=None, inputs=None, stdin=None)
-        if self._caller.reads_all:
-            return spec
-        argv = spec.argv and (HIDDEN,)
-        return replace(
-            spec, argv=argv, function=_hidden(spec.function), cwd="", stdout="", stderr="", outputs=(), data=()
-        )
+            return Audience.OWNER
+        return Audience.READERS if self._caller.reads_all else Audience.EVERYBODY
+
+    def _of_job_in_path(self, view: Struct) -> Struct:
+        return shown_to(self._audience_of_path, view)
+
+    def _spec(self, spec: JobSpec) -> JobSpec:
+        return shown_to(self._audience_of_spec(spec), spec)
 
     def _schedule(self, view: ScheduleView) -> ScheduleView:
-        command = view.command if self._caller.is_reader(view.spec.user, view.by) else HIDDEN
-        return replace(view, command=command, spec=self._spec(view.spec, view.by))
+        return shown_to(self._audience_of_spec(view.spec, view.by), view)
 
     def _job(self, view: JobView) -> JobView:
-        if self._caller.is_reader(view.user, view.submitted_by):
-            return view
-        if view.asked is not None:
-            asked = replace(
-                view.asked, checkpoint="", cwd="", inputs=(), outputs=(), data=(), project=None, image=None, options=()
-            )
-            view = replace(view, asked=asked, command_line=HIDDEN, verdict=_without_quotes(view.verdict))
-        view = replace(view, progress=view.progress and replace(view.progress, values={}), warnings=())
-        view = replace(view, cause="", advice=())
-        return replace(view, command=HIDDEN, reason=_without_quotes(view.reason), failure=None, checkpoint=None)
+        is_reader = self._caller.is_reader(view.user, view.submitted_by)
+        return shown_to(Audience.READERS if is_reader else Audience.EVERYBODY, view)
 
     def _task(self, view: TaskView) -> TaskView:
-        if self._may_read(view.job):
-            return view
-        attempts = tuple(replace(each, reason=_hidden(each.reason)) for each in view.attempts)
-        reason = _without_quotes(view.reason)
-        view = replace(view, progress=view.progress and replace(view.progress, values={}), warnings=())
-        view = replace(view, folder=_hidden(view.folder), left_files=None, checkpoint=None)
-        return replace(view, error=_hidden(view.error), reason=reason, attempts=attempts, outputs=None, failure=None)
+        audience = self._audience(view.job)
+        if audience < Audience.READERS and view.state == "failed" and not view.host:
+            view = replace(view, reason=HIDDEN)  # The reason of a task that failed in the queue is its error.
+        return shown_to(audience, view)
 
     def _lines(self, view: Lines) -> Lines:
-        return view if self._may_read(None) else Lines(list(map(_without_quotes, view.lines)))
+        lines = list(map(without_code_log_quotes, view.lines))
+        return Lines(lines if self._audience_of_path >= Audience.READERS else list(map(without_job_quotes, lines)))
 
     def _why(self, view: WhyWaiting) -> WhyWaiting:
-        view = replace(view, ahead=self.of(view.ahead), in_the_way=self.of(view.in_the_way))
-        if self._may_read(view.job):
-            return view
-        view = replace(view, verdict=_without_quotes(view.verdict))
-        return replace(view, reason=_without_quotes(view.reason), forecast=_without_quotes(view.forecast))
+        shown = shown_to(self._audience(view.job), view)
+        # The jobs in these lists have owners of their own.
+        return replace(shown, ahead=self.of(view.ahead), in_the_way=self.of(view.in_the_way))
 
     def _process(self, view: ProcessView) -> ProcessView:
         job = view.task.partition(".")[0]
-        return view if self._may_read(int(job) if job.isdecimal() else 0) else replace(view, command=HIDDEN)
+        return shown_to(self._audience(int(job) if job.isdecimal() else 0), view)
 
     def _event(self, view: EventView) -> EventView:
-        detail = view.detail
-        changes: dict[str, str]
-        if view.kind.startswith("webhook."):
+        audience, detail = self._audience(view.job or 0), view.detail
+        changes: dict[str, str] = {}
+        if view.kind.startswith("webhook.") and self._caller.role != "admin":
             changes = {key: HIDDEN for key in ("url", "error") if key in detail}
-        elif self._may_read(view.job or 0):
-            return view
-        elif "command" in detail:
-            changes = {"command": HIDDEN}
-        elif reason := detail.get("reason"):
-            changes = {"reason": HIDDEN if view.kind.startswith("code.") else _without_quotes(str(reason))}
-        else:
-            changes = {}
-        return replace(view, detail={**detail, **changes}, failure=None)
+        elif audience < Audience.READERS:
+            if view.kind.startswith(_EVENTS_OF_JOBS):
+                changes = {key: HIDDEN for key in detail if key not in PUBLIC_DETAILS}
+            if reason := detail.get("reason"):
+                changes["reason"] = HIDDEN if view.kind.startswith("code.") else without_job_quotes(str(reason))
+        return shown_to(audience, replace(view, detail={**detail, **changes}) if changes else view)
 
     # Why a host lags behind the code log is told with the command that failed, or with its output.
+
+    def _trial(self, view: TrialView) -> TrialView:
+        return replace(view, lines=list(map(without_code_log_quotes, view.lines)))
 
     def _code(self, view: CodeView) -> CodeView:
         return replace(view, argv=view.argv and (HIDDEN,), lagging=dict.fromkeys(view.lagging, HIDDEN))
@@ -143,6 +134,7 @@ class Redaction:
 
 
 _RULES: dict[type, Callable[[Redaction, Any], object]] = {
+    **dict.fromkeys(AUDIENCES, Redaction._of_job_in_path),
     JobSpec: Redaction._spec,
     ScheduleView: Redaction._schedule,
     EventView: Redaction._event,
@@ -151,25 +143,26 @@ _RULES: dict[type, Callable[[Redaction, Any], object]] = {
     Lines: Redaction._lines,
     WhyWaiting: Redaction._why,
     ProcessView: Redaction._process,
+    TrialView: Redaction._trial,
     CodeView: Redaction._code,
     HostAcknowledgement: Redaction._acknowledgement,
     HostCode: Redaction._host_code,
     HostView: Redaction._host,
 }
-_FROM_ADMINS: frozenset[type] = frozenset({JobSpec, ScheduleView})
-_FROM_READERS = _FROM_ADMINS | {EventView}
-_FROM_OTHERS = frozenset(_RULES)
-
-
-def hidden_kinds(caller: Caller) -> frozenset[type]:
-    """Returns the views that may hold something which the caller must not see."""
-    if caller.role == "admin":
-        return _FROM_ADMINS
-    return _FROM_READERS if caller.reads_all else _FROM_OTHERS
+#: These answers use the structs of a specification for something that is not a job.
+_NOT_OF_JOBS = (DataSetView, ImageAnswer)
 
 
 @cache
-def may_hold(annotation: Any, kinds: frozenset[type] = _FROM_OTHERS) -> bool:
+def _hidden_kinds(reads_all: bool) -> frozenset[type]:
+    """Returns the views that may hold something which a caller must not see. All others are passed on unread."""
+    if reads_all:
+        return frozenset({EventView, *(kind for kind in AUDIENCES if hides_fields(kind, Audience.READERS))})
+    return frozenset(kind for kind in _RULES if kind not in AUDIENCES or hides_fields(kind, Audience.EVERYBODY))
+
+
+@cache
+def may_hold(annotation: Any, kinds: frozenset[type] = frozenset(_RULES)) -> bool:
     """Returns whether a value of this type may be or contain one of these views."""
     if annotation in kinds or annotation in (list, tuple, dict, object, Any):
         return True
@@ -180,4 +173,6 @@ def may_hold(annotation: Any, kinds: frozenset[type] = _FROM_OTHERS) -> bool:
 
 @cache
 def _fields_with(kind: type[Struct], kinds: frozenset[type]) -> tuple[str, ...]:
+    if kind in _NOT_OF_JOBS:
+        return ()
     return tuple(field.name for field in structs.fields(kind) if may_hold(field.type, kinds))

@@ -12,9 +12,11 @@ from msgspec.structs import asdict, replace
 
 from depalma.backup.snapshot_inspection import load
 from depalma.consensus import recovery
-from depalma.model import OutputTail, Payload
-from depalma.model.images import Image
+from depalma.model import JobSpec, OutputTail, Payload
+from depalma.model.jobs import Dependency
 from depalma.model.users import HIDDEN
+from depalma.model.visibility import Audience, audience_of
+from depalma.model.working_directory import DirectoryReport
 from depalma.state.cluster_state import ClusterState
 from depalma.state.snapshot import codec
 
@@ -24,7 +26,6 @@ NO_STATE_HASH = "0" * 32
 _TEXTS = frozenset(
     {
         "command",
-        "cwd",
         "ending",
         "error",
         "hash",
@@ -32,8 +33,6 @@ _TEXTS = frozenset(
         "reason",
         "secret",
         "secret_hash",
-        "stderr",
-        "stdout",
         "url",
     }
 )
@@ -59,14 +58,16 @@ def _cleared(name: object, value: Any) -> Any:
     match value:
         case Payload():
             return Payload(size_bytes=value.size_bytes)
-        case Image():
-            return replace(value.summary(), reference=HIDDEN, packages=())
+        case JobSpec() | Dependency():
+            return _cleared_spec(value)
         case OutputTail():
             return None
         case str() if name in _TEXTS:
             return value and HIDDEN
-        case dict() if name == "env":
-            return {}
+        case DirectoryReport():
+            return replace(value, names=())
+        case tuple() if name == "values":
+            return ()
         case tuple() if name in ("argv", "warnings"):
             return value and (HIDDEN,)
         case Struct():
@@ -76,3 +77,22 @@ def _cleared(name: object, value: Any) -> Any:
         case list() | tuple():
             return [_cleared("", each) for each in value]
     return value
+
+
+def _cleared_spec(value: Any, *, is_public: bool = True) -> Any:
+    """Clears what viewers may not see of a specification. Its parts stay, as the rest of the state refers to them."""
+    match value:
+        case Payload():
+            return Payload(size_bytes=value.size_bytes)
+        case Struct():
+            public = {name for name in value.__struct_fields__ if audience_of(type(value), name) is Audience.EVERYBODY}
+            fields = {
+                name: _cleared_spec(each, is_public=is_public and name in public)
+                for name, each in asdict(value).items()
+            }
+            return replace(value, **fields)
+        case tuple():
+            return tuple(_cleared_spec(each, is_public=is_public) for each in value)
+        case str() if not is_public:
+            return value and HIDDEN
+    return value if is_public else type(value)()

@@ -21,6 +21,7 @@ from depalma.model import JobSpec, JobView, Payload
 from depalma.model.jobs import OPTIONS
 from depalma.model.typed_commands import command_line, has_script
 from depalma.model.views import Asked, AskedOption
+from depalma.model.visibility import Audience, audience_of
 from depalma.scheduler import foreign_load
 from depalma.state.jobs import Job
 from depalma.state.queries.installations import installing_text
@@ -31,7 +32,11 @@ from depalma.state.queries.verdict import Verdict, is_fetching_data, repeated_re
 _LISTED_BYTES, _LISTED_FILES = 16 * 1024 * 1024, 20
 #: `show` and the web UI have rows of their own for these fields. They list every other option by its label.
 _WITH_OWN_ROWS = {*Asked.__struct_fields__, *JobView.__struct_fields__} - {"survive_s", "checkpoint"}
-_LISTED_OPTIONS = [option for option in OPTIONS.values() if option.label and option.field not in _WITH_OWN_ROWS]
+_LISTED_OPTIONS = [
+    option
+    for option in OPTIONS.values()
+    if option.label and option.field not in _WITH_OWN_ROWS and audience_of(JobSpec, option.field) <= Audience.READERS
+]
 
 
 async def with_details(api: Api, request: web.Request, job: Job, view: JobView) -> JobView:

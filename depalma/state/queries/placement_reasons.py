@@ -254,7 +254,8 @@ def _final_lines(job: Job, index: int) -> list[str]:
     if record is None:
         return []
     if not record.host and record.state == "failed":
-        return ["failed before it could start", *filter(None, record.error.splitlines())]
+        # By the prefix, api/quotes.py hides these lines from those who may not read the job.
+        return ["failed before it could start", *(f"error: {line}" for line in record.error.splitlines() if line)]
     if not record.host:
         return ["cancelled while it was queued", *([_cancel_line(job)] if job.cancelled else [record.error])]
     ending = f"attempt {record.attempt} on {record.host}: {record.state}"

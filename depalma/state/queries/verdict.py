@@ -81,7 +81,7 @@ def repeated_returns(job: Job) -> str:
         if len(returns) >= _MANY_RETURNS or history.setbacks.count >= _MANY_SETBACKS:
             last = history.attempts[-1]
             cause = last.reason.strip().rpartition("\n")[2]
-            # api/redaction.py knows this form, and hides the cause from those who may not read the job.
+            # api/quotes.py knows this form, and hides the cause from those who may not read the job.
             ending = f"attempt {last.number} on {last.host}: {last.state}: {cause}"
             return f"Task {job.id}.{job.first + position} keeps coming back to the queue; the last was {ending}"
     return ""
