@@ -5,17 +5,18 @@ from __future__ import annotations
 import hashlib
 import sys
 import time
-from collections.abc import Mapping, Sequence
-from typing import Any, TypeVar
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import msgspec
 from msgspec import Struct
 
 from depalma.accounting import AccountingPage
-from depalma.client import deadlocks
+from depalma.client import api_call, deadlocks
 from depalma.client.api_call import ApiCall
 from depalma.client.display import Rows, log_warnings
-from depalma.client.http.transport import BYTES, JSON, MSGPACK, Request, refusal, segment, with_query
+from depalma.client.freed_blobs import send_with_blobs
+from depalma.client.http.transport import BYTES, JSON, MSGPACK, Request, Response, refusal, segment, with_query
 from depalma.client.login import login_name
 from depalma.client.named_jobs import with_ids
 from depalma.client.sources import SentTogether, futures_in, source_groups
@@ -25,6 +26,9 @@ from depalma.errors import Rejected
 from depalma.model import FINAL_STATES, JobSpec, JobView, Payload, TaskView
 from depalma.model.views import EventPage
 from depalma.model.wire import SESSION_HEADER, ResultsRequest
+
+if TYPE_CHECKING:
+    from depalma.client.http.connections import ConnectionPool
 
 T = TypeVar("T")
 
@@ -116,10 +120,7 @@ def submit(
     prepared: PreparedJob, session: str = "", confirmed: Confirmed | None = None, together: SentTogether | None = None
 ) -> ApiCall[Submitted]:
     """Creates a job; its results go to the stream of `session`, if the same master serves that."""
-    headers = ((SESSION_HEADER, session),) if session else ()
-    uploaded = yield from upload_attachments(prepared.pickles, confirmed)
-    body = msgspec.msgpack.encode((yield from stored(prepared, uploaded, together)))
-    answer = yield Request("POST", "/v1/jobs", body, MSGPACK, headers=headers)
+    answer = yield from post_jobs("/v1/jobs", [prepared], lambda specs: specs[0], session, confirmed, together)
     created = answer.json()
     log_warnings(created)
     submitted = Submitted(int(created["id"]), answer.master)
@@ -136,15 +137,50 @@ def submit_many(
     prepared_jobs: Sequence[PreparedJob], session: str = "", together: SentTogether | None = None
 ) -> ApiCall[list[Submitted]]:
     """Creates jobs, all or none. They name their master only if it has added them to the stream of `session`."""
-    specs = []
-    uploaded = yield from upload_attachments(one for prepared in prepared_jobs for one in prepared.pickles)
-    for prepared in prepared_jobs:
-        specs.append((yield from stored(prepared, uploaded, together)))
-    headers = ((SESSION_HEADER, session),) if session else ()
-    answer = yield Request("POST", "/v1/graphs", msgspec.msgpack.encode({"jobs": specs}), MSGPACK, headers=headers)
+    answer = yield from post_jobs("/v1/graphs", prepared_jobs, lambda specs: {"jobs": specs}, session, None, together)
     log_warnings(answer.json())
     master = answer.master if "depalma-streamed" in answer.headers else ""
     return [Submitted(int(job), master) for job in answer.json()["ids"]]
+
+
+def post_jobs(
+    path: str,
+    prepared_jobs: Sequence[PreparedJob],
+    body_of: Callable[[list[JobSpec]], object],
+    session: str = "",
+    confirmed: Confirmed | None = None,
+    together: SentTogether | None = None,
+) -> ApiCall[Response]:
+    """Uploads what the jobs need, again if the cluster has freed some of it, and posts a body with their specs."""
+    headers = ((SESSION_HEADER, session),) if session else ()
+
+    def upload_all(is_repeat: bool) -> ApiCall[Request]:
+        jobs = (yield from _with_projects_sent_again(prepared_jobs)) if is_repeat else prepared_jobs
+        pickles = (one for prepared in jobs for one in prepared.pickles)
+        uploaded = yield from upload_attachments(pickles, None if is_repeat else confirmed)
+        specs = []
+        for prepared in jobs:
+            specs.append((yield from stored(prepared, uploaded, together)))
+        return Request("POST", path, msgspec.msgpack.encode(body_of(specs)), MSGPACK, headers=headers)
+
+    return send_with_blobs(upload_all)
+
+
+def _with_projects_sent_again(prepared_jobs: Sequence[PreparedJob]) -> ApiCall[list[PreparedJob]]:
+    jobs = list(prepared_jobs)
+    projects = {place: job.attached for place, job in enumerate(jobs) if job.attached is not None}
+
+    def send_again(connections: ConnectionPool) -> None:
+        for project in projects.values():
+            project.forget_uploads()
+        for place, project in projects.items():
+            new = project.store(lambda call: api_call.run(call, connections.call)).spec
+            spec = msgspec.structs.replace(jobs[place].spec, project=new.project, image=new.image, data=new.data)
+            jobs[place] = msgspec.structs.replace(jobs[place], spec=spec)
+
+    if projects:  # This reads files and may run uv. As a carried request it does not block an event loop.
+        yield Request("PUT", "/v1/blobs", carry=send_again)
+    return jobs
 
 
 def stored(
@@ -176,14 +212,17 @@ def add_tasks(
     job: int, arguments: list[bytes], confirmed: Confirmed | None = None, together: SentTogether | None = None
 ) -> ApiCall[int]:
     """Adds tasks to an open job and returns the index of the first."""
-    uploaded = yield from upload_attachments(arguments, confirmed)
-    payload = yield from store(uploaded.arguments(arguments))
-    added: dict[str, object] = {"arguments": payload, "count": len(arguments)}
-    sources = source_groups(b"", arguments, together or {})
-    if sources:  # older masters refuse the field
-        added["sources"] = sources
-    body = msgspec.msgpack.encode(added)
-    answer = yield Request("POST", f"/v1/jobs/{job}/tasks", body, MSGPACK)
+
+    def upload_all(is_repeat: bool) -> ApiCall[Request]:
+        uploaded = yield from upload_attachments(arguments, None if is_repeat else confirmed)
+        payload = yield from store(uploaded.arguments(arguments))
+        added: dict[str, object] = {"arguments": payload, "count": len(arguments)}
+        sources = source_groups(b"", arguments, together or {})
+        if sources:  # older masters refuse the field
+            added["sources"] = sources
+        return Request("POST", f"/v1/jobs/{job}/tasks", msgspec.msgpack.encode(added), MSGPACK)
+
+    answer = yield from send_with_blobs(upload_all)
     return int(answer.json()["first"])
 
 

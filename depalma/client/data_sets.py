@@ -5,10 +5,13 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
+import msgspec
+
 from depalma.archive import ArchiveError
 from depalma.client.api_call import ApiCall
 from depalma.client.calls import send, typed, wait_job
-from depalma.client.http.transport import segment
+from depalma.client.freed_blobs import send_with_blobs
+from depalma.client.http.transport import JSON, Request, segment
 from depalma.client.old_masters import masters_lack
 from depalma.client.task_archives import warn_of_left_out
 from depalma.client.transfer_bar import TransferBar
@@ -16,6 +19,7 @@ from depalma.client.trees import download_tree, upload_packed
 from depalma.errors import Rejected
 from depalma.files import links
 from depalma.files.tree_packing import TreePacker, scan
+from depalma.model import Payload
 from depalma.model.data_sets import DataSetAdded, DataSetView
 from depalma.model.features import Capability
 
@@ -37,10 +41,16 @@ def add(name: str, directory: Path, progress: bool | None) -> ApiCall[DataSetAdd
                 )
             packer.add(found, bar)
     warn_of_left_out("the data set", left_out)
-    with TransferBar(f"sending {name}", progress) as bar:
-        tree, sent_bytes = yield from upload_packed(packer, former.tree.digest if former else "", bar)
-    body = {"name": name, "tree": {"digest": tree.digest}, "files": packer.files, "size_bytes": packer.size_bytes}
-    answer = yield from send("POST", "/v1/data", body)
+    tree, sent_bytes = Payload(), 0
+
+    def upload_all(_is_repeat: bool) -> ApiCall[Request]:
+        nonlocal tree, sent_bytes
+        with TransferBar(f"sending {name}", progress) as bar:
+            tree, sent_bytes = yield from upload_packed(packer, former.tree.digest if former else "", bar)
+        body = {"name": name, "tree": {"digest": tree.digest}, "files": packer.files, "size_bytes": packer.size_bytes}
+        return Request("POST", "/v1/data", msgspec.json.encode(body), JSON)
+
+    answer = (yield from send_with_blobs(upload_all)).json()
     return DataSetAdded(
         name=name,
         version=answer["version"],

@@ -10,6 +10,7 @@ import msgspec
 from depalma.client import calls, specs
 from depalma.client.api_call import ApiCall
 from depalma.client.display import log_warnings
+from depalma.client.freed_blobs import send_with_blobs
 from depalma.client.http.transport import MSGPACK, Request
 from depalma.client.job_fields import as_changes, fields_of
 from depalma.client.login import login_name
@@ -63,20 +64,26 @@ def submit_like(job: int, options: Mapping[str, Any]) -> ApiCall[int]:
         raise TypeError("a copy keeps the project of its job, and its image; for others, submit a new job")
     options = specs.rereadable(options)
     changes = as_changes(specs.fields(options))
-    if any(data.needs_pin for data in changes.get("data", ())):
-        from depalma.client.hub.sending import pinned
-
-        changes["data"] = yield from pinned(changes["data"], lambda line: None)
     if "after" in changes:
         changes["after"] = yield from with_ids(changes["after"])
     files = {name: options[name] for name in ("inputs", "stdin") if options.get(name) is not None}
-    uploaded = yield from calls.stored(specs.command_job(["true"], options=files))
-    # An empty value removes the job's files, while `inputs=["job:42"]` uploads nothing and leaves them.
-    changes |= {name: getattr(uploaded, name) for name in files if getattr(uploaded, name) or not files[name]}
+    with_files = specs.command_job(["true"], options=files)
     if "outputs" in changes or "checkpoint" in changes:
         asked = (yield from calls.typed(f"/v1/jobs/{job}", JobView)).asked
         directory = asked.project.directory if asked and asked.project else ""
         changes |= paths_from_top(directory, changes.get("outputs", ()), changes.get("checkpoint", ""))
-    answer = yield Request("POST", f"/v1/jobs/{job}/like", msgspec.msgpack.encode({"changes": changes}), MSGPACK)
+
+    def upload_all(_is_repeat: bool) -> ApiCall[Request]:
+        sent = dict(changes)
+        if any(data.needs_pin for data in changes.get("data", ())):
+            from depalma.client.hub.sending import pinned
+
+            sent["data"] = yield from pinned(changes["data"], lambda line: None)
+        uploaded = yield from calls.stored(with_files)
+        # An empty value removes the job's files, while `inputs=["job:42"]` uploads nothing and leaves them.
+        sent |= {name: getattr(uploaded, name) for name in files if getattr(uploaded, name) or not files[name]}
+        return Request("POST", f"/v1/jobs/{job}/like", msgspec.msgpack.encode({"changes": sent}), MSGPACK)
+
+    answer = yield from send_with_blobs(upload_all)
     log_warnings(answer.json() | {"warnings": [answer.json().get("note"), *(yield from notes_on_edits([job]))]})
     return int(answer.json()["id"])

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import numbers
 import os
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from fnmatch import fnmatchcase
-from typing import IO, Any, TypeVar
+from typing import IO, Any, Protocol, TypeVar
 
 from msgspec import Struct
 
 from depalma.client import functions, setup_method
+from depalma.client.api_call import ApiCall
 from depalma.client.functions import Function
 from depalma.client.job_fields import bad_option, listed, new_job_fields, path_text
 from depalma.client.job_inputs import split_inputs
@@ -137,6 +138,16 @@ def project_options(options: Mapping[str, Any]) -> dict[str, Any]:
     return {name: options[name] for name in ("project", "packages", "python", "image") if options.get(name) is not None}
 
 
+class AttachedProject(Protocol):
+    """The project, the image and the `hf://` data of a job, which are uploaded ahead of it."""
+
+    def forget_uploads(self) -> None:
+        """Makes the client forget what it has uploaded."""
+
+    def store(self, run: Callable[[ApiCall[Any]], Any]) -> PreparedJob:
+        """Uploads them, unless the client remembers having done so, and returns the job with them. It blocks."""
+
+
 class PreparedJob(Struct, frozen=True):
     """A job before it is sent. The bytes beside the spec may be too large for it, and are uploaded then."""
 
@@ -147,6 +158,7 @@ class PreparedJob(Struct, frozen=True):
     stdin: bytes = b""
     echo: bool | None = None
     project_options: dict[str, Any] = {}  #: for `ClientProjects.attach`
+    attached: AttachedProject | None = None  #: set by that method
 
     @property
     def pickles(self) -> list[bytes]:

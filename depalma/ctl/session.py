@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import socket
 import time
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, TypeVar
 from urllib.parse import urlsplit
 
@@ -56,6 +57,7 @@ class CliSession:
         self.has_started = False
         self._connection: ConnectionSettings | None = None
         self._connections: ConnectionPool | None = None
+        self._uploads: list[Callable[[], object]] = []  #: of the blobs that the next write names
         self._patient = False
         self._patient_until: float | None = None
         self._without = False  #: nobody answers, and that was said
@@ -187,13 +189,33 @@ class CliSession:
 
         data = b"" if body is None else json.dumps(body, ensure_ascii=False).encode()
         content_type = JSON if data else ""
-        return self.call(Request(method, with_query(path, params), data, content_type=content_type)).json()
+        request = Request(method, with_query(path, params), data, content_type=content_type)
+        return (self._call_with_uploads(request) if self._uploads else self.call(request)).json()
+
+    def upload(self, store: Callable[[], T]) -> T:
+        """Returns the result of `store`, which uploads blobs. It is called again if the next write finds them freed."""
+        stored = store()
+        self._uploads.append(store)
+        return stored
+
+    def _call_with_uploads(self, request: Request) -> Response:
+        from depalma.client.freed_blobs import send_with_blobs
+
+        def upload_all(is_repeat: bool) -> ApiCall[Request]:
+            yield from ()  # The uploads make their own requests.
+            for store in self._uploads if is_repeat else ():
+                store()
+            return request
+
+        answer = self.run(send_with_blobs(upload_all))
+        self._uploads = []
+        return answer
 
     def put_blob(self, digest: str, data: bytes) -> None:
         """Stores a blob on a majority of masters."""
         from depalma.client.http.transport import BYTES, Request
 
-        self.call(Request("PUT", f"/v1/blobs/{digest}", data, content_type=BYTES))
+        self.upload(lambda: self.call(Request("PUT", f"/v1/blobs/{digest}", data, content_type=BYTES)))
 
 
 def _with_advice(error: NoLeader) -> NoLeader:

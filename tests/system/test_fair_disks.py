@@ -212,6 +212,16 @@ def test_rm_asks_frees_every_copy_and_keeps_the_record(
         assert "were removed" in ctl(*words.split(), code=None).stderr
 
 
+def test_a_project_that_rm_has_freed_is_sent_again(cluster: LocalCluster, tmp_path: Path, wait_until: Call) -> None:
+    project = write_files(tmp_path / "project", {"notes.txt": b"sent twice"})
+    with cluster.client(project=project, python=sys.executable) as client:
+        assert client.submit(abs, -1).result(60) == 1
+        source = client.job("last").view().asked.project.source.digest
+        client.remove_jobs("last")
+        wait_until(lambda: source not in on_any_machine(cluster))
+        assert client.submit(abs, -2).result(60) == 2
+
+
 def test_a_removed_result_is_an_error_and_never_none(cluster: LocalCluster, client: Client) -> None:
     job = client.map(abs, [-1]).wait(60)
     future = client.submit(os.urandom, MIB // 2)  # A small value would be sent along by the client.

@@ -47,6 +47,8 @@ NOT_DONE = "nothing was changed"
 MAYBE_DONE = "whether it was done is not known"
 #: Code of a refusal: the write may have been done, so long ago that the masters no longer know.
 FORGOTTEN = "request_forgotten"
+#: Code of a refusal: the cluster does not have a blob that the request names.
+UNKNOWN_BLOB = "unknown_blob"
 #: Errors of connections on which nothing was sent.
 _NEVER_SENT = frozenset({errno.ECONNREFUSED, errno.EHOSTUNREACH, errno.ENETUNREACH})
 #: msgspec decodes JSON faster than `json`, but a shorter text is not worth its import.
@@ -72,6 +74,12 @@ class Request(NamedTuple):
     maybe_done: bool = False  #: it was sent before with this key, with unknown outcome
     #: Carries the request in place of an `Exchange`, as a step of a `Pipeline`. It blocks, and the response is empty.
     carry: Callable[[ConnectionPool], None] | None = None
+
+
+class RepeatRejected(Rejected):
+    """A repeated write names a blob that is gone. The first attempt may have been accepted while the blob was there."""
+
+    request: Request  #: continues the same write
 
 
 class Response(NamedTuple):
@@ -310,6 +318,9 @@ class Exchange:
             return False
         if self.request.raw and status < 500:
             return True
+        if isinstance(error, Rejected) and error.code == UNKNOWN_BLOB and self._maybe_done and self.request.key:
+            error = RepeatRejected(str(error), code=error.code)
+            error.request = self.again
         raise error
 
     def _is_new(self) -> bool:

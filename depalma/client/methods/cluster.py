@@ -8,11 +8,13 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
+import msgspec
 from msgspec import Struct
 
 from depalma.client.api_call import ApiCall, api_method
 from depalma.client.calls import SLICE_S, get, listed, send, typed, upload
-from depalma.client.http.transport import segment
+from depalma.client.freed_blobs import send_with_blobs
+from depalma.client.http.transport import JSON, Request, segment
 from depalma.client.job_fields import several
 from depalma.client.login import login_name
 from depalma.errors import Rejected
@@ -132,15 +134,23 @@ def add_code(name: str, kind: str, archive: bytes, requirements: bytes, timeout_
     hosts that do not have it by then."""
     from depalma.client import blobs  # loads the hash library
 
-    stored = yield from blobs.upload(archive)
-    body = {"name": name, "kind": kind, "digest": stored.digest, "size_bytes": len(archive)}
-    if requirements:
-        body["requirements"] = yield from upload(requirements)
-    return (yield from _appended("/v1/code", {**body, "by": login_name()}, timeout_s))
+    def upload_all(_is_repeat: bool) -> ApiCall[Request]:
+        stored = yield from blobs.upload(archive)
+        body = {"name": name, "kind": kind, "digest": stored.digest, "size_bytes": len(archive), "by": login_name()}
+        if requirements:
+            body["requirements"] = yield from upload(requirements)
+        return Request("POST", "/v1/code", msgspec.json.encode(body), JSON)
+
+    answer = yield from send_with_blobs(upload_all)
+    return (yield from _acknowledged(int(answer.json()["index"]), timeout_s))
 
 
 def _appended(path: str, body: dict[str, Any], timeout_s: float) -> ApiCall[CodeVersion]:
     index = int((yield from send("POST", path, body))["index"])
+    return (yield from _acknowledged(index, timeout_s))
+
+
+def _acknowledged(index: int, timeout_s: float) -> ApiCall[CodeVersion]:
     deadline = time.monotonic() + timeout_s
     while True:
         slice_s = max(0.0, min(SLICE_S, deadline - time.monotonic()))

@@ -13,7 +13,7 @@ import msgspec
 
 from depalma.client import calls, display, job_changes, specs
 from depalma.client.api_call import ApiCall, api_method, file_method
-from depalma.client.http.transport import MSGPACK, Request, segment
+from depalma.client.http.transport import segment
 from depalma.client.job_fields import bad_option, several, texts
 from depalma.client.job_results import JobResults
 from depalma.client.login import login_name
@@ -67,11 +67,8 @@ def add_schedule(
     name: str, cron: str, prepared: specs.PreparedJob, *, zone: str, catch_up: str, overlap: str
 ) -> ApiCall[ScheduleView]:
     """Adds a schedule for a job that has its project already."""
-    body = {
-        "name": name, "cron": cron, "job": (yield from calls.stored(prepared)), "zone": zone, "catch_up": catch_up,
-        "overlap": overlap, "by": login_name(),
-    }  # fmt: skip
-    answer = yield Request("POST", "/v1/schedules", msgspec.msgpack.encode(body), MSGPACK)
+    fields = {"name": name, "cron": cron, "zone": zone, "catch_up": catch_up, "overlap": overlap, "by": login_name()}
+    answer = yield from calls.post_jobs("/v1/schedules", [prepared], lambda jobs: {**fields, "job": jobs[0]})
     return msgspec.json.decode(answer.body, type=ScheduleView)
 
 

@@ -6,7 +6,7 @@ import sys
 import time
 from collections.abc import Callable, Mapping
 from functools import cached_property
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from msgspec.structs import replace
 
@@ -30,8 +30,8 @@ from depalma.shipping.pickling import Packed
 if TYPE_CHECKING:
     from depalma.client.project.sending import SentProject
 
-#: Masters delete a blob that no job names, after a minute at the earliest. A project is sent again well before that.
-_STORED_S = 30.0
+#: A loop prepares its project and its image anew this often, to notice a moved tag or a new platform of hosts.
+_REFRESH_S = 30.0
 #: Calls that follow each other within `_PAUSE_S` count as a loop. Checking the project for edits before each call would
 #: slow a loop down, so the checks may take only `_ADVANCE_S` plus the fraction `_SHARE` of the time that has passed.
 _PAUSE_S = 0.25
@@ -87,6 +87,24 @@ class ClientProjects:
 
         Errors: ConfigError, HostMismatch, Rejected, NoLeader.
         """
+        if not self.has_project(prepared):
+            return prepared
+        if prepared.project_options:
+            request = self._request_for(prepared.project_options)
+        else:
+            request = None if self._inherited or self._inherited_image else self._default
+        return replace(
+            self._store(prepared, request, run, in_loop=in_loop), attached=_Attached(self, prepared, request)
+        )
+
+    def _store(
+        self,
+        prepared: PreparedJob,
+        request: ProjectRequest | None,
+        run: Callable[[ApiCall[Any]], Any],
+        *,
+        in_loop: bool,
+    ) -> PreparedJob:
         if prepared.spec.data and _needs_hub(prepared):
             from depalma.client.hub.sending import pinned
 
@@ -94,7 +112,6 @@ class ClientProjects:
         if (self._inherited or self._inherited_image) and not prepared.project_options:
             prepared = _with_image(prepared, self._inherited_image) if self._inherited_image else prepared
             return _with_project(prepared, self._inherited) if self._inherited else prepared
-        request = self._request_for(prepared.project_options) if prepared.project_options else self._default
         if request is None:
             return prepared
         if request.image:
@@ -102,7 +119,7 @@ class ClientProjects:
             if not request.root:
                 return prepared
         sent, sent_at = self._sent.get(request, (None, 0.0))
-        if sent is None or not (in_loop and 0 <= time.time() - sent_at < _STORED_S and self._seems_current(sent)):
+        if sent is None or not (in_loop and 0 <= time.time() - sent_at < _REFRESH_S and self._seems_current(sent)):
             from depalma.client.project.sending import Cluster, SentProject
 
             sent = SentProject(request, Cluster(self._cluster, run, self._tell))
@@ -112,7 +129,7 @@ class ClientProjects:
 
     def _image_for(self, request: ProjectRequest, run: Callable[[ApiCall[Any]], Any], *, in_loop: bool) -> Image:
         image, sent_at = self._images.get(request, (None, 0.0))
-        if image is None or not (in_loop and 0 <= time.time() - sent_at < _STORED_S):
+        if image is None or not (in_loop and 0 <= time.time() - sent_at < _REFRESH_S):
             from depalma.client.images import ImageSender
 
             image = ImageSender(self._cluster, run, self._tell).send(request)
@@ -129,6 +146,21 @@ class ClientProjects:
         if is_current:
             self._credit_s -= time.monotonic() - began_s
         return is_current
+
+
+class _Attached(NamedTuple):
+    """Implements `AttachedProject`. It keeps the request, because the program may change its directory meanwhile."""
+
+    projects: ClientProjects
+    prepared: PreparedJob
+    request: ProjectRequest | None
+
+    def forget_uploads(self) -> None:
+        self.projects._sent.clear()
+        self.projects._images.clear()
+
+    def store(self, run: Callable[[ApiCall[Any]], Any]) -> PreparedJob:
+        return self.projects._store(self.prepared, self.request, run, in_loop=True)
 
 
 def _needs_hub(prepared: PreparedJob) -> bool:

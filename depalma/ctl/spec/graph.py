@@ -23,7 +23,7 @@ from depalma.ctl.spec.option_layers import combined, defaults_of
 from depalma.ctl.spec.project_options import given_options, project_errors
 from depalma.ctl.spec.unknown_targets import warn_of_unknown_places
 from depalma.errors import ConfigError
-from depalma.model.jobs import has_staged_files
+from depalma.model.jobs import JobSpec, has_staged_files
 
 
 def submit_file(ctx: click.Context, session: CliSession, path: str, words: tuple[str, ...], *, wait: bool) -> None:
@@ -60,18 +60,21 @@ def _specs(ctx: click.Context, session: CliSession, path: Path) -> dict[str, dic
     document, prepared_jobs = _read(ctx, path, defaults)
     files: dict[str, Any] = {}  # The default files are uploaded once for all jobs.
     stage_files(session, options, files)
+
+    def upload_all() -> list[JobSpec]:
+        projects = ClientProjects(" ".join(session.connection.masters), given_options(ctx.params), session.narrate)
+        return [session.run(stored(projects.attach(job, session.run, in_loop=True))) for job in prepared_jobs.values()]
+
     specs = {}
     with project_errors():
-        projects = ClientProjects(" ".join(session.connection.masters), given_options(ctx.params), session.narrate)
-        for name, prepared in prepared_jobs.items():
-            spec = session.run(stored(projects.attach(prepared, session.run, in_loop=True)))
+        for name, spec in zip(prepared_jobs, session.upload(upload_all), strict=True):
             default_files = {field: file for field, file in files.items() if field not in document["jobs"][name]}
             has_directory = (
                 options["in_scratch"] or "inputs" in default_files or spec.cwd or spec.outputs or has_staged_files(spec)
             )
-            if not has_directory and submit_directory.is_program_here(spec.argv):
-                spec = replace(spec, env=spec.env | submit_directory.variables())
-            specs[name] = msgspec.to_builtins(spec) | default_files
+            runs_here = not has_directory and submit_directory.is_program_here(spec.argv)
+            env = spec.env | submit_directory.variables() if runs_here else spec.env
+            specs[name] = msgspec.to_builtins(replace(spec, env=env)) | default_files
     return specs
 
 

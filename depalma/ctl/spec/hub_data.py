@@ -30,4 +30,4 @@ def pinned_data(session: CliSession, options: Mapping[str, Any], *, upload: bool
     from depalma.client.hub.sending import pinned
 
     with project_errors():
-        return session.run(pinned(data, session.narrate, quiet=session.quiet))
+        return session.upload(lambda: session.run(pinned(data, session.narrate, quiet=session.quiet)))

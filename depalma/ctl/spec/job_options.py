@@ -155,5 +155,5 @@ def _stage_inputs(session: CliSession, paths: Sequence[str | os.PathLike[str]], 
         packed = pack_inputs(paths, progress)
     except (ArchiveError, OSError) as error:
         raise click.BadParameter(str(error), param_hint="'--input'") from error
-    archive = session.run(upload_inputs(packed, progress))
+    archive = session.upload(lambda: session.run(upload_inputs(packed, progress)))
     spec["inputs"] = {"digest": archive.digest, "size_bytes": archive.size_bytes}

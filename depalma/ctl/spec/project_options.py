@@ -92,7 +92,7 @@ def image_of(
         from depalma.client.images import ImageSender
 
         sender = ImageSender(" ".join(session.connection.masters), session.run, session.narrate)
-        return sender.send(request._replace(script_metadata=metadata))
+        return session.upload(lambda: sender.send(request._replace(script_metadata=metadata)))
 
 
 @contextmanager
@@ -116,6 +116,5 @@ def _send(session: CliSession, request: ProjectRequest) -> Project:
 
     if request.packages_from == INSTALLED:  # depalmactl may be installed as a tool, in an environment of its own.
         request = request._replace(caller_prefix=os.environ.get("VIRTUAL_ENV") or os.environ.get("CONDA_PREFIX", ""))
-    return SentProject(
-        request, Cluster(" ".join(session.connection.masters), session.run, session.narrate, session.quiet)
-    ).project
+    cluster = Cluster(" ".join(session.connection.masters), session.run, session.narrate, session.quiet)
+    return session.upload(lambda: SentProject(request, cluster)).project
