@@ -42,16 +42,17 @@ def count(packed: bytes | memoryview) -> int:
     """Returns the number of items, after checking the total length. Errors: BadItems."""
     if len(packed) < _HEAD.size:
         raise BadItems("packed arguments are shorter than their header")
+    number: int
     magic, number = _HEAD.unpack_from(packed)
     if magic != MAGIC:
         raise BadItems("packed arguments do not start with DPI1")
     data_start = _HEAD.size + _OFFSET.size * (number + 1)
     if len(packed) < data_start:
-        raise BadItems(f"packed arguments are cut short: {len(packed)} bytes for {number} offsets")
+        raise BadItems(f"packed arguments are cut short: {len(packed)} bytes for {number:d} offsets")
     (end,) = _OFFSET.unpack_from(packed, data_start - _OFFSET.size)
     if data_start + end != len(packed):
-        raise BadItems(f"packed arguments have {len(packed) - data_start} data bytes, the last offset says {end}")
-    return int(number)
+        raise BadItems(f"packed arguments have {len(packed) - data_start:d} data bytes, the last offset says {end:d}")
+    return number
 
 
 def check(packed: bytes | memoryview) -> None:
@@ -63,7 +64,7 @@ def check(packed: bytes | memoryview) -> None:
         offsets = struct.unpack_from(f"<{some}Q", packed, _HEAD.size + _OFFSET.size * first)
         for position, (begin, end) in enumerate(pairwise(offsets), first):
             if not begin <= end <= room:
-                raise BadItems(f"offsets of item {position} are damaged: {begin}..{end}")
+                raise BadItems(f"offsets of item {position} are damaged: {begin:d}..{end:d}")
 
 
 def read(packed: bytes | memoryview, position: int, limit_bytes: int = 0) -> bytes:
@@ -72,11 +73,11 @@ def read(packed: bytes | memoryview, position: int, limit_bytes: int = 0) -> byt
         raise BadItems("packed arguments are shorter than their header")
     _, number = _HEAD.unpack_from(packed)
     if not 0 <= position < number:
-        raise IndexError(f"item {position} of {number}")
+        raise IndexError(f"item {position} of {number:d}")
     start = _HEAD.size + _OFFSET.size * (number + 1)
     if len(packed) < start:
-        raise BadItems(f"packed arguments are cut short: {len(packed)} bytes for {number} offsets")
+        raise BadItems(f"packed arguments are cut short: {len(packed)} bytes for {number:d} offsets")
     begin, end = struct.unpack_from("<2Q", packed, _HEAD.size + _OFFSET.size * position)
     if not begin <= end <= len(packed) - start:
-        raise BadItems(f"offsets of item {position} are damaged: {begin}..{end}")
+        raise BadItems(f"offsets of item {position} are damaged: {begin:d}..{end:d}")
     return bytes(packed[start + begin : start + (min(end, begin + limit_bytes) if limit_bytes else end)])

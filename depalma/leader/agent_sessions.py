@@ -448,8 +448,9 @@ class AgentSessions:
         cards = frame.cards
         if self._context.state.feature_level < Capability.CARD_TRAITS:  # agents tell them again when the level rises
             cards = tuple(card.without_traits() for card in cards)
-        if host is not None and host.cards != cards:
-            await self._propose(session, NoteCards(host.name, session.incarnation, cards, self._context.wall()))
+        command = NoteCards(session.host, session.incarnation, cards, self._context.wall())
+        if host is not None and host.cards != cards and command.needed_level() <= self._context.state.feature_level:
+            await self._propose(session, command)
         session.awaits_cards = False
         self.capacity_version += 1
         self.on_capacity()

@@ -9,13 +9,15 @@ from typing import Literal, NamedTuple
 from msgspec import Struct
 
 from depalma.model.amounts import size_text
+from depalma.model.characters import ascii_lower
 
 #: Most cards of a host; 8 cards with MIG have 56 instances.
 MAX_CARDS = 256
 #: Longest UUID or model.
 MAX_NAME = 200
 _MOST = 1e18
-_MIG_PROFILE = re.compile("mig|[0-9]g(?!b)", re.IGNORECASE)
+#: `mig` or `3g`, but not `80gb`. Stored logs were read with `re.IGNORECASE`, which also takes two Turkish letters as i.
+_MIG_PROFILE = re.compile(r"[Mm][Ii\u0130\u0131][Gg]|[0-9][Gg](?![Bb])")
 #: How the reasons begin for which an agent ends a task, and their error codes.
 OVER_ITS_PART, IDLE = "GPU memory limit exceeded", "its GPU was idle"
 ERROR_CODES = {OVER_ITS_PART: "gpu_memory_limit", IDLE: "gpu_idle"}
@@ -100,4 +102,4 @@ def is_model(name: str, wanted: str) -> bool:
 
 def words_of(model: str) -> list[str]:
     """Returns the words by which models are compared."""
-    return re.findall("[a-z0-9]+", model.lower())
+    return re.findall("[a-z0-9]+", ascii_lower(model))

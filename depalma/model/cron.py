@@ -17,6 +17,8 @@ from datetime import datetime, timedelta, tzinfo
 
 from msgspec import Struct
 
+from depalma.model.characters import ascii_int, ascii_lower, is_ascii_digits
+
 _MONTHS = ("jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec")
 _DAYS = ("sun", "mon", "tue", "wed", "thu", "fri", "sat")
 _SHORT = {
@@ -102,7 +104,7 @@ def portable(text: str) -> str:
 
 def parse(text: str) -> Cron:
     """Returns the parsed schedule. Errors: BadCron."""
-    words = _SHORT.get(text.strip().lower(), text).split()
+    words = _SHORT.get(ascii_lower(text.strip()), text).split()
     if len(words) != 5:
         allowed = "five fields (minute hour day month weekday), or " + ", ".join(_SHORT)
         raise BadCron(f"cron: {text[:80]!a} given; allowed: {allowed}")
@@ -136,7 +138,7 @@ def _field(text: str, name: str, least: int, most: int, words: tuple[str, ...]) 
                 high = most
             else:
                 high = low
-        step = int(match[2]) if match and match[2] else 1
+        step = ascii_int(match[2]) if match and match[2] else 1
         if not least <= low <= high <= most or step < 1:
             example = f" (or like {words[1]})" if words else ""
             raise BadCron(
@@ -147,6 +149,6 @@ def _field(text: str, name: str, least: int, most: int, words: tuple[str, ...]) 
 
 
 def _number(text: str, words: tuple[str, ...]) -> int:
-    if text.isdigit():
-        return int(text)
-    return words.index(text.lower()) if text and text.lower() in words else -1
+    if is_ascii_digits(text):
+        return ascii_int(text)
+    return words.index(ascii_lower(text)) if text and ascii_lower(text) in words else -1

@@ -8,6 +8,8 @@ from __future__ import annotations
 import re
 from functools import lru_cache
 
+from depalma.model.characters import ascii_int
+
 LEVEL_0_1 = 1
 LEVEL_0_2 = 2
 LEVEL_0_4 = 4
@@ -81,6 +83,8 @@ class Capability:
     HUB_DATA = LEVEL_0_5  #: the data of a job may be a pinned repository of the Hugging Face Hub
     DIRECT_TRANSFERS = LEVEL_0_5  #: a host lets clients read and write chunks with a ticket of the leader
 
+    RECENT_CHARACTERS = LEVEL_0_6  #: images and cards may have characters that Python 3.11 does not know
+
 
 @lru_cache(maxsize=64)
 def level_of_release(version: str) -> int:
@@ -88,7 +92,7 @@ def level_of_release(version: str) -> int:
     match = re.match(r"([0-9]{1,3})\.([0-9]{1,2})", version)
     if match is None:
         return LEVEL_0_1
-    return max(LEVEL_0_1, int(match[1]) * _LEVELS_PER_MAJOR + int(match[2]))
+    return max(LEVEL_0_1, ascii_int(match[1]) * _LEVELS_PER_MAJOR + ascii_int(match[2]))
 
 
 def release_of_level(level: int) -> str:

@@ -8,6 +8,7 @@ import msgspec
 from msgspec import Struct
 
 from depalma.model.amounts import size_text
+from depalma.model.characters import is_printable
 
 #: The limit for a layer, both as an archive and unpacked.
 MAX_LAYER_BYTES = 64 << 30
@@ -65,6 +66,11 @@ class Image(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True)
         """The layers of all platforms."""
         return [layer for platform in self.platforms for layer in platform.layers]
 
+    @property
+    def names(self) -> tuple[str, ...]:
+        """The texts that have to be printable."""
+        return (self.reference, self.interpreter, *self.packages, *(each.machine for each in self.platforms))
+
     def summary(self) -> Image:
         """Returns what views show. The variables of an image may hold secrets."""
         machines = tuple(PlatformImage(platform.machine) for platform in self.platforms)
@@ -121,12 +127,12 @@ def image_problem(image: Image) -> str:
         return "a pinned image needs both its digest and its platforms"
     if len(msgspec.json.encode(image)) > MAX_DESCRIPTION_BYTES:
         return f"its variables and its list of layers take more than {size_text(MAX_DESCRIPTION_BYTES)}"
-    for text in (image.reference, image.interpreter, *image.packages, *(each.machine for each in image.platforms)):
-        if not text or not text.isprintable():
-            return f"{text[:80]!r} is empty or has control characters"
+    for text in image.names:
+        if not text or not is_printable(text):
+            return f"{text[:80]!a} is empty or has control characters"
     for layer in image.layers:
         if not re.fullmatch(DIGEST, layer.digest):
-            return f"{layer.digest[:80]!r} is not a SHA-256 digest"
+            return f"{layer.digest[:80]!a} is not a SHA-256 digest"
         if not 0 <= layer.size_bytes <= MAX_LAYER_BYTES:
             return f"layer {layer.digest[:19]} has {layer.size_bytes} bytes; the limit is {size_text(MAX_LAYER_BYTES)}"
     for each in image.platforms:

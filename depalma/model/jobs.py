@@ -11,6 +11,7 @@ from typing import Annotated, Literal, get_args
 from msgspec import Struct
 from msgspec.structs import asdict, force_setattr, replace
 
+from depalma.model.characters import has_recent_characters
 from depalma.model.features import LEVEL_0_1, LEVEL_0_4, Capability
 from depalma.model.gpu_fractions import normal
 from depalma.model.hub import HubPin, is_hub_address
@@ -335,7 +336,7 @@ OPTIONS = {option.keyword: option for option in options_of(_PLAIN_JOB)}
 JobSpec.__annotations__ |= {one.field: get_args(JobSpec.__annotations__[one.field])[0] for one in OPTIONS.values()}
 #: For each later level, the newest first, a getter of the fields that the level brought.
 _FIELDS_BY_LEVEL = {
-    level: attrgetter(*{option.field for option in OPTIONS.values() if option.since == level})
+    level: attrgetter(*sorted({option.field for option in OPTIONS.values() if option.since == level}))
     for level in sorted({option.since for option in OPTIONS.values()} - {LEVEL_0_1}, reverse=True)
 }
 _DEFAULTS_BY_LEVEL = {level: fields_of(_PLAIN_JOB) for level, fields_of in _FIELDS_BY_LEVEL.items()}
@@ -362,6 +363,14 @@ def spec_level(spec: JobSpec) -> int:
     if spec.alternatives and any(each.gpu_memory_bytes or each.gpu_model for each in spec.alternatives):
         return Capability.GPU_CARDS
     return LEVEL_0_1
+
+
+def submission_level(spec: JobSpec) -> int:
+    """Returns the feature level that masters need to agree on a submission. Agents need only `spec_level`."""
+    if spec.image is not None and any(map(has_recent_characters, spec.image.names)):
+        # Whether a master of 0.5 accepts this image depends on its Python.
+        return max(Capability.RECENT_CHARACTERS, spec_level(spec))
+    return spec_level(spec)
 
 
 def wants_gpus(spec: JobSpec | Alternative) -> bool:

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import re
 
+from depalma.model.characters import ascii_lower
+
 MAIL_TYPE, MAIL_USER = "DEPALMA_MAIL_TYPE", "DEPALMA_MAIL_USER"
 #: The webhook whose outbox holds the mail. Users cannot give such a name.
 MAIL_WEBHOOK = "@mail"
@@ -26,7 +28,7 @@ def is_address(text: str) -> bool:
 
 def types_of(text: str) -> frozenset[str]:
     """Returns the words of a list, with those that `all` stands for."""
-    words = frozenset(text.lower().replace(",", " ").split())
+    words = frozenset(ascii_lower(text).replace(",", " ").split())
     return words.union(_OF_ALL) if "all" in words else words
 
 

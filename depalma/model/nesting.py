@@ -9,6 +9,8 @@ import re
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
+from depalma.model.characters import ascii_int
+
 if TYPE_CHECKING:
     from depalma.model.jobs import AttemptRef
 
@@ -48,5 +50,5 @@ def parent_of(text: str) -> tuple[AttemptRef, int] | None:
     """Returns the attempt and the fence that a value of PARENT names; None if it is anything else."""
     if not re.fullmatch(r"([0-9]{1,20}\.){3}[0-9]{1,20}", text):
         return None
-    job, task, attempt, fence = map(int, text.split("."))
+    job, task, attempt, fence = map(ascii_int, text.split("."))
     return (job, task, attempt), fence

@@ -8,6 +8,8 @@ from collections.abc import Mapping
 import msgspec
 from msgspec import Struct
 
+from depalma.model.characters import ascii_int, ascii_lower
+
 #: Steps against tasks when the owner returns, in this order; each a field `NAME_s` of the policy.
 STEPS = {"lower": "lowered", "suspend": "suspended", "warn": "warned", "requeue": "requeued"}
 DAYS = ("mon", "tue", "wed", "thu", "fri", "sat", "sun")
@@ -63,7 +65,7 @@ class BadOwnerPolicy(ValueError):
     """An invalid field."""
 
     def __init__(self, field: str, given: object, allowed: str) -> None:
-        super().__init__(f"{field}: {given!r} given; allowed: {allowed}")
+        super().__init__(f"{field}: {given!a} given; allowed: {allowed}")
         self.field = field
         self.given = given
         self.allowed = allowed
@@ -132,7 +134,7 @@ def windows(hours: str) -> list[tuple[int, int]]:
     if len(hours) > _MAX_HOURS or not hours.isascii():
         raise BadOwnerPolicy("owner.hours", hours[:40], f"at most {_MAX_HOURS} characters, {_HOURS_RULE}")
     found = []
-    for part in hours.lower().split(","):
+    for part in ascii_lower(hours).split(","):
         words = part.split()
         days = _days(words[0]) if words else None
         times = words[1:] if days is not None else words
@@ -158,7 +160,7 @@ def _times(word: str, part: str) -> tuple[int, int]:
     match = _TIMES.fullmatch(word)
     if match is None:
         raise BadOwnerPolicy("owner.hours", part.strip(), _HOURS_RULE)
-    hour, minute, end_hour, end_minute = map(int, match.groups())
+    hour, minute, end_hour, end_minute = map(ascii_int, match.groups())
     begin, end = hour * 60 + minute, end_hour * 60 + end_minute
     if minute > 59 or end_minute > 59 or begin >= _DAY_MINUTES or end > _DAY_MINUTES or begin == end:
         raise BadOwnerPolicy("owner.hours", part.strip(), "times from 00:00 to 24:00, the two different")

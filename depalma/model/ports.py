@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping, Sequence
 
+from depalma.model.characters import ascii_upper, is_ascii_digits
+
 MAX_PORTS = 8
 HIGHEST_PORT = 65_535
 #: In the `share` of a job, this stands for every user.
@@ -20,7 +22,7 @@ _PLACEHOLDER = rf"(?<!\$)\{{port(?::({_NAME}))?\}}"
 
 def variable_of(name: str) -> str:
     """Returns the variable that holds a port's number, such as DEPALMA_PORT_WEB."""
-    return f"DEPALMA_PORT_{name.upper().replace('-', '_')}"
+    return f"DEPALMA_PORT_{ascii_upper(name).replace('-', '_')}"
 
 
 def port_number(text: str) -> int | None:
@@ -34,14 +36,15 @@ def unmet_rule(names: Sequence[str], argv: Sequence[str]) -> str:
         return ""
     if len(names) > MAX_PORTS:
         return f"at most {MAX_PORTS} ports"
-    if any(name[:1].isdigit() for name in names):
+    if any(is_ascii_digits(name[:1]) for name in names):
         return "names such as web; the host chooses the number, and puts it where the command has {port}"
     if not all(re.fullmatch(_NAME, name) for name in names):
         return "names of up to 32 letters, digits, '_' and '-' that begin with a letter"
     if len(set(map(variable_of, names))) < len(names):
         return "names that give different variables"
     for word in argv:
-        for used in re.findall(_PLACEHOLDER, word):
+        used_names: list[str] = re.findall(_PLACEHOLDER, word)
+        for used in used_names:
             if used and used not in names:
                 return f"names that include {used}, since the command has {{port:{used}}}"
     return ""

@@ -205,7 +205,7 @@ def _apply_in_steps(state: ClusterState, command: AnyCommand, origin: Origin | N
         state.changes.audited.append(entry)
         state.events.sign(first_event, origin.user, claimed=not origin.proven and bool(state.users.by_name))
     if type(command) not in _OF_TASKS:
-        state.host_index.note(state.changes.hosts, state.hosts)
+        state.host_index.note(sorted(state.changes.hosts), state.hosts)
         if state.changes.hosts:
             state.quotas.forget_cards()
     if state.events.fresh:
@@ -317,7 +317,7 @@ def _malformed(data: bytes, index: int) -> CommandRejected:
     if not isinstance(kind, str):
         return CommandRejected("bad_command", "not a command: no array that begins with a kind")
     if kind not in _KINDS:
-        raise UnknownCommand(f"entry {index} is a command of kind {kind!r}, which this version does not know: upgrade")
+        raise UnknownCommand(f"entry {index} is a command of kind {kind!a}, which this version does not know: upgrade")
     return CommandRejected("bad_command", f"malformed value of kind {kind}")
 
 

@@ -10,6 +10,8 @@ import re
 from datetime import UTC, datetime
 from typing import Final
 
+from depalma.model.characters import ascii_int
+
 #: Control, format and private characters, and all spaces but the plain one, as of Unicode 15.1.
 _NOT_PLAIN: Final = re.compile(
     "[\x00-\x1f\x7f-\xa0\xad\u0600-\u0605\u061c\u06dd\u070f\u0890\u0891\u08e2\u1680\u180e\u2000-\u200f\u2028-\u202f"
@@ -37,5 +39,5 @@ def shown(value: object) -> str:
 
 def _unescaped(match: re.Match[str]) -> str:
     digits = match[1] or match[2] or match[3]
-    character = chr(int(digits, 16)) if digits else ""
+    character = chr(ascii_int(digits, 16)) if digits else ""
     return character if character and is_plain(character) else match[0]

@@ -16,6 +16,7 @@ from __future__ import annotations
 from msgspec import Struct
 
 from depalma.errors import Rejected
+from depalma.model.characters import ascii_int, is_ascii_digits
 
 KEEP_S = 3600.0
 #: Most answers kept, both generations together.
@@ -86,7 +87,7 @@ class RequestDedup:
 
     def _may_be_forgotten(self, request: str) -> bool:
         _, says, seen = request.rpartition(_SEEN)
-        return bool(says) and seen.isascii() and seen.isdigit() and int(seen) + 1 < self.complete_from
+        return bool(says) and is_ascii_digits(seen) and ascii_int(seen) + 1 < self.complete_from
 
     def keep(self, kind: str, request: str, value: Answer, at: float) -> None:
         """Remembers the answer to a request that has an id."""

@@ -7,6 +7,8 @@ from typing import Literal
 
 from msgspec import Struct
 
+from depalma.model.characters import ascii_int
+
 _RESULT = re.compile(r"depends on task ([0-9]+)\.([0-9]+), ")
 _JOB = re.compile(r"waited for job ([0-9]+) ")
 _SAME_TASK = re.compile(r"waited for task ([0-9]+)\.(?:[0-9]+|\{index\})([ ;])")
@@ -24,9 +26,9 @@ class UnmetNeed(Struct, frozen=True, array_like=True, gc=False):
 def need_in_words(reason: str) -> UnmetNeed | None:
     """Returns the need from a reason that was stored before feature level 5, when the state had no field for it."""
     if match := _RESULT.match(reason):
-        return UnmetNeed("result", int(match[1]), int(match[2]))
+        return UnmetNeed("result", ascii_int(match[1]), ascii_int(match[2]))
     if match := _JOB.match(reason):
-        return UnmetNeed("job", int(match[1]))
+        return UnmetNeed("job", ascii_int(match[1]))
     if match := _SAME_TASK.match(reason):
-        return UnmetNeed("same_task" if match[2] == " " else "absent_task", int(match[1]))
+        return UnmetNeed("same_task" if match[2] == " " else "absent_task", ascii_int(match[1]))
     return None

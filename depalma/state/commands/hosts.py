@@ -8,6 +8,7 @@ import msgspec
 
 from depalma.model import AttemptRef, HostFacts
 from depalma.model.cards import Card
+from depalma.model.characters import has_recent_characters
 from depalma.model.features import Capability
 from depalma.state.commands.base import Command
 
@@ -189,6 +190,12 @@ class NoteCards(Command, frozen=True, tag="host.note_cards"):
     incarnation: str
     cards: tuple[Card, ...]
     at: float
+
+    def needed_level(self) -> int:
+        """See `Command`. Whether a master before 0.6 accepts recent characters depends on its Python."""
+        if any(has_recent_characters(card.uuid + card.model) for card in self.cards):
+            return Capability.RECENT_CHARACTERS
+        return self.since
 
 
 class InviteHost(Command, frozen=True, tag="host.invite"):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from depalma.model import JobSpec, Payload
 from depalma.model.features import Capability
 from depalma.model.job_changes import JobChanges
-from depalma.model.jobs import spec_level
+from depalma.model.jobs import submission_level
 from depalma.model.sources import SourceGroup
 from depalma.state.commands.base import Command
 
@@ -19,7 +19,7 @@ class SubmitJob(Command, frozen=True, tag="job.submit"):
 
     def needed_level(self) -> int:
         """See `Command`."""
-        return spec_level(self.spec)
+        return submission_level(self.spec)
 
 
 class SubmitGraph(Command, frozen=True, tag="job.submit_graph"):
@@ -32,7 +32,7 @@ class SubmitGraph(Command, frozen=True, tag="job.submit_graph"):
 
     def needed_level(self) -> int:
         """See `Command`."""
-        return max(map(spec_level, self.specs), default=self.since)
+        return max(map(submission_level, self.specs), default=self.since)
 
 
 class AddTasks(Command, frozen=True, tag="job.add_tasks"):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from depalma.model import JobSpec
-from depalma.model.jobs import spec_level
+from depalma.model.jobs import submission_level
 from depalma.state.commands.base import Command
 
 
@@ -24,7 +24,7 @@ class AddSchedule(Command, frozen=True, tag="schedule.add"):
 
     def needed_level(self) -> int:
         """See `Command`."""
-        return spec_level(self.spec)
+        return submission_level(self.spec)
 
 
 class RemoveSchedule(Command, frozen=True, tag="schedule.remove"):

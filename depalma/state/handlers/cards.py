@@ -5,6 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from depalma.model.cards import MAX_CARDS, MAX_NAME, Card
+from depalma.model.characters import is_printable
 from depalma.model.jobs import MAX_MEMORY_BYTES
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import Applied, CommandRejected, NoteCards
@@ -31,11 +32,11 @@ def note_cards(state: ClusterState, command: NoteCards) -> Applied | CommandReje
 
 
 def _is_valid(card: Card) -> bool:
-    has_names = all(0 < len(text) <= MAX_NAME and text.isprintable() for text in (card.uuid, card.model))
+    has_names = all(0 < len(text) <= MAX_NAME and is_printable(text) for text in (card.uuid, card.model))
     return has_names and 0 <= card.memory_bytes <= MAX_MEMORY_BYTES
 
 
-def named_cards(state: ClusterState, host: Host, names: object) -> tuple[str, ...] | CommandRejected:
+def named_cards(state: ClusterState, host: Host, names: str | float | None) -> tuple[str, ...] | CommandRejected:
     """Returns the UUIDs of the cards that an owner has named: `all`, `none`, or numbers and UUIDs with commas."""
     if names in ("", "none"):
         return ()

@@ -242,7 +242,7 @@ def _use_retry(state: ClusterState, job: Job, position: int, code: int, at: floa
     history = job.use_retry(position, code)
     if code != LOST and job.spec.backoff_s > 0:
         # Counted up to 50 only: beyond that it is the longest pause for any back-off, and no float is so large.
-        until = at + min(MAX_BACKOFF_S, job.spec.backoff_s * 2.0 ** min(50, history.failures - 1))
+        until = at + min(MAX_BACKOFF_S, job.spec.backoff_s * 2 ** min(50, history.failures - 1))
         job.delay(position, until)
         state.timers.add(until, job.id, position)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 
+from depalma.model.characters import ascii_int
 from depalma.model.jobs import LATEST_AT
 from depalma.model.owner_policy import HostPause
 from depalma.model.users import ROLES
@@ -90,7 +91,7 @@ def add_token(state: ClusterState, command: AddToken) -> Applied | CommandReject
 def _give_token(state: ClusterState, kind: str, user: User, command: AddUser | AddToken) -> Applied:
     user.tokens[command.token_id] = Token(command.token_id, command.token_hash, command.at, command.expires_at)
     state.users.put(user)
-    number = int(command.token_id, 16)
+    number = ascii_int(command.token_id, 16)
     state.dedup.keep(kind, command.request, number, command.at)
     return Applied(number, state.version)
 
@@ -164,7 +165,7 @@ def revoke_tokens(state: ClusterState, command: RevokeTokens) -> Applied | Comma
     revoked = list(user.tokens) if command.token_id is None else [command.token_id]
     for token_id in revoked:
         state.users.revoke(token_id)
-    numbers = tuple(int(token_id, 16) for token_id in revoked)
+    numbers = tuple(ascii_int(token_id, 16) for token_id in revoked)
     state.dedup.keep("user.revoke", command.request, numbers, command.at)
     return Applied(numbers, state.version)
 

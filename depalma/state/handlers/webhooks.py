@@ -8,6 +8,7 @@ from typing import Final
 
 import msgspec
 
+from depalma.model.characters import ascii_int
 from depalma.model.mail import MAIL_WEBHOOK
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import (
@@ -206,7 +207,7 @@ def _webhook_problem(webhook: Webhook) -> CommandRejected | None:
 def url_problem(field: str, url: str) -> CommandRejected | None:
     """Refuses what is no http or https URL, or carries a user and a password."""
     match = _URL.fullmatch(url) if len(url) <= MAX_URL else None
-    if match is None or "#" in url or not 0 < int(match["port"] or 1) <= 65_535:
+    if match is None or "#" in url or not 0 < ascii_int(match["port"] or "1") <= 65_535:
         allowed = f"http://HOST[:PORT][/PATH] or https://…, at most {MAX_URL} characters, without user and fragment"
         return bad_field(field, _MAYBE_KEY.sub("…", url[:MAX_URL]), allowed)
     return None

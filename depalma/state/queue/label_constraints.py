@@ -40,7 +40,7 @@ def rule_of(text: str) -> LabelConstraint:
         key, operator, value = match.groups()
         # What is not ASCII is refused where it is submitted; before, it depended on the Python.
         if operator in "<>" and value.isascii() and _number(value) is None:
-            raise ValueError(f"{text!r}: {value!r} is no number")
+            raise ValueError(f"{text!a}: {value!a} is no number")
         return LabelConstraint(key, operator, (value.strip(),))
     if match := _LISTED.fullmatch(text):
         values = tuple(value.strip() for value in match[2].split(","))
@@ -48,7 +48,7 @@ def rule_of(text: str) -> LabelConstraint:
             return LabelConstraint(match[1], "in", values)
     elif match := _EXISTS.fullmatch(text):
         return LabelConstraint(match[1], "exists", ())
-    raise ValueError(f"{text!r} is no rule")
+    raise ValueError(f"{text!a} is no rule")
 
 
 def holds(rule: LabelConstraint, labels: Mapping[str, str]) -> bool:

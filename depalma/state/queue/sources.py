@@ -329,7 +329,7 @@ def needed_jobs(state: ClusterState) -> Steps[dict[int, int]]:
         for groups in batches(job.sources.groups if job.sources else ()):
             read |= source_jobs(groups)
             yield
-        for source in filter(None, map(state.jobs.get, read.difference(needed))):
+        for source in filter(None, map(state.jobs.get, sorted(read.difference(needed)))):
             needed[source.id] = needed[job.id] if job.is_final else job.id
             if source.is_final and not source.spec.durable:
                 readers.append(source)

@@ -8,6 +8,10 @@ import unicodedata
 import pytest
 
 from depalma.model import JobSpec, cron
+from depalma.model.cards import Card
+from depalma.model.characters import ascii_int, ascii_lower
+from depalma.model.features import LEVEL_0_5
+from depalma.model.images import Image
 from depalma.state import commands as c
 from depalma.state.machine import ClusterStateMachine
 from depalma.state.printable_text import is_plain, shown
@@ -52,3 +56,39 @@ def test_what_only_some_know_is_judged_alike():
     assert f"'ram>{ONE}'" in refused.message
     with pytest.raises(cron.BadCron, match=r"\\U0001fa77"):
         cron.parse(HEART)
+
+
+@pytest.mark.parametrize(
+    ("name", "is_accepted", "needs_new_masters"),
+    [
+        ("tool-ü", True, False),
+        (HEART, True, True),
+        ("\U0001faea", True, True),
+        (NEW, False, False),
+        ("\n", False, False),
+    ],
+    ids=["old letter", "Unicode 15", "Unicode 17", "unassigned", "control"],
+)
+def test_names_of_images_and_cards_are_judged_as_by_python_3_15(bench, name, is_accepted, needs_new_masters):
+    bench.host("h1")
+    spec = JobSpec(kind="command", argv=("true",), image=Image(name))
+    for command in (
+        c.SubmitJob("", spec, bench.now),
+        c.SubmitGraph("", (spec,), bench.now),
+        c.AddSchedule("", "nightly", spec, "@daily", "UTC", bench.now + 60, bench.now),
+        c.NoteCards("h1", "h1-1", (Card("GPU-1", name, 1),), bench.now),
+    ):
+        assert isinstance(bench.do(command), c.Applied) == is_accepted
+        assert (command.needed_level() > LEVEL_0_5) == needs_new_masters
+    # Stored logs have assignments of such jobs to agents of 0.5.
+    assert all(job.request.feature_level == LEVEL_0_5 for job in bench.state.jobs.values())
+
+
+def test_lower_case_gives_the_ascii_letters_that_earlier_releases_got():
+    everything = "".join(map(chr, range(sys.maxunicode + 1)))
+    assert ascii_lower(everything).encode("ascii", "replace") == everything.lower().encode("ascii", "replace")
+
+
+def test_digits_of_other_scripts_are_no_number():
+    with pytest.raises(ValueError, match="ascii"):
+        ascii_int("\u0661")
