@@ -108,7 +108,7 @@ async def agent(
 ) -> AsyncIterator[ManualAgent]:
     """Connects an agent and sends its hello."""
     headers = {"Authorization": f"Bearer {master.secrets.agent_token}", protocol.HOST_HEADER: host}
-    url = master.config.url(master.config.masters[0]) + "/v1/agent"
+    url = master.config.url(master.config.master(master.master_id)) + "/v1/agent"
     async with aiohttp.ClientSession() as http, http.ws_connect(url, headers=headers) as websocket:
         one = ManualAgent(websocket, [])
         await one.say(Hello(version, host, incarnation, facts, code_index, running, unreported))
