@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import TypeVar
 
 from depalma.local.polling import pause_s
@@ -13,6 +14,15 @@ T = TypeVar("T")
 
 class TooLate(AssertionError):
     """A wait has timed out. CI may repeat the test, so a wrong value or a broken guarantee must not raise this."""
+
+
+@contextmanager
+def guarantee() -> Iterator[None]:
+    """Surrounds a wait for something that Depalma guarantees, so that CI takes its timeout for a wrong result."""
+    try:
+        yield
+    except TooLate as late:
+        raise AssertionError(f"a guarantee is broken: {late}") from late
 
 
 def wait_until(

@@ -41,8 +41,10 @@ def _ends_a_wait(error: BaseException) -> bool:
     if raised_by == "playwright":
         # Its `expect` waits for a condition, and raises an AssertionError when the time is over.
         return type(error).__name__ in ("TimeoutError", "AssertionError")
-    # The time limit of a whole test ends the waits that have no deadline of their own.
-    return isinstance(error, pytest.fail.Exception) and "pytest_timeout" in modules
+    # The time limit of a whole test ends the waits that have no deadline of their own. In an event loop it does not
+    # show what the coroutines were doing, and one of them may be cleaning up after a failed assertion.
+    is_in_event_loop = any(module.startswith("asyncio.") for module in modules)
+    return isinstance(error, pytest.fail.Exception) and "pytest_timeout" in modules and not is_in_event_loop
 
 
 @pytest.hookimpl(wrapper=True)

@@ -27,6 +27,7 @@ from chaos.sweep import sweep
 from chaos.trial import Trial
 from chaos.waiting import wait_until
 from chaos.wire import slow_wire
+from tests.chaos.test_chaos_faults import SLACK
 
 pytestmark = [pytest.mark.takes_turns, pytest.mark.timeout(300), pytest.mark.usefixtures("unseen")]
 
@@ -240,7 +241,7 @@ def test_a_run_without_load_is_void_and_leaves_nothing(needs: Callable[..., None
 def test_a_lost_write_is_found(needs: Callable[..., None], tmp_path: Path) -> None:
     """All masters lose their disks: everything that was acknowledged is gone, and the run says so and keeps proof."""
     needs()
-    with Trial("X", "amnesia", tmp_path / "x", seed=1, agents=0) as trial:
+    with Trial("X", "amnesia", tmp_path / "x", seed=1, slack=SLACK, agents=0) as trial:
         trial.begin()
         trial.cluster.kill(*trial.cluster.masters)
         for name in trial.cluster.masters:
@@ -323,7 +324,7 @@ def test_a_power_cut_keeps_what_was_synced_and_nothing_else(needs: Callable[...,
 def test_a_power_cut_finds_masters_that_do_not_sync(needs: Callable[..., None], tmp_path: Path) -> None:
     """Syncs that do nothing (the kernel is told to skip them) lose acknowledged writes, and the run says so."""
     needs("mount", "losetup", "mkfs.ext4", "strace")
-    with Trial("X", "no syncs", tmp_path / "x", seed=1, agents=0) as trial:
+    with Trial("X", "no syncs", tmp_path / "x", seed=1, slack=SLACK, agents=0) as trial:
         masters = trial.cluster.masters
         for name in masters:
             trial.mounts.disk(trial.cluster.folder(name), trial.directory / f"{name}.img")

@@ -16,6 +16,7 @@ import msgspec
 import psutil
 import pytest
 
+from chaos.waiting import guarantee
 from depalma.model import JobSpec, Report
 from depalma.model.protocol import Assignment, Refused
 from depalma.monitor import boottime
@@ -74,7 +75,8 @@ async def test_a_killed_agent_leaves_nothing(leader: FakeLeader, agent: AgentPro
     incarnation = leader.hellos[-1].incarnation
 
     agent.signal(signal.SIGKILL)
-    await wait_until(lambda: not sleeping(), "end of all trees")  # and not for the end of its lease: that is longer
+    with guarantee():
+        await wait_until(lambda: not sleeping(), "end of all trees")  # long before the end of its lease
     await wait_until(lambda: leader.gone, "word from the monitor")
 
     assert leader.gone == [{"host": "h1", "incarnation": incarnation, "reason": "agent died"}]
@@ -91,7 +93,8 @@ async def test_a_killed_agent_takes_its_workers_along(leader: FakeLeader, agent:
 
     agent.signal(signal.SIGKILL)
 
-    await wait_until(lambda: not any(p.is_running() for p in workers), "end of the workers")
+    with guarantee():
+        await wait_until(lambda: not any(p.is_running() for p in workers), "end of the workers")
 
 
 async def test_a_stopped_agent_does_not_prolong_its_tasks(tmp_path: Path) -> None:
@@ -103,7 +106,8 @@ async def test_a_stopped_agent_does_not_prolong_its_tasks(tmp_path: Path) -> Non
             await start_hiding(leader)
             agent.signal(signal.SIGSTOP)
 
-            await wait_until(lambda: not sleeping(), "end of the tree")
+            with guarantee():
+                await wait_until(lambda: not sleeping(), "end of the tree")
             await wait_until(lambda: "killed 1 process trees" in agent.log.read_text(), "the monitor's words")
             assert "depalma.monitor: lease over (" in agent.log.read_text()
             assert not leader.gone
@@ -130,7 +134,8 @@ async def test_silence_of_the_leader_ends_everything_at_the_lease(tmp_path: Path
             leader.answers = leader.leads = False  # not on another connection either
             answered_s = leader.beats[-1].sent_s
 
-            await wait_until(lambda: not sleeping(), "end of the tree")
+            with guarantee():
+                await wait_until(lambda: not sleeping(), "end of the tree")
 
             assert boottime() >= answered_s + LEASE_S
             leader.leads = True  # and takes note that nothing of it lives any more
@@ -273,7 +278,8 @@ async def test_a_dead_monitor_means_a_new_start(leader: FakeLeader, agent: Agent
 
     os.kill(monitor_of(agent), signal.SIGKILL)
 
-    await wait_until(lambda: not sleeping(), "end of the tree")
+    with guarantee():
+        await wait_until(lambda: not sleeping(), "end of the tree")
     await wait_until(lambda: len(leader.hellos) >= 2 and leader.connected, "rejoin")
     assert leader.hellos[-1].incarnation != leader.hellos[0].incarnation
     assert leader.hellos[-1].running == ()
@@ -366,7 +372,8 @@ async def test_a_cut_off_agent_that_exits_ends_its_tasks_also_if_the_monitor_sta
             os.kill(monitor, signal.SIGSTOP)
             leader.answers = leader.leads = False  # not on another connection either
 
-            await wait_until(lambda: not sleeping(), "end of the tree")
+            with guarantee():
+                await wait_until(lambda: not sleeping(), "end of the tree")
 
             assert "the monitor does not answer" not in agent.log.read_text()
         finally:

@@ -11,6 +11,7 @@ from typing import Any
 import psutil
 import pytest
 
+from chaos.waiting import guarantee
 from depalma.agent.monitor import takeover
 from depalma.model import AttemptRef
 from depalma.model.lease import SurvivalRule
@@ -67,9 +68,11 @@ async def test_the_monitors_alone_end_each_task_at_its_own_deadline(host: Host) 
     await settled(host, function)
 
     host.agent.signal(signal.SIGSTOP)
-    await wait_until(lambda: all(is_dead(process) for _, process in short), "end of the short tasks")
+    with guarantee():
+        await wait_until(lambda: all(is_dead(process) for _, process in short), "end of the short tasks")
     assert not is_dead(middle_process)
-    await wait_until(lambda: is_dead(middle_process), "end of the task with the next deadline")
+    with guarantee():
+        await wait_until(lambda: is_dead(middle_process), "end of the task with the next deadline")
     gate.touch()
     host.agent.signal(signal.SIGCONT)
 
@@ -89,11 +92,13 @@ async def test_a_monitor_that_is_stopped_prolongs_no_short_task(host: Host) -> N
 
     host.agent.signal(signal.SIGSTOP)
     monitor_of(short).suspend()
-    await wait_until(lambda: is_dead(short), "end of the task whose monitor is stopped")
+    with guarantee():
+        await wait_until(lambda: is_dead(short), "end of the task whose monitor is stopped")
     assert not is_dead(middle)
 
     monitor_of(middle).suspend()
-    await wait_until(lambda: is_dead(middle) and is_dead(long), "end of everything")
+    with guarantee():
+        await wait_until(lambda: is_dead(middle) and is_dead(long), "end of everything")
     host.agent.signal(signal.SIGCONT)
     await wait_until(lambda: host.leader.hellos[-1].incarnation != host.leader.hellos[0].incarnation, "new incarnation")
 
@@ -149,9 +154,11 @@ async def test_without_a_next_agent_commands_end_at_their_deadlines_and_the_mast
 
     await kill_agent(host)
 
-    await wait_until(lambda: is_dead(short), "end of the short command")
+    with guarantee():
+        await wait_until(lambda: is_dead(short), "end of the short command")
     assert not is_dead(long)
-    await wait_until(lambda: is_dead(monitor), "end of the monitor")
+    with guarantee():
+        await wait_until(lambda: is_dead(monitor), "end of the monitor")
     assert is_dead(long)
     assert "surviving" not in host.leader.gone[-1]
 
@@ -178,7 +185,8 @@ async def test_the_next_agent_finishes_the_upload_of_a_command_whose_slot_is_tak
     following, _ = await running(host, "ann", "echo next", survive_s=LONG_S)
 
     await kill_agent(host)
-    await wait_until(lambda: is_dead(short), "end of the host's lease")
+    with guarantee():
+        await wait_until(lambda: is_dead(short), "end of the host's lease")
     host.leader.takes_blobs = True
     await host.start()
 

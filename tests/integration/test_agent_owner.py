@@ -8,6 +8,7 @@ from pathlib import Path
 
 import psutil
 
+from chaos.waiting import guarantee
 from depalma.files import pause_file
 from depalma.model import JobSpec
 from depalma.model.owner_policy import HostPause
@@ -197,7 +198,8 @@ async def _dies_when_the_agent_is_cut_off(leader: FakeLeader, agent: AgentProces
     assert len(doomed) >= 3
     agent.signal(signal.SIGSTOP)
     try:
-        await wait_until(lambda: not any(is_alive(process) for process in doomed), "end of all")
+        with guarantee():
+            await wait_until(lambda: not any(is_alive(process) for process in doomed), "end of all")
     finally:
         agent.signal(signal.SIGCONT)
     assert words(tmp_path) == ["began"]

@@ -21,6 +21,7 @@ import psutil
 import pytest
 import pytest_asyncio
 
+from chaos.waiting import guarantee
 from depalma.agent.monitor import process_tree
 from depalma.files import task_files
 from depalma.model import AttemptRef, JobSpec, Payload, Report, exec_protocol
@@ -337,7 +338,8 @@ async def test_the_helper_alone_keeps_the_lease(doomed: Host, number: int) -> No
     try:
         for one in reversed(daemons):
             one.send_signal(number)
-        await wait_until(lambda: is_dead(process), "end of the task")
+        with guarantee():
+            await wait_until(lambda: is_dead(process), "end of the task")
     finally:
         for one in reversed(daemons):
             with suppress(psutil.NoSuchProcess):

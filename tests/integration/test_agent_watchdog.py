@@ -9,6 +9,7 @@ from pathlib import Path
 import psutil
 import pytest
 
+from chaos.waiting import guarantee
 from depalma.model import JobSpec
 from depalma.model.protocol import Assignment
 from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until
@@ -79,7 +80,8 @@ async def test_agent_and_monitor_killed_together_leave_nothing(
 ) -> None:
     task = await Task.begin(leader, agent, tmp_path, MARKED)
     await task.lose_agent_and_monitor(watchdog=False)
-    await wait_until(lambda: not task.alive(), "end of the task")
+    with guarantee():
+        await wait_until(lambda: not task.alive(), "end of the task")
     await wait_until(lambda: not task.watchdog.is_running(), "end of the watchdog")
 
 
@@ -108,7 +110,8 @@ async def test_a_task_that_overwrote_its_environment_is_found(
             agent.start()
             await wait_until(lambda: len(leader.hellos) > 1, "new agent")
             assert not task.alive()
-        await wait_until(lambda: not task.alive(), "end of the task")
+        with guarantee():
+            await wait_until(lambda: not task.alive(), "end of the task")
     finally:
         for pid in task.alive():
             os.kill(pid, signal.SIGKILL)
@@ -123,7 +126,8 @@ async def test_when_the_monitor_stands_still_and_the_agent_dies_the_lease_ends_a
     task.monitor.suspend()
     try:
         agent.signal(signal.SIGKILL)
-        await wait_until(lambda: not task.alive(), "end of the task")
+        with guarantee():
+            await wait_until(lambda: not task.alive(), "end of the task")
     finally:
         task.monitor.resume()
 

@@ -16,7 +16,9 @@ from tests.support.user_projects import commit_all, git, write
 ROOT = Path(__file__).parents[2]
 
 
-def test_only_a_clean_commit_that_builds_is_tagged_and_its_files_are_complete(tmp_path: Path) -> None:
+def test_only_a_clean_commit_that_builds_is_tagged_and_its_files_are_complete(tmp_path, tmp_path_factory, monkeypatch):
+    monkeypatch.setenv("TMPDIR", str(tmp_path_factory.mktemp("clones")))
+
     def release(version: str = __version__, code: int = 1) -> str:
         variables = {"DEPALMA_UV": uv_program(), "GIT_COMMITTER_NAME": "Ann", "GIT_COMMITTER_EMAIL": "ann@example.org"}
         done = subprocess.run(

@@ -9,7 +9,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from chaos.waiting import TooLate
+from chaos.waiting import TooLate, guarantee
 from depalma.consensus import Member, NotLeader, OutcomeUnknown, Replica, ReplicaSettings
 from depalma.local.directory import free_ports
 from depalma.security.certificates import CertificateFiles
@@ -96,9 +96,10 @@ class Replicas:
 
     async def wait_for_agreement(self) -> None:
         """Return once all running replicas have the same state."""
-        await wait_until(
-            lambda: len({self.ledgers[name].state_hash() for name in self.running}) == 1, what=self.describe
-        )
+        with guarantee():
+            await wait_until(
+                lambda: len({self.ledgers[name].state_hash() for name in self.running}) == 1, what=self.describe
+            )
 
     def describe(self) -> str:
         """One line about every replica."""

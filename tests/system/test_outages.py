@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from chaos.waiting import guarantee
 from depalma import Client, LocalCluster, Rejected
 
 WaitUntil = Callable[..., Any]
@@ -36,7 +37,8 @@ def test_a_long_task_outlives_agents_and_masters(
     pid = wait_until(lambda: (tmp_path / "pid2").exists() and (tmp_path / "pid2").read_text().strip())
 
     cluster.kill("m1")
-    wait_until(lambda: not Path("/proc", pid).exists())
+    with guarantee():
+        wait_until(lambda: not Path("/proc", pid).exists())
     (tmp_path / "gate").touch()
     wait_until((tmp_path / "ended").exists)
     cluster.restart("m1")

@@ -98,7 +98,7 @@ def index(tmp_path) -> Iterator[str]:
 
 def at_home(line: str) -> str:
     words = shlex.split(line)
-    if shutil.which(words[0]) is None and "DEPALMA_TEST_MANAGERS_PATH" not in os.environ:
+    if shutil.which(words[0]) is None:
         pytest.skip(f"{words[0]} is not installed; .ci/run does that")
     return run_tool(*words)
 

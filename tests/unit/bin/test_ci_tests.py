@@ -17,7 +17,7 @@ PROGRAM = Path(__file__).parents[3] / ".ci" / "tests.py"
 #: `runs("name")` notes the seed and the temporary directory in the file `name`, and returns how often it has done so.
 HEAD = """
 import os, pathlib, pytest
-from chaos.waiting import TooLate
+from chaos.waiting import TooLate, guarantee
 def runs(name):
     with open(name, "a") as file:
         print(os.environ["DEPALMA_TEST_SEED"], os.environ["TMPDIR"], file=file)
@@ -90,6 +90,14 @@ def test_first_late_then_wrong(wrong_end): raise TooLate
 def test_cleanup():
     try: assert False
     finally: raise TooLate from None
+@pytest.mark.timeout(0.5, func_only=True)
+def test_cleanup_of_a_coroutine():
+    async def body():
+        try: assert False
+        finally: await asyncio.sleep(60)
+    asyncio.run(body())
+def test_guarantee():
+    with guarantee(): raise TooLate
 def test_crash(): os._exit(3)
 """
     assert run(tmp_path, text, "-p", "timeout", *WORKER, rules="--keep-going").returncode == 1
