@@ -34,7 +34,7 @@ MOVING = {
     "/v1/masters": {
         "role": "elections", "term": "elections", "commit_index": "grows with each leader",
         "applied_index": "grows with each leader", "state_hash": "of a state that goes on", "last_contact_s": "an age",
-        "version": "the release that opens it",
+        "version": "the release that opens it", "age_s": "of a backup, which a master soon saves",
     },
     "/v1/webhooks": {"error": "of the latest try", "failing_since": "of the latest series of tries"},
     "/v1/users": {"used_at": "is recorded once an hour"},
@@ -104,7 +104,7 @@ def answer(cluster: StoredCluster, path: str) -> Any:
     """Returns status and body of a read, without what moves: JSON, short bytes, or size and digest of long ones."""
     status, headers, data = cluster.send("GET", path)
     if "json" in headers.get("Content-Type", ""):
-        body = _settled(path, json.loads(data))
+        body = settled(path, json.loads(data))
     elif len(data) > 500:
         body = {"size": len(data), "sha256": hashlib.sha256(data).hexdigest()}
     else:
@@ -112,15 +112,18 @@ def answer(cluster: StoredCluster, path: str) -> Any:
     return {"status": status, "body": body}
 
 
-def _settled(path: str, body: Any) -> Any:
+def settled(path: str, body: Any) -> Any:
+    """Returns an answer without the fields that move by themselves."""
     moving = {name for start, fields in MOVING.items() if path.startswith(start) for name in fields}
     if isinstance(body, dict):
-        return {name: _settled(path, value) for name, value in body.items() if name not in moving}
-    return [_settled(path, value) for value in body] if isinstance(body, list) else body
+        return {name: settled(path, value) for name, value in body.items() if name not in moving}
+    return [settled(path, value) for value in body] if isinstance(body, list) else body
 
 
 def differences(expected: Any, found: Any, where: str = "") -> Iterator[str]:
     """Yields what is not as expected. A later release may say more, never less: new fields are no difference."""
+    if expected == found:
+        return
     if isinstance(expected, dict) and isinstance(found, dict):
         for name, value in expected.items():
             if name in found:
@@ -130,7 +133,7 @@ def differences(expected: Any, found: Any, where: str = "") -> Iterator[str]:
     elif isinstance(expected, list) and isinstance(found, list) and len(expected) == len(found):
         for number, (value, now) in enumerate(zip(expected, found, strict=True)):
             yield from differences(value, now, f"{where}[{number}]")
-    elif found not in (expected, _corrected(expected)):
+    elif found != _corrected(expected):
         yield f"{where}: was {expected!r:.300}, is {found!r:.300}"
 
 

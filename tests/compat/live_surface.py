@@ -14,6 +14,7 @@ from tests.compat.command_surface import run
 from tests.compat.comparison import Owners, Surface
 from tests.compat.schema_surface import http_surface
 
+_RUNNER_PREFIXES = ("DEPALMA_TEST_", "DEPALMA_FUZZ_", "DEPALMA_BROWSER_", "DEPALMA_CHAOS_")
 _SCRIPT = """#!/bin/sh
 #SBATCH --job-name=variables --array=0-0 --ntasks=1 --cpus-per-task=1
 #DEPALMA --gang=1
@@ -49,7 +50,9 @@ def _variables(directory: Path, cluster: LocalCluster, client: Client) -> list[s
     script.write_text(_SCRIPT)
     code, said = run([*_to(cluster), "submit", "--wait", str(script)])
     assert code == 0, said
-    return sorted(re.findall(r"^((?:DEPALMA|SLURM)\w*)=", client.job(client.jobs()[0].id).logs(), re.MULTILINE))
+    names = re.findall(r"^((?:DEPALMA|SLURM)\w*)=", client.job(client.jobs()[0].id).logs(), re.MULTILINE)
+    # The task also inherits the variables of the test runner, which no release offers.
+    return sorted(name for name in names if not name.startswith(_RUNNER_PREFIXES))
 
 
 def _metrics(text: str) -> Owners:

@@ -15,12 +15,14 @@ import signal
 import subprocess
 import sys
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 from depalma import Client
 from tests.compat.answers import FINAL, ON_ITS_HOST, read_all, read_output
-from tests.compat.packing import pack
+from tests.compat.packing import AGENTS, pack
 from tests.compat.stored_cluster import (
     CARD,
     CLUSTER_FILE,
@@ -35,7 +37,9 @@ from tests.compat.stored_cluster import (
     wait_until,
 )  # fmt: skip
 from tests.support.gpus import Nvml
-from tests.support.user_projects import PASSWORD, package_index, pyproject, uv_variables, write
+from tests.support.hub_server import running_hub
+from tests.support.images import Layout, member, run, tar_of
+from tests.support.user_projects import PASSWORD, make_sdist, package_index, pyproject, uv_variables, write
 
 SCRATCH = Path("/tmp/depalma-stored")
 #: A task waits for this file, which is there only when no master is.
@@ -45,6 +49,8 @@ KEPT = {
     "lease_s": 30.0, "heartbeat_s": 0.5, "history_days": 100_000, "archive_days": 100_000, "output_keep_days": 36_500,
     "open_job_idle_s": 1e9, "blob_grace_s": 1e9, "max_blob_bytes": 4 << 20,
 }  # fmt: skip
+#: The leader stays on a busy machine, and no backup makes a master write a snapshot.
+UNDISTURBED = {"election_s": [2.0, 3.0], "backup_every_s": 0}
 MAIL = {"smtp": f"{SMTP[0]}:{SMTP[1]}", "mail_from": "cluster@example.org"}
 #: A leader's log begins this many entries before its snapshot; who lacks older ones is given the snapshot.
 ENTRIES_KEPT = 1000
@@ -77,6 +83,26 @@ for step in 1 2; do
 done
 exec "$@"
 """
+#: The only program of an image. Without the C library's start-up code it has a few kilobytes instead of 700.
+GREETER = r"""
+#include <sys/syscall.h>
+#include <unistd.h>
+void _start(void) {
+    syscall(SYS_write, 1, "from the image\n", 15);
+    syscall(SYS_exit, 0);
+}
+"""
+#: Fills a directory with what only the compact format keeps: a hole, a hard link and a name that is not UTF-8.
+WRITES_COMPACT = r"""
+mkdir -p "$0"; cd "$0"
+echo start >sparse; truncate -s 20M sparse
+yes | head -c 1100000 >first; ln first second
+echo odd >"$(printf 'odd\377')"
+"""
+READS_COMPACT = r"""
+cd "$0"
+head -n 1 sparse; stat -c %s sparse; stat -c '%h %s' second; cat "$(printf 'odd\377')"
+"""
 
 
 def write_cluster_file(directory: Path, **settings: object) -> None:
@@ -87,8 +113,16 @@ def write_cluster_file(directory: Path, **settings: object) -> None:
         {"name": "h1", "slots": 8, "dir": "h1", "labels": {"disk": "ssd"}, "resources": {"licence": 2}},
         {"name": "h2", "slots": 4, "dir": "h2", "groups": ["render"], "priority": 1},
     ]
-    config = {"cluster": "stored", "masters": masters, "hosts": hosts, "settings": {**KEPT, **settings}}
+    config = {"cluster": "stored", "masters": masters, "hosts": hosts, "settings": KEPT | UNDISTURBED | settings}
     (directory / CLUSTER_FILE).write_text(json.dumps(config, indent=1) + "\n")
+
+
+@contextmanager
+def private_index() -> Iterator[None]:
+    """Points uv to an index that needs a login, so that its packages travel with the jobs."""
+    with package_index(SCRATCH / "index", private=True) as url:
+        os.environ |= uv_variables(url.replace("//", f"//ann:{PASSWORD}@"), SCRATCH / "cache")
+        yield
 
 
 class Maker:
@@ -217,6 +251,7 @@ class Maker:
         self.until(retried, "failed")
         self.post("/v1/jobs/retry", jobs=[retried], by="ada")
         self.until(retried, "succeeded")
+        assert self.client.job(retried).view().paused_s
         wait_until(lambda: self.cluster.get(f"/v1/jobs/{opened.id}")["tasks"]["succeeded"] == 1)
 
     def mended(self) -> None:
@@ -285,11 +320,69 @@ class Maker:
         """A project that has run, and a held job with it. Its package travels with it, since the index is private."""
         train = "import apple\nprint(apple.VERSION, open('rate').read())\n"
         lab = write(SCRATCH / "lab", {"pyproject.toml": pyproject("lab", "apple<2"), "train.py": train, "rate": "0.1"})
-        with package_index(SCRATCH / "index", private=True) as url:
-            os.environ |= uv_variables(url.replace("//", f"//ann:{PASSWORD}@"), SCRATCH / "cache")
+        with private_index():
             options = {"project": lab, "on_host": "h1"}
             self.until(self.client.command(["python", "train.py"], name="project", **options).id, "succeeded")
             self.client.command(["python", "train.py"], name="held-project", hold=True, **options)
+
+    def build_settings(self) -> None:
+        """A held job whose package takes its version from the settings with which the host builds it."""
+        settings = "[tool.uv]\nextra-build-variables.flash.ARCH = 'sm90 '\nconfig-settings.mode = 'fast'\n"
+        lab = write(SCRATCH / "building", {"pyproject.toml": pyproject("building", "flash") + settings})
+        make_sdist(SCRATCH / "index" / "flash", "flash", "os.environ['ARCH'] + settings['mode']")
+        with private_index():
+            show = ["python", "-c", "import flash; print(flash.VERSION)"]
+            self.client.command(show, name="builds", project=lab, on_host="h1", hold=True)
+
+    def run_and_hold(self, name: str, argv: list[str], **options: Any) -> None:
+        """Runs a job on h1, and holds a copy for each host: h1 then has the job's files, and h2 must fetch them."""
+        job = self.client.command(argv, name=name, on_host="h1", **options)
+        assert job.wait(120).state == "succeeded", job.explain()
+        for host in AGENTS:
+            self.client.command(argv, name=f"{name}-{host}", on_host=host, hold=True, **options)
+
+    def image(self) -> None:
+        """An image whose second layer replaces a file. It comes from a directory, so no registry is named."""
+        program, layout = SCRATCH / "greet", Layout(SCRATCH / "layout")
+        run("gcc", "-static", "-nostartfiles", "-s", "-x", "c", "-o", program, "-", stdin=GREETER)
+        layers = (tar_of(member("greet", data, mode=0o755)) for data in (b"replaced", program.read_bytes()))
+        layout.add("greeter", *layers, config=("entrypoint=/greet", "env=COLOUR=red"))
+        self.run_and_hold("image", ["ignored"], image=layout.path)
+
+    def hub_data(self) -> None:
+        """A model of a hub that is gone when the files are opened."""
+        with running_hub() as hub:
+            hub.push("lab/tiny", {"weights": b"pinned\n"})
+            os.environ |= {"HF_ENDPOINT": hub.url, "HF_HOME": str(SCRATCH / "huggingface")}
+            read = 'cd "$HF_HUB_CACHE/models--lab--tiny" && cat "snapshots/$(cat refs/main)/weights"'
+            self.run_and_hold("hub", ["sh", "-c", read], data=["hf://lab/tiny"])
+
+    def compact_files(self) -> None:
+        """A data set that was made of a job's unnamed files and is read at a path, and an inherited checkpoint."""
+        writer = self.client.command(["sh", "-ec", WRITES_COMPACT, "."], name="writes-compact", on_host="h1")
+        self.client.add_data("compact", f"job:{writer.id}")
+        self.run_and_hold("data-path", ["sh", "-ec", READS_COMPACT, "deep/set"], data=["compact=deep/set"])
+        self.run_and_hold("unnamed-files", ["sh", "-ec", READS_COMPACT, "."], inputs=[f"job:{writer.id}"])
+        saver = self.client.command(["sh", "-ec", WRITES_COMPACT, "ckpt"], name="saves-compact", checkpoint="ckpt")
+        self.run_and_hold("inherits", ["sh", "-ec", READS_COMPACT, "ckpt"], checkpoint=f"ckpt=job:{saver.id}")
+
+    def storage_and_sharing(self) -> None:
+        """A removed job, a quota of bytes, and a held job whose port bob may reach."""
+        removed = self.client.command(["sh", "-c", "echo freed >model; echo kept"], name="removed", outputs=["model"])
+        self.client.remove_jobs(removed.wait())
+        self.put("/v1/quotas/user/bob", most={"storage_bytes": 100_000})
+        serve = "echo shared >page; exec python3 -m http.server --bind 127.0.0.1 {port}"
+        self.client.command(["sh", "-c", serve], name="shares", ports="web", share=["bob"], on_host="h1", hold=True)
+
+    def troubles(self) -> None:
+        """A warning, a fault, and a job that was cancelled because another one failed."""
+        needed = self.job("sh", "-c", "test $DEPALMA_ATTEMPT = 2", name="needed")
+        warned = self.job("sleep", "600", name="warned", idle_s=4)
+        faulty = self.job("no-such-program", name="fault")
+        unmet = self.job("echo", "met", name="unmet-need", after=[{"job": needed}])
+        for job in (warned, faulty, unmet):
+            self.until(job, *FINAL)
+        assert self.client.job(warned).view().warnings
 
     def futures(self) -> None:
         """Results in chunks, on the masters and on a host, and held jobs that take results and output files."""
@@ -389,6 +482,12 @@ def make(directory: Path) -> dict[str, Any]:
         maker.code()
         leads(cluster, "m1")
         cluster.send("GET", "/v1/snapshot")  # the leader writes one; the others have none
+        maker.hub_data()  # uv installs the hub's library, so this comes before uv is pointed to the private index
+        maker.image()
+        maker.compact_files()
+        maker.storage_and_sharing()
+        maker.troubles()
+        maker.build_settings()
         maker.finished()
         maker.mended()
         maker.nested()
@@ -402,7 +501,7 @@ def make(directory: Path) -> dict[str, Any]:
         maker.running()
         maker.waiting()
         maker.users()
-        wait_until(lambda: cluster.get("/v1/schedules/ticked")["runs"] == 1, 90.0)
+        wait_until(lambda: cluster.get("/v1/schedules/ticked")["runs"] == 1, within_s=90.0)
         maker.until(cluster.get("/v1/schedules/ticked")["last_job"], *FINAL)
         expected = {"secrets": maker.secrets, "reads": read_all(cluster), "output": output}
         maker.client.close()
@@ -413,6 +512,7 @@ def make(directory: Path) -> dict[str, Any]:
         cluster.end("h1")
     shutil.copytree(directory / "m1" / "raft", SCRATCH / "raft" / "snapshot-and-journal")
     shutil.copytree(directory / "m2" / "raft", SCRATCH / "raft" / "journal")
+    assert not list((SCRATCH / "raft" / "journal").glob("*.snap")), "the journal would not be replayed from its start"
     with StoredCluster(directory) as cluster:
         cluster.start("m1", "m2")
         cluster.get("/v1/order")

@@ -6,8 +6,6 @@ import contextlib
 import json
 import signal
 import socket
-import subprocess
-import sys
 import urllib.request
 from functools import partial
 from pathlib import Path
@@ -17,11 +15,13 @@ import psutil
 
 from chaos import waiting
 from depalma import Client
+from depalma.local.forked_daemons import DaemonForkServer
+from tests.compat.daemons import Daemon, end_daemons, start_daemon
 from tests.compat.releases import Release
 
 MASTERS, AGENTS = ("m1", "m2", "m3"), ("h1", "h2", "h3")
-#: On a busy machine any process may stand still for a second or two: no host is lost, and no leader replaced, for that.
-SETTINGS = {"lease_s": 10.0, "heartbeat_s": 0.5, "election_s": [2.0, 3.0]}
+#: On a busy machine any process may stand still for a few seconds: no host is lost, and no leader replaced, for that.
+SETTINGS = {"lease_s": 30.0, "heartbeat_s": 1.0, "election_s": [4.0, 5.0]}
 ALONE = {**SETTINGS, "election_s": [0.1, 0.2]}  # a single master has nobody to wait for
 EXIT_HANDED_OVER = 6  # of an agent that leaves its commands to the next one
 wait_until = partial(waiting.wait_until, within_s=60.0, every_s=0.05)
@@ -34,7 +34,8 @@ class MixedCluster:
         self.directory = directory
         self.masters, self.agents = MASTERS[:masters], AGENTS[:agents]
         self.releases: dict[str, Release] = {}
-        self._processes: dict[str, subprocess.Popen[bytes]] = {}
+        self._processes: dict[str, Daemon] = {}
+        self._fork_servers: dict[Release, DaemonForkServer] = {}
         # Bound and never listening: the kernel gives these ports to nobody else, also while a master is exchanged.
         self._held = [socket.socket() for _ in range(2 * masters)]
         for held in self._held:
@@ -56,6 +57,8 @@ class MixedCluster:
         release.run("-m", "depalma.ctl", "cluster", "init", "-f", self.file, folder=directory)
         self.token_file = directory / "secrets" / "token"
         self.urls = [f"http://127.0.0.1:{port}" for port in self.ports.values()]
+        #: With these variables, a client of any release finds the cluster.
+        self.variables = {"DEPALMA_MASTERS": ",".join(self.urls), "DEPALMA_TOKEN_FILE": str(self.token_file)}
         self._client = self.client()
 
     def client(self, **options: Any) -> Client:
@@ -66,17 +69,14 @@ class MixedCluster:
 
     def start(self, release: Release, *names: str) -> None:
         """Starts these processes, or all, as that release; returns when they work."""
-        release.check(self.directory)
+        environment = release.environment()
+        if release not in self._fork_servers:
+            self._fork_servers[release] = DaemonForkServer(environment)
+        server = self._fork_servers[release]
         for name in names or (*self.masters, *self.agents):
             directory = self.directory / name
             directory.mkdir(mode=0o700, exist_ok=True)
-            module, option = ("depalma.master", "--id") if name in MASTERS else ("depalma.remote", "--name")
-            with self._log(name).open("ab") as log:
-                self._processes[name] = subprocess.Popen(
-                    [sys.executable, "-m", module, "--config", str(self.file), option, name],
-                    env=release.environment(), cwd=directory, stdin=subprocess.DEVNULL, stdout=log, stderr=log,
-                    start_new_session=True,
-                )  # fmt: skip
+            self._processes[name] = start_daemon(name, self.file, directory, environment, self._log(name), server)
             self.releases[name] = release
         for name in names or (*self.masters, *self.agents):
             self._wait_ready(name)
@@ -92,15 +92,14 @@ class MixedCluster:
     def end(self, name: str, by: int = signal.SIGTERM) -> None:
         """Ends a process in order, as before an upgrade."""
         self._alive(name)
-        self._processes[name].send_signal(by)
-        code = self._processes[name].wait(30)
+        (code,) = end_daemons([self._processes[name]], by)
         told = f"{name} ({self.releases[name].name}) was told to stop"
         expected = EXIT_HANDED_OVER if by == signal.SIGUSR1 else 0
         assert code == expected, f"{told}, and ended with {code}; {self.tail(name)}"
 
-    def exchange(self, name: str, release: Release) -> None:
+    def exchange(self, name: str, release: Release, by: int = signal.SIGTERM) -> None:
         """Ends a process and starts another release on what it has left."""
-        self.end(name)
+        self.end(name, by)
         if name in AGENTS:  # what is said of it from now on is said of its next life
             wait_until(lambda: self._host(name)["state"], lambda state: state != "up", what=f"{name} is away")
         self.start(release, name)
@@ -116,14 +115,13 @@ class MixedCluster:
                 if kind is None:
                     self.end(name)
                 else:
-                    self._processes[name].terminate()
-                    with contextlib.suppress(subprocess.TimeoutExpired):
-                        self._processes[name].wait(10)
+                    with contextlib.suppress(waiting.TooLate):
+                        end_daemons([self._processes[name]], signal.SIGTERM)
         finally:
             self._client.close()
-            for name in running:
-                self._processes[name].kill()
-                self._processes[name].wait()
+            end_daemons(list(self._processes.values()), signal.SIGKILL)
+            for server in self._fork_servers.values():
+                server.close()
             for held in self._held:
                 held.close()
 

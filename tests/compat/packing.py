@@ -50,6 +50,10 @@ def pack(directory: Path, conditions: Path, target: Path, private: Iterable[str]
                 assert not file.readlink().is_absolute(), f"{name} leads to {entry.linkname}"
                 archive.addfile(entry)
                 continue
+            if file.is_dir():
+                entry.type, entry.mode = tarfile.DIRTYPE, 0o700
+                archive.addfile(entry)
+                continue
             content = file.read_bytes()
             if name.parts[0] in AGENTS:
                 for token, value in (_identities() | _lock(directory / name.parts[0])).items():
@@ -63,11 +67,12 @@ def pack(directory: Path, conditions: Path, target: Path, private: Iterable[str]
 
 
 def _files(directory: Path) -> Iterator[Path]:
-    """Yields all files and links but those of Python environments, which name this machine. Agents make them again."""
+    """Yields files, links and directories but Python environments, which name this machine. Agents make them again."""
     for path in directory.iterdir():
         if path.is_file() or path.is_symlink():
             yield path
         elif path.is_dir() and path.name != "environments" and not (path / "pyvenv.cfg").exists():
+            yield path
             yield from _files(path)
 
 

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import random
 import sys
+from collections.abc import Iterator
+from itertools import islice
 from pathlib import Path
 from typing import Any
 
@@ -24,15 +26,25 @@ def record(seed: int) -> list[dict[str, Any]]:
     """Returns the rounds of a run: each has its commands with their outcomes, and the state at its end."""
     bench = Bench()
     fuzzer, machine = Fuzzer(bench, random.Random(seed)), bench.machine
+    stream = commands_of(fuzzer, seed)
     rounds = []
     for _ in range(ROUNDS):
         log = []
-        for _ in range(COMMANDS):
-            command = commands.encode(fuzzer.step())
+        for command in islice(stream, COMMANDS):
             if can_be_in_a_log(command):
                 log.append((command, machine.apply(command, machine.state.version + 1)))
-        rounds.append({"log": log, "snapshot": list(machine.snapshot())})
+        rounds.append({"log": log, "snapshot": list(machine.snapshot()), "hash": machine.state_hash})
     return rounds
+
+
+def commands_of(fuzzer: Fuzzer, seed: int) -> Iterator[bytes]:
+    """Yields commands. Odd seeds start at the release's own feature level, which its fuzzer may not reach."""
+    if seed % 2 and hasattr(commands, "RaiseFeatureLevel"):
+        from depalma.model.features import CURRENT_LEVEL
+
+        yield commands.encode(commands.RaiseFeatureLevel(CURRENT_LEVEL, (), fuzzer.bench.now))
+    while True:
+        yield commands.encode(fuzzer.step())
 
 
 def can_be_in_a_log(command: bytes) -> bool:

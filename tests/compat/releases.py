@@ -20,11 +20,14 @@ from pathlib import Path
 import pytest
 
 import depalma
+from tests.compat.turns import in_turn
 
 ROOT = Path(__file__).parents[2]
 #: The commit of each release, oldest first.
 COMMITS = json.loads(Path(__file__).with_name("releases.json").read_text())
-*_, LAST_RELEASE = COMMITS
+*OLDER_RELEASES, LAST_RELEASE = COMMITS
+#: The releases with which this run does the expensive mixed tests.
+RELEASES_IN_TURN = (*in_turn(OLDER_RELEASES), LAST_RELEASE)
 #: What is taken of a release: the package, the page whose blocks are a program, and the tests for their fuzzer.
 PARTS = ("depalma", "docs/python.md", "tests", ":!tests/compat")
 
@@ -42,6 +45,7 @@ class Release:
         PYTHONPATH comes before the site packages, and so before the editable installation of the checkout.
         """
         kept = {name: value for name, value in os.environ.items() if not name.startswith("DEPALMA_") or "TEST" in name}
+        kept.pop("PYTHONDONTWRITEBYTECODE", None)  # or each process would compile the release again
         return {**kept, "PYTHONPATH": str(self.source), **more}
 
     def run(
@@ -79,9 +83,14 @@ def released(version: str, temporary: pytest.TempPathFactory) -> Release:
     release = Release(version, source)
     if not source.exists():
         _unpack(_archive(COMMITS.get(version, version)), source)
-        # Compiles them once; else each process of a cluster that starts would.
-        release.run("-c", "import depalma.master, depalma.remote", folder=run_directory)
+        release.check(run_directory)
     return release
+
+
+def need_agents_of(release: Release) -> None:
+    """Skips the test if the agents of a release cannot run on this Python."""
+    if release.name == "0.1" and not hasattr(os, "pidfd_open"):
+        pytest.skip("agents of the first release need os.pidfd_open, which the Pythons of conda lack")
 
 
 def _archive(commit: str) -> bytes:

@@ -3,6 +3,7 @@
     python steady_load.py NAME URL,URL,… TOKEN_FILE MARKS
 
 It goes on until its stdin ends, then waits for all that it has submitted, and prints what was acknowledged as JSON.
+The size of the file MARKS.NAME is the number of rounds that it has submitted.
 Everything that it calls is documented, as clients of earlier releases must know it.
 """
 
@@ -87,6 +88,8 @@ def main(name: str, urls: str, token_file: str, marks: str) -> None:
             while not over.wait(PAUSE_S):
                 load.round(rounds, executor)
                 rounds += 1
+                with open(f"{marks}.{name}", "a") as file:
+                    file.write(".")
                 if rounds == 1:
                     print("begun", flush=True)  # noqa: T201
             load.jobs[f"{name}-open"] = executor.job_id

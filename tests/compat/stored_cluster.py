@@ -2,7 +2,7 @@
 
 The masters are three machines in miniature: each has a loopback address of its own, on which nothing else listens, so
 that their addresses, which are part of what is stored, hold wherever the directory is opened. One such cluster runs at
-a time on a machine. Only documented programs, files and routes are used: other releases have them too.
+a time on a machine.
 """
 
 from __future__ import annotations
@@ -18,10 +18,14 @@ import time
 import urllib.error
 import urllib.parse
 import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
+from chaos import waiting
+from depalma.local.forked_daemons import DaemonForkServer
+from tests.compat.daemons import Daemon, end_daemons, start_daemon
 from tests.support.gpus import Device
 
 MASTERS = {"m1": "127.86.0.1", "m2": "127.86.0.2", "m3": "127.86.0.3"}
@@ -34,18 +38,7 @@ CLUSTER_FILE = "cluster.yaml"
 #: The directory in which h1 looks for the stand-in for NVIDIA's driver, and the card that it has had since 0.4.
 DRIVER, CARD = "driver", Device("GPU-stored", "NVIDIA A100-SXM4-80GB", 80)
 START_S = 60.0
-
-
-def wait_until(look: Callable[[], Any], within_s: float = START_S) -> Any:
-    """Returns what `look` returns once that is true; fails with what it returned last.
-
-    Not that of `chaos.waiting`, which needs today's package.
-    """
-    deadline = time.monotonic() + within_s
-    while not (seen := look()):
-        assert time.monotonic() < deadline, f"not within {within_s:g} s: {look.__doc__ or look}: {seen!r}"
-        time.sleep(0.02)
-    return seen
+wait_until = partial(waiting.wait_until, within_s=START_S, what="the stored cluster", every_s=0.05)
 
 
 @contextlib.contextmanager
@@ -60,7 +53,7 @@ def alone() -> Iterator[None]:
                 return False
             return True
 
-        wait_until(taken, 110.0)
+        wait_until(taken, within_s=110.0, what="the other stored cluster has ended")
         deaf.bind(DEAF)
         yield
 
@@ -68,30 +61,26 @@ def alone() -> Iterator[None]:
 class StoredCluster:
     """The daemons of a directory; leaving the context ends them all."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, fork_server: DaemonForkServer | None = None) -> None:
+        self._fork_server = fork_server
         self.folder = directory
         self.token = (directory / "secrets" / "token").read_text().strip()
-        self._running: dict[str, subprocess.Popen[bytes]] = {}
+        self._running: dict[str, Daemon] = {}
 
     def start(self, *names: str) -> None:
         """Starts masters (`m…`) and agents (`h…`); does not wait for them."""
         for name in names:
-            which = ["depalma.master", "--id"] if name in MASTERS else ["depalma.remote", "--name"]
-            program = [sys.executable, "-m", which[0], "--config", CLUSTER_FILE, which[1], name]
             driver = {"LD_LIBRARY_PATH": str(self.folder / DRIVER)} if name == "h1" else {}
-            with (self.folder / f"{name}.log").open("ab") as log:
-                self._running[name] = subprocess.Popen(
-                    program, cwd=self.folder, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True,
-                    env=os.environ | driver,
-                )  # fmt: skip
+            log = self.folder / f"{name}.log"
+            self._running[name] = start_daemon(
+                name, Path(CLUSTER_FILE), self.folder, os.environ | driver, log, self._fork_server
+            )
 
     def end(self, *names: str, by: int = signal.SIGTERM) -> None:
         """Signals them all and returns when they are gone."""
-        ending = [self._running.pop(name) for name in names if name in self._running]
-        for process in ending:
-            process.send_signal(by)
-        for process in ending:
-            process.wait(30.0)
+        end_daemons([self._running[name] for name in names], by)
+        for name in names:
+            del self._running[name]
 
     def log(self, name: str) -> str:
         """Returns the end of what a daemon has said."""
@@ -102,8 +91,11 @@ class StoredCluster:
 
     def __exit__(self, *_: object) -> None:
         agents = [name for name in self._running if name not in MASTERS]
-        self.end(*agents)
-        self.end(*self._running)
+        try:
+            self.end(*agents)
+            self.end(*self._running)
+        finally:
+            self.end(*self._running, by=signal.SIGKILL)
 
     # ------------------------------------------------------------ HTTP
 
@@ -131,13 +123,15 @@ class StoredCluster:
                         problem = f"{error.code} {error.read().decode()}"
                 except OSError as error:
                     problem = str(error)
-            if time.monotonic() > deadline or all(process.poll() is not None for process in self._running.values()):
-                raise AssertionError("\n".join([f"{method} {path}: {problem}", *map(self._last_words, MASTERS)]))
+            has_crashed = any(process.poll() is not None for process in self._running.values())
+            if has_crashed or time.monotonic() > deadline:
+                failure = AssertionError if has_crashed else waiting.TooLate
+                raise failure("\n".join([f"{method} {path}: {problem}", *map(self._last_words, self._running)]))
             time.sleep(0.05)
 
     def _last_words(self, name: str) -> str:
-        process = self._running.get(name)
-        state = "is not started" if process is None else f"ended with {process.poll()}" if process.poll() else "runs"
+        code = self._running[name].poll()
+        state = "runs" if code is None else f"ended with {code}"
         return f"{name} {state}; its log ends:\n{self.log(name)}"
 
     def call(self, method: str, path: str, body: object = None) -> Any:

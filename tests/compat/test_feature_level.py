@@ -9,11 +9,12 @@ from pathlib import Path
 import pytest
 
 from depalma import Client, JobHandle, Rejected, __version__
-from depalma.model.features import CURRENT_LEVEL, LEVEL_0_1, level_of_release
+from depalma.model.features import CURRENT_LEVEL, LEVEL_0_1, Capability, level_of_release
 from tests.compat.mixed_cluster import MixedCluster, wait_until
-from tests.compat.releases import LAST_RELEASE, released, today
+from tests.compat.releases import LAST_RELEASE, RELEASES_IN_TURN, released, today
 from tests.support.user_projects import write
 
+RELEASES_WITH_A_LEVEL = [name for name in RELEASES_IN_TURN if level_of_release(name) >= Capability.RECORDED_LEVEL]
 LONG_COMMAND = """
 echo before
 until test -e "$0"; do sleep 0.2; done
@@ -61,11 +62,12 @@ def test_a_new_option_waits_for_all_masters_and_its_task_for_a_new_agent(
 
 
 @pytest.mark.timeout(400)
-def test_the_level_of_the_last_release_rises_with_the_first_new_agent_and_commands_go_on(
-    tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
+@pytest.mark.parametrize("name", RELEASES_WITH_A_LEVEL)
+def test_the_level_of_a_release_rises_with_the_first_new_agent_and_commands_go_on(
+    name: str, tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     """This is the order of `cluster up`, with the ways back that it takes when a daemon does not come up."""
-    old, old_level = released(LAST_RELEASE, tmp_path_factory), level_of_release(LAST_RELEASE)
+    old, old_level = released(name, tmp_path_factory), level_of_release(name)
     with MixedCluster(tmp_path, old, masters=1, agents=2) as cluster, cluster.client() as client:
         cluster.start(old)
         wait_until(lambda: feature_level(client) == old_level, what="the release has its level")
@@ -76,15 +78,15 @@ def test_the_level_of_the_last_release_rises_with_the_first_new_agent_and_comman
         everyday_work(cluster, client)
         assert feature_level(client) == old_level, "the masters could not go back any more"
         cluster.exchange("m1", old)
-        with pytest.raises(Rejected, match=r"needs Depalma 0\.5"):
-            client.remove_jobs(jobs[0])
+        if old_level < Capability.JOB_REMOVAL:
+            with pytest.raises(Rejected, match=r"needs Depalma 0\.5"):
+                client.remove_jobs(jobs[0])
         everyday_work(cluster, client)
         cluster.exchange("m1", today())
 
         # Each agent takes over the commands, and the monitor, that the other release has started.
         for release in (today(), old, today()):
-            cluster.end("h1", signal.SIGUSR1)
-            cluster.start(release, "h1")
+            cluster.exchange("h1", release, by=signal.SIGUSR1)
             jobs.append(start_long_command(client, gate))
             wait_until(lambda: feature_level(client) == CURRENT_LEVEL, what="the level has risen")
         everyday_work(cluster, client)
@@ -119,7 +121,7 @@ def start_long_command(client: Client, gate: Path) -> JobHandle:
 
 
 def everyday_work(cluster: MixedCluster, client: Client) -> None:
-    """Today's client uses what the last release offered, on h2, whose agent is of that release."""
+    """Today's client uses what 0.4 offered, on h2, whose agent is of the older release."""
     directory = write(cluster.directory / "given", {"small": "a\n", "large": os.urandom(2_000_000)})
     client.add_data("set", directory)
     copy = "cmp given/large set/large && cp given/* ckpt && cp set/small copy"

@@ -6,7 +6,6 @@ import contextlib
 import hashlib
 import hmac
 import json
-import os
 import re
 import subprocess
 import sys
@@ -23,9 +22,8 @@ import pytest
 
 from depalma import Client, Rejected
 from tests.compat.mixed_cluster import AGENTS, MASTERS, MixedCluster, wait_until
-from tests.compat.releases import COMMITS, Release, released, today
+from tests.compat.releases import RELEASES_IN_TURN, Release, need_agents_of, released, today
 
-RELEASES = tuple(COMMITS)
 LOAD = Path(__file__).with_name("steady_load.py")
 #: What the program of docs/python.md prints, whatever the release.
 PRINTED = (
@@ -38,20 +36,17 @@ ARRAY_SCRIPT = """say() { echo "$1 $DEPALMA_JOB_ID.$DEPALMA_TASK_INDEX $DEPALMA_
 say begin
 case $DEPALMA_TASK_INDEX in *0) until test -e "$0.over"; do sleep 0.2; done ;; esac
 say end"""
+#: Each client submits at least this often for each process that is exchanged, however fast or slow the machine is.
+ROUNDS_PER_STEP = 2
 PACKAGE = "import depalma\n\ndef where(_): return [{version}, depalma.__file__]\n"
 
 pytestmark = pytest.mark.timeout(400)  # it takes less than a minute, but for a busy machine
 
 
-@pytest.fixture(scope="module", params=RELEASES)
+@pytest.fixture(scope="module", params=RELEASES_IN_TURN)
 def old(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Release:
     """A released version."""
     return released(request.param, tmp_path_factory)
-
-
-def _need_agents_of(release: Release) -> None:
-    if release.name == "0.1" and not hasattr(os, "pidfd_open"):
-        pytest.skip("agents of the first release need os.pidfd_open, which the Pythons of conda lack")
 
 
 class Receiver:
@@ -65,7 +60,10 @@ class Receiver:
 
         class Handler(BaseHTTPRequestHandler):
             def do_POST(self) -> None:
-                body = self.rfile.read(int(self.headers["Content-Length"]))
+                size_bytes = int(self.headers["Content-Length"])
+                body = self.rfile.read(size_bytes)
+                if len(body) < size_bytes:
+                    return  # The leader was stopped while it sent this, and the next one sends it again.
                 signed = self.headers["Depalma-Timestamp"].encode() + b"." + body
                 wanted = "v1=" + hmac.new(receiver.secret.encode(), signed, hashlib.sha256).hexdigest()
                 receiver.forged += self.headers["Depalma-Signature"] != wanted
@@ -96,6 +94,8 @@ class Exchange:
     marks: Path
     receiver: Receiver
     array: int = 0
+    #: by the release of the client: the process of steady_load.py
+    clients: dict[str, subprocess.Popen[str]] = field(default_factory=dict)
     #: by the release of the client: what steady_load.py printed
     loads: dict[str, dict[str, Any]] = field(default_factory=dict)
     #: in order: process, release
@@ -104,12 +104,23 @@ class Exchange:
     def step(self, name: str, release: Release, code_version: int) -> None:
         """Exchanges one process. Then all are of the release that they should be, and the agents run work on it."""
         began_s = time.monotonic()
+        due = {client: self.rounds(client) + ROUNDS_PER_STEP for client in self.clients}
         self.cluster.exchange(name, release)
         print(f"{name} is of {release.name} after {time.monotonic() - began_s:.1f} s")  # noqa: T201
         self.steps.append((name, release.name))
         assert self.cluster.strangers() == []
         if name in AGENTS:
             self.check_agent(name, code_version)
+        wait_until(lambda: all(self.rounds(client) >= due[client] for client in due), what="both clients go on")
+
+    def rounds(self, client: str) -> int:
+        """Returns how many rounds the client of a release has submitted. Fails if the client has ended."""
+        assert self.clients[client].poll() is None, self.clients[client].communicate()
+        return Path(f"{self.marks}.{client}").stat().st_size
+
+    def acknowledged(self) -> list[int]:
+        """Returns the ids of the array and of all jobs that the clients have submitted."""
+        return [self.array, *(job for load in self.loads.values() for job in load["jobs"].values())]
 
     def check_agent(self, name: str, code_version: int) -> None:
         """Functions on this host find the newest code, and the package of the agent's own release."""
@@ -148,7 +159,7 @@ def exchange(old: Release, tmp_path_factory: pytest.TempPathFactory) -> Iterator
     First the followers, then the agents: so the old leader has led new masters and agents. One follower goes back
     before the leader is upgraded, as none can once all are new. In the end a new leader has an old master and agent.
     """
-    _need_agents_of(old)
+    need_agents_of(old)
     directory = tmp_path_factory.mktemp("exchange")
     with contextlib.ExitStack() as running:
         receiver = Receiver()
@@ -158,10 +169,13 @@ def exchange(old: Release, tmp_path_factory: pytest.TempPathFactory) -> Iterator
         assert cluster.strangers() == []
         it = Exchange(old, cluster, directory / "marks", receiver)
         _prepare(it)
-        loads = {release.name: running.enter_context(_load(it, release)) for release in (old, today())}
+        it.clients = {release.name: running.enter_context(_load(it, release)) for release in (old, today())}
         _exchange_all(it)
         it.marks.with_name("marks.over").touch()
-        it.loads = {name: _end_load(name, load) for name, load in loads.items()}
+        it.loads = {name: _end_load(name, load) for name, load in it.clients.items()}
+        with cluster.client() as client:  # The clients have waited for their functions, but not for commands.
+            for job in it.acknowledged():
+                client.job(job).wait(60)
         yield it
 
 
@@ -245,12 +259,10 @@ def test_each_task_succeeded_once_and_never_ran_twice_at_a_time(exchange: Exchan
     for line in exchange.marks.read_text().splitlines():
         word, task, attempt = line.split()
         marks.setdefault(task, []).append((word, int(attempt)))
-    jobs = [exchange.array, *(job for load in exchange.loads.values() for job in load["jobs"].values())]
     wrong = {}
     total = 0
     with exchange.cluster.client() as client:
-        client.job(exchange.array).wait(60)
-        for job in jobs:
+        for job in exchange.acknowledged():
             for task in client.job(job).tasks():
                 total += 1
                 good = [attempt.number for attempt in task.attempts if attempt.state == "succeeded"]
@@ -294,18 +306,17 @@ def test_the_webhook_was_told_everything_in_order(exchange: Exchange) -> None:
     assert len(told) >= hook.delivered
     assert exchange.receiver.forged == 0
     ended = Counter(event["job"] for event in told.values() if event["kind"] == "job.finished")
-    jobs = [job for load in exchange.loads.values() for job in load["jobs"].values()]
-    assert [job for job in jobs if ended[job] != 1] == []
+    assert [job for job in exchange.acknowledged() if ended[job] != 1] == []
 
 
-@pytest.mark.parametrize("old", ["0.1"], indirect=True)  # with one release only, as it waits for up to a minute
 def test_a_schedule_goes_on(exchange: Exchange) -> None:
     """One job for each minute that has begun since it was made, by whichever release led then."""
     with exchange.cluster.client() as client:
         (schedule,) = wait_until(client.schedules, lambda found: found[0].runs > 0, what="a tick", within_s=90)
         ticks = [event for event in client.events(0) if event.kind == "schedule.ticked"]
+        assert schedule.runs <= len(ticks) <= client.schedules()[0].runs  # a minute may begin between the reads
         first = schedule.created_at // 60 * 60 + 60
-        assert [event.detail["tick_at"] for event in ticks] == [first + 60 * number for number in range(schedule.runs)]
+        assert [event.detail["tick_at"] for event in ticks] == [first + 60 * number for number in range(len(ticks))]
         assert len({event.job for event in ticks}) == len(ticks)
         assert {client.job(event.job).wait(60).state for event in ticks if event.job} == {"succeeded"}
 
@@ -318,7 +329,7 @@ def client_and_cluster(request: pytest.FixtureRequest, old: Release) -> tuple[Re
     """Who asks, and who answers."""
     if request.param == "a released client":
         return old, today()
-    _need_agents_of(old)
+    need_agents_of(old)
     return today(), old
 
 
@@ -348,10 +359,8 @@ def test_a_day_at_the_command_line(client_and_cluster: tuple[Release, Release], 
 
 
 def _work_at_the_command_line(release: Release, cluster: MixedCluster, directory: Path) -> None:
-    where = {"DEPALMA_MASTERS": ",".join(cluster.urls), "DEPALMA_TOKEN_FILE": str(cluster.token_file)}
-
     def ctl(*arguments: str, code: int = 0) -> str:
-        return release.run("-m", "depalma.ctl", *arguments, folder=directory, code=code, **where).stdout
+        return release.run("-m", "depalma.ctl", *arguments, folder=directory, code=code, **cluster.variables).stdout
 
     def value(*arguments: str) -> Any:
         return json.loads(ctl("-o", "json", *arguments))
@@ -374,7 +383,7 @@ def _work_at_the_command_line(release: Release, cluster: MixedCluster, directory
     (directory / "tools.py").write_text("def twice(number): return 2 * number\n")
     assert ctl("code", "add", "tools.py") == "1\n"
     call = "from depalma import Client\nwith Client() as client: print(client.submit('tools:twice', 21).result())"
-    assert release.run("-c", call, folder=directory, **where).stdout == "42\n"
+    assert release.run("-c", call, folder=directory, **cluster.variables).stdout == "42\n"
     assert ctl("result", "last") == "42\n"
 
     if "--tty" in ctl("run", "--help"):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any, get_args
@@ -15,11 +14,13 @@ from depalma.state.commands import AnyCommand
 from depalma.state.machine import ClusterStateMachine
 from depalma.state.snapshot import codec
 from tests.compat.answers import differences
-from tests.compat.releases import COMMITS, LAST_RELEASE, released
+from tests.compat.releases import COMMITS, RELEASES_IN_TURN, released
+from tests.support.seeds import SEED
 
 IN_THE_RELEASE = Path(__file__).with_name("random_commands.py")
-FIRST_SEED = int(os.environ.get("DEPALMA_FUZZ_SEED", "0"))
-SEEDS = [str(seed) for seed in range(FIRST_SEED, FIRST_SEED + 20)]
+#: These seeds are known to bring every kind of command in every release, which seeds of a run might not.
+FIXED_SEEDS = range(10)
+SEEDS_OF_THE_RUN = range(10 * (SEED + 1), 10 * (SEED + 2))
 
 
 def without_wording(outcome: dict[str, Any]) -> dict[str, Any]:
@@ -43,19 +44,23 @@ def test_outcomes_and_states_are_those_of_the_release(
     name: str, tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     release, level, file = released(name, tmp_path_factory), level_of_release(name), tmp_path / "exchange"
-    release.run(IN_THE_RELEASE, "record", file, *SEEDS, folder=tmp_path)
+    seeds = [*FIXED_SEEDS, *(SEEDS_OF_THE_RUN if name in RELEASES_IN_TURN else ())]
+    release.run(IN_THE_RELEASE, "record", file, *map(str, seeds), folder=tmp_path)
     kinds, states, todays_snapshots = set(), [], []
 
     for seed, rounds in msgpack.decode(file.read_bytes()).items():
         machine = ClusterStateMachine()
+        is_wording_hashed = False
         for recorded in rounds:
             for command, expected in recorded["log"]:
                 fields = msgpack.decode(command)
                 outcome = msgpack.decode(msgpack.encode(machine.apply(command, machine.state.version + 1)))
                 assert without_wording(outcome) == without_wording(expected), f"seed {seed}: {fields}"
-                if name == LAST_RELEASE and level < Capability.HASH_WITHOUT_WORDING:
-                    assert outcome == expected, "masters would show different hashes during an upgrade"
-                kinds.add(fields[0])
+                is_wording_hashed |= machine.state.feature_level < Capability.HASH_WITHOUT_WORDING
+                if int(seed) in FIXED_SEEDS:
+                    kinds.add(fields[0])
+            if not is_wording_hashed:
+                assert machine.state_hash == recorded["hash"], f"seed {seed}: masters would differ during an upgrade"
             states.append(contents(recorded["snapshot"]))
             todays_snapshots.append(list(machine.snapshot()))
             assert list(differences(states[-1], contents(todays_snapshots[-1]), f"seed {seed}")) == []

@@ -1,19 +1,19 @@
-"""The functions and classes of a script go to the workers of another release, and come back from them."""
+"""The functions, classes and large data of a script go to the workers of another release, and come back from them."""
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from tests.compat.mixed_cluster import MixedCluster
-from tests.compat.releases import Release
-from tests.compat.test_mixed_releases import client_and_cluster, old  # noqa: F401
+from tests.compat.releases import COMMITS, Release, need_agents_of, released, today
 
 pytestmark = pytest.mark.long
 
 SCRIPT = """
-import abc, dataclasses, enum, typing
+import abc, dataclasses, enum, os, pathlib, typing
 import depalma
 from depalma import Client, JobFailed
 
@@ -58,13 +58,39 @@ with Client() as client, client.executor() as executor:
     assert set(client.map(Model(), range(5)).results()) == {0 if depalma.__version__ == "0.1.0" else 1}
     error = client.submit(work, 1).exception()
     print(isinstance(error, JobFailed), type(error.__cause__) is Refused)
+
+    data = os.urandom(3_000_000)
+    pathlib.Path("given").write_bytes(data)
+    assert client.submit(bytes.upper, data).result() == data.upper()
+    job = client.command(["cp", "given", "made"], inputs=["given"], outputs=["made"])
+    next(iter(job.as_completed())).outputs("back")
+    assert [path.read_bytes() for path in pathlib.Path("back").rglob("made")] == [data]
 """
 
 
-def test_a_script_with_classes_runs(client_and_cluster: tuple[Release, Release], tmp_path: Path) -> None:  # noqa: F811
-    mine, theirs = client_and_cluster
-    (tmp_path / "main.py").write_text(SCRIPT)
-    with MixedCluster(tmp_path, theirs, masters=1, agents=1) as cluster:
-        cluster.start(theirs)
-        where = {"DEPALMA_MASTERS": ",".join(cluster.urls), "DEPALMA_TOKEN_FILE": str(cluster.token_file)}
-        assert mine.run("main.py", folder=tmp_path, **where).stdout == "True True\n"
+@pytest.fixture(params=COMMITS)
+def old(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Release:
+    return released(request.param, tmp_path_factory)
+
+
+@pytest.fixture(scope="module")
+def todays_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MixedCluster]:
+    with MixedCluster(tmp_path_factory.mktemp("today"), today(), masters=1, agents=1) as cluster:
+        cluster.start(today())
+        yield cluster
+
+
+def run_script(client: Release, cluster: MixedCluster, directory: Path) -> None:
+    (directory / "main.py").write_text(SCRIPT)
+    assert client.run("main.py", folder=directory, **cluster.variables).stdout == "True True\n"
+
+
+def test_todays_client_on_a_released_cluster(old: Release, tmp_path: Path) -> None:
+    need_agents_of(old)
+    with MixedCluster(tmp_path, old, masters=1, agents=1) as cluster:
+        cluster.start(old)
+        run_script(today(), cluster, tmp_path)
+
+
+def test_a_released_client_on_todays_cluster(old: Release, todays_cluster: MixedCluster, tmp_path: Path) -> None:
+    run_script(old, todays_cluster, tmp_path)

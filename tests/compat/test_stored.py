@@ -6,10 +6,12 @@ import hashlib
 import hmac
 import json
 import os
+import platform
 import subprocess
 import sys
 import threading
 import time
+import urllib.request
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -20,17 +22,26 @@ from typing import Any
 import pytest
 
 from depalma import Client, JobHandle
-from depalma.errors import HostMismatch
-from tests.compat.answers import FINAL, ON_ITS_HOST, answer, differences
+from depalma.errors import HostMismatch, Rejected
+from depalma.local.forked_daemons import DaemonForkServer
+from depalma.model.isolation import Isolation
+from tests.compat.answers import FINAL, ON_ITS_HOST, answer, differences, settled
+from tests.compat.command_surface import run
 from tests.compat.packing import AGENTS, unpack
 from tests.compat.stored_cluster import CARD, CLUSTER_FILE, DRIVER, MASTERS, SMTP, StoredCluster, alone, wait_until
+from tests.compat.turns import in_turn
 from tests.mail_server import running_mail_server
 from tests.support.gpus import Nvml
+from tests.support.user_projects import write
 
 STORED = sorted(folder for folder in Path(__file__).with_name("stored").iterdir() if folder.is_dir())
 #: These releases showed their agents as 0.1.0, which masters now correct.
 MISNUMBERED = ("07f7d26", "e3db430")
 CONDITIONS = ("snapshot-and-journal", "journal", "snapshot")
+#: However long the reads take on a busy machine, no host is lost and no leader is replaced before the agents start.
+CALM = {"lease_s": 600.0, "election_s": [2.0, 3.0]}
+#: What a task prints about a sparse file, a hard link and a file with an odd name.
+COMPACT_FILES = f"start\n{20 << 20}\n2 1100000\nodd\n"
 
 
 def test_there_is_something_stored() -> None:
@@ -38,15 +49,18 @@ def test_there_is_something_stored() -> None:
     assert STORED
 
 
-@pytest.fixture(params=[(stored, each) for stored in STORED for each in CONDITIONS],
-                ids=lambda param: f"{param[0].name}-{param[1]}")  # fmt: skip
-def opened(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[StoredCluster, dict[str, Any]]]:
+@pytest.fixture
+def opened(
+    stored: Path, condition: str, tmp_path: Path, fork_server: DaemonForkServer
+) -> Iterator[tuple[StoredCluster, dict[str, Any]]]:
     """Today's masters on the files of a release, and what must be there. No agent runs."""
-    stored, condition = request.param
     unpack(stored, condition, tmp_path)
-    renew = [sys.executable, "-m", "depalma.ctl", "cluster", "init", "-f", CLUSTER_FILE, "--renew"]
-    subprocess.run(renew, cwd=tmp_path, check=True, capture_output=True)  # certificates end after two years
-    with alone(), StoredCluster(tmp_path) as cluster:
+    file = tmp_path / CLUSTER_FILE
+    config = json.loads(file.read_text())
+    file.write_text(json.dumps(config | {"settings": config["settings"] | CALM}))
+    code, said = run(["cluster", "init", "-f", str(file), "--renew"])  # certificates end after two years
+    assert code == 0, said
+    with alone(), StoredCluster(tmp_path, fork_server) as cluster:
         cluster.start(*MASTERS)
         expected = json.loads((stored / "expected.json").read_text())
         for host in expected["reads"]["/v1/hosts"]["body"]["hosts"]:
@@ -56,7 +70,11 @@ def opened(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[Sto
 
 
 @pytest.mark.timeout(240)
-def test_all_that_was_stored_is_there_and_work_goes_on(opened: tuple[StoredCluster, dict[str, Any]]) -> None:
+@pytest.mark.parametrize("condition", CONDITIONS)
+@pytest.mark.parametrize("stored", STORED, ids=lambda path: path.name)
+def test_all_that_was_stored_is_there_and_work_goes_on(
+    stored: Path, condition: str, opened: tuple[StoredCluster, dict[str, Any]]
+) -> None:
     cluster, expected = opened
     reads, secrets = expected["reads"], expected["secrets"]
     ids = {job["name"]: job["id"] for job in reads["/v1/jobs?all=1&limit=1000"]["body"]["jobs"]}
@@ -64,32 +82,47 @@ def test_all_that_was_stored_is_there_and_work_goes_on(opened: tuple[StoredClust
     all_is_there(cluster, reads)
     assert len(logs(cluster, ids["chatty"])) == 65_536  # the masters keep the end of it, the agent all
     a_repeated_request_is_known(cluster, **secrets["repeated"])
-    if "card" in ids:
-        Nvml(cluster.folder / DRIVER, CARD)
-    cluster.start(*AGENTS)
-    wait_until(lambda: [host["state"] for host in cluster.get("/v1/hosts")["hosts"]][:2] == ["up", "up"])
-    all_is_there(cluster, expected["output"])
-    what_ran_ends_honestly(cluster, ids)
-    what_waited_runs(cluster, ids, reads["/v1/hosts"]["body"]["hosts"][0]["python"])
-    the_outbox_is_delivered(cluster, secrets["webhook"])
-    schedules_can_be_changed(cluster)
-    an_invitation_is_known(cluster, secrets["join"])
     if "tokens" in secrets:
         tokens_are_known(cluster, **secrets["tokens"])
+    # The agents' directories are the same whatever the condition of the masters' log.
+    if condition in in_turn(CONDITIONS, offset=STORED.index(stored)):
+        work_goes_on(cluster, expected, ids)
+    the_outbox_is_delivered(cluster, secrets["webhook"])
+    schedules_can_be_changed(cluster)
     if "mails" in ids:
         the_waiting_mail_is_sent(cluster)
         assert cluster.get("/v1/trust")["revoked"] == ["stolen"]
-    if "saved" in ids:
-        with Client(cluster.urls, token_file=cluster.folder / "secrets" / "token") as client:
+
+
+def work_goes_on(cluster: StoredCluster, expected: dict[str, Any], ids: dict[str, int]) -> None:
+    secrets, python = expected["secrets"], expected["reads"]["/v1/hosts"]["body"]["hosts"][0]["python"]
+    if "card" in ids:
+        Nvml(cluster.folder / DRIVER, CARD)
+    cluster.start(*AGENTS)
+    # The stored state already calls h1 up. Only its load shows that the new agent has connected.
+    wait_until(
+        lambda: cluster.get("/v1/hosts")["hosts"][:2],
+        lambda hosts: all(host["state"] == "up" and host["load"] for host in hosts),
+    )
+    all_is_there(cluster, expected["output"])
+    what_ran_ends_honestly(cluster, ids)
+    what_waited_runs(cluster, ids, python)
+    with Client(cluster.urls, token_file=cluster.folder / "secrets" / "token") as client:
+        if "saved" in ids:
             checkpoints_are_resumed(client, ids, cluster.folder)
             data_sets_are_usable(client, ids, cluster.folder)
-            held_jobs_get_what_they_asked_for(client, ids, reads["/v1/hosts"]["body"]["hosts"][0]["python"])
+            held_jobs_get_what_they_asked_for(client, ids, python)
+        if "image" in ids:
+            models_images_and_compact_files_reach_both_hosts(client, ids)
+            ended_jobs_keep_their_fate(client, ids)
+            bob_has_his_quota_and_the_shared_port(cluster, client.job(ids["shares"]), secrets["tokens"]["bob"])
+    an_invitation_is_known(cluster, secrets["join"])
 
 
 def all_is_there(cluster: StoredCluster, reads: dict[str, Any]) -> None:
     if "/v1/schedules" in reads:
         _forget_what_is_due(reads["/v1/schedules"])
-    reads = {path: before for path, before in reads.items() if not _has_expired(path, before)}
+    reads = {path: settled(path, before) for path, before in reads.items() if not _has_expired(path, before)}
     with ThreadPoolExecutor(4) as readers:
         answers = readers.map(lambda path: answer(cluster, path), reads)
         found = [each for path, now in zip(reads, answers, strict=True) for each in differences(reads[path], now, path)]
@@ -203,6 +236,43 @@ def held_jobs_get_what_they_asked_for(client: Client, ids: dict[str, int], pytho
         assert printed_by(client.submit_like(ids["project"])) == "1.0 0.1\n"
         client.job(ids["takes-futures"]).release()
         assert list(client.job(ids["takes-futures"]).results()) == [1_500_000, 1_600_000, 1_700_000]
+        if "builds" in ids:
+            assert printed_by(client.job(ids["builds"])) == "sm90 fast\n"
+
+
+def models_images_and_compact_files_reach_both_hosts(client: Client, ids: dict[str, int]) -> None:
+    """h1 has them as the release left them, and h2 has to fetch them. Neither the hub nor the image's source exists."""
+    expected = {"hub": "pinned\n"} | dict.fromkeys(("data-path", "inherits"), COMPACT_FILES)
+    # These are packed anew from h1's directory, in which `packing.py` has turned the hard link into a copy.
+    expected["unnamed-files"] = COMPACT_FILES.replace("\n2 ", "\n1 ")
+    has_namespaces = not Isolation.of(client.get("/v1/hosts/h1")["limits"]).denies_namespaces
+    if has_namespaces and platform.machine() == "x86_64":  # for which the image's program was compiled
+        expected["image"] = "from the image\n"
+    for host in AGENTS:
+        assert {name: printed_by(client.job(ids[f"{name}-{host}"])) for name in expected} == expected, host
+
+
+def ended_jobs_keep_their_fate(client: Client, ids: dict[str, int]) -> None:
+    """A removed job cannot run again. A job that was cancelled for another's failure comes back with its retry."""
+    removed = client.job(ids["removed"])
+    assert (removed.view().removed, removed.logs()) == (True, "kept\n")
+    with pytest.raises(Rejected, match="removed"):
+        client.submit_like(removed)
+    client.job(ids["needed"]).retry()
+    assert printed_by(client.job(ids["unmet-need"])) == "met\n"
+
+
+def bob_has_his_quota_and_the_shared_port(cluster: StoredCluster, server: JobHandle, token: str) -> None:
+    with Client(cluster.urls, token=token) as bob:
+        with pytest.raises(Rejected, match="quota"):
+            bob.add_data("too-large", write(cluster.folder / "too-large", {"file": os.urandom(200_000)}))
+        server.release()
+        with (
+            bob.forward(server.id, timeout_s=60) as port,
+            urllib.request.urlopen(f"{port.url}page", timeout=60) as page,
+        ):
+            assert page.read() == b"shared\n"
+    server.cancel()
 
 
 @contextmanager

@@ -24,7 +24,6 @@ from depalma.client.http.transport import Request
 from depalma.ctl.main import cli
 from depalma.state.audit import AuditEntry
 from tests.compat.releases import released
-from tests.compat.test_mixed_releases import RELEASES
 from tests.system.calm import START_S, STEADY
 
 Wait = Callable[..., Any]
@@ -112,9 +111,7 @@ def test_bob_with_a_released_client(lab: Lab, tmp_path_factory: pytest.TempPathF
     """It always sends a name, which is replaced: he stays under his own limit."""
     program = f"from depalma import Client\nbob, helpers = Client(), 'helpers.py'\n{TRIES}\n"
     program += "print(bob.command(['true'], user='ann').id)"
-    job = int(
-        released(RELEASES[0], tmp_path_factory).run("-c", program, folder=lab.folder, **lab.variables("bob")).stdout
-    )
+    job = int(released("0.1", tmp_path_factory).run("-c", program, folder=lab.folder, **lab.variables("bob")).stdout)
     view = json.loads(lab.ctl("bob", f"show {job} -o json").stdout)
     assert (view["user"], view["state"], "user bob" in view["reason"]) == ("bob", "queued", True)
 
