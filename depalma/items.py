@@ -42,8 +42,8 @@ def count(packed: bytes | memoryview) -> int:
     """Returns the number of items, after checking the total length. Errors: BadItems."""
     if len(packed) < _HEAD.size:
         raise BadItems("packed arguments are shorter than their header")
-    number: int
-    magic, number = _HEAD.unpack_from(packed)
+    head: tuple[bytes, int] = _HEAD.unpack_from(packed)
+    magic, number = head
     if magic != MAGIC:
         raise BadItems("packed arguments do not start with DPI1")
     data_start = _HEAD.size + _OFFSET.size * (number + 1)
