@@ -27,7 +27,7 @@ SLOWEST_SHOWN = 25
 #: Where nothing else may be skipped, a reason that begins so is accepted, since no installation could remove it.
 KERNEL_LACKS = "this kernel "
 #: The variables that make a test do the same again.
-REPEATING_VARIABLES = ("DEPALMA_TEST_SEED", "DEPALMA_TEST_PYTHON")
+REPEATING_VARIABLES = ("DEPALMA_TEST_SEED", "DEPALMA_TEST_ALL_TURNS", "DEPALMA_TEST_PYTHON")
 DURATIONS = Path("tests/durations.json")
 
 

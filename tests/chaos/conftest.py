@@ -12,7 +12,7 @@ from chaos import network, requirements
 from chaos.marks import mark
 from chaos.mounts import mounted_below, private_mounts
 from chaos.shell import run
-from tests.support.seeds import SEED
+from tests.support.turns import in_turn
 
 TURNS = 3
 
@@ -22,7 +22,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Marks the tests that take turns and whose turn it is not, before `-m` selects."""
     taking_turns = [item for item in items if item.get_closest_marker("takes_turns")]
     for position, item in enumerate(taking_turns):
-        if position % TURNS != SEED % TURNS:
+        if position % TURNS not in in_turn(range(TURNS)):
             item.add_marker("another_turn")
 
 

@@ -20,7 +20,7 @@ from pathlib import Path
 import pytest
 
 import depalma
-from tests.compat.turns import in_turn
+from tests.support.turns import in_turn
 
 ROOT = Path(__file__).parents[2]
 #: The commit of each release, oldest first.

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from chaos.waiting import guarantee
 from depalma import Client, JobHandle, Rejected, __version__
 from depalma.model.features import CURRENT_LEVEL, LEVEL_0_1, Capability, level_of_release
 from tests.compat.mixed_cluster import MixedCluster, wait_until
@@ -43,7 +44,8 @@ def test_a_new_option_waits_for_all_masters_and_its_task_for_a_new_agent(
         the_new_option_is_refused(client, "upgrade m2 (0.3.0), m3 (0.3.0) first")
         released_features_work(cluster, client)
         the_commands_show_who_runs_what(cluster)
-        wait_until(client.masters, lambda views: len({one.state_hash for one in views}) == 1, what="one state")
+        with guarantee():
+            wait_until(client.masters, lambda views: len({one.state_hash for one in views}) == 1, what="one state")
 
         cluster.exchange("m2", today())
         cluster.end("m3")

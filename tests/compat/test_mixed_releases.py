@@ -20,6 +20,7 @@ from typing import Any
 
 import pytest
 
+from chaos.waiting import guarantee
 from depalma import Client, Rejected
 from tests.compat.mixed_cluster import AGENTS, MASTERS, MixedCluster, wait_until
 from tests.compat.releases import RELEASES_IN_TURN, Release, need_agents_of, released, today
@@ -294,7 +295,8 @@ def test_the_audit_log_is_kept_and_users_need_masters_that_know_them(exchange: E
         else:
             client.add_user("ann")
             assert [user.name for user in client.users()] == ["ann"]
-        wait_until(client.masters, lambda views: len({one.state_hash for one in views}) == 1, what="one state")
+        with guarantee():
+            wait_until(client.masters, lambda views: len({one.state_hash for one in views}) == 1, what="one state")
 
 
 def test_the_webhook_was_told_everything_in_order(exchange: Exchange) -> None:

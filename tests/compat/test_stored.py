@@ -29,9 +29,9 @@ from tests.compat.answers import FINAL, ON_ITS_HOST, answer, differences, settle
 from tests.compat.command_surface import run
 from tests.compat.packing import AGENTS, unpack
 from tests.compat.stored_cluster import CARD, CLUSTER_FILE, DRIVER, MASTERS, SMTP, StoredCluster, alone, wait_until
-from tests.compat.turns import in_turn
 from tests.mail_server import running_mail_server
 from tests.support.gpus import Nvml
+from tests.support.turns import in_turn
 from tests.support.user_projects import write
 
 STORED = sorted(folder for folder in Path(__file__).with_name("stored").iterdir() if folder.is_dir())
