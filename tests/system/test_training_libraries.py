@@ -1,7 +1,8 @@
-"""Real Lightning and the Hugging Face Trainer, with the lines of the manual: two moves change no weight."""
+"""Real Lightning and the Hugging Face Trainer, with the lines of the manual: three moves change no weight."""
 
 import os
 import re
+import shlex
 import subprocess
 import sys
 from pathlib import Path
@@ -20,6 +21,12 @@ LAUNCHERS = {
     "uv": [UV, "run", "--no-project", "--offline", "--no-cache", "--python", PYTHON, "python"],
     "torchrun": [TORCHRUN, "--standalone", "--local-addr", "127.0.0.1"],
 }
+#: The launcher of each attempt. Importing a library takes many seconds, so one job goes through all launchers.
+#: Behind each of them, the training is warned once and resumes once.
+ATTEMPTS = {
+    "lightning": ("uv", "script", "torchrun", "uv"),
+    "transformers": ("torchrun", "script", "uv", "torchrun"),
+}
 WARNINGS = {"lightning": {"signal": "USR1@200"}, "transformers": {"grace_s": 200}}
 
 pytestmark = [
@@ -30,6 +37,7 @@ pytestmark = [
 
 class Training(NamedTuple):
     script: str
+    launchers: tuple[str, ...]
     options: dict
     unbroken_output: str
 
@@ -57,16 +65,24 @@ def training(request, tmp_path_factory):
     }
     script = str(SCRIPTS / f"with_{library}.py")
     output = subprocess.check_output([PYTHON, script], env=env, cwd=directory, text=True)
-    return Training(script, {"env": env, **WARNINGS[library]}, output)
+    return Training(script, ATTEMPTS[library], {"env": env, **WARNINGS[library]}, output)
 
 
 def printed(word, output):
     return re.findall(rf"^{word} (\w+)$", output, re.MULTILINE)
 
 
-@pytest.mark.parametrize("launcher", LAUNCHERS)
-def test_a_training_that_is_moved_twice_ends_with_the_same_weights(ctl, client, wait_until, training, launcher):
-    job = client.command([*LAUNCHERS[launcher], training.script], checkpoint="ckpt", **training.options)
+def command_of(training):
+    """Returns a command that replaces itself with the attempt's launcher, which is then the task's main process."""
+    cases = [
+        f"{attempt}) exec {shlex.join([*LAUNCHERS[launcher], training.script])} ;;"
+        for attempt, launcher in enumerate(training.launchers, 1)
+    ]
+    return ["sh", "-c", f"case $DEPALMA_ATTEMPT in {' '.join(cases)} *) exit 1 ;; esac"]
+
+
+def test_a_training_that_is_moved_behind_each_launcher_ends_with_the_same_weights(ctl, client, wait_until, training):
+    job = client.command(command_of(training), checkpoint="ckpt", **training.options)
 
     def move(attempt):
         wait_until(job.tasks, lambda tasks: tasks[0].state == "running")
@@ -81,8 +97,9 @@ def test_a_training_that_is_moved_twice_ends_with_the_same_weights(ctl, client, 
 
     move(1)
     move(2)
+    move(3)
     assert job.wait(200).state == "succeeded", job.logs(stream="stderr")
-    output = "".join(ctl("logs", str(job.id), "--attempt", attempt).stdout for attempt in ("1", "2", "3"))
-    assert printed("signals", output) == ["1", "1"]
+    output = "".join(ctl("logs", str(job.id), "--attempt", attempt).stdout for attempt in ("1", "2", "3", "4"))
+    assert printed("signals", output) == ["1", "1", "1"], training.launchers
     assert printed("step", output) == [str(step) for step in range(12)], job.tasks()[0].attempts
     assert printed("weights", output) == printed("weights", training.unbroken_output) != []

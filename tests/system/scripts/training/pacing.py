@@ -6,8 +6,8 @@ import select
 import signal
 import sys
 
-#: The step at which each attempt is moved. Both lie in the middle of an epoch of four steps.
-MOVED_AT = {"1": 2, "2": 5}
+#: The step at which each attempt is moved. All lie in the middle of an epoch of four steps.
+MOVED_AT = {"1": 2, "2": 5, "3": 9}
 
 
 def begin_step(step):
