@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.browser.driver import find_chromium
+from tests.system.conftest import start_cluster  # noqa: F401
 
 
 @pytest.fixture(autouse=True, scope="session")

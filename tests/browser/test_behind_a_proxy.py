@@ -17,8 +17,8 @@ pytestmark = pytest.mark.timeout(400)
 
 
 @pytest.fixture(scope="module")
-def cluster() -> Iterator[LocalCluster]:
-    with LocalCluster(masters=3, agents=1, settings=STEADY, start_s=START_S) as made:
+def cluster(start_cluster) -> Iterator[LocalCluster]:
+    with start_cluster(masters=3, agents=1, settings=STEADY, start_s=START_S) as made:
         yield made
 
 

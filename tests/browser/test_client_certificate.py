@@ -9,14 +9,13 @@ import pytest
 
 pytest.importorskip("playwright", reason="tests of the web UI need Chromium and `pip install -e '.[browser]'`")
 
-from depalma import LocalCluster
 from tests.browser.driver import chromium
 from tests.system.calm import CALM, START_S
 
 
-def test_a_browser_is_not_asked_for_a_certificate(tmp_path: Path) -> None:
+def test_a_browser_is_not_asked_for_a_certificate(start_cluster, tmp_path: Path) -> None:
     log = tmp_path / "network.json"
-    with LocalCluster(masters=1, agents=0, settings={**CALM, "api_tls": "on"}, start_s=START_S) as cluster:
+    with start_cluster(masters=1, agents=0, settings={**CALM, "api_tls": "on"}, start_s=START_S) as cluster:
         assert Path(cluster.ca).with_name("hosts.crt").exists()  # without it nobody is asked
         with chromium("--ignore-certificate-errors", f"--log-net-log={log}") as browser:
             page = browser.new_page()

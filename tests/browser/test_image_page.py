@@ -7,7 +7,6 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import expect
 
-from depalma import LocalCluster
 from tests.browser.driver import chromium, sign_in
 from tests.support.images import Layout, missing_programs, running_registry
 from tests.system.calm import CALM, START_S
@@ -16,12 +15,12 @@ PATIENCE_MS = 60_000
 
 
 @pytest.mark.skipif(bool(missing_programs()), reason=f"not installed: {missing_programs()}")
-def test_the_form_takes_an_image(tmp_path):
+def test_the_form_takes_an_image(start_cluster, tmp_path):
     layout = Layout(tmp_path / "layout")
     layout.add_bare("bare")
     with (
         running_registry(tmp_path / "registry") as registry,
-        LocalCluster(masters=1, agents=1, settings=CALM, start_s=START_S) as cluster,
+        start_cluster(masters=1, agents=1, settings=CALM, start_s=START_S) as cluster,
         chromium() as browser,
     ):
         image, page = registry.push(layout, "bare"), browser.new_page()

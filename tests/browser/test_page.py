@@ -20,7 +20,6 @@ import click
 import pytest
 from playwright.sync_api import Browser, Locator, Page, expect
 
-from depalma import LocalCluster
 from depalma.ctl.main import cli
 from tests.browser.driver import COMPLETE, call, chromium, sign_in, visit
 from tests.browser.lab import VIEWS, Lab
@@ -44,10 +43,10 @@ def troubles(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.fixture(scope="module")
-def lab(troubles: Path) -> Iterator[Lab]:
+def lab(start_cluster, troubles: Path) -> Iterator[Lab]:
     settings = {**STEADY, "health": f"! cat {troubles}/$DEPALMA_HOST", "health_interval_s": 3}
     settings["master_data_bytes"] = 1_500_000
-    with LocalCluster(masters=3, agents=2, slots=2, settings=settings, start_s=START_S) as cluster:
+    with start_cluster(masters=3, agents=2, slots=2, settings=settings, start_s=START_S) as cluster:
         lab = Lab(cluster)
         lab.fill(frames=36)
         lab.call("GET", "/v1/jobs/1?until=final&wait=80s")

@@ -53,10 +53,13 @@ async def agent(
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def pair(
-    tmp_path_factory: pytest.TempPathFactory, agent_settings: dict[str, Any]
+    tmp_path_factory: pytest.TempPathFactory, agent_settings: dict[str, Any], fork_server: DaemonForkServer
 ) -> AsyncIterator[tuple[FakeLeader, AgentProcess]]:
     """One leader and one agent for all tests of a file: starting one takes longer than most of them."""
-    async with FakeLeader() as fake, running(fake, tmp_path_factory.mktemp("agent"), agent_settings) as process:
+    async with (
+        FakeLeader() as fake,
+        running(fake, tmp_path_factory.mktemp("agent"), agent_settings, fork_server) as process,
+    ):
         yield fake, process
 
 

@@ -17,6 +17,7 @@ import psutil
 import pytest
 
 from chaos.waiting import guarantee
+from depalma.local.forked_daemons import DaemonForkServer
 from depalma.model import JobSpec, Report
 from depalma.model.protocol import Assignment, Refused
 from depalma.monitor import boottime
@@ -97,10 +98,10 @@ async def test_a_killed_agent_takes_its_workers_along(leader: FakeLeader, agent:
         await wait_until(lambda: not any(p.is_running() for p in workers), "end of the workers")
 
 
-async def test_a_stopped_agent_does_not_prolong_its_tasks(tmp_path: Path) -> None:
+async def test_a_stopped_agent_does_not_prolong_its_tasks(fork_server: DaemonForkServer, tmp_path: Path) -> None:
     async with FakeLeader(lease_s=LEASE_S) as leader:
         agent = AgentProcess(tmp_path, [leader.url])
-        agent.start()
+        agent.start(fork_server)
         try:
             await wait_until(lambda: leader.connected, "connection")
             await start_hiding(leader)
@@ -123,10 +124,12 @@ async def test_a_stopped_agent_does_not_prolong_its_tasks(tmp_path: Path) -> Non
             await agent.stop()
 
 
-async def test_silence_of_the_leader_ends_everything_at_the_lease(tmp_path: Path) -> None:
+async def test_silence_of_the_leader_ends_everything_at_the_lease(
+    fork_server: DaemonForkServer, tmp_path: Path
+) -> None:
     async with FakeLeader(lease_s=LEASE_S) as leader:
         agent = AgentProcess(tmp_path, [leader.url], on_cut_off="exit")
-        agent.start()
+        agent.start(fork_server)
         try:
             await wait_until(lambda: leader.connected, "connection")
             await start_hiding(leader)
@@ -219,13 +222,13 @@ async def test_a_leader_of_an_older_term_is_left(leader: FakeLeader, agent: Agen
     await wait_until(lambda: "but term 5 was seen" in agent.log.read_text(), "refusal")
 
 
-async def test_the_new_leader_is_found(tmp_path: Path) -> None:
+async def test_the_new_leader_is_found(fork_server: DaemonForkServer, tmp_path: Path) -> None:
     async with FakeLeader() as first, FakeLeader(term=2) as second, FakeLeader() as third:
         second.leads = third.leads = False
         urls = [first.url, second.url, third.url]
         first.masters = second.masters = urls
         agent = AgentProcess(tmp_path, urls)
-        agent.start()
+        agent.start(fork_server)
         try:
             await wait_until(lambda: first.connected, "connection")
             first.leads = False
@@ -245,24 +248,24 @@ async def _run_when_connected(leader: FakeLeader) -> str:
     return (await leader.run(JobSpec(kind="command", argv=("true",)))).outcome
 
 
-async def test_a_leader_that_is_only_named_is_found(tmp_path: Path) -> None:
+async def test_a_leader_that_is_only_named_is_found(fork_server: DaemonForkServer, tmp_path: Path) -> None:
     async with FakeLeader() as follower, FakeLeader() as leader:
         follower.leads = False
         follower.leader_url = leader.url
         agent = AgentProcess(tmp_path, [follower.url])
-        agent.start()
+        agent.start(fork_server)
         try:
             await wait_until(lambda: leader.connected, "connection")
         finally:
             await agent.stop()
 
 
-async def test_a_frozen_leader_is_left_for_a_new_one(tmp_path: Path) -> None:
+async def test_a_frozen_leader_is_left_for_a_new_one(fork_server: DaemonForkServer, tmp_path: Path) -> None:
     async with FakeLeader() as first, FakeLeader(term=2) as second:
         second.leads = False
         first.masters = [first.url, second.url]
         agent = AgentProcess(tmp_path, [first.url])
-        agent.start()
+        agent.start(fork_server)
         try:
             await wait_until(lambda: first.connected, "connection")
             first.answers = False
@@ -330,12 +333,12 @@ async def test_sigterm_stops_in_order(leader: FakeLeader, agent: AgentProcess) -
     assert [gone["reason"] for gone in leader.gone] == ["stopped"]
 
 
-async def test_an_agent_that_no_master_knows_ends_at_once(tmp_path: Path) -> None:
+async def test_an_agent_that_no_master_knows_ends_at_once(fork_server: DaemonForkServer, tmp_path: Path) -> None:
     """There is nobody to be told: it does not look for a master for as long as a fail-over may take."""
     with socket.socket() as nobody:
         nobody.bind(("127.0.0.1", 0))  # and does not listen, but keeps others from it
         agent = AgentProcess(tmp_path, [f"http://127.0.0.1:{nobody.getsockname()[1]}"])
-        agent.start()
+        agent.start(fork_server)
         try:
             await wait_until(lambda: "incarnation" in agent.log.read_text(), "start")
             agent.signal(signal.SIGTERM)
@@ -360,10 +363,12 @@ async def test_what_sigterm_to_the_agent_ends_has_not_failed(leader: FakeLeader,
     assert {(report.task, report.outcome) for report in told} == {(0, "moved")}
 
 
-async def test_a_cut_off_agent_that_exits_ends_its_tasks_also_if_the_monitor_stands_still(tmp_path: Path) -> None:
+async def test_a_cut_off_agent_that_exits_ends_its_tasks_also_if_the_monitor_stands_still(
+    fork_server: DaemonForkServer, tmp_path: Path
+) -> None:
     async with FakeLeader(lease_s=LEASE_S) as leader:
         agent = AgentProcess(tmp_path, [leader.url], on_cut_off="exit")
-        agent.start()
+        agent.start(fork_server)
         monitor = 0
         try:
             await wait_until(lambda: leader.connected, "connection")
@@ -384,11 +389,11 @@ async def test_a_cut_off_agent_that_exits_ends_its_tasks_also_if_the_monitor_sta
             await agent.stop()
 
 
-async def test_a_refused_agent_exits(tmp_path: Path) -> None:
+async def test_a_refused_agent_exits(fork_server: DaemonForkServer, tmp_path: Path) -> None:
     async with FakeLeader() as leader:
         leader.refusal = Refused("host 'h1' is not in the cluster", stop=True)
         agent = AgentProcess(tmp_path, [leader.url])
-        agent.start()
+        agent.start(fork_server)
         try:
             assert await agent.exit_code() == 3
             assert "the cluster refuses this agent: host 'h1' is not in the cluster" in agent.log.read_text()

@@ -9,16 +9,19 @@ from pathlib import Path
 
 import pytest
 
+from depalma.local.forked_daemons import DaemonForkServer
 from depalma.model import JobSpec
 from depalma.model.protocol import Assignment
 from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until
 
 
-async def test_heartbeats_carry_the_load_and_it_is_remembered_over_incarnations_and_leaders(tmp_path: Path) -> None:
+async def test_heartbeats_carry_the_load_and_it_is_remembered_over_incarnations_and_leaders(
+    fork_server: DaemonForkServer, tmp_path: Path
+) -> None:
     some = 4.0 / (os.cpu_count() or 1)  # percent of all CPUs
     async with FakeLeader() as leader:
         agent = AgentProcess(tmp_path, [leader.url])
-        agent.start()
+        agent.start(fork_server)
         try:
             await wait_until(lambda: leader.connected, "connection")
             assert leader.hellos[-1].tells_history

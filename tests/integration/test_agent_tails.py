@@ -15,6 +15,7 @@ from depalma.agent.files import output_tails
 from depalma.agent.files.agent_directory import OutputFiles
 from depalma.agent.files.blob_transfer import BlobTransfer
 from depalma.agent.files.output_tails import OutputTails
+from depalma.local.forked_daemons import DaemonForkServer
 from depalma.model import JobSpec
 from depalma.model.output_tail import AttemptTail, unpack
 from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until
@@ -75,10 +76,12 @@ async def test_nobody_waits_long_for_masters_that_do_not_take_it(
         assert DEAD in tail.lost
 
 
-async def test_an_agent_reports_where_the_end_of_output_is(leader: FakeLeader, tmp_path: Path) -> None:
+async def test_an_agent_reports_where_the_end_of_output_is(
+    fork_server: DaemonForkServer, leader: FakeLeader, tmp_path: Path
+) -> None:
     """Commands and functions, long and short; what wrote nothing has none."""
     agent = AgentProcess(tmp_path, [leader.url], slots=1)
-    agent.start()
+    agent.start(fork_server)
     try:
         await wait_until(lambda: leader.connected, "connection")
         long = JobSpec(kind="command", argv=("sh", "-c", "yes | head -c 100000; echo err >&2; exit 3"))

@@ -357,11 +357,17 @@ class AgentProcess:
         self.config = directory / "cluster.yaml"
         self.config.write_text("\n".join(lines))
         self.process: subprocess.Popen[bytes] | ForkedDaemon | None = None
+        self._fork_server: DaemonForkServer | None = None
 
     def start(self, fork_server: DaemonForkServer | None = None, *, wrapper: Iterable[str] = ()) -> None:
-        """Starts the agent: by a fork if a server is given, which spares it the imports; or through a wrapper."""
+        """Starts the agent: by a fork if a server is given, which spares it the imports; or through a wrapper.
+
+        Later starts use the same server.
+        """
+        self._fork_server = fork_server or self._fork_server
+        self.log.touch()  # A forked agent opens its log only after `launch` has returned.
         argv = [*wrapper, sys.executable, "-m", "depalma.remote", "--config", str(self.config), "--name", "h1"]
-        self.process = launch(argv, Path.cwd(), os.environ, self.log, fork_server)
+        self.process = launch(argv, Path.cwd(), os.environ, self.log, self._fork_server)
 
     @property
     def pid(self) -> int:

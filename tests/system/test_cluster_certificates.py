@@ -111,9 +111,9 @@ def test_plain_text_is_counted(fresh_cluster: Callable[..., LocalCluster], wait_
     ids=["missing", "other CA", "other master"],
 )
 def test_a_master_does_not_start_with_a_certificate_that_nobody_would_take(
-    tmp_path: Path, make: Callable[[Path], bytes] | None, words: str
+    start_cluster, tmp_path: Path, make: Callable[[Path], bytes] | None, words: str
 ) -> None:
-    with LocalCluster(masters=1, agents=0, directory=tmp_path) as cluster:
+    with start_cluster(masters=1, agents=0, directory=tmp_path) as cluster:
         (entry,) = masters_of(cluster)
     assert identify(entry.pid or 0) is None
     file = tmp_path / "secrets" / "master-m1.pem"
@@ -129,11 +129,11 @@ def test_a_master_does_not_start_with_a_certificate_that_nobody_would_take(
     assert "Traceback" not in done.stderr
 
 
-def test_a_local_cluster_that_is_started_again_renews_what_would_end_soon(tmp_path: Path) -> None:
-    with LocalCluster(masters=1, agents=0, directory=tmp_path):
+def test_a_local_cluster_that_is_started_again_renews_what_would_end_soon(start_cluster, tmp_path: Path) -> None:
+    with start_cluster(masters=1, agents=0, directory=tmp_path):
         pass
     file = tmp_path / "secrets" / "master-m1.pem"
     file.write_bytes(CertificateAuthority.load(tmp_path / "secrets").issue("local", "m1", days=3))
-    with LocalCluster(masters=1, agents=0, directory=tmp_path) as cluster:
+    with start_cluster(masters=1, agents=0, directory=tmp_path) as cluster:
         (entry,) = masters_of(cluster)
         assert float(metrics(cluster, entry)["depalma_raft_certificate_seconds_left"]) > 700 * 86_400

@@ -11,7 +11,6 @@ from typing import Any
 
 import pytest
 
-from depalma import LocalCluster
 from depalma.local.directory import free_ports
 
 
@@ -31,10 +30,10 @@ def listens(port: int) -> bool:
 
 @pytest.mark.timeout(180)
 def test_jobs_live_on_in_a_cluster_that_is_restored_from_a_snapshot(
-    tmp_path: Path, wait_until: Callable[..., Any]
+    start_cluster, tmp_path: Path, wait_until: Callable[..., Any]
 ) -> None:
     saved = tmp_path / "saved.snap"
-    with LocalCluster(masters=3, agents=1, directory=tmp_path / "old") as cluster, cluster.client() as client:
+    with start_cluster(masters=3, agents=1, directory=tmp_path / "old") as cluster, cluster.client() as client:
         done = client.command(["true"], name="done").wait(60)
         assert done.exit_code == 0
         target = ["--masters", ",".join(cluster.masters), "--token-file", str(cluster.token_file)]

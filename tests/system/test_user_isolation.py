@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from depalma import Client, LocalCluster
+from depalma import Client
 from depalma.errors import DepalmaError
 
 MODULE = """
@@ -26,11 +26,13 @@ def child_sees(path):
 """
 
 
-def test_own_code_data_and_children_stay_in_the_sandbox(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_own_code_data_and_children_stay_in_the_sandbox(
+    start_cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     (tmp_path / "anns_code.py").write_text(MODULE)
     monkeypatch.syspath_prepend(tmp_path)
     code = importlib.import_module("anns_code")
-    with LocalCluster(masters=1, agents=1, slots=2, settings={"lease_s": 30}) as cluster, cluster.client() as shared:
+    with start_cluster(masters=1, agents=1, slots=2, settings={"lease_s": 30}) as cluster, cluster.client() as shared:
         secret = cluster.token_file
         with Client(cluster.masters, token=shared.add_user("ann").token, ca=cluster.ca) as ann, ann.executor() as pool:
             assert pool.submit(code.sees, secret, os.urandom(3_000_000)).result() == (False, 3_000_000)
@@ -45,11 +47,13 @@ def test_own_code_data_and_children_stay_in_the_sandbox(tmp_path: Path, monkeypa
     assert ("h1: the agent runs as root" in doctor.stdout) == (os.getuid() == 0)
 
 
-def test_a_user_replaces_nothing_that_others_import(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_user_replaces_nothing_that_others_import(
+    start_cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     for name in ("ann/whose.py", "ann/parts/one.py", "bob/whose.py", "bob/parts/one.py", "bob/solver.py"):
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(f"def name(_): return {name[:3]!r}")
-    with LocalCluster(masters=1, agents=1, slots=1, settings={"lease_s": 30}) as cluster, cluster.client() as shared:
+    with start_cluster(masters=1, agents=1, slots=1, settings={"lease_s": 30}) as cluster, cluster.client() as shared:
         (environments,) = Path(cluster.token_file).parents[1].rglob("code/envs")
         (environments / "one/lib/python3.11/site-packages/solver").mkdir(parents=True)
         monkeypatch.syspath_prepend(tmp_path / "ann")

@@ -83,8 +83,8 @@ class Lab:
 
 
 @pytest.fixture(scope="module")
-def lab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lab]:
-    with LocalCluster(masters=3, agents=1, slots=2, settings={**STEADY, "others": "list"}, start_s=START_S) as cluster:
+def lab(start_cluster, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lab]:
+    with start_cluster(masters=3, agents=1, slots=2, settings={**STEADY, "others": "list"}, start_s=START_S) as cluster:
         made = Lab(cluster, tmp_path_factory.mktemp("lab"), {"shared": Path(cluster.token_file).read_text().strip()})
         (made.folder / "helpers.py").write_text("")
         made.add("ann")

@@ -14,8 +14,8 @@ IDLE = "this task is idle, and ends in 1 s unless it is used (--idle)"
 
 
 @pytest.fixture(scope="module")
-def cluster() -> Iterator[LocalCluster]:
-    with LocalCluster(masters=1, agents=2, slots=4, settings=CALM) as made:
+def cluster(start_cluster) -> Iterator[LocalCluster]:
+    with start_cluster(masters=1, agents=2, slots=4, settings=CALM) as made:
         yield made
 
 
