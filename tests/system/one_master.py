@@ -16,3 +16,11 @@ def small_cluster(start_cluster) -> Iterator[LocalCluster]:
     made = start_cluster(masters=1, agents=1, slots=2, settings=CALM, start_s=START_S)
     yield made
     assert made.stop() == []
+
+
+@pytest.fixture(scope="module", name="cluster")
+def cluster_of_two_hosts(start_cluster) -> Iterator[LocalCluster]:
+    """One master, and two agents with two slots each."""
+    made = start_cluster(masters=1, agents=2, slots=2, settings=CALM, start_s=START_S)
+    yield made
+    assert made.stop() == []

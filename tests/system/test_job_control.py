@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from depalma import AsyncClient, Client, JobFailed, LocalCluster
+from tests.system.one_master import cluster_of_two_hosts  # noqa: F401
 
 WaitUntil = Callable[..., Any]
 Ctl = Callable[..., Any]

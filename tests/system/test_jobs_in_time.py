@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from depalma import LocalCluster
+from tests.system.one_master import cluster_of_two_hosts  # noqa: F401
 
 Ctl = Callable[..., Any]
 WaitUntil = Callable[..., Any]

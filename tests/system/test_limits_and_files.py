@@ -14,6 +14,7 @@ import pytest
 
 from depalma import Client, LocalCluster
 from depalma.errors import JobFailed, Rejected
+from tests.system.one_master import cluster_of_two_hosts  # noqa: F401
 
 Ctl = Callable[..., subprocess.CompletedProcess[str]]
 cloudpickle.register_pickle_by_value(sys.modules[__name__])
