@@ -20,7 +20,7 @@ class Probe:
 
     def use(self, feature):
         """Names the feature first, so that the output of a task that fails or hangs shows which one is at fault."""
-        print("using the feature", feature, file=sys.stderr, flush=True)
+        sys.stderr.write(f"using the feature {feature}\n")
         return getattr(self, feature)()
 
     def checkpoint(self):
