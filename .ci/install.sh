@@ -73,6 +73,8 @@ install_pytorch() {
     { make_venv "$venv/bin/python" "$root/.venv-torch" && .venv-torch/bin/pip install --quiet torch numpy msgspec; }
   "$DEPALMA_UV" pip install --quiet --python "$python" "${libraries[@]}" ||
     "$python" -m pip install --quiet --no-compile "${libraries[@]}"
+  # The members of a job start at the same moment, and each would compile all these modules.
+  "$python" -c 'import lightning, torch.distributed.run'
 }
 
 # The two implementations have programs and libraries of the same names, so each gets an environment of its own.
