@@ -169,15 +169,17 @@ class Admission:
         fits = quota_bytes is None or master_bytes + host_bytes + size_bytes <= quota_bytes
         on_masters = True
         if caller.proven and (halves := self._halves(holder)):
-            is_within_half = master_bytes + size_bytes <= halves.master_bytes
             if is_chunked(digest):
+                is_within_half = master_bytes + size_bytes <= halves.master_bytes
                 files = blobs.store.chunked
                 room_bytes = min(blobs.limit_bytes, blobs.budget_bytes - sum(files.sizes.values()))
                 has_room = size_bytes <= room_bytes or files.has_any_of(digest)
                 on_masters = is_within_half and (has_room or not halves.host_bytes)
                 fits = fits and (on_masters or host_bytes + size_bytes <= halves.host_bytes)
-            elif size_bytes >= CHUNKED_FROM_BYTES:  # Hosts take no plain blobs, and most jobs need some small ones.
-                fits = fits and is_within_half
+            elif size_bytes >= CHUNKED_FROM_BYTES:
+                # Hosts take no plain blobs, and depalmactl sends stdin and the arguments of a map as such. A user
+                # whose half of the masters is full must still be able to submit, so only unnamed uploads count here.
+                fits = fits and unnamed_master_bytes + size_bytes <= halves.master_bytes
         if not fits:
             unnamed_bytes = unnamed_master_bytes + unnamed_host_bytes
             beside = f" beside {size_text(unnamed_bytes)} that no job or data set names yet" if unnamed_bytes else ""

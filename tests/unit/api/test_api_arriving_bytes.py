@@ -15,7 +15,7 @@ import depalma
 from depalma.api.app import ROUTES
 from depalma.api.route import Permission
 from depalma.blobs.service import master_token
-from depalma.model.manifests import Manifest, chunk_hash
+from depalma.model.manifests import CHUNKED_FROM_BYTES, Manifest, chunk_hash
 from tests.unit.api.test_api_users import JOB, Lab, lab, path_of
 
 __all__ = ["lab"]
@@ -108,6 +108,19 @@ async def test_a_failed_upload_takes_no_room(limited: Lab) -> None:
     assert await streamed(limited, bytes(4 * QUOTA_BYTES)) == "over_quota"
     assert await send(limited, f"PUT /v1/blobs/{digest_of(b'other')}", BLOBS[0]) == "bad_digest"
     assert await streamed(limited, bytes(QUOTA_BYTES)) == ""
+
+
+async def test_a_user_whose_half_of_the_masters_is_full_can_still_send_a_large_stdin(
+    lab: Lab, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    blobs = lab.bench.master.blobs
+    blobs.limit_bytes = blobs.budget_bytes = 3 * CHUNKED_FROM_BYTES
+    monkeypatch.setattr(blobs.copies, "capacity_bytes", lambda: 100 * CHUNKED_FROM_BYTES)
+    large = [bytes([number]) * CHUNKED_FROM_BYTES for number in range(4)]
+    for who, data in (("bob", large[0]), ("ann", large[1])):
+        assert await send(lab, f"PUT /v1/blobs/{digest_of(data)}", data, who) == ""
+        await lab.raw(who, "POST", "/v1/jobs", JOB | {"stdin": {"digest": digest_of(data)}})
+    assert [await plain(lab, data) for data in large[2:]] == ["", "over_quota"]
 
 
 async def test_an_upload_that_resumes_after_a_pause_counts_again(limited: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
