@@ -175,7 +175,12 @@ def _with_projects_sent_again(prepared_jobs: Sequence[PreparedJob]) -> ApiCall[l
             project.forget_uploads()
         for place, project in projects.items():
             new = project.store(lambda call: api_call.run(call, connections.call)).spec
-            spec = msgspec.structs.replace(jobs[place].spec, project=new.project, image=new.image, data=new.data)
+            old = jobs[place].spec
+            # A call must not run with files that were edited after it was made. The open job of an executor is exempt:
+            # the executor's snapshot may be days old, and all further calls would fail.
+            if old.project and new.project and old.project.source != new.project.source and not old.open:
+                continue
+            spec = msgspec.structs.replace(old, project=new.project, image=new.image, data=new.data)
             jobs[place] = msgspec.structs.replace(jobs[place], spec=spec)
 
     if projects:  # This reads files and may run uv. As a carried request it does not block an event loop.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import hashlib
 import json
 import re
@@ -118,6 +119,29 @@ async def test_calls_in_a_loop_do_not_rely_on_earlier_uploads(
 
     await asyncio.to_thread(loop)
     assert sum(job.total for job in lab.master.state.jobs.values() if job.spec.project) == 2
+
+
+@pytest.mark.parametrize("is_snapshot_freed", [False, True])
+async def test_a_call_never_gets_an_edit_that_was_made_after_it(
+    lab: Lab, monkeypatch: pytest.MonkeyPatch, is_snapshot_freed: bool
+) -> None:
+    parsed, blobs, snapshots = Api.parsed, lab.master.blobs, []
+
+    async def free_and_edit(api: Api, request, decoder):
+        spec = await parsed(api, request, decoder)
+        if request.path == "/v1/jobs" and not snapshots:
+            snapshots.append(spec.project.source.digest)
+            Path("edited.py").write_text("")
+            for digest in await blobs.store.digests():
+                if is_snapshot_freed or digest not in snapshots:
+                    blobs.drop(digest)
+        return spec
+
+    monkeypatch.setattr(Api, "parsed", free_and_edit)
+    with pytest.raises(Rejected, match=r"project\.source") if is_snapshot_freed else contextlib.nullcontext():
+        await asyncio.to_thread(lab.client.map, len, [LARGE], **PROJECT)
+    accepted = [job.spec.project.source.digest for job in lab.master.state.jobs.values() if job.spec.project]
+    assert accepted == ([] if is_snapshot_freed else snapshots)
 
 
 def test_the_command_line_uploads_only_through_the_method_that_can_repeat_it() -> None:
