@@ -214,7 +214,9 @@ class Caller:
         try:
             return self._client.request(request, deadline_s=self._deadline_s)
         except Rejected as error:
-            self._history.complete(operation, (REFUSED, error.code))
+            # A recovery skips the numbers of lost jobs, which are then called gone. The model has one word for both.
+            code = "unknown_job" if error.code == "job_gone" else error.code
+            self._history.complete(operation, (REFUSED, code))
         except DepalmaError:
             return None
         return None

@@ -201,6 +201,16 @@ class Trial(Judge):
         ]
         return percentile(times, percent) if times else float("inf")
 
+    def run_for_writes(self, count: int) -> None:
+        """Lets the load run until so many writes have begun and were acknowledged. Errors: TooLate."""
+        before = len(self.history.operations)
+        wait_until(
+            lambda: len(client_promises.acknowledged(self.history.operations[before:])),
+            lambda seen: seen >= count,
+            within_s=60.0,
+            what=f"{count} more writes",
+        )
+
     def run_for(self, seconds: float) -> None:
         """Lets the load run for this time."""
         time.sleep(seconds)

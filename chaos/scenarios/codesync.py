@@ -16,16 +16,18 @@ from chaos.trial import Trial
 from chaos.waiting import wait_until
 from depalma.client.client import Client
 from depalma.model import CodeView
+from depalma.model.manifests import CHUNKED_FROM_BYTES
 
 HOST = "h1"
-ARCHIVE_BYTES = 4 * 1024 * 1024
+#: An archive that travels in one piece. Larger ones travel in chunks, as tests/chaos/test_chaos_blobs.py tests them.
+ARCHIVE_BYTES = CHUNKED_FROM_BYTES - 32 * 1024
 #: slow enough that the transfer takes some seconds, and can be cut after a third
-LINE_BITS_PER_S = 8_000_000
+LINE_BITS_PER_S = 1_000_000
 #: longer than the lease, and than an agent's timeout for the next bytes of a transfer (10 s)
 CUT_S = 12.0
 AGREE_S = 30.0
 #: limits for data that is sent again because it was not on disk yet, and for the overhead of the protocols
-TWICE_BYTES = 512 * 1024
+TWICE_BYTES = 192 * 1024
 WRAPPING = 1.15
 
 
@@ -44,7 +46,7 @@ CUTS = (
 
 
 @scenario("F23", "disconnect a host during a code transfer", short={"times": 2}, whole={"times": 10},
-          needs=("tc",),
+          needs=("tc",), load={"work": None},  # other tasks would add to the bytes that the host receives
           settings={**SETTINGS, "code_lag_s": 1.0, "code_kick_s": 60.0})  # fmt: skip
 def cut_transfer(trial: Trial, times: int) -> None:
     """After the reconnection the transfer must continue where it stopped, and the host end with the leader's code. No

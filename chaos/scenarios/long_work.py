@@ -20,6 +20,7 @@ from chaos.scenarios.registry import scenario
 from chaos.shell import run
 from chaos.trial import Trial
 from chaos.waiting import wait_until
+from depalma.agent.core.leases import HAND_OVER_LEASE_S
 from depalma.client.client import Client
 from depalma.files import pause_file
 from depalma.local.processes import Daemon, identify, send
@@ -31,6 +32,8 @@ SURVIVE_S = 30.0
 #: An outage that short tasks do not survive, and counters must.
 BRIEFLY_S = 2 * LEASE_S
 _WAIT_S = 120.0
+#: A command that was handed over to a new agent keeps the longer lease, and moves only after that.
+_MOVED_WITHIN_S = HAND_OVER_LEASE_S + _WAIT_S
 
 
 class UpgradedCluster(ChaosCluster):
@@ -180,7 +183,7 @@ class Counters:
         wait_until(
             lambda: [task.id for task in self._job.tasks() if task.host == host or task.state != "running"],
             lambda left: not left,
-            within_s=_WAIT_S,
+            within_s=_MOVED_WITHIN_S,
             what=f"the counters of {host} run elsewhere",
             every_s=0.2,
         )

@@ -28,6 +28,7 @@ def lose_majority(trial: Trial, behind_s: float) -> None:
     survivor, leader = trial.random.choice(trial.cluster.followers()), trial.cluster.leader()
     others = [name for name in trial.cluster.masters if name != survivor]
     trial.network.cut(survivor, others)
+    trial.run_for_writes(1)
     trial.run_for(behind_s)
     trial.note(f"{survivor} is left, {behind_s:g} s behind; {leader} led")
     trial.cluster.kill(*trial.cluster.masters)

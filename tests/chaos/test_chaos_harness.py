@@ -243,6 +243,7 @@ def test_a_lost_write_is_found(needs: Callable[..., None], tmp_path: Path) -> No
     needs()
     with Trial("X", "amnesia", tmp_path / "x", seed=1, slack=SLACK, agents=0) as trial:
         trial.begin()
+        trial.run_for_writes(100)
         trial.cluster.kill(*trial.cluster.masters)
         for name in trial.cluster.masters:
             run("rm", "-r", str(trial.cluster.raft_directory(name)))
@@ -332,7 +333,7 @@ def test_a_power_cut_finds_masters_that_do_not_sync(needs: Callable[..., None], 
         with ExitStack() as lying:
             for name in masters:
                 lying.enter_context(injected(trial.cluster.pid(name), "retval=0", tmp_path / f"strace-{name}"))
-            trial.run_for(1.5)
+            trial.run_for_writes(50)
             lose_power(trial, masters)
         trial.cluster.start(*masters)
         trial.cluster.leader(within_s=60.0)
