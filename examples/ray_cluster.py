@@ -17,7 +17,7 @@ import depalma
 RANK = int(os.environ["DEPALMA_GANG_RANK"])
 ADDRESSES = os.environ["DEPALMA_GANG_ADDRESSES"].split(",")
 HEAD = f"{os.environ['MASTER_ADDR']}:{os.environ['MASTER_PORT']}"
-#: The other members connect here when they have joined Ray, and stay until rank 0 hangs up.
+#: Rank 0 listens here once the head runs. The others send a byte when they have joined, and stay until it hangs up.
 MEETING_POINT = ADDRESSES[0], int(os.environ["DEPALMA_GANG_PORTS"].split(",")[0])
 
 
@@ -51,18 +51,25 @@ def lead() -> None:
     start_ray("--head", f"--port={os.environ['MASTER_PORT']}", "--include-dashboard=false")
     with socket.create_server(MEETING_POINT) as server:
         members = [server.accept()[0] for _ in ADDRESSES[1:]]
+    if not all(member.recv(1) for member in members):
+        sys.exit("Another host could not join Ray; see its output.")
     main()
     for member in members:
         member.close()
 
 
 def follow() -> None:
-    start_ray(f"--address={HEAD}")  # waits for the head
+    with wait_for_head() as leader:
+        start_ray(f"--address={HEAD}")
+        leader.sendall(b"+")
+        leader.recv(1)
+
+
+def wait_for_head() -> socket.socket:
+    """Ray itself gives up on a head that is slow to start."""
     while True:
         try:
-            with socket.create_connection(MEETING_POINT) as leader:
-                leader.recv(1)
-            return
+            return socket.create_connection(MEETING_POINT)
         except ConnectionRefusedError:
             time.sleep(0.1)
 

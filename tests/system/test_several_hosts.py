@@ -266,5 +266,6 @@ def test_the_example_starts_ray_on_two_hosts(lab: SeparateHosts) -> None:
         "--env",
         f"RAY_DEFAULT_OBJECT_STORE_MAX_MEMORY_BYTES={10**8}",
     ]
-    told = lab.ctl("run", *options, str(ROOT / "examples/ray_cluster.py")).stdout
-    assert len(set(re.findall(r"(h\d) has summed up 4999950000", told))) == 2
+    done = lab.ctl("run", *options, str(ROOT / "examples/ray_cluster.py"), code=None)
+    assert done.returncode == 0, done.stderr + lab.ctl("logs", "--stderr", "last.1").stdout
+    assert len(set(re.findall(r"(h\d) has summed up 4999950000", done.stdout))) == 2
