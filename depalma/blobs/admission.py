@@ -14,7 +14,7 @@ from weakref import WeakKeyDictionary
 
 from depalma.blobs.errors import OverQuota
 from depalma.blobs.ledger import Account
-from depalma.model.amounts import size_text
+from depalma.model.amounts import counted, size_text
 from depalma.model.manifests import CHUNKED_FROM_BYTES, is_chunked
 from depalma.model.storage import STORAGE
 from depalma.state.queue.quotas import Holder
@@ -80,8 +80,9 @@ class _Halves(NamedTuple):
 class Admission:
     """Judges by the ledger, which may be a few seconds old. It is refreshed before anything is refused."""
 
-    def __init__(self, blobs: BlobService) -> None:
+    def __init__(self, blobs: BlobService, grace_s: float) -> None:
         self._blobs = blobs
+        self._grace_s = grace_s
         self._ledger = blobs.ledger
         self._admitted: defaultdict[str, _UserUploads] = defaultdict(_UserUploads)  #: by user
         self._named: WeakKeyDictionary[object, set[str]] = WeakKeyDictionary()  #: digests, by the task of a request
@@ -183,7 +184,7 @@ class Admission:
         if not fits:
             unnamed_bytes = unnamed_master_bytes + unnamed_host_bytes
             beside = f" beside {size_text(unnamed_bytes)} that no job or data set names yet" if unnamed_bytes else ""
-            raise self._refusal(holder, f"{size_text(size_bytes)} cannot be uploaded{beside}")
+            raise self._refusal(holder, f"{size_text(size_bytes)} cannot be uploaded{beside}", unnamed_bytes)
         uploads.add(digest, _Admitted(size_bytes, on_masters, time.monotonic()))
         return on_masters
 
@@ -219,7 +220,7 @@ class Admission:
                     if digest not in account.digests:
                         account.add(digest, upload.size_bytes, on_hosts=not upload.on_masters)
 
-    def _refusal(self, holder: Holder, what: str) -> OverQuota:
+    def _refusal(self, holder: Holder, what: str, unnamed_bytes: int = 0) -> OverQuota:
         account = self._ledger.of(holder)
         if halves := self._halves(holder):
             rule = f"{_DEFAULT_RULE} ({size_text(halves.master_bytes)} and {size_text(halves.host_bytes)})"
@@ -227,5 +228,11 @@ class Admission:
             rule = f"the quota is {size_text(self._set_quota(holder) or 0)}"
         lines = [f"{what}: {' '.join(holder)} stores {size_text(account.stored_bytes)}, and {rule}"]
         lines += [f"  {item.described()}" for item in self._ledger.largest(account, {})]
+        if unnamed_bytes:
+            lines.append(
+                f"the {size_text(unnamed_bytes)} are recent uploads, such as those of a refused job; "
+                f"they stop counting about {counted(round(self._grace_s / 60), 'minute')} after their last use "
+                "(the setting blob_grace_s)"
+            )
         lines.append(f"an administrator can allow more: depalmactl order quota {' '.join(holder)} storage=SIZE")
         return OverQuota("\n".join(lines))

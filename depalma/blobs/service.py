@@ -93,6 +93,7 @@ class BlobService:
         master_id: str = "",
         budget_bytes: int = 0,
         copies: int = 2,
+        grace_s: float = 600.0,
         state: Callable[[], ClusterState] = ClusterState,
     ) -> None:
         self.store = store
@@ -105,7 +106,7 @@ class BlobService:
         self.uploads = Uploads(self)
         self.freeing = Freeing(self)
         self.ledger = Ledger(self)
-        self.admission = Admission(self)
+        self.admission = Admission(self, grace_s)
         self.leads = False
         self.hosts = HostLinks(state, DataLocations())  #: only a leader has any
         self.copies = HostCopies(self.hosts, copies)
@@ -146,6 +147,7 @@ class BlobService:
             master_id=master_id,
             budget_bytes=config.settings.master_data_bytes,
             copies=config.settings.copies,
+            grace_s=config.settings.blob_grace_s,
             state=state,
         )
 

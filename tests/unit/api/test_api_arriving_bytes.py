@@ -104,6 +104,21 @@ def test_users_have_no_other_route_for_raw_bytes() -> None:
     assert paths == tested, "add the new route to test_uploads_add_up_to_the_quota"
 
 
+async def test_a_refusal_says_when_the_uploads_of_a_refused_job_stop_counting(limited: Lab) -> None:
+    assert await then_named_by_a_refused_job(limited, bytes(200 * 1024)) == ""
+    _, refusal = await limited.raw("ann", "PUT", f"/v1/blobs/{digest_of(BLOBS[0])}", "x" * 100_000)
+    assert re.search(r"the 200 KiB are .* refused job; they stop counting .* 10 minutes .*blob_grace_s", refusal)
+
+
+async def test_code_needs_room_in_the_quota_only_until_it_is_in_the_code_log(limited: Lab) -> None:
+    for data in BLOBS:
+        assert await plain(limited, data) == ""
+        entry = {"name": "tools", "kind": "module", "digest": digest_of(data), "size_bytes": len(data)}
+        await limited("ada", "POST /v1/code", entry, 201)
+    assert await plain(limited, bytes(QUOTA_BYTES)) == ""
+    assert await plain(limited, b"import this") == "over_quota"
+
+
 async def test_a_failed_upload_takes_no_room(limited: Lab) -> None:
     assert await streamed(limited, bytes(4 * QUOTA_BYTES)) == "over_quota"
     assert await send(limited, f"PUT /v1/blobs/{digest_of(b'other')}", BLOBS[0]) == "bad_digest"
