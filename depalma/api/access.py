@@ -122,11 +122,13 @@ class Access:
         return self._api.state.jobs.get(int(text)) if text.isdecimal() and len(text) < 20 else None
 
     def last_job(self) -> Job | None:
-        """Returns the caller's newest job; anybody's for a viewer, who has none, and for a caller without a name."""
-        users, jobs = _own_names(), reversed(self._api.state.jobs.values())
-        if not users or CALLER.get().role == "viewer":
+        """Returns the newest job that the caller owns or has submitted; anybody's for a viewer or a nameless caller."""
+        caller, users, jobs = CALLER.get(), _own_names(), reversed(self._api.state.jobs.values())
+        if not users or caller.role == "viewer":
             return next(jobs, None)
-        return next((job for job in jobs if job.spec.user in users or job.submitted_by in users), None)
+        logins = users if caller.claims_names else ()  # Other tokens have no right to a job because of its login.
+        own = (job for job in jobs if job.spec.user in users or job.submitted_by in users or job.login in logins)
+        return next(own, None)
 
     def job_named(self, name: str) -> Job | None:
         """Returns the caller's newest job of that name; anybody's for a caller without a name."""

@@ -181,11 +181,13 @@ class Api:
     def origin(self, command: Any = None, action: str = "", target: str = "") -> Origin:
         """Returns who asks; of the shared token, the name that the command or the request claims."""
         caller, request = CALLER.get(), SERVED.get().request
-        name = caller.name
+        name, login = caller.name, ""
         if caller.claims_names:
+            login = next(iter(logins_of(request)), "")
             spec = getattr(command, "spec", None) or next(iter(getattr(command, "specs", ())), None)
-            name = getattr(command, "by", "") or (spec and spec.user) or next(iter(logins_of(request)), "")
-        return Origin(name[:200], caller.proven, caller.token, self.forwarder.client_address(request), action, target)
+            name = getattr(command, "by", "") or (spec and spec.user) or login
+        address = self.forwarder.client_address(request)
+        return Origin(name[:200], caller.proven, caller.token, address, action, target, login[:200])
 
     async def record(self, action: str, target: str = "") -> None:
         """Puts what has no command of its own into the audit log. Errors: NotLeader, OutcomeUnknown."""

@@ -29,6 +29,7 @@ _TEXTS = frozenset(
         "ending",
         "error",
         "hash",
+        "login",  # No view shows the login of a job.
         "output",
         "reason",
         "secret",

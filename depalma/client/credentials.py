@@ -8,10 +8,15 @@ import os
 import time
 from urllib.parse import quote
 
+from depalma.model.nesting import JOB_USER
+
 
 def logins() -> str:
-    """Returns the value of LOGIN_HEADER: the account's name by the environment, and by the system if that differs."""
-    names = []
+    """Returns the value of LOGIN_HEADER: the account's name by the environment, and by the system if that differs.
+
+    In a task, the user of its job comes first, because the account is the agent's and serves all users.
+    """
+    names = [job_user] if (job_user := os.environ.get(JOB_USER)) else []
     with contextlib.suppress(ImportError, KeyError, OSError):
         names.append(getpass.getuser())
     try:

@@ -1,7 +1,7 @@
 """Finds the job that `last` or a name stands for: the caller's newest, or the newest of that name.
 
-The client does this by the list of jobs. Masters before 0.6 answer with anybody's job when the token is shared,
-whereas masters of every release have the list, and it includes the archive.
+The master resolves `last`. Names are looked up in the list of jobs, which includes the archive. So is `last` if the
+token is shared and the master may be older than 0.6, because such a master answers with anybody's job.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from depalma.client.http.transport import Request, segment
 from depalma.client.job_fields import NamedDependency
 from depalma.client.login import login_name
 from depalma.errors import Rejected
+from depalma.model.features import LEVEL_0_1, Capability
 from depalma.model.job_names import is_job_name
 from depalma.model.jobs import Dependency, merged_dependencies
 from depalma.model.nesting import JOB_USER
@@ -32,15 +33,22 @@ def newest_named(name: str) -> ApiCall[int | None]:
 
 
 def _last_job() -> ApiCall[int]:
-    identity = yield Request("GET", "/v1/whoami", raw=True)
-    is_shared = identity.status != 200 or identity.json()["kind"] == "shared"  # Masters of 0.1 lack the route.
-    if not is_shared:  # The master also knows which jobs the token has submitted for others.
-        return int((yield Request("GET", "/v1/jobs/last")).json()["id"])
     user = os.environ.get(JOB_USER, login_name())
+    answer = (yield Request("GET", "/v1/jobs/last")).json()
+    if answer["user"] == user or (yield from _master_knows_caller()):
+        return int(answer["id"])
     job = yield from _newest(user=user)
     if job is None:
         raise Rejected(f"last: there is no job of yours ({user}) yet; see: depalmactl jobs --all", code="unknown_job")
     return job
+
+
+def _master_knows_caller() -> ApiCall[bool]:
+    identity = yield Request("GET", "/v1/whoami", raw=True)  # Masters of 0.1 lack the route.
+    if identity.status == 200 and identity.json()["kind"] != "shared":
+        return True
+    masters = (yield Request("GET", "/v1/masters")).json()
+    return bool(masters.get("feature_level", LEVEL_0_1) >= Capability.JOB_LOGINS)
 
 
 def _newest(**filters: str) -> ApiCall[int | None]:

@@ -119,6 +119,7 @@ class Job:
         "held",
         "histories",
         "id",
+        "login",
         "masks",
         "open",
         "paused_s",
@@ -149,6 +150,8 @@ class Job:
         self.code_index = code_index  #: what its tasks run with, fixed at submission
         self.submitted_at = submitted_at
         self.submitted_by = ""  #: the user whose token submitted it; empty = its user is unauthenticated
+        #: Who submitted it for another user with the shared token. Unproven, so it serves `last` and grants nothing.
+        self.login = ""
         self.started_at: float | None = None  #: when its first task started, as far as reported
         self.finished_at: float | None = None
         #: A pause is a time in which a job has had a task come back for another attempt, and has none on a host.

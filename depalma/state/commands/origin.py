@@ -20,6 +20,7 @@ class Origin(Struct, frozen=True, array_like=True, gc=False):
     address: str
     action: str = ""  #: of a request that has no command of its own, such as a snapshot
     target: str = ""
+    login: str = ""  #: with the shared token, the client's account; `user` may be somebody for whom it submits
 
 
 _ARRAY_16, _ARRAY_32, _UINT_16 = 0xDC, b"\xdd", b"\xcd"

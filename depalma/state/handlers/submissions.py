@@ -44,6 +44,8 @@ def create(state: ClusterState, spec: JobSpec, at: float) -> Job:
     """Makes the next job, of a spec that was checked."""
     job = state.jobs[state.next_job] = Job(state.next_job, spec, state.code_index_for(spec), at)
     job.set_submitter(state.authenticated_user)
+    if state.origin is not None and state.origin.login != spec.user and state.feature_level >= Capability.JOB_LOGINS:
+        job.login = state.origin.login
     job.counts_pauses = state.feature_level >= Capability.PAUSES
     state.next_job += 1
     state.timers.add_job(job)

@@ -68,6 +68,7 @@ class JobRecord(Struct, array_like=True, gc=False):
     paused_s: float = 0.0
     paused_since: float | None = None
     counts_pauses: bool = False
+    login: str = ""
 
 
 class HostRecord(Struct, array_like=True, gc=False):
@@ -163,6 +164,7 @@ def job_record(
         job.paused_s,
         job.paused_since,
         job.counts_pauses,
+        job.login,
     )
 
 
@@ -173,6 +175,7 @@ def job_of(record: JobRecord, seen: dict[Payload, Payload]) -> Job:
     job.paused_s, job.paused_since, job.counts_pauses = record.paused_s, record.paused_since, record.counts_pauses
     job.open, job.held = record.open, record.held
     job.set_submitter(record.submitted_by)
+    job.login = record.login
     job.cancelled, job.cancelled_by = record.cancelled, record.cancelled_by
     job.states = bytearray(record.states)
     job.cursor, job.requeued = record.cursor, record.requeued

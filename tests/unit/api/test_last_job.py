@@ -14,14 +14,25 @@ import pytest
 
 import depalma
 from depalma.api.access import Access
+from depalma.backup.secrets_removal import _pieces
 from depalma.client.login import login_name
 from depalma.ctl import ids
 from depalma.ctl.main import cli
 from depalma.ctl.session import CliSession
 from depalma.errors import Rejected
+from depalma.model.features import CURRENT_LEVEL, LEVEL_0_5
+from depalma.model.nesting import JOB_USER
+from depalma.model.users import HIDDEN
+from depalma.state.snapshot import codec
+from tests.unit.api.test_api_users import JOB
 from tests.unit.api.test_option_paths import Lab, lab
 
 __all__ = ["lab"]
+
+
+@pytest.fixture(autouse=True)
+def current_level(bench) -> None:
+    bench.master.state.feature_level = CURRENT_LEVEL
 
 
 async def test_a_master_goes_by_the_login_that_older_clients_send_too(bench) -> None:
@@ -32,9 +43,59 @@ async def test_a_master_goes_by_the_login_that_older_clients_send_too(bench) -> 
         assert (await bench.get(path))["id"] == of_bob, "a request without a login is nobody's"
 
 
+async def test_a_job_submitted_for_another_user_is_the_last_of_both(lab: Lab, bench) -> None:
+    older = bench.submit(user=login_name())
+    await asyncio.to_thread(lab.ctl, "submit", "--user=team", "--", "true")
+    for_team, of_colleague = lab.last(), bench.submit(user="colleague")
+    await asyncio.to_thread(lab.client.cancel, older, for_team, of_colleague)
+    await asyncio.to_thread(lab.ctl, "rm", "last")
+
+    assert [job.id for job in lab.master.state.jobs.values() if job.removed] == [for_team]
+    assert (await bench.get("/v1/jobs/last", headers={"Depalma-Login": "team"}))["id"] == for_team
+    restored = codec.decode(lab.master.machine.snapshot())[0].jobs[for_team]
+    assert (restored.login, restored.submitted_by) == (login_name(), "")
+    assert codec.decode(_pieces(lab.master.state))[0].jobs[for_team].login == HIDDEN, "in a snapshot for others"
+
+
+async def test_a_login_means_nothing_to_the_personal_token_of_that_name(bench) -> None:
+    job = await bench.post("/v1/jobs", JOB | {"user": "team"}, 201, headers={"Depalma-Login": "ann"})
+    token = (await bench.post("/v1/users", {"name": "ann", "role": "user"}, 201))["token"]
+    as_ann = {"Authorization": f"Bearer {token}", "Depalma-Login": "ann"}
+    await bench.get("/v1/jobs/last", 404, headers=as_ann)
+    await bench.post("/v1/jobs/cancel", {"jobs": [job["id"]]}, 403, headers=as_ann)
+
+
+async def test_no_login_is_kept_while_an_older_master_would_drop_it(bench) -> None:
+    bench.master.state.feature_level = LEVEL_0_5
+    await bench.post("/v1/jobs", JOB | {"user": "team"}, 201, headers={"Depalma-Login": "ann"})
+    assert bench.master.state.jobs[1].login == ""
+
+
+async def test_a_task_with_the_shared_token_acts_as_the_user_of_its_job(lab: Lab, bench, monkeypatch) -> None:
+    of_agents_account = bench.submit(user=login_name())
+
+    def scenario() -> None:
+        with monkeypatch.context() as in_task:
+            in_task.setenv(JOB_USER, "bob")
+            lab.ctl("submit", "--user=team", "--", "true")
+            assert json.loads(lab.ctl("show", "last", "-o", "json"))["id"] == lab.last()
+        assert lab.client.job("last").id == of_agents_account
+
+    await asyncio.to_thread(scenario)
+
+
+async def test_the_run_of_a_schedule_is_only_the_last_of_its_user(lab: Lab, bench) -> None:
+    as_ann, schedule = {"Depalma-Login": "ann"}, {"name": "s", "cron": "@daily", "job": JOB | {"user": "team"}}
+    await bench.post("/v1/schedules", schedule, 201, headers=as_ann)
+    await asyncio.to_thread(lab.tick, "s")
+    await bench.get("/v1/jobs/last", 404, headers=as_ann)
+    assert (await bench.get("/v1/jobs/last", headers={"Depalma-Login": "team"}))["id"] == lab.last()
+
+
 @pytest.fixture
 def own(lab: Lab, bench, monkeypatch: pytest.MonkeyPatch) -> int:
     """The caller's job, with a colleague's after it, on a master that resolves `last` as releases before 0.6 do."""
+    bench.master.state.feature_level = LEVEL_0_5
     monkeypatch.setattr(Access, "last_job", lambda _: bench.master.state.jobs[lab.last()])
     job = bench.submit(user=login_name(), name="own", outputs=("out",))
     bench.submit(user="colleague")
