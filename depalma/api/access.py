@@ -127,7 +127,9 @@ class Access:
         if not users or caller.role == "viewer":
             return next(jobs, None)
         logins = users if caller.claims_names else ()  # Other tokens have no right to a job because of its login.
-        own = (job for job in jobs if job.spec.user in users or job.submitted_by in users or job.login in logins)
+        # A task's name is empty if its job has no user, and so is `submitted_by` in all jobs of the shared token.
+        submitters = set(users) - {""}
+        own = (job for job in jobs if job.spec.user in users or job.submitted_by in submitters or job.login in logins)
         return next(own, None)
 
     def job_named(self, name: str) -> Job | None:

@@ -24,7 +24,7 @@ from depalma.model.features import CURRENT_LEVEL, LEVEL_0_5
 from depalma.model.nesting import JOB_USER
 from depalma.model.users import HIDDEN
 from depalma.state.snapshot import codec
-from tests.unit.api.test_api_users import JOB
+from tests.unit.api.test_api_users import JOB, token_of
 from tests.unit.api.test_option_paths import Lab, lab
 
 __all__ = ["lab"]
@@ -82,6 +82,13 @@ async def test_a_task_with_the_shared_token_acts_as_the_user_of_its_job(lab: Lab
         assert lab.client.job("last").id == of_agents_account
 
     await asyncio.to_thread(scenario)
+
+
+async def test_a_task_of_a_job_without_a_user_does_not_get_a_colleagues_job(bench) -> None:
+    nameless = bench.master.state.jobs[bench.submit(user="")]
+    bench.submit(user="colleague")
+    as_task = {"Authorization": f"Bearer {token_of(nameless)}"}
+    assert (await bench.get("/v1/jobs/last", headers=as_task))["id"] == nameless.id
 
 
 async def test_the_run_of_a_schedule_is_only_the_last_of_its_user(lab: Lab, bench) -> None:
