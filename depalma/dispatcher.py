@@ -300,6 +300,13 @@ class _Round:
 
     def _place_job(self, cursor: QueueCursor, most: int, rival: float) -> int:
         job_class, job, usage = cursor.job_class, cursor.job, cursor.usage
+        # Assignments are applied host by host, and not in the order of planning. So tasks that exceed the own limit
+        # of a job that was placed before them could get that job refused. They come first in the next round.
+        room = self.fair_share.room_beside_placed(job)
+        if room < (job_class.request.gang or 1) <= self.fair_share.room(job_class, usage):
+            self.left = 0
+            return 0
+        most = min(most, room)
         if job_class.request.gang:
             return self._place_gang(cursor)
         if job_class.alternatives:

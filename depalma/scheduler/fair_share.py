@@ -15,7 +15,7 @@ from math import ceil, inf
 from depalma.model import MAX_TASKS
 from depalma.state.cluster_state import ClusterState
 from depalma.state.jobs import Job
-from depalma.state.queue.concurrency_limits import counted
+from depalma.state.queue.concurrency_limits import counted, tags_of
 from depalma.state.queue.quotas import Amounts, Holder, add, holders_of
 from depalma.state.queue.ready_jobs import JobClass, JobQueue
 from depalma.state.queue.resource_requests import ResourceRequest
@@ -38,6 +38,8 @@ class FairShare:
         self._keys: dict[int, float] = {}
         self._by_user: dict[int, int] = {}
         self._by_gate: dict[tuple[str, str], int] = {}
+        #: by tag: how many more tasks fit under the own limits of the jobs that this round has placed
+        self._room_by_tag: dict[str, int] = {}
         self._quotas = state.quotas
         self._by_holder: dict[Holder, Amounts] = {}
         self.placed_first: dict[int, int] = {}  #: by job: tasks that were placed before any queue was read
@@ -62,6 +64,12 @@ class FairShare:
             requests = job_class.request.variants if request is None else (request,)
             room = min(room, max(self._quotas.room(holders, each, self._by_holder) for each in requests))
         return room
+
+    def room_beside_placed(self, job: Job) -> int:
+        """Returns how many tasks of the job this round can add without exceeding the own limit of a placed job."""
+        if not self._room_by_tag:
+            return MAX_TASKS
+        return min((self._room_by_tag.get(tag, MAX_TASKS) for tag in tags_of(job)), default=MAX_TASKS)
 
     def may_have_more(self, usage: UserUsage) -> bool:
         """Returns whether the limit of the user lets another of their tasks through."""
@@ -97,6 +105,11 @@ class FairShare:
             return
         for key in counted(job):
             self._by_gate[key] = self._by_gate.get(key, 0) + tasks
+        for tag in self._room_by_tag.keys() & tags_of(job):
+            self._room_by_tag[tag] -= tasks
+        for tag, own in (spec.limits or {}).items():
+            room = self._limits.room(("tag", tag, own)) - self._by_gate["tag", tag]
+            self._room_by_tag[tag] = min(room, self._room_by_tag.get(tag, room))
 
     def recount(self, holder: Holder, slots: float, tasks: int) -> None:
         """Has the limit and the quota of a holder count so many more tasks of so many slots each, or fewer."""

@@ -214,7 +214,20 @@ class TestLimits:
         bench.submit(1, tags=("db",))
         bench.submit(9, limits={"db": 2})
         bench.submit(9, limits={"db": 4})
-        assert Counter(ref[0] for _, ref in bench.dispatch()) == {1: 1, 2: 1, 3: 2}
+        assert Counter(ref[0] for _, ref in bench.dispatch() + bench.dispatch()) == {1: 1, 2: 1, 3: 2}
+
+    @pytest.mark.parametrize("own", [1, 2])
+    @pytest.mark.parametrize("later", [{"limits": {"db": 3}}, {"tags": ("db",)}, {"tags": ("db",), "gang": 2}])
+    def test_a_later_job_does_not_use_up_the_own_limit_of_an_earlier_one(self, bench, own, later):
+        """The assignments of h1 are applied before those of h2."""
+        bench.host("h1")
+        bench.host("h2")
+        first = bench.submit(1, limits={"db": own}, on_host="h2", priority=1)
+        second = bench.submit(2, on_host="h1", **later)
+        bench.dispatch()
+        assert len(first.running) == 1
+        bench.dispatch()
+        assert len(second.running) == 2
 
     def test_of_users(self, bench):
         """One's own before everybody's."""
