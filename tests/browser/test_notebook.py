@@ -5,12 +5,14 @@ from __future__ import annotations
 import json
 import signal
 import sys
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from urllib.parse import urlsplit
 
 import psutil
 import pytest
+from playwright.sync_api import Error as PlaywrightError
 from playwright.sync_api import Page, expect
 
 from chaos.waiting import wait_until
@@ -58,7 +60,38 @@ def page(lab) -> Iterator[Page]:
     ) as browser:
         made = browser.new_page(reduced_motion="reduce")
         made.set_default_timeout(WITHIN_S * 1000)
+        print_activity(made)
         yield made
+
+
+def print_activity(page: Page) -> None:
+    """Prints requests and errors, so that a failure shows whether JupyterLab was slow, got no answer, or crashed."""
+
+    def report(text: str) -> None:
+        print(f"{time.strftime('%X')} browser: {text}")  # noqa: T201
+
+    page.on("request", lambda request: report(f"sent {request.method} {request.url}"))
+    page.on("response", lambda response: None if response.ok else report(f"status {response.status} {response.url}"))
+    page.on("requestfinished", lambda request: report(f"finished {request.url}"))
+    page.on("requestfailed", lambda request: report(f"failed {request.url}: {request.failure}"))
+    page.on("console", lambda message: report(f"{message.type}: {message.text}"))
+    page.on("pageerror", lambda error: report(f"exception: {error.stack}"))
+    page.on("crash", lambda _: report("the page has crashed"))
+
+
+def open_notebook(page: Page, lab: SeparateHosts, job: str, name: str) -> None:
+    """Opens a notebook and waits for its kernel. A failure shows the text of the page and JupyterLab's own log."""
+    try:
+        page.locator(".jp-DirListing-item", has_text=name).dblclick()
+        page.locator("#jp-main-statusbar", has_text="| Idle").wait_for()
+    except PlaywrightError as error:
+        log = lab.ctl("logs", job, "--stderr", code=None)
+        error.add_note(f"JupyterLab's log:\n{log.stdout}{log.stderr}")
+        try:
+            error.add_note(f"{page.url} shows:\n{page.inner_text('body', timeout=10_000)}")
+        except PlaywrightError as unreadable:
+            error.add_note(f"{page.url} cannot be read: {unreadable}")
+        raise
 
 
 def run_cell(page: Page, index: int, output: str) -> None:
@@ -110,8 +143,7 @@ def test_a_notebook_outlives_the_leader_its_host_and_its_job(lab, page):
         redirection = Path(ctl.expect(r"file://(.*\.html)"))
         assert redirection.stat().st_mode & 0o077 == 0
         page.goto(redirection.as_uri(), wait_until="commit")
-        page.locator(".jp-DirListing-item", has_text="study.ipynb").dblclick()
-        page.locator("#jp-main-statusbar", has_text="| Idle").wait_for()
+        open_notebook(page, lab, job, "study.ipynb")
         run_cell(page, 0, "first 42")
         lab.kill_leader()
         run_cell(page, 1, "second 42 1764")
