@@ -300,6 +300,8 @@ def test_output_is_followed_searched_paged_and_downloaded(page: Page, lab: Lab) 
     lines = page.locator("[data-output] > div")
     expect(lines.last).to_have_text("200000")
     expect(lines.last).to_have_attribute("data-line", "200000")
+    # The plots of CPUs and memory appear after a few seconds, and must not push the output out of the window.
+    expect(page.locator("figcaption")).to_contain_text(["CPUs", "Memory"])
 
     lab.call("POST", "/v1/jobs/cancel", {"jobs": [job]})
     expect(page.locator("[data-output] .red")).to_have_text("bye")
