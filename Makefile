@@ -21,4 +21,4 @@ bench:
 	$(PYTHON) benchmarks/run.py --quick
 
 clean:
-	rm -rf .venv .venv-* site .quickstart .dev .pytest_cache .mypy_cache .ruff_cache .hypothesis
+	rm -rf .venv .venv-* site .ci/last-run .quickstart .dev .pytest_cache .mypy_cache .ruff_cache .hypothesis

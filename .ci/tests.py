@@ -210,7 +210,7 @@ def main() -> int:
     commands = parser.add_subparsers(required=True)
     for name, action in (("run", run), ("judge", judge), ("durations", record_durations)):
         command = commands.add_parser(name, help=action.__doc__)
-        command.add_argument("records", type=Path, help="The directory of the records; .ci/run uses .cache/ci.")
+        command.add_argument("records", type=Path, help="The directory of the records; .ci/run uses .ci/last-run.")
         command.set_defaults(action=action)
     running = commands.choices["run"]
     running.add_argument("--no-skips", action="store_true", help="Fail a test that skips for a missing tool.")
