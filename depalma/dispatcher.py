@@ -44,6 +44,7 @@ from depalma.scheduler.near_results import nearer_hosts
 from depalma.scheduler.pauses import ALL_TASKS, JobPauses
 from depalma.scheduler.placement import Choice, HostCandidate, HostOffer, HostPool, choice
 from depalma.scheduler.preemption import highest_preempting
+from depalma.scheduler.stages import in_stages
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AssignGang, AssignTasks, RetireWorkers
 from depalma.state.jobs import Job
@@ -105,7 +106,8 @@ def plan_in_steps(
     yield from planning.run(last_short)
     if retirements is not None and pool.with_workers:
         retirements += kept_workers.retirements(pool, now)
-    return [*(gang_command(*gang, now, term) for gang in pool.gangs), *pool.commands(now, term)]
+    gangs = (gang_command(*gang, now, term) for gang in pool.gangs)
+    return in_stages([*gangs, *pool.commands(now, term)], planning.stages)
 
 
 plan = without_pauses(plan_in_steps)
@@ -154,6 +156,7 @@ class _Round:
         self.reserves = True  #: what finds no room keeps hosts from the jobs behind it
         self.pauses: Mapping[int, JobPauses] = {}
         self.passed: list[QueueCursor] = []  #: at jobs that found free slots only on hosts that they are kept from
+        self.stages: list[list[AttemptRef]] = [[]]  #: all placed tasks, in the order of planning
 
     def serve_waiting(self, waiting: list[WaitingTask], *, uncounted: bool) -> Steps[None]:
         """Places a child of each stalled task. `uncounted`: limits and quotas may leave out the tasks that wait."""
@@ -300,13 +303,6 @@ class _Round:
 
     def _place_job(self, cursor: QueueCursor, most: int, rival: float) -> int:
         job_class, job, usage = cursor.job_class, cursor.job, cursor.usage
-        # Assignments are applied host by host, and not in the order of planning. So tasks that exceed the own limit
-        # of a job that was placed before them could get that job refused. They come first in the next round.
-        room = self.fair_share.room_beside_placed(job)
-        if room < (job_class.request.gang or 1) <= self.fair_share.room(job_class, usage):
-            self.left = 0
-            return 0
-        most = min(most, room)
         if job_class.request.gang:
             return self._place_gang(cursor)
         if job_class.alternatives:
@@ -327,12 +323,20 @@ class _Round:
             placed += self._place(cursor, most - placed, known_s if self.ahead else None, job_class)
         if placed:
             self.left -= placed
-            self.fair_share.charge(job_class.request, job, usage, placed, mean_s)
+            self._charge(job_class.request, job, usage, placed, mean_s)
         if placed < most and cursor.position >= 0:
             self._close(job_class, tasks=min(most - placed, max(1, cursor.left - job.blocked), job.queued))
         elif cursor.position < 0 or cursor.left <= 0:
             cursor.next_job(self.state)
         return placed
+
+    def _charge(self, request: ResourceRequest, job: Job, usage: UserUsage, tasks: int, mean_s: float) -> None:
+        """Counts the tasks that were just placed. They begin a new stage if they exceed another job's own limit."""
+        if tasks > self.fair_share.room_in_stage(job):
+            stage = self.stages.pop()
+            self.stages += [stage[:-tasks], stage[-tasks:]]
+            self.fair_share.begin_stage()
+        self.fair_share.charge(request, job, usage, tasks, mean_s)
 
     def _place_in_workers(self, cursor: QueueCursor, most: int, mean_s: float) -> int:
         """Gives up to `most` calls of the cursor's job to kept workers; returns how many."""
@@ -347,6 +351,7 @@ class _Round:
         while placed < most and cursor.position >= 0 and (calls := next(places, None)) is not None:
             index = job.first + cursor.position
             calls.append((job.id, index, job.last_attempt(index) + 1))
+            self.stages[-1].append(calls[-1])
             cursor.position = next(cursor.positions, -1)
             placed += 1
         cursor.left -= placed
@@ -369,7 +374,7 @@ class _Round:
             if count:
                 placed += count
                 self.left -= count
-                self.fair_share.charge(alternative.request, job, usage, count, mean_s)
+                self._charge(alternative.request, job, usage, count, mean_s)
             if count == room or cursor.position < 0:
                 break  # another user comes first now, or this job comes again
             full.append(alternative)
@@ -418,9 +423,10 @@ class _Round:
             self.pool.give(candidate, request, refs[-1])
             cursor.position = next(cursor.positions, -1)
         self.pool.gangs.append((refs, chosen))
+        self.stages[-1] += refs
         cursor.left -= size
         self.left = max(0, self.left - size)
-        self.fair_share.charge(request, job, usage, size, self.mean_s.get(job.id, UNKNOWN_S))
+        self._charge(request, job, usage, size, self.mean_s.get(job.id, UNKNOWN_S))
         if cursor.position < 0 or cursor.left < size:
             cursor.next_job(self.state)
         return size
@@ -500,6 +506,7 @@ class _Round:
                 pool.last_host = candidate.host.name
             history = histories.get(position) if histories else None
             ref = (job_id, first + position, history.last + 1 if history else 1)
+            self.stages[-1].append(ref)
             candidate.used += slots
             if needs:
                 candidate.take(request, ref)

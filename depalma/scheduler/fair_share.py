@@ -38,7 +38,7 @@ class FairShare:
         self._keys: dict[int, float] = {}
         self._by_user: dict[int, int] = {}
         self._by_gate: dict[tuple[str, str], int] = {}
-        #: by tag: how many more tasks fit under the own limits of the jobs that this round has placed
+        #: by tag: how many more tasks fit under the own limits of the jobs in this stage (`stages.py`)
         self._room_by_tag: dict[str, int] = {}
         self._quotas = state.quotas
         self._by_holder: dict[Holder, Amounts] = {}
@@ -65,11 +65,15 @@ class FairShare:
             room = min(room, max(self._quotas.room(holders, each, self._by_holder) for each in requests))
         return room
 
-    def room_beside_placed(self, job: Job) -> int:
-        """Returns how many tasks of the job this round can add without exceeding the own limit of a placed job."""
+    def room_in_stage(self, job: Job) -> int:
+        """Returns how many tasks of the job this stage can add without exceeding the own limit of a placed job."""
         if not self._room_by_tag:
             return MAX_TASKS
         return min((self._room_by_tag.get(tag, MAX_TASKS) for tag in tags_of(job)), default=MAX_TASKS)
+
+    def begin_stage(self) -> None:
+        """Forgets the own limits of the jobs placed so far, since their tasks are assigned before all further ones."""
+        self._room_by_tag.clear()
 
     def may_have_more(self, usage: UserUsage) -> bool:
         """Returns whether the limit of the user lets another of their tasks through."""

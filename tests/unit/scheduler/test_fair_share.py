@@ -214,7 +214,7 @@ class TestLimits:
         bench.submit(1, tags=("db",))
         bench.submit(9, limits={"db": 2})
         bench.submit(9, limits={"db": 4})
-        assert Counter(ref[0] for _, ref in bench.dispatch() + bench.dispatch()) == {1: 1, 2: 1, 3: 2}
+        assert Counter(ref[0] for _, ref in bench.dispatch()) == {1: 1, 2: 1, 3: 2}
 
     @pytest.mark.parametrize("own", [1, 2])
     @pytest.mark.parametrize("later", [{"limits": {"db": 3}}, {"tags": ("db",)}, {"tags": ("db",), "gang": 2}])
@@ -225,9 +225,23 @@ class TestLimits:
         first = bench.submit(1, limits={"db": own}, on_host="h2", priority=1)
         second = bench.submit(2, on_host="h1", **later)
         bench.dispatch()
-        assert len(first.running) == 1
-        bench.dispatch()
-        assert len(second.running) == 2
+        assert (len(first.running), len(second.running)) == (1, 2)
+
+    def test_tasks_beyond_the_own_limit_of_an_earlier_job_keep_their_gpus(self, bench):
+        bench.host(slots=4, gpus=2)
+        bench.submit(1, limits={"db": 1}, gpus=0.75)
+        bench.submit(2, tags=("db",), gpus=0.5)
+        assert [command.gpus for command in bench.plan()] == [((0,),), ((1,), (1,))]
+        assert len(bench.dispatch()) == 3
+
+    def test_short_tasks_at_their_own_limit_do_not_starve_other_jobs(self, bench):
+        """A task of the first job ends before each round, so that job reaches its limit anew in each."""
+        bench.host(slots=20)
+        short = bench.submit(100, limits={"db": 4}, priority=1)
+        tagged, unrelated = bench.submit(1, tags=("db",)), bench.submit(5)
+        for _ in range(20):
+            bench.finish(*(ref for _, ref in bench.dispatch() if ref[0] == short.id))
+        assert (len(tagged.running), len(unrelated.running)) == (1, 5)
 
     def test_of_users(self, bench):
         """One's own before everybody's."""
