@@ -74,6 +74,8 @@ class Recorder:
     def pytest_runtest_logreport(self, report: Any) -> None:
         record, test = self.record, report.nodeid
         record.seconds[test] = record.seconds.get(test, 0.0) + report.duration
+        if report.failed and self._keep_going:  # pytest's own summary may be half an hour away
+            print(f"\n{test} has failed:\n{report.longreprtext}", flush=True)
         if record.outcomes.get(test) == "failed":
             return
         if report.failed and self._may_repeat and getattr(report, "timed_out", False):
