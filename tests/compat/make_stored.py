@@ -513,6 +513,7 @@ def make(directory: Path) -> dict[str, Any]:
     shutil.copytree(directory / "m1" / "raft", SCRATCH / "raft" / "snapshot-and-journal")
     shutil.copytree(directory / "m2" / "raft", SCRATCH / "raft" / "journal")
     assert not list((SCRATCH / "raft" / "journal").glob("*.snap")), "the journal would not be replayed from its start"
+    write_cluster_file(directory, **MAIL, lease_s=600.0)  # No agent runs now, and h1 must not become suspect.
     with StoredCluster(directory) as cluster:
         cluster.start("m1", "m2")
         cluster.get("/v1/order")
@@ -521,6 +522,8 @@ def make(directory: Path) -> dict[str, Any]:
         shutil.rmtree(directory / "m3" / "raft")
         cluster.start("m3")  # it is given a snapshot, as the beginning of the log is not in memory any more
         wait_until(lambda: agree(cluster))
+        assert cluster.get("/v1/hosts/h1")["state"] == "up", "the snapshot would differ from the recorded reads"
+    write_cluster_file(directory, **MAIL)
     shutil.copytree(directory / "m3" / "raft", SCRATCH / "raft" / "snapshot")
     return expected
 

@@ -38,7 +38,7 @@ STORED = sorted(folder for folder in Path(__file__).with_name("stored").iterdir(
 #: These releases showed their agents as 0.1.0, which masters now correct.
 MISNUMBERED = ("07f7d26", "e3db430")
 CONDITIONS = ("snapshot-and-journal", "journal", "snapshot")
-#: However long the reads take on a busy machine, no host is lost and no leader is replaced before the agents start.
+#: While the reads are compared, no leader is replaced, and no host becomes suspect before its stored lease has ended.
 CALM = {"lease_s": 600.0, "election_s": [2.0, 3.0]}
 #: What a task prints about a sparse file, a hard link and a file with an odd name.
 COMPACT_FILES = f"start\n{20 << 20}\n2 1100000\nodd\n"
