@@ -9,7 +9,7 @@ run_part() {
   local status TIMEFORMAT="%0R %0U %0S $1"
   # No `||` or `if` here: within those, Bash would ignore a command that fails in the middle of the part.
   set +e
-  { time (set -e; "$1" >"$records/$1.log" 2>&1); } 2>>"$records/times"
+  { time { (set -e; "$1") >"$records/$1.log" 2>&1; }; } 2>>"$records/times"
   status=$?
   set -e
   printf '\n== %s has ended at %s s with exit code %s\n%s\n' "$1" "$SECONDS" "$status" "$(cat "$records/$1.log")"

@@ -137,7 +137,7 @@ def run(options: argparse.Namespace) -> int:
         print("error: these commands repeat what has failed:", *map(record.command, failed), sep="\n  ")
     elif code != (pytest.ExitCode.TESTS_FAILED if record.timeouts else pytest.ExitCode.OK):
         print(f"error: pytest has ended with exit code {int(code)}")
-    elif len(record.outcomes) != recorder.session.testscollected:
+    elif not record.outcomes or len(record.outcomes) != recorder.session.testscollected:
         print(f"error: {len(record.outcomes)} of {recorder.session.testscollected} tests have ended")
     else:
         return 0

@@ -43,9 +43,10 @@ def test_a_failure_in_the_middle_of_a_part_ends_all_lanes(tmp_path):
 
 
 def test_a_run_that_keeps_going_fails_in_the_end(tmp_path):
-    done = run(tmp_path, "keep_going=1; begin_lane bad good; join_lanes; good; require_no_failure")
+    done = run(tmp_path, "keep_going=1; begin_lane bad good; join_lanes; good; print_times; require_no_failure")
 
     assert (done.returncode, done.stdout.count("all is well")) == (1, 2)
+    assert "\nbad  " in done.stdout
 
 
 def test_a_lane_that_is_killed_fails(tmp_path):

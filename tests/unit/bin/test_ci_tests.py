@@ -195,3 +195,9 @@ def test_a_run_that_is_no_proof_fails_at_once(tmp_path: Path, text: str) -> None
         text = GOOD
 
     assert run(tmp_path, text).returncode == 1
+
+
+def test_a_worker_that_crashes_while_it_collects_fails_the_run(tmp_path: Path) -> None:
+    (tmp_path / "conftest.py").write_text("def pytest_collection_modifyitems(): raise OSError\n")
+
+    assert run(tmp_path, GOOD, *WORKER).returncode == 1
