@@ -13,7 +13,6 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).parents[1]
 #: The files of the quick tier. A `*` also matches subdirectories.
 QUICK_FILES = (
     "tests/test_architecture.py",
@@ -59,9 +58,9 @@ LONG_MARKERS = ("long", "one_python")
 
 
 @cache
-def _has_file(tier: str, path: Path) -> bool:
+def _has_file(tier: str, path: Path, root: Path) -> bool:
     """The last pattern that matches decides, and one with `!` excludes, as in .gitignore."""
-    name = path.relative_to(ROOT).as_posix()
+    name = path.relative_to(root).as_posix()
     matching = [pattern for pattern in FILES[tier] if fnmatch(name, pattern.removeprefix("!"))]
     return bool(matching) and not matching[-1].startswith("!")
 
@@ -69,18 +68,12 @@ def _has_file(tier: str, path: Path) -> bool:
 def _has_test(tier: str, item: pytest.Item) -> bool:
     if tier == "long":
         return not _has_test("quick", item)
-    return _has_file(tier, item.path) and not any(item.get_closest_marker(marker) for marker in LONG_MARKERS)
+    is_marked = any(item.get_closest_marker(marker) for marker in LONG_MARKERS)
+    return _has_file(tier, item.path, item.config.rootpath) and not is_marked
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--tier", choices=("long", *FILES), default="quick", help="Run only the tests of this tier.")
-
-
-def pytest_configure(config: pytest.Config) -> None:
-    """Refuses a pattern whose files have moved, since their tests would leave the tier unnoticed."""
-    for pattern in FILES.get(config.getoption("tier"), ()):
-        if not any(path.suffix == ".py" for path in ROOT.glob(pattern.removeprefix("!"))):
-            raise pytest.UsageError(f"tests/tiers.py: no file matches {pattern}")
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
@@ -90,7 +83,7 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
         return None
     # Entering a directory imports its conftest.py.
     files = collection_path.rglob("test_*.py") if collection_path.is_dir() else [collection_path]
-    return None if any(_has_file(tier, file) for file in files) else True
+    return None if any(_has_file(tier, file, config.rootpath) for file in files) else True
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item], config: pytest.Config) -> None:

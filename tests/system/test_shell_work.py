@@ -90,10 +90,10 @@ def test_a_sandbox_hides_the_directory_and_gives_up_its_files(
     env = submit_directory.variables()
     os.chdir(here)
     with Client(cluster.masters, token=client.add_user("ann").token, ca=cluster.ca) as ann:
-        ann.command(["sh", "-c", "echo a >mine"], env=env).wait(60)
-        call("result last --output command")
-        ann.map(os.system, ["echo b >mine", "echo c >mine; kill -9 $PPID"]).wait(60)
-        call("result last --output functions")
+        command = ann.command(["sh", "-c", "echo a >mine"], env=env).wait(60)
+        call(f"result {command.id} --output command")
+        functions = ann.map(os.system, ["echo b >mine", "echo c >mine; kill -9 $PPID"]).wait(60)
+        call(f"result {functions.id} --output functions")
     assert files("command") | files("functions") == {"mine": b"a\n", "0/mine": b"b\n", "1/mine": b"c\n"}
 
 

@@ -34,6 +34,7 @@ def run_suite(directory: Path, body: str, *options: str) -> tuple[int, str]:
     text, changed = re.subn(r"^GRACE_S = .*$", "GRACE_S = 0.2", CONFTEST.read_text(), flags=re.MULTILINE)
     assert changed == 1
     (directory / "conftest.py").write_text(text)
+    (directory / "durations.json").write_text("{}")
     (directory / "test_one.py").write_text(body)
     argv = [
         sys.executable,

@@ -8,13 +8,14 @@ from pathlib import Path
 
 import pytest
 
-from tests.tiers import QUICK_FILES
+from tests.tiers import FILES
 
 ROOT = Path(__file__).parents[3]
 
 
-def test_each_file_of_the_quick_tier_exists() -> None:
-    assert [pattern for pattern in QUICK_FILES if not any(ROOT.glob(pattern))] == []
+@pytest.mark.parametrize("tier", FILES)
+def test_each_file_of_a_tier_exists(tier: str) -> None:
+    assert [pattern for pattern in FILES[tier] if not any(ROOT.glob(pattern.removeprefix("!")))] == []
 
 
 @pytest.mark.long
