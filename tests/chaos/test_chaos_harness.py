@@ -40,6 +40,11 @@ def reaches(net: Network, source: str, target: str) -> bool:
     return done.returncode == 0
 
 
+def await_contact(net: Network, source: str, target: str) -> None:
+    """On a busy machine, the answer to one knock may come too late."""
+    wait_until(lambda: reaches(net, source, target), within_s=60, what=f"{source} reaches {target}")
+
+
 #: A TCP connection to a port where nobody listens: "refused" is an answer, silence is none.
 _KNOCK = textwrap.dedent("""
     import socket, sys
@@ -59,20 +64,20 @@ def links_outside() -> str:
 def test_hosts_reach_each_other_until_they_are_cut_and_again_when_healed(needs: Callable[..., None]) -> None:
     needs()
     with Network(["a", "b", "c"]) as net:
-        assert reaches(net, "a", "b")
+        await_contact(net, "a", "b")
 
         net.cut("a", ["b"])
         assert not reaches(net, "a", "b")
         assert not reaches(net, "b", "a")
-        assert reaches(net, "a", "c")
+        await_contact(net, "a", "c")
 
         net.heal()
-        assert reaches(net, "a", "b")
+        await_contact(net, "a", "b")
 
         net.link("a", up=False)
         assert not reaches(net, "c", "a")
         net.link("a", up=True)
-        assert reaches(net, "c", "a")
+        await_contact(net, "c", "a")
 
 
 @pytest.mark.parametrize("how", ["deafen", "silence"])
@@ -82,10 +87,10 @@ def test_a_host_that_is_cut_off_by_its_own_rules_is_healed_alone(needs: Callable
         net.cut("b", ["c"])
         getattr(net, how)("a", ["b"])
         assert not reaches(net, "a", "b")
-        assert reaches(net, "a", "c")
+        await_contact(net, "a", "c")
 
         net.heal("a")
-        assert reaches(net, "a", "b")
+        await_contact(net, "a", "b")
         assert not reaches(net, "b", "c")
 
 
@@ -95,17 +100,16 @@ def test_a_block_is_one_way(needs: Callable[..., None]) -> None:
     with Network(["a", "b"]) as net:
         net.block(["a"], "b")
         opened = "import socket; s = socket.socket(type=socket.SOCK_DGRAM)"
-        receive = f"{opened}; s.settimeout(0.5); s.bind(('', 7)); print('up', flush=True); s.recv(9)"
+        # The listener's time begins only when the packet has been sent, however long the sender takes to start.
+        receive = f"{opened}; s.bind(('', 7)); print('up', flush=True); s.settimeout(float(input())); s.recv(9)"
         for source, target, arrives in (("a", "b", False), ("b", "a", True)):
-            listener = subprocess.Popen(
-                net.inside(target, sys.executable, "-c", receive), stdout=subprocess.PIPE, stderr=subprocess.DEVNULL
-            )
-            assert listener.stdout is not None
-            listener.stdout.readline()
-            send = f"{opened}; s.sendto(b'x', ('{net.address(target)}', 7))"
-            subprocess.run(net.inside(source, sys.executable, "-c", send), check=True)
-            assert (listener.wait() == 0) is arrives
-            listener.stdout.close()
+            argv = net.inside(target, sys.executable, "-c", receive)
+            with subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as listener:
+                listener.stdout.readline()
+                send = f"{opened}; s.sendto(b'x', ('{net.address(target)}', 7))"
+                subprocess.run(net.inside(source, sys.executable, "-c", send), check=True)
+                listener.communicate(b"60\n" if arrives else b"0.5\n")
+            assert (listener.returncode == 0) is arrives
 
 
 def fail_inside(net: Network, sleepers: list[subprocess.Popen[bytes]]) -> None:
@@ -274,6 +278,13 @@ def echoes(net: Network, name: str, times: int) -> list[float]:
     return took
 
 
+def echo_below(net: Network, name: str, limit_s: float) -> float:
+    """Returns the seconds of an echo that was faster than the limit. A busy machine delays some, but speeds none up."""
+    return wait_until(
+        lambda: min(echoes(net, name, 5)), lambda took_s: took_s < limit_s, within_s=60, what="a fast echo"
+    )
+
+
 _ECHO = """
 import socket
 server = socket.socket(); server.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -286,13 +297,13 @@ while data := peer.recv(100): peer.sendall(data)
 def test_a_slow_wire_is_as_late_as_asked_and_loses_packets(needs: Callable[..., None]) -> None:
     needs()
     with Network(["a", "b"]) as net:
-        assert min(echoes(net, "a", 5)) < 0.02
+        echo_below(net, "a", 0.02)
         with slow_wire(net, delay_ms=30, loss_percent=0, seed=1):
-            assert 0.06 <= min(echoes(net, "a", 5)) < 0.09
-            assert reaches(net, "a", "b")
+            assert echo_below(net, "a", 0.09) >= 0.06
+            await_contact(net, "a", "b")
         with slow_wire(net, delay_ms=1, loss_percent=30, seed=2):
             assert max(echoes(net, "b", 12)) > 0.1  # a lost packet is sent again after 0.2 s at the earliest
-        assert min(echoes(net, "b", 5)) < 0.02
+        echo_below(net, "b", 0.02)
 
 
 def test_a_power_cut_keeps_what_was_synced_and_nothing_else(needs: Callable[..., None], tmp_path: Path) -> None:
