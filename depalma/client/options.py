@@ -134,7 +134,7 @@ class JobOptions(ChangeOptions, total=False):
     # Files
     inputs: Sequence[str | os.PathLike[str]]
     """Files and directories to put into the scratch directory. `"PATH=NAME"` renames one. `"job:42"` waits for
-    that job and brings its output files; in a graph, `"job:NAME"` does. Default: none."""
+    that job and brings its files; `"job:42.7"` does so for one task. A name may stand for the id. Default: none."""
     data: Sequence[str]
     """Names of data sets, which tasks find as read-only directories; `NAME=PATH` says where.
     `hf://ORG/NAME[@REVISION]` is a model of the Hugging Face Hub. Default: none."""

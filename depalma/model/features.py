@@ -86,6 +86,7 @@ class Capability:
     RECENT_CHARACTERS = LEVEL_0_6  #: images and cards may have characters that Python 3.11 does not know
     DRIVER_FACTS = LEVEL_0_6  #: a card has the version of its driver, which an image may require
     ENTRY_POINTS = LEVEL_0_6  #: a job replaces the entry point of its image
+    TASK_FILES = LEVEL_0_6  #: a job takes the files of single tasks, or of a job that need not succeed
     JOB_LOGINS = LEVEL_0_6  #: a job remembers the login that has submitted it for another user
 
 

@@ -67,6 +67,18 @@ class Dependency(Struct, frozen=True, omit_defaults=True, gc=False, forbid_unkno
     files: str = ""
     checkpoint: bool = False  #: since 0.5: the tasks start from that job's checkpoint
     checkpoint_task: int | None = None  #: whose checkpoint they all get; None = its only one, or that of equal index
+    task: int | None = None  #: since 0.6: only this task is waited for, and only its files are taken
+    job_name: str = ""  #: since 0.6: the name by which the user gave that job as an input; empty = by its id
+
+    @property
+    def source(self) -> str:
+        """How messages name what is waited for: `job 42` or `task 42.7`."""
+        return f"job {self.job}" if self.task is None else f"task {self.job}.{self.task}"
+
+    @property
+    def takes_some_files(self) -> bool:
+        """Whether it brings files although the other job need not have succeeded as a whole."""
+        return bool(self.files) and (self.each or self.task is not None or self.when != "ok")
 
 
 class DataVersion(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
@@ -205,7 +217,7 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     #: an archive (task_files.py), unpacked into the scratch directory before the start
     inputs: Annotated[Payload | None, Option("--input PATH[=NAME]", "texts", "files", nested=False,
         help="A file or directory to put into the scratch directory first. job:42 waits for that job, and brings its "
-        "files.")] = None
+        "files; job:42.7 does so for one task.")] = None
     outputs: Annotated[tuple[str, ...], Option("--output GLOB", "texts", "files", label="Result files",
         form="Such as *.png", nested=False,
         help="Keep these files when a task ends. Get them with `result --output`.")] = ()
@@ -359,6 +371,8 @@ def spec_level(spec: JobSpec) -> int:
 
 def _level_of_parts(spec: JobSpec) -> int:
     """Returns the level that the values inside of options need. The newest are checked first."""
+    if spec.after and any(one.takes_some_files for one in spec.after):
+        return Capability.TASK_FILES
     if spec.data and any(data.path for data in spec.data):
         return Capability.DATA_PATHS
     if spec.data and hub_data(spec):
@@ -379,6 +393,8 @@ def submission_level(spec: JobSpec) -> int:
     if spec.image is not None and any(map(has_recent_characters, spec.image.names)):
         # Whether a master of 0.5 accepts this image depends on its Python.
         return max(Capability.RECENT_CHARACTERS, spec_level(spec))
+    if spec.after and any(one.job_name or one.task is not None for one in spec.after):
+        return max(Capability.TASK_FILES, spec_level(spec))
     return spec_level(spec)
 
 
@@ -427,10 +443,28 @@ def checkpoint_dependency(spec: JobSpec) -> Dependency | None:
 
 
 def merged_dependencies(after: list[Dependency]) -> tuple[Dependency, ...]:
-    """Joins the dependency for a checkpoint with another one on the same job, since each job may be named only once."""
+    """Joins the dependencies on one job or task, which may be named only once.
+
+    An input implies that its job has to succeed, unless the user has stated another condition for that job.
+    """
+    stated = {(one.job, one.each): one for one in after if not (one.files or one.checkpoint) and one.task is None}
+    after = [_on_stated_condition(one, stated) if one.files else one for one in after]
+    absorbed = {stated.get((one.job, one.each)) for one in after if one.files and one.task is None}
+    return _with_checkpoint_joined([one for one in after if one not in absorbed])
+
+
+def _on_stated_condition(taken: Dependency, stated: dict[tuple[int, bool], Dependency]) -> Dependency:
+    of_job, of_each_task = stated.get((taken.job, False)), stated.get((taken.job, True))
+    if taken.task is not None:  # That a job is to fail says nothing about one of its tasks.
+        return replace(taken, when="any") if of_job and of_job.when != "ok" else taken
+    condition = of_job or of_each_task
+    return replace(taken, when=condition.when, each=condition.each) if condition else taken
+
+
+def _with_checkpoint_joined(after: list[Dependency]) -> tuple[Dependency, ...]:
     for origin in (one for one in after if one.checkpoint and not one.files):
         for other in after:
-            if other.job == origin.job and not (other.each or other.checkpoint):
+            if (other.job, other.task) == (origin.job, origin.task) and not (other.each or other.checkpoint):
                 both = replace(other, checkpoint=True, checkpoint_task=origin.checkpoint_task)
                 return tuple(both if one is other else one for one in after if one is not origin)
     return tuple(after)
