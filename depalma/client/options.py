@@ -24,6 +24,9 @@ class ChangeOptions(TypedDict, total=False):
     Default: any GPU."""
     gpu_model: str
     """Words of the GPU's name, such as `"a100"`, or several models: `"a100,h100"`. Default: any GPU."""
+    keep: bool
+    """Keeps the job with its outputs, checkpoint and code, even when the store needs room. This can also be set, and
+    taken back, after the job has ended. Default: False."""
     share: Sequence[str]
     """The users who may `forward` the job's `ports`, or `["all"]`. Default: nobody else."""
     resources: Mapping[str, int]

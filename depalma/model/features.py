@@ -87,6 +87,7 @@ class Capability:
     DRIVER_FACTS = LEVEL_0_6  #: a card has the version of its driver, which an image may require
     ENTRY_POINTS = LEVEL_0_6  #: a job replaces the entry point of its image
     TASK_FILES = LEVEL_0_6  #: a job takes the files of single tasks, or of a job that need not succeed
+    LASTING_RESULTS = LEVEL_0_6  #: age alone deletes no result, and `--keep` exempts a job
     JOB_LOGINS = LEVEL_0_6  #: a job remembers the login that has submitted it for another user
 
 

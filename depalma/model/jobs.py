@@ -336,6 +336,9 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     entrypoint: Annotated[str | None, Option("--entrypoint PROGRAM", "text", "packages", since=Capability.ENTRY_POINTS,
         label="Entry point", form="The image's", nested=False,
         help="Use this program instead of the image's entry point and command. '' means none.")] = None
+    keep: Annotated[bool, Option("--keep", "switch", "files", since=Capability.LASTING_RESULTS, label="Kept",
+        changeable=True, copied=False, scheduled=False, nested=False,
+        help="Keep the job with its outputs, checkpoint and code, even when the store needs room.")] = False
     # fmt: on
 
     def __post_init__(self) -> None:

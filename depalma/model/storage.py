@@ -24,6 +24,13 @@ class HostedBlob(Struct, frozen=True, kw_only=True):
     problem: str = ""  #: why the last try to make a copy has failed, or what to do if no host has the blob
 
 
+class Lifetime(Struct, frozen=True):
+    """How long some things of an ended job stay."""
+
+    things: str  #: such as `outputs, checkpoint, code`
+    how_long: str  #: such as `until 2027-01-27`
+
+
 class HostStorage(Struct, frozen=True, kw_only=True):
     """The blobs on a connected host."""
 

@@ -16,7 +16,7 @@ from depalma.model.images import Image
 from depalma.model.jobs import Alternative, DataVersion, Dependency, JobSpec, Payload, Project, TaskState
 from depalma.model.owner_policy import HostPause, OwnerPolicy
 from depalma.model.progress import CurrentGpuUse, CurrentUse, Progress
-from depalma.model.storage import HostedBlob
+from depalma.model.storage import HostedBlob, Lifetime
 from depalma.model.working_directory import LeftoverFiles
 
 
@@ -138,6 +138,7 @@ class JobView(Struct, frozen=True, kw_only=True):
     dependents: tuple[int, ...] = ()  #: the first jobs that name it in their `after`
     kept_on_hosts: tuple[HostedBlob, ...] = ()  #: its data that is too much for the masters; the first 100 blobs
     warnings: tuple[str, ...] = ()  #: of up to five tasks; in a job of several, each begins with `task 42.7: `
+    lifetimes: tuple[Lifetime, ...] = ()  #: once it has ended
 
 
 class AttemptView(Struct, frozen=True, kw_only=True):

@@ -18,7 +18,7 @@ from depalma.model.job_views import HostObstacle, JobUsage, Measured, Obstacle, 
 from depalma.model.jobs import Alternative, DataVersion, Dependency, JobSpec, Payload, Project
 from depalma.model.progress import CurrentGpuUse, CurrentUse, Progress
 from depalma.model.sources import Source, SourceGroup
-from depalma.model.storage import HostedBlob, StoredItem
+from depalma.model.storage import HostedBlob, Lifetime, StoredItem
 from depalma.model.views import (
     Advice,
     Asked,
@@ -63,7 +63,7 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
         "retry_exit_codes timeout_retries lost_retries start_within_s start_at after gang task_start_within_s "
         "alternatives survive_s checkpoint_exit_code checkpoint_every_s warn_signal warn_before_s resume_on_timeout "
         "memory_max_bytes sources durable indices hosts terminal idle_s ports gpu_memory_bytes gpu_model idle_gpu_s "
-        "share",
+        "keep share",
         readers="argv function cwd stdout stderr outputs checkpoint project data image entrypoint",
         owner="env function_pickle arguments inputs stdin",
     ),
@@ -89,7 +89,7 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
     JobView: _seen_by(
         everybody="id name user kind state priority tags group submitted_at started_at finished_at code_index tasks "
         "exit_code reason open archived removed submitted_by never_starts progress paused_s paused_since asked uses "
-        "time_left_s verdict after dependents kept_on_hosts",
+        "time_left_s verdict after dependents kept_on_hosts lifetimes",
         readers="command command_line failure cause advice checkpoint warnings",
     ),
     Asked: _seen_by(
@@ -105,6 +105,7 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
     CurrentUse: _seen_by(everybody="tasks cpus memory_bytes max_memory_bytes gpu"),
     CurrentGpuUse: _seen_by(everybody="busy_percent memory_bytes idle_s"),
     HostedBlob: _seen_by(everybody="id size_bytes hosts missing_copies jobs data_sets problem"),
+    Lifetime: _seen_by(everybody="things how_long"),
     StoredItem: _seen_by(everybody="kind id size_bytes command is_active"),
     WhyWaiting: _seen_by(
         everybody="job state waiting reason needs asked what_if obstacles ahead_total ahead position starting "
