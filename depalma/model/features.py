@@ -88,6 +88,8 @@ class Capability:
     ENTRY_POINTS = LEVEL_0_6  #: a job replaces the entry point of its image
     TASK_FILES = LEVEL_0_6  #: a job takes the files of single tasks, or of a job that need not succeed
     LASTING_RESULTS = LEVEL_0_6  #: age alone deletes no result, and `--keep` exempts a job
+    GANG_FILES = LEVEL_0_6  #: a member of a gang reports the outputs that it lacks, and checkpoint files that are lost
+    TASK_COPIES = LEVEL_0_6  #: `--like` takes a single task
     JOB_LOGINS = LEVEL_0_6  #: a job remembers the login that has submitted it for another user
 
 

@@ -468,7 +468,8 @@ def _with_checkpoint_joined(after: list[Dependency]) -> tuple[Dependency, ...]:
     for origin in (one for one in after if one.checkpoint and not one.files):
         for other in after:
             if (other.job, other.task) == (origin.job, origin.task) and not (other.each or other.checkpoint):
-                both = replace(other, checkpoint=True, checkpoint_task=origin.checkpoint_task)
+                name = other.job_name or origin.job_name
+                both = replace(other, checkpoint=True, checkpoint_task=origin.checkpoint_task, job_name=name)
                 return tuple(both if one is other else one for one in after if one is not origin)
     return tuple(after)
 
