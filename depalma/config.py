@@ -5,9 +5,11 @@ Unknown keys are errors. Messages name the file, the field, the value and what i
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Iterable
 from pathlib import Path
+from typing import Any
 
 import msgspec
 from msgspec import Struct
@@ -30,6 +32,9 @@ SPEAKS_TLS = ("prefer", "on")
 #: Names that custom resources cannot have (the state checks the same), as these are counted anyway.
 COUNTED_ANYWAY = frozenset({"memory", "memory_bytes", "gpu", "gpus", "slots", "cpus"})
 _NAME_RULE = "letters, digits, '.', '_', '-', at most 63, no leading sign"
+#: A file that states 30 days means something else than one that is silent. So the default is longer by less than a
+#: nanosecond, which survives every encoding. None cannot stand for it: older releases, and users' code, need a number.
+_UNSTATED_HISTORY_DAYS = math.nextafter(30.0, math.inf)
 
 
 class MasterConfig(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -73,9 +78,9 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     survive_max_s: float = 1800.0  #: and for at most this long, unless its job says otherwise
     heartbeat_s: float = 0.0  #: interval of agents' heartbeats; 0 = a tenth of lease_s
     election_s: tuple[float, float] = (0.3, 0.6)
-    history_days: float = 30.0  #: finished jobs are kept this long
+    history_days: float = _UNSTATED_HISTORY_DAYS  #: finished jobs are kept this long; see `results_last`
     history_jobs: int = 100_000  #: and at most this many
-    archive_days: float = 365.0  #: each master's archive keeps them this long after that; 0 = no archive
+    archive_days: float = 100_000.0  #: each master's archive keeps them this long after their end; 0 = no archive
     archive_bytes: int = 2 * 1024 * 1024 * 1024  #: size limit of the archive
     open_job_idle_s: float = 86_400.0  #: an open job (an executor's) without work for this long is closed
     max_body_bytes: int = 8 * 1024 * 1024  #: of an API request; blobs are streamed and have their own limit
@@ -116,6 +121,16 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
         """Accepts booleans for `api_tls`, as YAML reads the words on and off as true and false."""
         if isinstance(self.api_tls, bool):
             msgspec.structs.force_setattr(self, "api_tls", "on" if self.api_tls else "off")
+
+    @property
+    def results_last(self) -> bool:
+        """Returns whether jobs with results stay beyond `history_days`, as they do unless the file states it."""
+        return self.history_days == _UNSTATED_HISTORY_DAYS
+
+    def stated(self) -> dict[str, Any]:
+        """Returns what a cluster file must say to give these settings."""
+        defaults = msgspec.to_builtins(Settings())
+        return {name: value for name, value in msgspec.to_builtins(self).items() if value != defaults[name]}
 
     @property
     def lease_times(self) -> LeaseTimes:

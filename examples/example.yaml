@@ -30,4 +30,3 @@ secrets: ./secrets # made by: depalmactl cluster init -f example.yaml
 settings:
   lease_s: 10 # an agent that hears no leader for so long kills its tasks
   election_s: [0.3, 0.6]
-  history_days: 30

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from depalma.api.kept_jobs import admit_keeping
 from depalma.blobs.errors import OverQuota
+from depalma.model.sources import jobs_read_by
 from depalma.state.commands import AddSchedule, AddTasks, AnyCommand, SubmitGraph, SubmitJob
 from depalma.state.queue.quotas import Holder
 
@@ -13,7 +15,8 @@ if TYPE_CHECKING:
 
 
 async def admit_work(api: Api, command: AnyCommand) -> None:
-    """Errors: OverQuota if the command submits work for somebody who is over a quota of storage."""
+    """Errors: OverQuota if the command submits work for somebody over a quota of storage, or keeps too much."""
+    await admit_keeping(api, command)
     caller, blobs = api.caller, api.services.blobs
     # What a task submits is part of a running job, whose result must not be lost to a quota.
     if not blobs.ledger.accounts or caller.kind == "task":
@@ -30,11 +33,15 @@ async def admit_work(api: Api, command: AnyCommand) -> None:
         case _:
             return
     holders: set[Holder] = set()
+    sources: set[int] = set()
     for spec in specs:
+        sources |= jobs_read_by(spec)
         user = spec.user if caller.claims_names or spec.user in caller.submits_for else caller.name
         holders.update([("user", user), ("group", spec.group), *(("tag", tag) for tag in spec.tags)])
     try:
-        await blobs.admission.admit_submission(holders & blobs.ledger.accounts.keys(), has_token=caller.proven)
+        await blobs.admission.admit_submission(
+            holders & blobs.ledger.accounts.keys(), has_token=caller.proven, sources=sources
+        )
     except OverQuota:
         await api.services.barrier()
         if api.state.dedup.peek(kind, command.request) is None:  # A repeat of an accepted request gets its answer.

@@ -19,7 +19,7 @@ from depalma.backup.snapshot_inspection import load
 from depalma.blobs.attached import attachments_of, durable_blobs_of, table_at
 from depalma.blobs.chunked_files import manifest_path, verify_file
 from depalma.blobs.store import blob_path
-from depalma.config import ClusterConfig, Settings
+from depalma.config import ClusterConfig
 from depalma.model.attachments import Table
 from depalma.model.digests import BadBlob, is_chunked
 from depalma.security.certificates import CA_FILE, HOSTS_FILE, HOSTS_KEY_FILE, member_file
@@ -141,6 +141,5 @@ class NewBackup:
     def _cluster_file(self, state: ClusterState) -> bytes:
         hosts = tuple(host for host in self._config.hosts if host.name not in state.removed)
         raw = msgspec.to_builtins(replace(self._config, hosts=hosts, secrets="./secrets"))
-        defaults = msgspec.to_builtins(Settings())
-        raw["settings"] = {key: value for key, value in raw["settings"].items() if value != defaults[key]}
+        raw["settings"] = self._config.settings.stated()
         return msgspec.yaml.encode(raw)

@@ -86,6 +86,10 @@ class HostCopies:
         host = self._links.state().hosts.get(name)
         return host is not None and host.drain is None and not host.removing
 
+    def usable_machines(self) -> dict[str, str]:
+        """Returns the connected hosts that may get new copies, each with its machine."""
+        return {link.host: self._machine(link.host) for link in self._links.connected() if self._stays(link.host)}
+
     def candidates(self, digest: str, size_bytes: int, failed: Collection[str] = ()) -> list[HostLink]:
         """Returns the hosts that could hold a durable copy, one for each machine, the best first."""
         hosts = self._links.state().hosts
@@ -122,7 +126,8 @@ class HostCopies:
         # However large the largest machines are, each holds only one copy, and the other copies must fit on the rest.
         return min(sum(budgets[largest:]) // (self.wanted - largest) for largest in range(self.wanted))
 
-    def _fits_if_empty(self, size_bytes: int) -> bool:
+    def fits_if_empty(self, size_bytes: int) -> bool:
+        """Returns whether the budgets are large enough for a blob."""
         large_enough = [budget_bytes for budget_bytes in self._machine_budgets() or () if budget_bytes >= size_bytes]
         return size_bytes <= self._master_limit_bytes or len(large_enough) >= self.wanted
 
@@ -142,7 +147,7 @@ class HostCopies:
             message += "; hosts on one machine count as one"
         failed_for_now = [error for error in errors if not isinstance(error, NoRoom)]
         if min(len(machines), found + len(absent) + len(failed_for_now)) < self.wanted:
-            if self._fits_if_empty(size_bytes):
+            if self.fits_if_empty(size_bytes):
                 return StoreFull(f"the store is full: {message}; to see what fills it: depalmactl usage --users")
             return NoRoom(message)
         if absent:

@@ -91,7 +91,7 @@ class Ledger:
                 size_bytes = sizes[digest] = self.size(digest)
                 total_bytes += size_bytes
                 if digest not in account.digests:
-                    account.add(digest, size_bytes, on_hosts=self._is_on_hosts(digest))
+                    account.add(digest, size_bytes, on_hosts=self.is_on_hosts(digest))
                 await slices.pause_if_due()
             return total_bytes
 
@@ -111,7 +111,8 @@ class Ledger:
         spent_s = time.thread_time() - began_s
         self._good_until_s = time.monotonic() + (spent_s / _SHARE if spent_s > _NEGLIGIBLE_S else 0.0)
 
-    def _is_on_hosts(self, digest: str) -> bool:
+    def is_on_hosts(self, digest: str) -> bool:
+        """Returns whether a blob is durable on hosts instead of the masters."""
         return digest in self._blobs.copies.required or bool(self._blobs.copies.durable_holders(digest))
 
     def largest(self, account: Account, left_bytes: Mapping[int, int]) -> tuple[StoredItem, ...]:

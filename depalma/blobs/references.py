@@ -91,7 +91,7 @@ class ReferencedBlobs:
     async def refresh_owners(self) -> None:
         """Brings `owners` up to date."""
         await self.refresh()
-        await self._outside_jobs()
+        await self.outside_jobs()
 
     def forget_owners(self, existing: set[str]) -> None:
         """Forgets the blobs that are gone. `existing` must include what `scan` has just returned."""
@@ -105,7 +105,7 @@ class ReferencedBlobs:
         jobs = self._state().jobs
         for gone in [job for job in self._by_job if job not in jobs]:
             self._forget_job(gone)
-        return (await self._outside_jobs()).union(*self._by_job.values())
+        return (await self.outside_jobs()).union(*self._by_job.values())
 
     def _forget_job(self, job: int) -> None:
         for by_job in (self._by_job, self._transient, self._printed):
@@ -128,7 +128,7 @@ class ReferencedBlobs:
         """Returns the blobs that removing these jobs would free, and those that something else refers to as well."""
         await self.scan()
         theirs = {digest for job in jobs for digest in self.of_job(job) if digest not in self._printed.get(job, ())}
-        shared = theirs & await self._outside_jobs()
+        shared = theirs & await self.outside_jobs()
         shared.update(*(theirs & digests for job, digests in self._by_job.items() if job not in jobs))
         return theirs - shared, shared
 
@@ -189,7 +189,7 @@ class ReferencedBlobs:
 
         It leaves out the code that only a copy would need, to find which it would read a file for each finished job.
         """
-        found = await self._outside_jobs()
+        found = await self.outside_jobs()
         found |= await _collected(chain.from_iterable(map(blobs_of_job, list(self._state().jobs.values()))))
         for place, job in enumerate(list(self._state().jobs.values()), 1):
             if job.reruns().in_this_job:
@@ -238,7 +238,8 @@ class ReferencedBlobs:
         await self._add_attachments(payloads_of_spec(spec), digests)
         return digests
 
-    async def _outside_jobs(self) -> set[str]:
+    async def outside_jobs(self) -> set[str]:
+        """Returns the blobs of the code log, the data sets and the schedules."""
         state = self._state()
         found = blobs_of_code(state)
         self.note_owner(found, EVERYBODY)

@@ -9,12 +9,13 @@ import asyncio
 import contextlib
 import secrets
 import time
-from collections.abc import Collection
+from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, NamedTuple
+from functools import partial
+from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 from depalma.blobs.chunked_files import RESUMABLE_IF_FULL_S, RESUMABLE_S
-from depalma.blobs.errors import BadBlob, NoRoom, UnknownBlob, Unreachable
+from depalma.blobs.errors import BadBlob, NoRoom, StoreFull, UnknownBlob, Unreachable
 from depalma.blobs.host_links import HostLink
 from depalma.model.blob_protocol import INTERRUPTED, Admit, Begin, Introduction, Keep, Write, Written
 from depalma.model.manifests import Bytes, Manifest
@@ -24,6 +25,9 @@ if TYPE_CHECKING:
 
 #: How long a commit waits for the masters that were asked first, before it asks all.
 _FIRST_COPIES_S = 1.0
+#: Room is made up to so often for one upload, since other uploads may take it first.
+_ROOM_TRIES = 3
+T = TypeVar("T")
 
 
 class Sender(NamedTuple):
@@ -64,7 +68,11 @@ class Uploads:
     async def begin(self, manifest: Manifest, sender: Sender, base: str = "") -> list[int]:
         """Returns the chunks that have to be sent. `base`: an earlier version, if one is known. Errors: BadBlob."""
         key = "begin", manifest.digest, sender.user
-        return await self._blobs.tasks.run(key, lambda: self._begin(manifest, sender, base))
+        begin = partial(self._begin, manifest, sender, base)
+        make_room = partial(
+            self._blobs.room.make_in_store, manifest.digest, manifest.size_bytes, may_use_masters=sender.may_use_masters
+        )
+        return await self._blobs.tasks.run(key, lambda: _with_room(begin, make_room))
 
     async def _begin(self, manifest: Manifest, sender: Sender, base: str) -> list[int]:
         digest, user, readable = manifest.digest, sender.user, sender.readable
@@ -162,7 +170,10 @@ class Uploads:
         await upload.count_direct_writes()
         if upload.owed:
             raise BadBlob(f"{len(upload.owed)} chunks of blob {digest[:12]} have not been sent", code=INTERRUPTED)
-        await self._blobs.tasks.run(("commit", digest), lambda: self._commit(digest, upload))
+        commit = partial(self._commit, digest, upload)
+        # By now only hosts can help: either the chunks are on one of them, or the other masters had no room.
+        make_room = partial(self._blobs.room.make_in_store, digest, upload.size_bytes, may_use_masters=False)
+        await self._blobs.tasks.run(("commit", digest), lambda: _with_room(commit, make_room))
 
     async def _commit(self, digest: str, upload: _Upload) -> None:
         try:
@@ -210,3 +221,14 @@ class Uploads:
             if time.monotonic() - upload.active_s > (RESUMABLE_S if upload.owed else RESUMABLE_IF_FULL_S):
                 del self._uploads[key]
         self._files.remove_parts(RESUMABLE_S)
+
+
+async def _with_room(step: Callable[[], Awaitable[T]], make_room: Callable[[], Awaitable[bool]]) -> T:
+    """Repeats a step for which the store is full. Absent hosts, and blobs that can never fit, give other errors."""
+    for _ in range(_ROOM_TRIES):
+        try:
+            return await step()
+        except StoreFull:
+            if not await make_room():
+                raise
+    return await step()

@@ -94,7 +94,7 @@ def _master(config: ClusterConfig, master: MasterConfig, secrets: Path, release:
     return DaemonSpec(
         role="master",
         id=master.id,
-        fingerprint=_fingerprint(release, config.cluster, own, config.settings, *start),
+        fingerprint=_fingerprint(release, config.cluster, own, config.settings.stated(), *start),
         files=files,
         files_digest=digest(files),
         url=config.url(master),
@@ -123,7 +123,9 @@ def _agent(config: ClusterConfig, host: HostConfig, secrets: Path, release: str)
 
 
 def _config_file(config: ClusterConfig) -> bytes:
-    return msgspec.yaml.encode(msgspec.structs.replace(config, secrets="./secrets"))
+    return msgspec.yaml.encode(
+        msgspec.to_builtins(config) | {"secrets": "./secrets", "settings": config.settings.stated()}
+    )
 
 
 def _fingerprint(*parts: object) -> str:

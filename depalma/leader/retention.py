@@ -7,18 +7,26 @@ same: memory comes first.
 
 from __future__ import annotations
 
-import asyncio
 import logging
-from bisect import bisect_left
+from math import inf
 
 from depalma.consensus import NotLeader, OutcomeUnknown
 from depalma.errors import Rejected
 from depalma.event_loop import in_slices, sleep_aligned
 from depalma.jobarchive.record import parts
 from depalma.leader.context import LeaderContext
+from depalma.model.features import Capability
 from depalma.state.commands import ForgetJobs
 from depalma.state.jobs import Job
-from depalma.state.queue.sources import needed_jobs
+from depalma.state.queries.lasting_jobs import (
+    MAX_OLD_TASKS,
+    HistoryRule,
+    beyond_count,
+    due_jobs,
+    ended_jobs,
+    old_results,
+)
+from depalma.state.steps import BATCH
 
 log = logging.getLogger(__name__)
 
@@ -30,16 +38,21 @@ _GROWN = 10
 #: … and if there are more than one in _SPARE above that number, jobs are forgotten without being archived.
 _SPARE = 5
 _AT_ONCE = 500
-#: Jobs that are examined before the event loop gets control: about 1 ms.
-_SLICE = 2_000
+#: A long search that has found no old results is not repeated for this long.
+_ASK_AGAIN_S = 5.0
+_TOO_MANY = "there were more finished jobs than history_jobs"
+_TOO_LARGE = f"the jobs past history_days had more than {MAX_OLD_TASKS:,} tasks"
 
 
 class JobRetention:
-    """Keeps the most recent finished jobs in the state, by number and age."""
+    """Forgets the jobs that state/queries/lasting_jobs.py finds due, and those whose room blobs/room.py needs."""
 
     def __init__(self, context: LeaderContext) -> None:
         self._context = context
-        self._kept = context.config.settings.history_jobs  #: finished jobs after the last trim, at most
+        settings = context.config.settings
+        self._rule = HistoryRule(settings.history_days, settings.history_jobs, settings.results_last)
+        self._none_old_until_s = -inf
+        self._kept = settings.history_jobs  #: finished jobs after the last trim, at most
         self._ended = 0  #: jobs that have ended since
         self._told = False  #: whether it was logged that jobs wait to be archived
 
@@ -60,57 +73,72 @@ class JobRetention:
 
     async def trim(self) -> None:
         """Forgets finished jobs that are too old or too many."""
-        context, settings = self._context, self._context.config.settings
+        context, rule = self._context, self._rule
         self._ended = 0
-        finished = await self._finished()
-        self._kept = min(len(finished), settings.history_jobs)
-        expired = bisect_left(finished, context.wall() - settings.history_days * 86_400, key=_ended_at)
-        due = finished[: max(expired, len(finished) - settings.history_jobs)]
+        ended = await in_slices(ended_jobs(context.state, rule))
+        self._kept = min(len(ended.jobs), rule.most_jobs)
+        due = await in_slices(due_jobs(ended, rule, context.wall()))
+        waiting = await self._archive_and_forget(due.plain)
+        waiting += await self._archive_and_forget(due.too_large, _TOO_LARGE)
+        waiting += await self._archive_and_forget(due.too_many, _TOO_MANY)
+        self._log_waiting(waiting)
+        if waiting:
+            await self._forget_unarchived()
+
+    async def next_to_go(self) -> list[Job]:
+        """Returns the jobs that stay only while there is room, in the order in which they go."""
+        context = self._context
+        if not self._rule.results_last or context.clock() < self._none_old_until_s:
+            return []
+        old = old_results(await in_slices(ended_jobs(context.state, self._rule)), self._rule, context.wall())
+        if not old and len(context.state.jobs) > BATCH:  # Each task that waits for room asks every few seconds.
+            self._none_old_until_s = context.clock() + _ASK_AGAIN_S
+        return old
+
+    async def expire(self, jobs: list[Job], reason: str) -> bool:
+        """Archives and forgets jobs whose room is needed. Returns whether any of them went."""
+        self._log_waiting(await self._archive_and_forget(jobs, reason))
+        return any(job.id not in self._context.state.jobs for job in jobs)
+
+    async def _archive_and_forget(self, due: list[Job], reason: str = "") -> int:
+        """Returns how many of the jobs have to wait, because no majority has archived them."""
         waiting = asked = 0
         for part in parts(due, _AT_ONCE):
             some = [job.id for job in part]
-            kept = await context.archive.keep_on_majority(some)
-            await self._forget([job for job in some if job in kept])
-            waiting += len(some) - len(kept)
+            archived = await self._context.archive.keep_on_majority(some)
+            await self._forget([job for job in some if job in archived], reason)
+            waiting += len(some) - len(archived)
             asked += len(some)
             if waiting > _AT_ONCE:  # the archives accept nothing, so the rest waits too
-                waiting += len(due) - asked
-                break
-        self._log_waiting(waiting)
-        most = settings.history_jobs + settings.history_jobs // _SPARE
-        finished = await self._finished() if waiting else []
-        if len(finished) > most:
-            lost = [job.id for job in finished[: len(finished) - most]]
+                return waiting + len(due) - asked
+        return waiting
+
+    async def _forget_unarchived(self) -> None:
+        ended = await in_slices(ended_jobs(self._context.state, self._rule))
+        most = self._rule.most_jobs + self._rule.most_jobs // _SPARE
+        lost = [job.id for job in beyond_count(ended.jobs, ended.lasting, most)]
+        if lost:
             log.warning("%d finished jobs are forgotten without being archived: memory comes first", len(lost))
-            for start in range(0, len(lost), _AT_ONCE):
-                await self._forget(lost[start : start + _AT_ONCE])
+        for start in range(0, len(lost), _AT_ONCE):
+            some = lost[start : start + _AT_ONCE]
+            await self._forget([job for job in some if job not in ended.lasting])
+            await self._forget([job for job in some if job in ended.lasting], _TOO_MANY)
 
-    async def _finished(self) -> list[Job]:
-        """Returns the finished jobs in the order of their ends: a job that ran for weeks keeps its results as long as
-        any other."""
-        known, finished = self._context.state.jobs, []
-        jobs = list(known.values())
-        for start in range(0, len(jobs), _SLICE):
-            finished += [job for job in jobs[start : start + _SLICE] if job.is_final]
-            await asyncio.sleep(0)
-        needed = await in_slices(needed_jobs(self._context.state))
-        finished = [job for job in finished if job.id not in needed]
-        # A job may have been retried or forgotten during these pauses.
-        return sorted((job for job in finished if job.is_final and job.id in known), key=_ended_at)
-
-    async def _forget(self, jobs: list[int]) -> None:
+    async def _forget(self, jobs: list[int], reason: str = "") -> None:
         if not jobs:
             return
+        context = self._context
+        has_events = context.state.feature_level >= Capability.LASTING_RESULTS
         try:
-            await self._context.execute(ForgetJobs(tuple(jobs), self._context.wall()))
+            applied = await context.execute(ForgetJobs(tuple(jobs), context.wall(), reason if has_events else ""))
         except (Rejected, NotLeader, OutcomeUnknown) as error:
             log.info("ForgetJobs: %s", error)
+            return
+        assert isinstance(applied.value, tuple | list)
+        if reason and applied.value:
+            log.warning("%s, so the results of these jobs were deleted: %s", reason, ", ".join(map(str, applied.value)))
 
     def _log_waiting(self, waiting: int) -> None:
         if waiting and not self._told:
             log.warning("%d finished jobs are not forgotten: no majority of masters can archive them", waiting)
         self._told = bool(waiting)
-
-
-def _ended_at(job: Job) -> float:
-    return job.finished_at or 0.0

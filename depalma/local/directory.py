@@ -148,8 +148,7 @@ def _settings(chosen: dict[str, Any]) -> Settings:
 
 def _without_defaults(config: ClusterConfig) -> dict[str, Any]:
     raw: dict[str, Any] = msgspec.to_builtins(config)
-    defaults = msgspec.to_builtins(Settings())
-    raw["settings"] = {key: value for key, value in raw["settings"].items() if value != defaults[key]}
+    raw["settings"] = config.settings.stated()
     plain = msgspec.to_builtins(HostConfig(name=""))
     raw["hosts"] = [{k: v for k, v in host.items() if k == "name" or v != plain[k]} for host in raw["hosts"]]
     return raw

@@ -56,6 +56,16 @@ class StoredItem(Struct, frozen=True, kw_only=True):
         return f"{self.kind} {self.id} takes {size_text(self.size_bytes)}; {when}free it with: {self.command}"
 
 
+class OldJob(Struct, frozen=True, kw_only=True):
+    """A job past `history_days`, whose results go when their room is needed."""
+
+    id: int
+    name: str
+    user: str
+    finished_at: float
+    size_bytes: int  #: includes what it shares with others
+
+
 class UserStorage(Struct, frozen=True, kw_only=True):
     """What a user stores."""
 
@@ -66,6 +76,7 @@ class UserStorage(Struct, frozen=True, kw_only=True):
     left_bytes: int  #: the files that the user's tasks have left on the connected hosts
     home_bytes: int  #: the user's home directories on the connected hosts
     largest: tuple[StoredItem, ...]
+    next_to_go: tuple[OldJob, ...] = ()  #: the first of this user's old jobs
 
 
 class StorageView(Struct, frozen=True, kw_only=True):
@@ -80,6 +91,8 @@ class StorageView(Struct, frozen=True, kw_only=True):
     master_room_bytes: int | None = None  #: left in the budget and on the leader's disk; None from masters before 0.5
     only_on_hosts: tuple[HostedBlob, ...] = ()  #: the largest of the `blobs_on_hosts`
     users: tuple[UserStorage, ...] = ()  #: who takes the most comes first
+    old_jobs: int = 0  #: how many jobs with stored bytes stay only while there is room
+    next_to_go: tuple[OldJob, ...] = ()  #: the first of them that take room in a budget
 
 
 class JobsRemoved(Struct, frozen=True):

@@ -442,6 +442,14 @@ class Completions(Sequence[int]):
         yield from self.printed_blobs()
         yield from (outcome.outputs.digest if outcome.outputs is not None else "" for outcome in self._table)
 
+    def has_outputs(self) -> bool:
+        """Returns whether any task has stored output files."""
+        return any(outcome.outputs is not None for outcome in self._table)
+
+    def has_left_files(self) -> bool:
+        """Returns whether any task has left files on its host."""
+        return self.has_directories and any(outcome.directory and outcome.directory.files for outcome in self._table)
+
     def printed_blobs(self) -> Iterator[str]:
         """Yields the part of `blobs` that holds the ends of what tasks have printed."""
         return (tail.digest if tail is not None else "" for tail in self._tails)

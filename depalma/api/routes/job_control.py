@@ -10,6 +10,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from depalma.api.context import Api, now
+from depalma.api.permissions import refusal
 from depalma.api.problems import Problem, bad_field, shown
 from depalma.api.request_parsing import BodyDecoder, idempotency_key
 from depalma.api.route import Mode, Permission, Route
@@ -106,6 +107,7 @@ async def resume(api: Api, request: web.Request) -> web.StreamResponse:
 async def retry(api: Api, request: web.Request) -> web.StreamResponse:
     """Queues failed tasks again, with changes if there are any."""
     wanted: JobsToRetry = checked(await api.parsed(request, _RETRY))
+    _check_keeping(api, wanted)
     jobs = [api.state.jobs[job] for job in wanted.jobs if job in api.state.jobs]
     cancelled = [job for job in jobs if wanted.cancelled and was_cancelled(job)]
     stopping = [job for job in cancelled if not job.is_final]
@@ -128,8 +130,9 @@ async def retry_kind(api: Api, jobs: Sequence[int]) -> type[RetryJobs]:
 
 
 async def change(api: Api, request: web.Request) -> web.StreamResponse:
-    """Changes unfinished jobs."""
+    """Changes unfinished jobs, or whether jobs are kept."""
     wanted: JobsToSet = checked(await api.parsed(request, _SET))
+    _check_keeping(api, wanted)
     command = SetJobs(
         idempotency_key(request),
         wanted.jobs,
@@ -141,6 +144,18 @@ async def change(api: Api, request: web.Request) -> web.StreamResponse:
         _as_stored(api, wanted.changes),
     )
     return await _done(api, request, command)
+
+
+def _check_keeping(api: Api, wanted: JobsToSet | JobsToRetry) -> None:
+    """Keeping takes a user's quota and releasing may delete, so the setting `others` extends to neither."""
+    if wanted.changes is None or wanted.changes.keep is None:
+        return
+    for number in wanted.jobs:
+        job = api.state.jobs.get(number)
+        if job is None and 0 < number < api.state.next_job:
+            raise Problem("no_longer_kept", f"job {number} cannot be kept any more: its files have been deleted")
+        if job is not None and not api.caller.owns(job):
+            raise refusal(f"job {number} is not yours, so you may not change whether it is kept")
 
 
 def _as_stored(api: Api, changes: JobChanges | None) -> JobChanges | None:

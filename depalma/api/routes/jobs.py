@@ -20,6 +20,7 @@ from depalma.api.schemas import Empty, JobCreated, JobsCancelled, JobsToCancel, 
 from depalma.api.stored_names import spec_as_stored
 from depalma.api.submission import check_spec, prepare_items, prepare_spec
 from depalma.api.views.job_details import with_details
+from depalma.api.views.lifetimes import lifetimes_of
 from depalma.leader.dry_run import trial_in_steps
 from depalma.leader.task_failures import with_failures
 from depalma.model import JobSpec, JobView
@@ -80,11 +81,14 @@ async def submit(api: Api, request: web.Request) -> web.StreamResponse:
     return await submit_spec(api, request, await api.parsed(request, _SPEC))
 
 
-async def submit_spec(api: Api, request: web.Request, spec: JobSpec, note: str = "") -> web.StreamResponse:
+async def submit_spec(
+    api: Api, request: web.Request, spec: JobSpec, note: str = "", warning: str = ""
+) -> web.StreamResponse:
     """Answers a request to create this job."""
     job_id, version = await create(api, spec, idempotency_key(request), request.headers.get(SESSION_HEADER, ""))
     headers = {"Location": f"/v1/jobs/{job_id}"}
-    warning = never_warning(api.state, api.state.jobs[job_id]) if job_id in api.state.jobs else ""
+    never_starts = never_warning(api.state, api.state.jobs[job_id]) if job_id in api.state.jobs else ""
+    warning = "; ".join(filter(None, (never_starts, warning)))
     return api.reply(request, JobCreated(job_id, warning, note), status=201, version=version, headers=headers)
 
 
@@ -103,7 +107,7 @@ async def dry_run(api: Api, request: web.Request) -> web.StreamResponse:
     return await try_spec(api, request, await api.parsed(request, _SPEC))
 
 
-async def try_spec(api: Api, request: web.Request, spec: JobSpec) -> web.StreamResponse:
+async def try_spec(api: Api, request: web.Request, spec: JobSpec, warning: str = "") -> web.StreamResponse:
     """Answers a request for a dry run of this job."""
     spec = permitted_spec(spec, api.caller, request)
     check_spec(spec)
@@ -115,7 +119,8 @@ async def try_spec(api: Api, request: web.Request, spec: JobSpec) -> web.StreamR
     if wrong := jobs_after_problem(api.state, spec):
         raise Problem(wrong.code, wrong.message)
     work = trial_in_steps(api.state, services.free_capacity(), services.rates.mean_s, spec, now())
-    return api.reply(request, await services.compute(work))
+    trial = await services.compute(work)
+    return api.reply(request, replace(trial, lines=(*trial.lines, warning)) if warning else trial)
 
 
 async def show(api: Api, request: web.Request) -> web.StreamResponse:
@@ -134,7 +139,8 @@ async def show(api: Api, request: web.Request) -> web.StreamResponse:
     if not until or job.is_final:  # Clients keep the final view, and do not ask again.
         view = await with_details(api, request, job, view)
     if not until:
-        view = replace(view, kept_on_hosts=await hosted_blobs_of(api, job.id))
+        lifetimes = lifetimes_of(job, api.services.config.settings, api.state.feature_level, now())
+        view = replace(view, kept_on_hosts=await hosted_blobs_of(api, job.id), lifetimes=lifetimes)
     (view,) = await with_failures(api.state, api.services.blobs, [view])
     if view.failure is not None:
         view = replace(view, advice=advice_for(msgspec.to_builtins(view)))

@@ -17,7 +17,7 @@ from depalma.api.problems import Problem
 from depalma.api.request_parsing import BodyDecoder, idempotency_key, read_body
 from depalma.api.route import Mode, Permission, Route
 from depalma.api.schemas import InvitationToMake, Invited
-from depalma.config import ClusterConfig, HostConfig, MasterConfig, Settings
+from depalma.config import ClusterConfig, HostConfig, MasterConfig
 from depalma.consensus import NotLeader, OutcomeUnknown
 from depalma.errors import ConfigError, Rejected
 from depalma.leader.known_masters import known_masters, urls
@@ -204,9 +204,8 @@ async def _answer(api: Api, join_request: JoinRequest, address: str) -> JoinAnsw
 
 def _as_file(config: ClusterConfig) -> str:
     """Returns the text without the settings that the agent can do without: an older one refuses those it lacks."""
-    raw, defaults = msgspec.to_builtins(config), msgspec.to_builtins(Settings())
-    del raw["settings"]["others"]
-    raw["settings"] = {key: value for key, value in raw["settings"].items() if value != defaults[key]}
+    raw = msgspec.to_builtins(config) | {"settings": config.settings.stated()}
+    raw["settings"].pop("others", None)
     return msgspec.yaml.encode(raw).decode()
 
 

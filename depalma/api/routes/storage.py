@@ -3,16 +3,22 @@
 from __future__ import annotations
 
 import heapq
+from itertools import islice
 
 from aiohttp import web
 
 from depalma.api.context import Api
 from depalma.api.route import READ_QUERY, Mode, Permission, Route
+from depalma.event_loop import in_slices
 from depalma.model.blob_protocol import FileSizes
+from depalma.model.digests import is_chunked
 from depalma.model.lost_data import where_it_may_be
-from depalma.model.storage import HostedBlob, HostStorage, StorageView, UserStorage
+from depalma.model.storage import HostedBlob, HostStorage, OldJob, StorageView, UserStorage
+from depalma.state.jobs import Job
+from depalma.state.steps import Steps
 
 _MOST_LISTED = 100
+_MOST_NEXT = 5
 _MOST_JOBS = 10
 _MOST_ONLY_ON_HOSTS = 10
 
@@ -21,10 +27,23 @@ async def show(api: Api, request: web.Request) -> web.StreamResponse:
     """Shows the state of the store."""
     files = await api.services.blobs.copies.file_sizes()
     await api.services.blobs.ledger.refresh_if_cheap()
-    return api.reply(request, _storage_view(api, files))
+    old = await in_slices(_with_sizes(api, await api.services.blobs.room.next_to_go()))
+    return api.reply(request, _storage_view(api, files, old))
 
 
-def _storage_view(api: Api, files: FileSizes) -> StorageView:
+def _with_sizes(api: Api, jobs: list[Job]) -> Steps[list[OldJob]]:
+    """Leaves out the jobs that store nothing, since these never have to make room."""
+    old = []
+    for job in jobs:
+        name, user = job.spec.name, job.spec.user
+        size_bytes = api.services.blobs.ledger.of(("user", user)).jobs.get(job.id)
+        if size_bytes and job.finished_at is not None:
+            old.append(OldJob(id=job.id, name=name, user=user, finished_at=job.finished_at, size_bytes=size_bytes))
+        yield
+    return old
+
+
+def _storage_view(api: Api, files: FileSizes, old: list[OldJob]) -> StorageView:
     """Returns what the leader knows. It changes without a change of the replicated state."""
     blobs = api.services.blobs
     hosts = [
@@ -41,6 +60,7 @@ def _storage_view(api: Api, files: FileSizes) -> StorageView:
     short = sorted((digest for digest in copies.required if copies.count(digest) < copies.wanted), key=copies.count)
     master_bytes = sum(blobs.store.chunked.sizes.values())
     largest = heapq.nlargest(_MOST_ONLY_ON_HOSTS, copies.required, key=blobs.ledger.size)
+    in_budgets = (job for job in old if any(map(is_chunked, blobs.referenced.of_job(job.id))))
     return StorageView(
         copies=copies.wanted,
         master_bytes=master_bytes,
@@ -50,11 +70,13 @@ def _storage_view(api: Api, files: FileSizes) -> StorageView:
         hosts=tuple(sorted(hosts, key=lambda host: host.name)),
         master_room_bytes=max(0, min(blobs.budget_bytes - master_bytes, blobs.store.chunked.spare_bytes())),
         only_on_hosts=tuple(_hosted(api, digest) for digest in largest),
-        users=_users(api, files),
+        users=_users(api, files, old),
+        old_jobs=len(old),
+        next_to_go=tuple(islice(in_budgets, _MOST_NEXT)),
     )
 
 
-def _users(api: Api, files: FileSizes) -> tuple[UserStorage, ...]:
+def _users(api: Api, files: FileSizes, old: list[OldJob]) -> tuple[UserStorage, ...]:
     blobs = api.services.blobs
     left: dict[str, dict[int, int]] = {}  # by user and job
     for number, size_bytes in files.left_bytes.items():
@@ -73,6 +95,7 @@ def _users(api: Api, files: FileSizes) -> tuple[UserStorage, ...]:
             left_bytes=sum(left_by_job.values()),
             home_bytes=files.home_bytes.get(name, 0),
             largest=blobs.ledger.largest(account, left_by_job),
+            next_to_go=tuple(islice((job for job in old if job.user == name), _MOST_NEXT)),
         )
         if user.stored_bytes or user.left_bytes or user.home_bytes:
             users.append(user)

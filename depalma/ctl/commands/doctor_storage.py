@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from depalma.ctl.commands.doctor_finding import Finding
+from depalma.ctl.commands.stored_bytes import next_to_go_text
 from depalma.ctl.render.text_format import count, listed, size
 from depalma.ctl.session import CliSession
 from depalma.errors import Rejected
@@ -33,11 +34,16 @@ def storage_findings(session: CliSession) -> Iterator[Finding]:
 
 def room_findings(storage: dict[str, Any]) -> Iterator[Finding]:
     """Yields how full the store is, who fills it, and what no automatic backup has."""
-    yield _of_budgets(storage)
+    budgets = _of_budgets(storage)
+    yield budgets
+    if storage.get("next_to_go"):
+        yield Finding("ok" if budgets.status == "ok" else "warn", "results", next_to_go_text(storage["next_to_go"]))
     for user in storage.get("users", ()):
         if user["quota_bytes"] is not None and user["stored_bytes"] > (1 - _NEARLY_FULL) * user["quota_bytes"]:
             used = f"{user['user']} stores {size(user['stored_bytes'])} of {size(user['quota_bytes'])}"
-            yield Finding("warn", "quota", f"{used}; past that, uploads and submissions are refused")
+            old = user.get("next_to_go")
+            outlook = next_to_go_text(old) if old else "past that, uploads and submissions are refused"
+            yield Finding("warn", "quota", f"{used}; {outlook}")
     if storage["blobs_on_hosts"]:
         largest = storage.get("only_on_hosts", ())
         names = [f"data set {name}" for blob in largest for name in blob["data_sets"]]
@@ -71,6 +77,8 @@ def _of_budgets(storage: dict[str, Any]) -> Finding:
         named = (f"{user['user'] or 'the shared token'} ({size(user['stored_bytes'])})" for user in users)
         detail += f"; the most is stored by {listed(named)}; see: depalmactl usage --users"
     if room_bytes < _FULL * budget_bytes and sum(part >= _FULL for part in free.values()) < storage["copies"]:
+        if storage.get("next_to_go"):
+            return Finding("warn", "data", f"the store is full, so old results make room for new ones: {detail}")
         return Finding("fail", "data", f"the store is full, so large results wait: {detail}")
     return Finding("warn", "data", detail)
 

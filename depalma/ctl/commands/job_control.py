@@ -107,7 +107,8 @@ def retry(session: CliSession, /, jobs: tuple[list[str], ...], **options: Any) -
 @command(
     "set",
     option_groups=OPTION_GROUPS,
-    main_options=main_change_options("--share", "--name"),
+    main_options=main_change_options("--share", "--name")
+    | {"--keep": "Keep its results for good, also after its end."},
     examples=(
         "depalmactl set 42 --timeout 48h",
         "depalmactl set 42 --memory 8G --cpus 4",
@@ -118,6 +119,7 @@ def retry(session: CliSession, /, jobs: tuple[list[str], ...], **options: Any) -
 @click.option("--name", metavar="NAME", help="The name in lists of jobs.")
 @click.option("--tag", "tags", multiple=True, metavar="TAG", help="Replace the tags. May be repeated.")
 @click.option("--no-tags", is_flag=True, help="Remove all tags.")
+@click.option("--no-keep", is_flag=True, help="Take back --keep.")
 @_JOBS
 @click.pass_obj
 def set_command(
@@ -128,9 +130,10 @@ def set_command(
     name: str | None,
     tags: tuple[str, ...],
     no_tags: bool,
+    no_keep: bool,
     **options: Any,
 ) -> None:
-    """Change jobs that wait or run.
+    """Change jobs that wait or run, or keep ended ones.
 
     A new time limit holds for running tasks too. New resources hold for the tasks that start from now on.
     A value of 0 or '' lifts a limit, a repeated option replaces all earlier values, and --at can only bring a start
@@ -138,7 +141,11 @@ def set_command(
     """
     if tags and no_tags:
         raise click.UsageError("give --tag or --no-tags, not both")
+    if options["keep"] and no_keep:
+        raise click.UsageError("give --keep or --no-keep, not both")
     changes = _changes(session, jobs, options)
+    if no_keep:
+        changes = (changes or {}) | {"keep": False}
     fields = {"priority": priority, "name": name, "tags": list(tags) if tags or no_tags else None, "changes": changes}
     if all(value is None for value in fields.values()):
         raise click.UsageError("nothing to change: give an option such as --timeout, --memory or --priority")

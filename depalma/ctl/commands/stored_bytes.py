@@ -23,12 +23,8 @@ STORAGE_COLUMNS = (
 def with_storage(session: CliSession, shares: Sequence[Row]) -> list[Row]:
     """Returns the rows of the users' shares together with what they store, if the masters can say that."""
     rows = {row["user"]: row for row in shares}
-    try:
-        for stored in session.get("/v1/storage").get("users", ()):
-            rows[stored["user"]] = {**rows.get(stored["user"], _IDLE), **stored}
-    except Rejected as error:
-        if error.code not in ("not_found", "old_masters"):
-            raise
+    for stored in _storage(session).get("users", ()):
+        rows[stored["user"]] = {**rows.get(stored["user"], _IDLE), **stored}
     return [rows[user] for user in sorted(rows)]
 
 
@@ -45,3 +41,29 @@ def tell_largest(session: CliSession, rows: Sequence[Row]) -> None:
         session.narrate("\n" + clean(f"{row['user'] or 'the shared token'}: {', '.join(parts)}"))
         for item in msgspec.convert(row["largest"], list[StoredItem]):
             session.narrate(f"  {clean(item.described())}")
+        if row.get("next_to_go"):
+            session.narrate(f"  {next_to_go_text(row['next_to_go'])}")
+
+
+def tell_next_to_go(session: CliSession) -> None:
+    """Names the jobs whose results are deleted first when the store needs room."""
+    if not session.structured and (jobs := _storage(session).get("next_to_go")):
+        session.narrate(next_to_go_text(jobs))
+
+
+def next_to_go_text(jobs: Sequence[Row]) -> str:
+    """Returns a sentence that names old jobs, and how to save them."""
+    named = [f"job {job['id']} ({', '.join(filter(None, [job['name'], size(job['size_bytes'])]))})" for job in jobs]
+    return clean(
+        f"next to be deleted when room is needed: {', '.join(named)}; save one with: depalmactl set JOB --keep"
+    )
+
+
+def _storage(session: CliSession) -> Row:
+    """Returns the state of the store; nothing if the masters are too old to tell."""
+    try:
+        return dict(session.get("/v1/storage"))
+    except Rejected as error:
+        if error.code not in ("not_found", "old_masters"):
+            raise
+        return {}

@@ -11,6 +11,7 @@ import click
 from depalma.ctl.command import command, refuse_other_options, refuse_without
 from depalma.ctl.commands import accounting
 from depalma.ctl.commands.order import order_users
+from depalma.ctl.commands.stored_bytes import tell_next_to_go
 from depalma.ctl.csv_option import OUTPUT_WITH_CSV, refuse_csv
 from depalma.ctl.failures import Failure
 from depalma.ctl.ids import job_id
@@ -85,6 +86,8 @@ def usage(ctx: click.Context, /, of_users: bool, by: str | None, runs: int, **fi
     refuse_without(ctx, "--by, for example --by user", "--since", "--until", "--tag", "--unfinished")
     if not of_users:
         _show_advice(ctx.obj, filters["name"], filters["user"], runs)
+        if not filters["name"]:
+            tell_next_to_go(ctx.obj)
     elif filters["name"]:
         raise click.UsageError("--users lists all users and takes no name")
     else:

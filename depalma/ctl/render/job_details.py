@@ -42,6 +42,12 @@ def _escaped(word: str) -> str:
 
 
 def storage_lines(job: Row) -> Lines:
+    """Returns where the job's data is, and how long it stays."""
+    stays: Lines = [("Stays", f"{one['things']}: {one['how_long']}") for one in job.get("lifetimes") or ()]
+    return _place_lines(job) + stays
+
+
+def _place_lines(job: Row) -> Lines:
     """Returns where the job's data is, as far as the masters had no room for it."""
     if job.get("removed"):
         return [("Storage", "its files, results and checkpoints were removed")]

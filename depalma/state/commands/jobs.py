@@ -124,7 +124,7 @@ class RetryWithDependents(RetryJobs, frozen=True, tag="job.retry_with_dependents
 
 class SetJobs(Command, frozen=True, tag="job.set"):
     """Changes what is given of jobs that live; None leaves as it is. What is on a host stays there. Answers
-    Applied(jobs that live)."""
+    Applied(jobs that live). A change of `keep` alone also applies to jobs that have ended."""
 
     request: str
     jobs: tuple[int, ...]
@@ -173,10 +173,15 @@ class RemoveJobs(Command, frozen=True, tag="job.remove"):
 
 
 class ForgetJobs(Command, frozen=True, tag="job.forget"):
-    """Drops finished jobs that are older than the history setting. Never drops a live one."""
+    """Drops finished jobs that the leader has chosen. Never drops a live or a kept one."""
 
     jobs: tuple[int, ...]
     at: float
+    reason: str = ""  #: why results go that would have lasted; each job then gets an event
+
+    def needed_level(self) -> int:
+        """See `Command`."""
+        return Capability.LASTING_RESULTS if self.reason else self.since
 
 
 class PassTime(Command, frozen=True, tag="time.pass"):

@@ -60,7 +60,7 @@ def resume_jobs(state: ClusterState, command: ResumeJobs) -> Steps[Applied | Com
 
 
 def set_jobs(state: ClusterState, command: SetJobs) -> Steps[Applied | CommandRejected]:
-    """Changes jobs that live."""
+    """Changes jobs that live. Whether a job is kept can also be changed after its end."""
     given = {"priority": command.priority, "name": command.name, "tags": command.tags}
     changes = {field: value for field, value in given.items() if value is not None} | _further_changes(command)
     if not changes:
@@ -70,14 +70,23 @@ def set_jobs(state: ClusterState, command: SetJobs) -> Steps[Applied | CommandRe
     if wrong:
         return wrong
 
+    def applies_to(job: Job) -> bool:
+        return _lives(job) or "keep" in changes
+
     def problem(job: Job) -> CommandRejected | None:
-        return change_problem(state, job, changes, command.at) if command.changes and _lives(job) else None
+        if job.removed and changes.get("keep"):
+            return CommandRejected("job_removed", f"the files of job {job.id} were removed, so nothing can be kept")
+        if "keep" in changes and len(changes) > 1 and not _lives(job):
+            return CommandRejected("bad_field", f"job {job.id} has ended, so only `keep` can be changed; give it alone")
+        return change_problem(state, job, changes, command.at) if command.changes and applies_to(job) else None
 
     def change(job: Job) -> bool:
         change_job(state, job, changes, command.at)
         return True
 
-    return (yield from _control(state, "set", command, change, "job.set", lambda _: _detail(changes), problem))
+    return (
+        yield from _control(state, "set", command, change, "job.set", lambda _: _detail(changes), problem, applies_to)
+    )
 
 
 def _further_changes(command: SetJobs | RetryJobs) -> dict[str, Any]:
@@ -107,8 +116,9 @@ def _control(
     event: str,
     detail: Callable[[Job], Detail] = lambda _: {},
     problem: Callable[[Job], CommandRejected | None] = lambda _: None,
+    applies_to: Callable[[Job], bool] = _lives,
 ) -> Steps[Applied | CommandRejected]:
-    """Does `change` to each job of the command that lives, all or none, and answers those for which it said True."""
+    """Does `change` to each job that it applies to, all or none, and answers those for which it said True."""
     if known := state.dedup.find(kind, command.request):
         return Applied(known.value, state.version)
     wrong = yield from _jobs_problem(state, command.jobs, command.by, problem)
@@ -117,10 +127,13 @@ def _control(
     changed = []
     for job_id in dict.fromkeys(command.jobs):
         job = state.jobs[job_id]
-        if _lives(job) and change(job):
+        if applies_to(job) and change(job):
             changed.append(job_id)
             state.events.add(event, command.at, job=job_id, detail={"by": command.by, **detail(job)})
-            yield from state.settle_in_steps(job, command.at)
+            if job.is_final:
+                state.changes.jobs.add(job_id)
+            else:
+                yield from state.settle_in_steps(job, command.at)
             yield
     answer = tuple(changed)
     state.dedup.keep(kind, command.request, answer, command.at)

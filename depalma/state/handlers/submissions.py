@@ -11,8 +11,9 @@ from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AddTasks, Applied, CancelJobs, CloseJob, CommandRejected, ForgetJobs, SubmitJob
 from depalma.state.handlers.validation import arguments_problem, bad_field, range_problem, spec_problem
 from depalma.state.jobs import Job
+from depalma.state.queries.lasting_jobs import exempt_jobs
 from depalma.state.queue.dependencies import begin, jobs_after_problem
-from depalma.state.queue.sources import add_sources, forget_waiters, needed_jobs, sources_problem
+from depalma.state.queue.sources import add_sources, forget_waiters, sources_problem
 from depalma.state.steps import Steps
 
 
@@ -121,12 +122,14 @@ def cancel_jobs(state: ClusterState, command: CancelJobs) -> Steps[Applied | Com
 
 
 def forget_jobs(state: ClusterState, command: ForgetJobs) -> Steps[Applied | CommandRejected]:
-    """Drops those of the jobs that have ended, and whose results no job needs. Answers Applied(these jobs)."""
-    needed = (yield from needed_jobs(state)) if command.jobs else {}
+    """Drops those of the jobs that have ended, and are neither kept nor needed. Answers Applied(these jobs)."""
+    exempt = (yield from exempt_jobs(state)) if command.jobs else set()
     dropped = []
     for job_id in command.jobs:
         job = state.jobs.get(job_id)
-        if job is not None and job.is_final and job_id not in needed:
+        if job is not None and job.is_final and job_id not in exempt:
+            if command.reason:
+                state.events.add("job.expired", command.at, job=job_id, detail={"reason": command.reason})
             yield from forget_waiters(state, job)
             state.changes.forgotten.append(state.jobs.pop(job_id))
             state.ready.trim(job.spec.user, command.at)

@@ -104,6 +104,21 @@ export const controlFound = (verb, { search, newest, total }, done) => ({
 export const setJob = async (id, fields) =>
   outcomeOf("set", [id], await post("/v1/jobs/set", { jobs: [id], ...fields }));
 
+/** Keeps a job, or takes that back if it is kept. */
+export function toggleKeeping({ id, asked }) {
+  const isKept = (asked?.options ?? []).some(({ field, value }) => field === "keep" && value);
+  const verb = isKept ? "Stop keeping" : "Keep";
+  return {
+    title: `${verb} job ${id}`,
+    verb,
+    about: isKept
+      ? "Its results may then be deleted like those of any other job of its age."
+      : "Its outputs, checkpoint and code stay until you remove them, and count towards its user's quota.",
+    command: () => ctl("set", id, flags({ keep: !isKept, "no-keep": isKept })),
+    run: () => setJob(id, { changes: { keep: !isKept } }),
+  };
+}
+
 export function editJob(job) {
   const requests = optionsForm(REQUESTS.filter((name) => name !== "priority"), job);
   const others = optionsForm(["priority", "name", "tag"], job);

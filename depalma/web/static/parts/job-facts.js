@@ -94,6 +94,8 @@ function hostedFact(blobs) {
   return `${size(sum(blobs.map((blob) => blob.size_bytes)))} is kept on ${hosts} instead of the masters.${warning}`;
 }
 
+const lifetimeLine = ({ things, how_long }) => html`<p>${capital(things)}: ${how_long}</p>`;
+
 export function Details({ job }) {
   const line = job.command_line || job.command;
   const facts = {
@@ -111,6 +113,7 @@ export function Details({ job }) {
     Tags: tags(job.tags),
     Code: job.code_index > 0 && html`<a href=${href(`/code/${job.code_index}`)}>Entry ${job.code_index}</a>`,
     Open: job.open && "More tasks may be added.",
+    Stays: job.lifetimes?.length > 0 && job.lifetimes.map(lifetimeLine),
   };
   return html`<${Card} title="Details" command=${ctl("show", job.id)}><${Facts} facts=${facts} /><//>`;
 }

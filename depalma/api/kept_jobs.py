@@ -1,0 +1,87 @@
+"""Refuses `--keep` beyond a user's quota, and beyond what the masters' memory allows."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from depalma.blobs.errors import OverQuota
+from depalma.event_loop import Slices, in_slices
+from depalma.model import JobSpec
+from depalma.model.amounts import size_text
+from depalma.model.sources import jobs_read_by
+from depalma.state.commands import AddTasks, AnyCommand, RetryJobs, SetJobs, SubmitGraph, SubmitJob
+from depalma.state.jobs import Job
+from depalma.state.queries.lasting_jobs import MAX_KEPT_JOBS, MAX_KEPT_TASKS, kept_jobs, with_sources
+from depalma.state.snapshot.new_cluster import blobs_of_data_sets
+
+if TYPE_CHECKING:
+    from depalma.api.context import Api
+
+_ADVICE = "release a job with: depalmactl set JOB --no-keep"
+_MOST_NAMED = 3
+
+
+async def admit_keeping(api: Api, command: AnyCommand) -> None:
+    """Errors: OverQuota if the command would keep too much."""
+    jobs = api.state.jobs
+    new_specs: list[JobSpec] = []
+    newly_kept: list[Job] = []
+    added_tasks = 0
+    match command:
+        case SubmitJob() if command.spec.keep:
+            kind, new_specs = "submit", [command.spec]
+        case SubmitGraph():
+            kind, new_specs = "graph", [spec for spec in command.specs if spec.keep]
+        case AddTasks() if command.job in jobs and jobs[command.job].spec.keep:
+            kind, added_tasks = "add_tasks", command.count
+        case SetJobs() | RetryJobs() if command.changes and command.changes.keep:
+            kind = "set" if isinstance(command, SetJobs) else "retry"
+            newly_kept = [job for job in map(jobs.get, set(command.jobs)) if job and not job.spec.keep]
+        case _:
+            return
+    if not (new_specs or newly_kept or added_tasks):
+        return
+    kept = await in_slices(kept_jobs(api.state)) + newly_kept
+    try:
+        await _check_memory(api, kept, new_specs, added_tasks)
+        for user in sorted({job.spec.user for job in newly_kept}):
+            await _check_quota(api, user, {job.id for job in kept if job.spec.user == user})
+    except OverQuota:
+        await api.services.barrier()
+        if api.state.dedup.peek(kind, command.request) is None:  # A repeat of an accepted request gets its answer.
+            raise
+
+
+async def _check_memory(api: Api, kept: list[Job], new_specs: Sequence[JobSpec], added_tasks: int) -> None:
+    ids = (await in_slices(with_sources(kept))).union(*map(jobs_read_by, new_specs))
+    held = list(filter(None, map(api.state.jobs.get, ids)))
+    jobs = len(held) + len(new_specs)
+    tasks = sum(job.total for job in held) + sum(spec.count for spec in new_specs) + added_tasks
+    if jobs <= MAX_KEPT_JOBS and tasks <= MAX_KEPT_TASKS:
+        return
+    message = (
+        f"the masters keep at most {MAX_KEPT_JOBS:,} jobs with {MAX_KEPT_TASKS:,} tasks in all, counting the jobs "
+        f"whose files these took, and this would make {jobs:,} with {tasks:,}"
+    )
+    if largest := sorted((job for job in kept if job.spec.keep), key=lambda job: -job.total)[:_MOST_NAMED]:
+        message += f"; the largest kept jobs are {', '.join(str(job.id) for job in largest)}; {_ADVICE}"
+    raise OverQuota(message)
+
+
+async def _check_quota(api: Api, user: str, kept: set[int]) -> None:
+    """Counts only the kept jobs, so that a user who is over the quota can still save the job that matters."""
+    blobs, slices = api.services.blobs, Slices()
+    await blobs.ledger.refresh()
+    quota_bytes = blobs.admission.quota_bytes(("user", user), has_token=user in api.state.users.by_name)
+    if quota_bytes is None:
+        return
+    counted, kept_bytes = set(blobs_of_data_sets(api.state)), 0
+    for job, digests in blobs.referenced.charged_by_job():
+        if job.id in kept:
+            kept_bytes += sum(map(blobs.ledger.size, digests - counted))
+            counted |= digests
+        await slices.pause_if_due()
+    if kept_bytes > quota_bytes:
+        taken = f"the kept jobs of {user} would take {size_text(kept_bytes)}"
+        raise OverQuota(f"{taken}, and the quota is {size_text(quota_bytes)}; {_ADVICE}")

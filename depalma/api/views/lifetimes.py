@@ -1,0 +1,54 @@
+"""Says how long each thing of an ended job stays, in the words that `show` and the web UI print."""
+
+from __future__ import annotations
+
+import time
+
+from depalma.config import Settings
+from depalma.model.features import Capability
+from depalma.model.storage import Lifetime
+from depalma.state.jobs import Job
+from depalma.state.queries.lasting_jobs import DAY_S, has_checkpoint, has_outputs, has_results
+
+
+def lifetimes_of(job: Job, settings: Settings, feature_level: int, now: float) -> tuple[Lifetime, ...]:
+    """Returns nothing for a job that has not ended, since all periods begin with its end."""
+    if job.finished_at is None:
+        return ()
+    in_store = {
+        "outputs": has_outputs(job),
+        "checkpoint": has_checkpoint(job),
+        "returned values": job.spec.kind == "function",
+        "code": job.spec.project is not None and job.spec.project.source is not None,
+        "inputs": job.spec.inputs is not None,
+    }
+    lifetimes = []
+    if not job.removed and (any(in_store.values()) or job.spec.keep):
+        things = ", ".join(name for name, is_there in in_store.items() if is_there) or "the job"
+        old_at = job.finished_at + settings.history_days * DAY_S
+        lifetimes.append(Lifetime(things, _in_store(job, settings, feature_level, old_at, now)))
+    if job.started_at is not None:
+        of_tags = [days for tag, days in settings.output_keep_tag_days.items() if tag in job.spec.tags]
+        until = job.finished_at + max(of_tags, default=settings.output_keep_days) * DAY_S
+        has_left_files = not job.removed and job.done.has_left_files()
+        how_long = f"until {_day(until)}, if their hosts have room"
+        if until < now:
+            how_long = f"expired on {_day(until)}, except for the end of each log"
+        lifetimes.append(Lifetime("left files, logs" if has_left_files else "logs", how_long))
+    return tuple(lifetimes)
+
+
+def _in_store(job: Job, settings: Settings, feature_level: int, old_at: float, now: float) -> str:
+    if job.spec.keep:
+        return "until you remove the job (--keep)"
+    if feature_level < Capability.LASTING_RESULTS:  # A master of an older release may lead at any time.
+        return f"until {_day(old_at)}"
+    if settings.results_last and has_results(job):
+        how_long = "while the store has room" if old_at < now else f"until {_day(old_at)}, then while there is room"
+    else:
+        how_long = "only while another job needs them" if old_at < now else f"until {_day(old_at)}"
+    return f"{how_long}; for good with: depalmactl set {job.id} --keep"
+
+
+def _day(at: float) -> str:
+    return time.strftime("%Y-%m-%d", time.gmtime(at))

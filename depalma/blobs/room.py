@@ -1,0 +1,131 @@
+"""Makes room in the store, or within a quota, by having the leader forget old jobs (ADR 0064)."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from collections import Counter
+from collections.abc import Collection
+from typing import TYPE_CHECKING, Protocol
+
+from depalma.blobs.room_choice import Shortage, jobs_to_delete
+from depalma.event_loop import Slices, in_slices
+from depalma.model.digests import is_chunked
+from depalma.state.jobs import Job
+from depalma.state.queue.quotas import Holder, holders_of
+
+if TYPE_CHECKING:
+    from depalma.blobs.service import BlobService
+
+#: The places of the masters. The others are named after their hosts, whose names have no spaces.
+_BUDGET, _DISK = "the budget", "the disk"
+#: An unreferenced blob that was used so recently is taken to wait for its job, not for its deletion.
+_AWAITS_JOB_S = 30.0
+
+
+class OldJobs(Protocol):
+    """The leader's retention of jobs."""
+
+    async def next_to_go(self) -> list[Job]:
+        """Returns the jobs that stay only while there is room, in the order in which they go."""
+
+    async def expire(self, jobs: list[Job], reason: str) -> bool:
+        """Archives and forgets jobs. Returns whether any of them went."""
+
+
+class Room:
+    """Ends one shortage at a time, so that two uploads do not each delete for the same lack."""
+
+    def __init__(self, blobs: BlobService) -> None:
+        self._blobs = blobs
+        self.old_jobs: OldJobs | None = None  #: set by the master
+        self._turn = asyncio.Lock()
+
+    async def next_to_go(self) -> list[Job]:
+        """Returns the jobs that stay only while there is room; none on a follower."""
+        return await self.old_jobs.next_to_go() if self.old_jobs and self._blobs.leads else []
+
+    async def _candidates(self) -> list[Job]:
+        # A host that is yet to connect to this leader may have room, or the data of the oldest jobs.
+        return [] if self._blobs.hosts.awaited() else await self.next_to_go()
+
+    async def make_in_store(self, digest: str, size_bytes: int, *, may_use_masters: bool) -> bool:
+        """Makes room for a blob on the masters or on enough hosts. Returns whether another try is worthwhile."""
+        async with self._turn:
+            candidates = await self._candidates()
+            if not candidates:
+                return False
+            referenced = await self._blobs.referenced.scan()
+            shortage = self._shortage(digest, size_bytes, referenced, may_use_masters=may_use_masters)
+            return await self._end(shortage, candidates, None, "the store needed room")
+
+    async def make_in_quota(self, holder: Holder, shortage: Shortage, spared: Collection[int] = ()) -> None:
+        """Deletes old jobs of a user, a tag or a group, if that ends the shortage. The ledger must be fresh."""
+        async with self._turn:
+            old = await self._candidates()
+            candidates = [job for job in old if holder in holders_of(job) and job.id not in spared]
+            if candidates:
+                try:
+                    await self._end(shortage, candidates, holder, f"the quota of {' '.join(holder)} needed room")
+                finally:
+                    await self._blobs.ledger.refresh()  # The next in turn must not judge by the former sums.
+
+    async def _end(self, shortage: Shortage, candidates: list[Job], holder: Holder | None, reason: str) -> bool:
+        referenced, slices = self._blobs.referenced, Slices()
+        by_id = {job.id: job for job in candidates}
+        staying = await referenced.outside_jobs()
+        blobs_of: dict[int, Collection[str]] = dict.fromkeys(by_id, ())
+        for job, digests in referenced.charged_by_job():
+            if job.id in by_id:
+                blobs_of[job.id] = digests
+            elif holder is None or holder in holders_of(job):
+                staying |= digests
+            await slices.pause_if_due()
+        chosen = await in_slices(jobs_to_delete(blobs_of, staying, shortage))
+        if chosen is None or self.old_jobs is None:
+            return False
+        referenced.short_lived.update(digest for job in chosen for digest in blobs_of[job] if is_chunked(digest))
+        if chosen and not await self.old_jobs.expire([by_id[job] for job in chosen], reason):
+            return False
+        await self._blobs.freeing.free_now()
+        return True
+
+    def _shortage(self, digest: str, size_bytes: int, referenced: set[str], *, may_use_masters: bool) -> Shortage:
+        """Measures all places in one step, so that a blob that is being deleted counts exactly once."""
+        blobs, files = self._blobs, self._blobs.store.chunked
+        room = Counter({link.host: link.room_bytes for link in blobs.hosts.connected()})
+        room.update({link.host: size_bytes for link in blobs.copies.durable_holders(digest)})
+        room[_BUDGET] = blobs.budget_bytes - sum(files.sizes.values()) - sum(files.part_sizes.values())
+        room[_DISK] = files.spare_bytes()
+        # A reader, a backup or an election may delay the deletion of what was given up. No more jobs go meanwhile.
+        for other in {*files.sizes, *blobs.hosts.digests()} - referenced - {digest}:
+            if self._is_garbage(other):
+                room.update(self._takes(other))
+        machines = blobs.copies.usable_machines()
+
+        def is_over_with(freed: Counter[str]) -> bool:
+            def fits(place: str) -> bool:
+                return room[place] + freed[place] >= size_bytes
+
+            if may_use_masters and size_bytes <= blobs.limit_bytes and fits(_BUDGET) and fits(_DISK):
+                return True
+            return len({machine for host, machine in machines.items() if fits(host)}) >= blobs.copies.wanted
+
+        return Shortage(self._takes, is_over_with)
+
+    def _is_garbage(self, unreferenced: str) -> bool:
+        blobs = self._blobs
+        if unreferenced in blobs.referenced.short_lived or unreferenced not in blobs.used_s:
+            return True
+        return time.monotonic() - blobs.used_s[unreferenced] > _AWAITS_JOB_S
+
+    def _takes(self, digest: str) -> dict[str, int]:
+        blobs = self._blobs
+        places = {link.host: link.blobs[digest].size_bytes for link in blobs.copies.durable_holders(digest)}
+        if size_bytes := blobs.store.chunked.sizes.get(digest):
+            places[_BUDGET] = size_bytes
+            with contextlib.suppress(FileNotFoundError):
+                if blobs.path(digest).stat().st_nlink == 1:  # Otherwise a backup holds on to the file, for days.
+                    places[_DISK] = size_bytes
+        return places

@@ -1,0 +1,163 @@
+"""Decides which ended jobs stay in the state, and which of them go first when room is needed (ADR 0064). [pure]"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from depalma.model.sources import jobs_read_by
+from depalma.state.cluster_state import ClusterState
+from depalma.state.jobs import Job
+from depalma.state.queue.sources import needed_jobs
+from depalma.state.steps import Steps, batches
+
+DAY_S = 86_400
+#: Age no longer limits the memory that jobs with results take, so these numbers do.
+MAX_OLD_TASKS = 200_000
+MAX_KEPT_TASKS = 100_000
+MAX_KEPT_JOBS = 10_000
+
+
+class HistoryRule(NamedTuple):
+    """What the cluster file says about ended jobs."""
+
+    days: float
+    most_jobs: int
+    results_last: bool  #: jobs with results stay beyond `days`
+
+
+@dataclass
+class EndedJobs:
+    """The ended jobs that may be forgotten: neither kept, nor read by a kept or an unfinished job."""
+
+    jobs: list[Job] = field(default_factory=list)  #: the oldest first
+    #: By job, the time from which its age counts: its end, or that of the last job with results that has read it.
+    since: dict[int, float] = field(default_factory=dict)
+    lasting: set[int] = field(default_factory=set)  #: the jobs that age alone does not remove
+
+
+class DueJobs(NamedTuple):
+    """The jobs that have to be forgotten now, by the reason."""
+
+    plain: list[Job]  #: too old or too many, and without results that last
+    too_many: list[Job]
+    too_large: list[Job]
+
+
+def has_outputs(job: Job) -> bool:
+    """Returns whether any task has stored files that were named with `--output`."""
+    return bool(job.spec.outputs) and not job.removed and job.done.has_outputs()
+
+
+def has_checkpoint(job: Job) -> bool:
+    """Returns whether any task has a committed checkpoint."""
+    if job.resumption is None or job.removed:
+        return False
+    return any(versions.current for versions in job.resumption.checkpoints.values())
+
+
+def has_results(job: Job) -> bool:
+    """Returns whether a job has named outputs or a checkpoint, whatever became of its other tasks."""
+    return has_outputs(job) or has_checkpoint(job)
+
+
+def kept_jobs(state: ClusterState) -> Steps[list[Job]]:
+    """Returns the jobs that have `--keep`, unless `rm` has emptied them."""
+    kept: list[Job] = []
+    for jobs in batches(list(state.jobs.values())):
+        kept += [job for job in jobs if job.spec.keep and not job.removed]
+        yield
+    return kept
+
+
+def with_sources(jobs: Iterable[Job]) -> Steps[set[int]]:
+    """Returns the ids of these jobs, and of the jobs whose files or results they need to run again.
+
+    The sources of those sources do not count. Otherwise a job that goes on from yesterday's checkpoint every day would
+    hold all of its ancestors for ever.
+    """
+    found: set[int] = set()
+    for job in jobs:
+        found |= {job.id} | jobs_read_by(job.spec)
+        yield
+    return found
+
+
+def exempt_jobs(state: ClusterState) -> Steps[set[int]]:
+    """Returns the ids of the jobs that must not be forgotten although they may have ended."""
+    kept = yield from kept_jobs(state)
+    exempt = yield from with_sources(kept)
+    exempt.update((yield from needed_jobs(state)))
+    return exempt
+
+
+def ended_jobs(state: ClusterState, rule: HistoryRule) -> Steps[EndedJobs]:
+    """Sorts the jobs by their ends, so that a job that ran for weeks keeps its results as long as any other."""
+    exempt = yield from exempt_jobs(state)
+    ended = EndedJobs()
+    for jobs in batches(list(state.jobs.values())):
+        for job in jobs:
+            if job.finished_at is None:
+                continue
+            ended.since[job.id] = max(job.finished_at, ended.since.get(job.id, 0.0))
+            if job.id not in exempt:
+                ended.jobs.append(job)
+            if rule.results_last and has_results(job):
+                ended.lasting.add(job.id)
+                for source in filter(None, map(state.jobs.get, jobs_read_by(job.spec))):
+                    if not source.removed:
+                        ended.lasting.add(source.id)
+                        ended.since[source.id] = max(job.finished_at, ended.since.get(source.id, 0.0))
+        yield
+    # A job may have been retried or forgotten during the pauses.
+    ended.jobs = [job for job in ended.jobs if job.is_final and job.id in state.jobs]
+    yield
+    ended.jobs.sort(key=lambda job: ended.since[job.id])
+    return ended
+
+
+def old_results(ended: EndedJobs, rule: HistoryRule, now: float) -> list[Job]:
+    """Returns the jobs that stay only while there is room, in the order in which they go."""
+    before = now - rule.days * DAY_S
+    return [job for job in ended.jobs if job.id in ended.lasting and ended.since[job.id] < before]
+
+
+def due_jobs(ended: EndedJobs, rule: HistoryRule, now: float) -> Steps[DueJobs]:
+    """Returns what age and the limits of the masters' memory remove."""
+    before = now - rule.days * DAY_S
+    expired = [job for job in ended.jobs if ended.since[job.id] < before and job.id not in ended.lasting]
+    yield
+    too_large = _largest_beyond(old_results(ended, rule, now), MAX_OLD_TASKS)
+    yield
+    going = {job.id for job in (*expired, *too_large)}
+    excess = beyond_count([job for job in ended.jobs if job.id not in going], ended.lasting, rule.most_jobs)
+    return DueJobs(
+        plain=expired + [job for job in excess if job.id not in ended.lasting],
+        too_many=[job for job in excess if job.id in ended.lasting],
+        too_large=too_large,
+    )
+
+
+def beyond_count(oldest_first: list[Job], lasting: set[int], most: int) -> list[Job]:
+    """Returns the jobs that have to go so that `most` are left. Those without results go first.
+
+    Half of the places belong to the newest jobs of any kind, since clients may not have fetched their values yet.
+    """
+    excess = len(oldest_first) - most
+    if excess <= 0:
+        return []
+    older = oldest_first[: excess + most // 2]
+    return sorted(older, key=lambda job: job.id in lasting)[:excess]
+
+
+def _largest_beyond(jobs: list[Job], most_tasks: int) -> list[Job]:
+    """The largest go first. By age, one huge map would push out every older model, and then go itself."""
+    excess = sum(job.total for job in jobs) - most_tasks
+    going = []
+    for job in sorted(jobs, key=lambda job: -job.total) if excess > 0 else ():
+        going.append(job)
+        excess -= job.total
+        if excess <= 0:
+            break
+    return going
