@@ -27,8 +27,10 @@ _UNSUPPORTED = re.compile(
 )
 _AS_THEY_ARE = "with --literal-braces, only {} is replaced"
 #: How a line begins whose argument is a list of assignments.
-_ASSIGN = 'eval "$1"; '
-_VARIABLE = r"\$\{(_seq|_(last)?([1-9][0-9]{0,2})(_noext|_base|_dir|_stem)?)(?:\+\"\$\w+\")?\}"
+ASSIGN = 'eval "$1"; '
+VARIABLE = r"\$\{(_seq|_(last)?([1-9][0-9]{0,2})(_noext|_base|_dir|_stem)?)(?:\+\"\$\w+\")?\}"
+#: Ends the name of the variable that holds the heading of a column: `_1_name=lr _1=0.1`.
+HEADING = "_name"
 _SLOT = f"{JOB_SLOT}:?needs a newer agent"
 
 
@@ -65,8 +67,13 @@ class Template:
         *,
         literal_braces: bool = False,
         is_file: bool = False,
+        headings: Sequence[str] = (),
     ) -> None:
-        """`is_file`: the first word names a file, so it is no shell line even if it looks like one."""
+        """`is_file`: the first word names a file, so it is no shell line even if it looks like one.
+
+        `headings` name the columns. They travel in each argument, which agents of all releases accept.
+        """
+        self._headings = dict(enumerate(headings, 1))
         self._fewest, self._most = fewest, most
         self._literal_braces = literal_braces
         self._is_shell_line = len(words) == 1 and bool(SHELL_CHARACTERS.search(words[0])) and not is_file
@@ -77,7 +84,7 @@ class Template:
         self._words = list(words)
         self._used = [match for word in words for match in self._replacements(word)]
         #: Whether a task's argument is its one value as it is.
-        self.is_plain = most == 1 and all(match[0] == "{}" for match in self._used)
+        self.is_plain = most == 1 and not headings and all(match[0] == "{}" for match in self._used)
 
     def argv(self, rows: Iterable[Row] = (), starter: Sequence[str] = ()) -> list[str]:
         """Returns the command of the job for these rows. `starter` goes before its words, to start a script."""
@@ -91,14 +98,18 @@ class Template:
         if not self._is_shell_line:
             line = f"{shlex.join(['exec', *starter])} {line}"
         if not self.is_plain:
-            line = _ASSIGN + line
+            line = ASSIGN + line
         return [shell, "-c", line, "sh", "{}"]
 
     def argument(self, row: Row, number: int) -> str:
         """Returns the argument of the task for a row; `number` counts rows from 1."""
         if self.is_plain:
             return row[0]
-        variables = {f"_{place}": value for place, value in enumerate(row, 1)}  # all: failures are told by them
+        variables = {}
+        for place, value in enumerate(row, 1):  # Also those that the command does not use tell the tasks apart.
+            if heading := self._headings.get(place):
+                variables[f"_{place}{HEADING}"] = heading
+            variables[f"_{place}"] = value
         for match in self._used:
             variables |= _values(match, row, number)
         return " ".join(f"{name}={shlex.quote(value)}" for name, value in variables.items())
@@ -159,9 +170,9 @@ class Template:
 
 def original_line(line: str) -> str:
     """Returns the shell line of a map with replacement strings in place of its variables; empty if that is unsure."""
-    reference = rf"{_VARIABLE}|\$\{{{re.escape(_SLOT)}\}}" if line.startswith(_ASSIGN) else r"\$1"
+    reference = rf"{VARIABLE}|\$\{{{re.escape(_SLOT)}\}}" if line.startswith(ASSIGN) else r"\$1"
     forms = {"": f'"(?:{reference})"|{reference}', '"': reference, "'": f"'\"(?:{reference})\"'"}
-    rest, text, shell, is_numbered = line.removeprefix(_ASSIGN), "", _ShellText(), _columns(line) > 1
+    rest, text, shell, is_numbered = line.removeprefix(ASSIGN), "", _ShellText(), _columns(line) > 1
     position = 0
     for candidate in re.finditer(r"""(?<!\\)(?='"\$|"\$|\$[{1])""", rest):
         if candidate.start() < position:
@@ -182,22 +193,22 @@ def edited_line(earlier: str, text: str) -> str:
     columns = _columns(earlier)
     # The blank makes a shell line even of a single word.
     template = Template([f" {text}"], 0 if '+"$_' in earlier else columns, columns)
-    template.is_plain &= not earlier.startswith(_ASSIGN)
+    template.is_plain &= not earlier.startswith(ASSIGN)
     line = template.argv()[2]
-    assigned = {match[1] for match in re.finditer(_VARIABLE, earlier)} | {f"_{n + 1}" for n in range(columns)}
-    is_assigned = earlier.startswith(_ASSIGN) and all(one[1] in assigned for one in re.finditer(_VARIABLE, line))
+    assigned = {match[1] for match in re.finditer(VARIABLE, earlier)} | {f"_{n + 1}" for n in range(columns)}
+    is_assigned = earlier.startswith(ASSIGN) and all(one[1] in assigned for one in re.finditer(VARIABLE, line))
     if not (template.is_plain or is_assigned):
         raise TemplateError("it has a replacement string that the earlier command lacks; use `depalmactl map`")
-    return line[1:] if template.is_plain else _ASSIGN + line.removeprefix(f"{_ASSIGN} ")
+    return line[1:] if template.is_plain else ASSIGN + line.removeprefix(f"{ASSIGN} ")
 
 
 def _columns(line: str) -> int:
     """Returns the highest column that a shell line uses."""
-    return max((int(match[3] or 1) for match in re.finditer(_VARIABLE, line)), default=1)
+    return max((int(match[3] or 1) for match in re.finditer(VARIABLE, line)), default=1)
 
 
 def _replacement_for(reference: str, *, is_numbered: bool) -> str:
-    match = re.search(_VARIABLE, reference)
+    match = re.search(VARIABLE, reference)
     if match is None:
         return "{%}" if _SLOT in reference else "{}"
     name, from_end, column, ending = match.groups("")
@@ -240,6 +251,7 @@ class _ShellText:
 
     def __init__(self) -> None:
         self._open = [""]
+        self._is_at_start = True
 
     @property
     def quote(self) -> str:
@@ -247,9 +259,10 @@ class _ShellText:
         return {"'": "'", "$'": "$'", '"': '"', "((": '"'}.get(self._open[-1], "")
 
     def before_value(self, text: str) -> str:
-        position = 0
+        position, is_at_start, self._is_at_start = 0, self._is_at_start, False
         while position < len(text):
             sign, inner = text[position], self._open[-1]
+            begins_word = text[position - 1].isspace() if position else is_at_start
             if sign == (")" if inner.startswith("(") else inner[-1:]):
                 self._open.pop()
             elif inner == "'":
@@ -269,7 +282,7 @@ class _ShellText:
                 position += 1
             elif sign == "`" or (sign in "'\"(" and inner != '"'):
                 self._open.append("((" if (sign, inner) == ("(", "((") else sign)
-            elif sign == "#" and not self.quote and text[:position][-1:].isspace() and "\n" in text[position:]:
+            elif sign == "#" and not self.quote and begins_word and "\n" in text[position:]:
                 position = text.index("\n", position)
             position += 1
         return text

@@ -1,0 +1,200 @@
+"""Finds the named parameters of a task in its command and its argument: `--lr {1}` makes `lr`. [pure]
+
+The names are derived, not stored, so jobs of earlier releases have them too. docs/map.md lists the rules.
+"""
+
+from __future__ import annotations
+
+import posixpath
+import re
+import shlex
+from collections.abc import Iterable, Iterator, Sequence
+from functools import lru_cache
+from itertools import takewhile
+from typing import NamedTuple
+
+from depalma.model.jobs import SCRIPT_START
+from depalma.model.map_template import ASSIGN, HEADING, VARIABLE
+
+#: The name of a task's only value, if nothing else names it. Several such values are `_1`, `_2` and so on.
+UNNAMED = "argument"
+#: The value of an option that has none.
+SWITCHED_ON = "true"
+#: Ends a text that was shortened.
+_CUT = "…"
+#: A longer shell line is a program rather than a call, and a master would take too long to split it.
+_MAX_LINE_CHARACTERS = 20_000
+_SHELLS = ("sh", "bash", "dash", "zsh")
+_OPERATORS = "();<>|&\n"
+#: While a command is split, the name of a task's variable stands between two NULs, which no command can contain.
+_REFERENCE = re.compile(r"\0(\w+)\0")
+_FIRST_COLUMN = "\0_1\0"
+_NAME = r"[^\W\d][\w./-]*"
+_OPTION = re.compile(rf"(--?)({_NAME})")
+#: `--lr=1`, `lr=1`, and Hydra's `+lr=1`.
+_SETTING = re.compile(rf"(?:--?|\+\+?)?({_NAME})=(?!=)(.*)", re.DOTALL)
+_NUMBER = re.compile(r"[-+]?(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][-+]?[0-9]+)?")
+#: One assignment in the argument of a map, as `shlex.quote` writes it. It may be cut anywhere.
+_ASSIGNMENT = re.compile(r"""(?<!\S)(_\w+)=((?:'[^']*'?|"'?"?|[^\s'"]+)*)""")
+_COLUMN = re.compile(r"_[0-9]+")
+_CALL_TOKEN = re.compile(r"""'(?:\\.|[^\\'])*'?|"(?:\\.|[^\\"])*"?|, |[\w.]+|.""", re.DOTALL)
+#: `lr=0.1` in a call, or `'lr': 0.1` in a dictionary.
+_KEYWORD = re.compile(r"(?:(\w+)=|'([^'\\]+)': )(.*)", re.DOTALL)
+#: A dictionary, or an object with its attributes.
+_RECORD = re.compile(r"(?:\{|[\w.<>]+\()(.*?)[)}]?", re.DOTALL)
+
+
+class _Option(NamedTuple):
+    name: str
+    value: str  #: may contain references to the task's variables
+    needs_number: bool = False  #: after one dash, only a number is surely a value: see `python -u train.py`
+
+
+def parameters_of(kind: str, argv: Sequence[str], argument: str) -> dict[str, str]:
+    """Returns the parameters of a task by name, as texts. Every value of the task's own is in one of them.
+
+    `kind` and `argv` are the job's. `argument` is the task's as text: for a function, what stood between the brackets
+    of the call. It may be empty, or shortened with `…`. No input is an error.
+    """
+    if kind == "function":
+        return _by_name(_of_call(argument))
+    return _by_name(_of_command(tuple(argv), argument))
+
+
+def named_argument(argv: Sequence[str], argument: str) -> str:
+    """Returns the argument of a command's task for people: `lr=0.1 wd=0` for `_1=0.1 _2=0`. Others stay as they are."""
+    if not _has_assignments(argv):
+        return argument
+    own = _by_name(_of_command(tuple(argv), argument, with_constants=False))
+    text = " ".join(f"{name}={shlex.quote(value)}" for name, value in own.items())
+    return f"{text} {_CUT}" if argument.endswith(_CUT) and _CUT not in text else text
+
+
+def _by_name(pairs: Iterable[tuple[str, str]]) -> dict[str, str]:
+    """A name that is given several values gets them all, since only the program knows which of them count."""
+    values: dict[str, dict[str, None]] = {}
+    for name, value in pairs:
+        values.setdefault(name, {})[value] = None
+    return {name: " ".join(distinct) for name, distinct in values.items()}
+
+
+def _has_assignments(argv: Sequence[str]) -> bool:
+    return len(argv) > 2 and argv[2].startswith(ASSIGN)
+
+
+def _variables(argv: Sequence[str], argument: str) -> dict[str, str]:
+    if not _has_assignments(argv):
+        return {"_1": argument} if argument else {}
+    return {
+        name: value.removeprefix("'").removesuffix("'").replace("'\"'\"'", "'")
+        for name, value in _ASSIGNMENT.findall(argument)
+    }
+
+
+def _of_command(argv: tuple[str, ...], argument: str, *, with_constants: bool = True) -> list[tuple[str, str]]:
+    """Returns the task's own parameters, followed by those that are the same in the whole job."""
+    variables = _variables(argv, argument)
+    columns = list(filter(_COLUMN.fullmatch, variables))
+    headed = [column for column in columns if column + HEADING in variables]
+    own = [(variables[column + HEADING], variables[column]) for column in headed]
+    options, constants = _options(argv)
+    named = set(headed)
+    for option, used in options:
+        is_derived = not _REFERENCE.fullmatch(option.value)
+        # `--out runs/{1}` says nothing new beside `--lr {1}`, and a heading wins over the name of an option.
+        if not used <= variables.keys() or used <= (named if is_derived else set(headed)):
+            continue
+        value = _REFERENCE.sub(lambda match: variables[match[1]], option.value)
+        if not option.needs_number or _NUMBER.fullmatch(value):
+            own.append((option.name, value))
+            named |= used
+    own += [(column if len(columns) > 1 else UNNAMED, variables[column]) for column in columns if column not in named]
+    return [*own, *constants] if with_constants else own
+
+
+@lru_cache(maxsize=256)
+def _options(argv: tuple[str, ...]) -> tuple[list[tuple[_Option, set[str]]], list[tuple[str, str]]]:
+    """Returns the options that vary, each with the variables that it uses, and the names and values of the others."""
+    words, is_shell_line = _words(argv)
+    varying, constants = [], []
+    for option in _options_among(words):
+        if is_shell_line and re.search("[$`]", option.value):  # Only the task's shell knew this value.
+            continue
+        if used := set(_REFERENCE.findall(option.value)):
+            varying.append((option, used))
+        elif not option.needs_number or _NUMBER.fullmatch(option.value):
+            constants.append((option.name, option.value))
+    # An option that takes a value as it is has the first claim to name it.
+    varying.sort(key=lambda pair: not _REFERENCE.fullmatch(pair[0].value))
+    return varying, constants
+
+
+def _words(argv: tuple[str, ...]) -> tuple[list[str], bool]:
+    """Returns the words of a command with references in place of a task's values, and whether a shell reads them."""
+    is_shell_line = len(argv) > 2 and posixpath.basename(argv[0]) in _SHELLS and argv[1] in ("-c", "-lc", "-ec")
+    if not is_shell_line or argv[:3] == SCRIPT_START:
+        return [word.replace("{}", _FIRST_COLUMN) for word in argv], False
+    line, further = argv[2], argv[4:]
+    if len(line) > _MAX_LINE_CHARACTERS:
+        return [], True
+    if _has_assignments(argv):
+        line = re.sub(VARIABLE, lambda match: f"\0{match[1]}\0", line.removeprefix(ASSIGN))
+    elif further == ("{}",):
+        line = line.replace("$1", _FIRST_COLUMN)
+    line = re.sub(r"(?m)^[ \t]*#.*|\\\n|(?<= )[0-9](?=>)", "", line)  # comments, continuations, and the 2 of `2>`
+    lexer = shlex.shlex(line, posix=True, punctuation_chars=_OPERATORS)
+    lexer.whitespace, lexer.whitespace_split, lexer.commenters = " \t", True, ""
+    try:
+        return [word.replace("{}", _FIRST_COLUMN) for word in (*lexer, ";", *further)], True
+    except ValueError:  # The shell has forms of quoting that `shlex` lacks. The task's values then have no names.
+        return [], True
+
+
+def _options_among(words: Sequence[str]) -> Iterator[_Option]:
+    for place, word in enumerate(words):
+        if setting := _SETTING.fullmatch(word):
+            yield _Option(_normal_name(setting[1]), setting[2])
+        elif option := _OPTION.fullmatch(word):
+            following = (words[later] for later in range(place + 1, len(words)))
+            value = next(following, ";")
+            if _NUMBER.fullmatch(value):
+                value = " ".join([value, *takewhile(_NUMBER.fullmatch, following)])  # `--layers 64 32`
+            elif value.startswith("-") or (value and not value.strip(_OPERATORS)) or _SETTING.fullmatch(value):
+                value = SWITCHED_ON
+            yield _Option(_normal_name(option[2]), value, needs_number=option[1] == "-")
+
+
+def _normal_name(name: str) -> str:
+    """Makes one name of `--batch-size` and `BATCH_SIZE`. Single letters keep their case, as `-n` is not `-N`."""
+    return (name.lower() if name.isupper() and len(name) > 1 else name).replace("-", "_")
+
+
+def _of_call(text: str) -> Iterator[tuple[str, str]]:
+    items = _items(text)
+    for place, item in enumerate(items, 1):
+        record = _RECORD.fullmatch(item)
+        fields = _items(record[1]) if record else [item]
+        if len(fields) > 1 and fields[-1].endswith(_CUT) and not _KEYWORD.fullmatch(fields[-1]):
+            fields.pop()
+        keywords = [match for field in fields if (match := _KEYWORD.fullmatch(field))]
+        if fields and len(keywords) == len(fields):
+            yield from ((match[1] or match[2], _unquoted(match[3])) for match in keywords)
+        else:
+            yield (f"_{place}" if len(items) > 1 else UNNAMED), _unquoted(item)
+
+
+def _items(text: str) -> list[str]:
+    """Splits a text at the commas that are outside of all brackets and quotes."""
+    items, depth = [""], 0
+    for token in _CALL_TOKEN.findall(text):
+        depth += (token in ("(", "[", "{")) - (token in (")", "]", "}"))
+        if token == ", " and not depth:
+            items.append("")
+        else:
+            items[-1] += token
+    return items if text else []
+
+
+def _unquoted(value: str) -> str:
+    """Returns a plain string without its quotes, so that it equals the same word of a command."""
+    return value[1:-1] if re.fullmatch(r"'[^'\\]*'", value) else value

@@ -1,0 +1,82 @@
+"""The names that commands and calls give to the parameters of their tasks."""
+
+from __future__ import annotations
+
+import random
+import shlex
+
+import pytest
+
+from depalma.model.jobs import SCRIPT_START
+from depalma.model.map_template import Template
+from depalma.model.task_parameters import named_argument, parameters_of
+from tests.support.seeds import SEED
+
+
+def task_of_map(words, row, starter=(), **options):
+    template = Template(words, len(row), len(row), **options)
+    return template.argv(starter=starter), template.argument(row, 1)
+
+
+@pytest.mark.parametrize("form", ["--lr @", "--lr=@", "lr=@", "LR=@", "+lr=@", "-lr @", "--lr '@'", '"--lr=@"'])
+def test_each_form_gives_the_same_name_in_every_kind_of_command(form):
+    line = f"python -u train.py {form}"
+    tasks = []
+    for value in ("{}", "{1}"):
+        text = line.replace("@", value)
+        tasks += [task_of_map(words, ("-1e-3",)) for words in ([text], [f"cd x&&{text} 2>log"], shlex.split(text))]
+        tasks.append(task_of_map(shlex.split(text), ("-1e-3",), SCRIPT_START))
+    text = line.replace("@", "-1e-3")
+    tasks += [(shlex.split(text), ""), (["bash", "-c", f"{text} 2>&1"], ""), ([*SCRIPT_START, *shlex.split(text)], "")]
+    for argv, argument in tasks:
+        assert parameters_of("command", argv, argument) == {"lr": "-1e-3"}, argv
+
+
+@pytest.mark.parametrize(
+    ("line", "expected"),
+    [
+        ("t {1} {2}", {"_1": "a", "_2": "b"}),
+        ("t -k {1} --batch-size {2}", {"_1": "a", "batch_size": "b"}),
+        ("t --out runs/{1} --lr {1} --config c/{2}.yaml", {"lr": "a", "config": "c/b.yaml"}),
+        ("LR={1}; t --lr $LR --amp --layers 64 32", {"lr": "a", "_2": "b", "amp": "true", "layers": "64 32"}),
+        ("t --x {1} --x {2}", {"x": "a b"}),
+        ("# it's --no option\nt --x \\\n {1} --fast\nu {2}", {"x": "a", "fast": "true", "_2": "b"}),
+        ("t $'\\'' --x {1} {2}", {"_1": "a", "_2": "b"}),
+    ],
+)
+def test_no_value_of_a_map_is_left_out(line, expected):
+    assert parameters_of("command", *task_of_map([line], ("a", "b"))) == expected
+
+
+def test_headings_win_over_options():
+    task = task_of_map(["t --rate {1} {2} --epochs 3"], ("0.1", "a b"), headings=("lr", "net"))
+    assert parameters_of("command", *task) == {"lr": "0.1", "net": "a b", "epochs": "3"}
+    assert named_argument(*task) == "lr=0.1 net='a b'"
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("", {}),
+        ("0.1", {"argument": "0.1"}),
+        ("[1, 2], net='a, b=)', wd=3", {"_1": "[1, 2]", "net": "a, b=)", "wd": "3"}),
+        ("{'lr': 0.1, 'sizes': (1, 2)}", {"lr": "0.1", "sizes": "(1, 2)"}),
+        ("Config(lr=0.1, we…", {"lr": "0.1"}),
+        ("Path('a'), {}", {"_1": "Path('a')", "_2": "{}"}),
+    ],
+)
+def test_calls(text, expected):
+    assert parameters_of("function", (), text) == expected
+
+
+def test_any_value_comes_back_and_no_text_is_an_error():
+    rng = random.Random(SEED)
+    pieces = [*"a1 '\"\\$`;\n(){}=,-…", "{}", " _2=", "--x", "${_1}", "'\"'\"'"]
+    for _ in range(2_000):
+        first, second = ("".join(rng.choices(pieces, k=rng.randrange(9))) for _ in range(2))
+        argv, argument = task_of_map(["t --a {1} b={2}"], (first, second))
+        assert parameters_of("command", argv, argument) == {"a": first, "b": second}
+        assert parameters_of("command", argv, argument[: rng.randrange(len(argument))] + "…").keys() <= {"a", "b"}
+        assert list(parameters_of("function", (), f"a={first!r}, b={second!r}")) == ["a", "b"]
+        for kind in ("command", "function"):
+            parameters_of(kind, ["sh", "-c", first], second)
