@@ -49,6 +49,7 @@ from depalma.event_loop import in_slices
 from depalma.history.cluster_history import ClusterHistory
 from depalma.http_server import HttpServerConnections
 from depalma.jobarchive.archive import ArchiveLimits, JobArchive
+from depalma.jobarchive.curve_collector import CurveSource
 from depalma.leader.agent_sessions import AgentSessions
 from depalma.leader.change_notifier import AT_REST, CODE, HOSTS, LEADER, ChangeNotifier, Key, state_at_rest
 from depalma.leader.known_masters import known_masters, urls
@@ -82,6 +83,8 @@ from depalma.state.steps import Steps
 log = logging.getLogger("depalma.master")
 T = TypeVar("T")
 
+#: How far back the history of hosts and leaders goes, unless the cluster file states `archive_days`.
+_CHART_DAYS = 365.0
 #: Nearly every computation ends within this time, and so keeps nobody waiting for the state.
 _FIRST_SLICE_S = 0.02
 
@@ -192,6 +195,7 @@ class Master:
         self._blob_upkeep = BlobUpkeep(self.blobs, lambda: self.machine.state, self._newest_version, grace_s)
         self.audit = AuditArchive(directory / "audit", self.blobs)
         self._leader_services = LeaderServices(self)
+        self.blobs.room.old_jobs = self._leader_services.job_retention
         self.archive = JobArchive(
             master_id,
             directory,
@@ -199,9 +203,12 @@ class Master:
             lambda: self.machine.state,
             self.blobs,
             Disposal().take,
+            blobs=self.blobs,
+            hosts=CurveSource(lambda: self.leading, lambda *question: self.sessions.queries.curves(*question)),
         )
+        chart_days = config.settings.stated().get("archive_days", _CHART_DAYS)
         self.history = ClusterHistory(
-            master_id, directory, config.settings.archive_days, lambda: self.machine.state, self.replica, self.blobs
+            master_id, directory, chart_days, lambda: self.machine.state, self.replica, self.blobs
         )
         self.backups = BackupSchedule(
             config, master_id, secrets.folder, lambda: self.state, self._current_snapshot, self.blobs.freeing.paused
@@ -390,6 +397,7 @@ class Master:
             asyncio.create_task(self._blob_upkeep.run(), name="blobs"),
             asyncio.create_task(self.blobs.freeing.run(self._flush_log), name="freeing"),
             asyncio.create_task(self.archive.run(), name="archive"),
+            asyncio.create_task(self.archive.keep_curves(), name="archive of curves"),
             asyncio.create_task(self.history.run(), name="history"),
             asyncio.create_task(self._runner.app[API].features.raise_when_possible(), name="feature level"),
         ]

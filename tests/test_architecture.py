@@ -26,7 +26,7 @@ PURE = (
     "leader/failure_attribution.py", "leader/failure_causes.py",
     "consensus/append_filter.py", "consensus/replication.py", "consensus/messages.py", "consensus/envelope.py",
     "jobarchive/record.py", "jobarchive/usage.py", "jobarchive/search.py", "jobarchive/ranges.py",
-    "history/recorder.py", "web/patches.py", "web/client_hello.py", "api/views/call_text.py",
+    "history/recorder.py", "web/patches.py", "web/client_hello.py", "jobarchive/results.py",
 )  # fmt: skip
 #: Third-party package → where it may be imported (prefixes below depalma/).
 HOMES = {

@@ -73,7 +73,7 @@ from depalma.api.routes import (
 )
 from depalma.api.routes.result_streams import CompletionStreams
 from depalma.api.services import Services
-from depalma.api.views import gpus, progress
+from depalma.api.views import gpus, progress, ranking
 from depalma.blobs.errors import StoreFull
 from depalma.blobs.service import BadBlob, NoMajority, UnknownBlob
 from depalma.consensus import (
@@ -102,6 +102,7 @@ ROUTES: tuple[Route, ...] = (
     *job_removal.ROUTES,
     *running_tasks.ROUTES,
     *progress.ROUTES,
+    *ranking.ROUTES,
     *similar_jobs.ROUTES,
     *leftover_files.ROUTES,
     *mail.ROUTES,

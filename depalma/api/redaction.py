@@ -22,6 +22,7 @@ from depalma.model.data_sets import DataSetView
 from depalma.model.images import ImageAnswer
 from depalma.model.job_views import WhyWaiting
 from depalma.model.policy_views import TrialView
+from depalma.model.ranking import RankedTask
 from depalma.model.users import HIDDEN
 from depalma.model.visibility import AUDIENCES, PUBLIC_DETAILS, Audience
 from depalma.state.jobs import Job
@@ -151,6 +152,8 @@ _RULES: dict[type, Callable[[Redaction, Any], object]] = {
 }
 #: These answers use the structs of a specification for something that is not a job.
 _NOT_OF_JOBS = (DataSetView, ImageAnswer)
+#: These come from many jobs, also archived ones, and are made only of those that the caller may read.
+_OF_READABLE_JOBS = (RankedTask,)
 
 
 @cache
@@ -173,6 +176,6 @@ def may_hold(annotation: Any, kinds: frozenset[type] = frozenset(_RULES)) -> boo
 
 @cache
 def _fields_with(kind: type[Struct], kinds: frozenset[type]) -> tuple[str, ...]:
-    if kind in _NOT_OF_JOBS:
+    if kind in _NOT_OF_JOBS or kind in _OF_READABLE_JOBS:
         return ()
     return tuple(field.name for field in structs.fields(kind) if may_hold(field.type, kinds))

@@ -15,6 +15,7 @@ import msgspec
 
 from depalma.errors import DepalmaError
 from depalma.history.database import HistoryDatabase
+from depalma.jobarchive.curve_database import CurveDatabase, CurveRow
 from depalma.jobarchive.database import Database, Dropped
 from depalma.jobarchive.record import Record
 
@@ -28,6 +29,7 @@ class DatabaseFailed(DepalmaError):
 
 def export_archive(directory: Path, known: Container[str]) -> Iterator[tuple[str, bytes | None]]:
     """Yields the name of each block, with its bytes unless it is `known`. Errors: DatabaseFailed."""
+    yield from _export_curves(directory / CurveDatabase.FILE, known)
     path = directory / Database.FILE
     if not path.exists():
         return
@@ -40,14 +42,31 @@ def export_archive(directory: Path, known: Container[str]) -> Iterator[tuple[str
         yield "dropped", _packed(database.dropped())
 
 
+def _export_curves(path: Path, known: Container[str]) -> Iterator[tuple[str, bytes | None]]:
+    if not path.exists():
+        return
+    with _errors_of(path), closing(CurveDatabase(path, read_only=True)) as database:
+        for number, stamps in database.blocks():
+            name = f"curves-{number}-{stamps}"
+            # They are encoded twice, so that their type tells them from a list of records.
+            yield name, None if name in known else _packed(msgspec.msgpack.encode(database.block(number)))
+
+
+def _import_curves(path: Path, block: bytes) -> None:
+    with _errors_of(path), closing(CurveDatabase(path)) as database:
+        database.add(msgspec.msgpack.decode(block, type=list[CurveRow]))
+
+
 def import_archive(directory: Path, blocks: Iterable[bytes]) -> None:
     """Adds blocks to the archive of a master that does not run. Errors: DatabaseFailed."""
-    path, decoder = directory / Database.FILE, msgspec.msgpack.Decoder(list[Record] | Dropped)
+    path, decoder = directory / Database.FILE, msgspec.msgpack.Decoder(list[Record] | Dropped | bytes)
     with _errors_of(path), closing(Database(path)) as database:
         for block in blocks:
             found = decoder.decode(zlib.decompress(block))
             if isinstance(found, Dropped):
                 database.note_dropped(found)
+            elif isinstance(found, bytes):
+                _import_curves(directory / CurveDatabase.FILE, found)
             else:
                 database.write(found)
 
@@ -69,7 +88,7 @@ def import_history(directory: Path, data: bytes) -> None:
         path.write_bytes(zlib.decompress(data))
 
 
-def _packed(value: list[Record] | Dropped) -> bytes:
+def _packed(value: list[Record] | Dropped | bytes) -> bytes:
     return zlib.compress(msgspec.msgpack.encode(value), 1)
 
 

@@ -11,11 +11,12 @@ import re
 from depalma.errors import Rejected
 from depalma.model.features import LEVEL_0_1, Capability, release_of_level
 
-#: The routes for POST that later releases have brought, below /v1/.
+#: The routes that later releases have brought, below /v1/.
 _ROUTES = {
     "hosts/[^/]+/lost": Capability.ATTEMPT_LEASES,
     "jobs/[^/]+/(signal|requeue)": Capability.SIGNALS,
     "jobs/remove": Capability.JOB_REMOVAL,
+    "ranking": Capability.RANKING,
 }
 
 

@@ -11,6 +11,7 @@ import logging
 import time
 from collections import OrderedDict
 from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import TypeVar
@@ -18,8 +19,13 @@ from typing import TypeVar
 from msgspec import Struct
 
 from depalma.accounting import JobUse
+from depalma.blobs.service import BlobService
+from depalma.event_loop import Slices, sleep_aligned
 from depalma.jobarchive import peers as between
 from depalma.jobarchive import record as records
+from depalma.jobarchive.arguments import ArgumentReader, results_to_archive
+from depalma.jobarchive.curve_collector import CurveCollector, CurveSource
+from depalma.jobarchive.curves import CurveArchive
 from depalma.jobarchive.database import Database, Dropped
 from depalma.jobarchive.files import BALLAST_BYTES, ArchiveFile, ArchivePaused
 from depalma.jobarchive.gaps import Gaps
@@ -27,8 +33,10 @@ from depalma.jobarchive.matches import ArchivedMatches, archived_matches
 from depalma.jobarchive.peers import BYTES_AT_ONCE, RECORDS_AT_ONCE, Peers
 from depalma.jobarchive.ranges import Range, count, shown
 from depalma.jobarchive.record import BadRecord, RawRecord, Record, parts
+from depalma.jobarchive.results import JobResults
 from depalma.jobarchive.search import JobQuery
 from depalma.model import JobView
+from depalma.model.features import Capability
 from depalma.state.cluster_state import ClusterState
 from depalma.state.jobs import Job
 from depalma.state.printable_text import moment
@@ -49,6 +57,10 @@ _SLICE_S = 0.001
 _UNPACKED = 2
 #: How long a query waits for jobs that were just forgotten to be written.
 _SETTLE_S = 1.0
+#: How long a batch of records waits for arguments that other machines have, and for how long a job whose arguments
+#: cannot be read is put off. After that it is archived without them.
+_FETCH_S = 5.0
+_PUT_OFF_S = 600.0
 
 
 class ArchiveLimits(Struct, frozen=True):
@@ -73,6 +85,7 @@ class JobArchive:
     """One master's archive of finished jobs.
 
     `state` returns the present state. `dispose` gets forgotten jobs once they are written, to free their memory.
+    `blobs` has the arguments that are too large for the state, and `hosts` have the curves.
     """
 
     def __init__(
@@ -84,6 +97,8 @@ class JobArchive:
         peers: Peers,
         dispose: Callable[[list[Job]], None],
         *,
+        blobs: BlobService | None = None,
+        hosts: CurveSource | None = None,
         wall: Callable[[], float] = time.time,
         reserve_bytes: int = BALLAST_BYTES,
     ) -> None:
@@ -93,9 +108,13 @@ class JobArchive:
         self._state = state
         self._peers = peers
         self._dispose = dispose
+        self._blobs = blobs
+        self._put_off_at: dict[int, float] = {}
         self._wall = wall
         self._file = ArchiveFile(directory, Database, on_new=self._suspect, reserve_bytes=reserve_bytes)
         self._gaps = Gaps(self._file, peers, state)
+        self.curves = CurveArchive(directory, peers, wall, reserve_bytes)
+        self._collector = CurveCollector(self.curves, state, hosts) if hosts else None
         self._forgotten: list[Job] = []
         self._wake = asyncio.Event()
         self._settled = asyncio.Event()
@@ -110,6 +129,10 @@ class JobArchive:
     def enabled(self) -> bool:
         """Whether there is an archive."""
         return self.limits.days > 0
+
+    @property
+    def _keeps_curves(self) -> bool:
+        return self.enabled and self._state().feature_level >= Capability.ARCHIVED_CURVES
 
     def _is_empty(self) -> bool:
         """Returns whether nothing was ever forgotten; then no file is needed."""
@@ -143,6 +166,10 @@ class JobArchive:
         """Asks all masters to archive the jobs; returns those that a majority has archived."""
         if not self.enabled:
             return set(jobs)
+        if self._collector is not None and self._keeps_curves:
+            known = self._state().jobs
+            with suppress(ArchivePaused):  # It was logged when the pause began.
+                await self._collector.collect([known[job] for job in jobs if job in known], is_last_chance=True)
 
         async def here() -> set[int]:
             try:
@@ -172,12 +199,31 @@ class JobArchive:
             ids.update(job.id for job in wanted if job.is_final and known.get(job.id) == job.finished_at)
             for part in parts(fresh, _WRITE_AT_ONCE):
                 batch = await self._raw(part)
-                await self._file.write(partial(_pack_into, batch))
+                results = await self._results_of(part)
+                batch = [raw for raw in batch if raw.id in results]
+                await self._file.write(partial(_pack_into, batch, results))
                 for raw in batch:
                     self._unpacked.pop(raw.id, None)
                     self._jobs += raw.id not in known
                 ids.update(raw.id for raw in batch)
         return ids
+
+    async def _results_of(self, jobs: Sequence[Job]) -> dict[int, JobResults]:
+        """Leaves out jobs that run again, and jobs of the state whose arguments may be readable a little later."""
+        reader, slices, found = ArgumentReader(self._blobs, _FETCH_S), Slices(), {}
+        for job in jobs:
+            await slices.pause_if_due()
+            finished_at = job.finished_at
+            results = await results_to_archive(job, reader)
+            if job.id in reader.unread_jobs:
+                waited_s = self._wall() - self._put_off_at.setdefault(job.id, self._wall())
+                if job.id in self._state().jobs and waited_s < _PUT_OFF_S:
+                    continue
+                log.warning("job %d is archived without some arguments, which cannot be read", job.id)
+            self._put_off_at.pop(job.id, None)
+            if job.is_final and job.finished_at == finished_at:
+                found[job.id] = results
+        return found
 
     async def _raw(self, jobs: Sequence[Job]) -> list[RawRecord]:
         found = []
@@ -220,11 +266,24 @@ class JobArchive:
                 pass
             self._wake.clear()
 
+    async def keep_curves(self) -> None:
+        """Copies new curves from the hosts and from the other masters, and deletes the oldest, until cancelled."""
+        while True:
+            await sleep_aligned(ROUND_S)
+            if not self._keeps_curves:
+                continue
+            with suppress(ArchivePaused):  # It was logged when the pause began.
+                await self.curves.trim(self._wall() - self.limits.days * DAY_S, self.limits.size_bytes // 2)
+                await self.curves.catch_up()
+                if self._collector is not None:
+                    await self._collector.collect_new()
+
     async def close(self) -> None:
         """Writes the remaining jobs and closes the file."""
         if self.enabled:
             await self._write_forgotten()
         await self._file.close()
+        await self.curves.close()
 
     async def _write_forgotten(self) -> None:
         while self._forgotten:
@@ -253,7 +312,7 @@ class JobArchive:
         oldest = self._wall() - limits.days * DAY_S
 
         def look(database: Database) -> tuple[bool, Dropped, int, int]:
-            more = database.trim(oldest, limits.size_bytes, why)
+            more = database.trim(oldest, limits.size_bytes - self.curves.size_bytes, why)
             jobs = -1 if self._counted and not more else database.count()
             return more, database.dropped(), jobs, database.used_bytes()
 
@@ -295,6 +354,26 @@ class JobArchive:
             self._unpacked[job] = found
             if len(self._unpacked) > _UNPACKED:
                 self._unpacked.popitem(last=False)
+        return found
+
+    async def results(self, jobs: Sequence[int]) -> dict[int, JobResults]:
+        """Returns the arguments and last values of those of the jobs that are here. Errors: ArchivePaused."""
+        if not jobs or not self.enabled:
+            return {}
+        await self._settle()
+        found: dict[int, JobResults] = {}
+        bad: dict[int, Exception] = {}
+
+        def look(database: Database) -> None:
+            for job, detail in database.details(jobs):
+                try:
+                    found[job] = records.read_results(detail)
+                except BadRecord as error:
+                    bad[job] = error
+
+        await self._file.read(look)
+        for job, error in bad.items():
+            await self._drop_damaged([job], error)
         return found
 
     async def views(self, wanted: JobQuery, before: int, limit: int) -> tuple[list[JobView], int]:
@@ -362,8 +441,8 @@ class JobArchive:
         """Returns the state of the archive, as of some seconds ago."""
         before = self._dropped.before or None
         return ArchiveStatus(
-            master=self.master_id, jobs=self._jobs, size_bytes=self._size_bytes, dropped_before=before,
-            missing=count(self._gaps.missing), problem=self._file.problem,
+            master=self.master_id, jobs=self._jobs, size_bytes=self._size_bytes + self.curves.size_bytes,
+            dropped_before=before, missing=count(self._gaps.missing), problem=self._file.problem,
         )  # fmt: skip
 
     def lacks(self, since: float | None = None) -> list[str]:
@@ -393,8 +472,8 @@ class JobArchive:
         return f"it finished, and the archive of {self.master_id} does not have it"
 
 
-def _pack_into(raws: list[RawRecord], database: Database) -> None:
-    database.write(map(records.pack, raws))
+def _pack_into(raws: list[RawRecord], results: dict[int, JobResults], database: Database) -> None:
+    database.write(records.pack(raw, results[raw.id]) for raw in raws)
 
 
 def _records_from(ranges: Sequence[Range], database: Database) -> list[Record]:

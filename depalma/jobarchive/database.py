@@ -238,6 +238,14 @@ class Database(Connection):
         found = self._db.execute("SELECT detail FROM records WHERE id = ?", (job,)).fetchone()
         return None if found is None else bytes(found[0])
 
+    def details(self, jobs: Sequence[int]) -> Iterator[tuple[int, bytes]]:
+        """Yields the id and the detail of those of the jobs that are here."""
+        for start in range(0, len(jobs), _VARIABLES):
+            some = jobs[start : start + _VARIABLES]
+            yield from self._db.execute(
+                f"SELECT id, detail FROM records WHERE id IN ({','.join('?' * len(some))})", some
+            )
+
     def records(self, first: int, last: int, limit: int, limit_bytes: int) -> list[Record]:
         """Returns complete records of these ids in ascending order: at least one if there is any, up to the limits."""
         sql = f"SELECT {_COLUMNS}, detail FROM jobs JOIN records USING (id) WHERE id BETWEEN ? AND ? "

@@ -56,6 +56,8 @@ def decode(detail: bytes) -> JobRecord:
     step = max(1, _PIECE_BYTES // 100)  # columns may shrink to a hundredth and less
     for start in range(0, len(detail), step):
         data += decompressor.decompress(detail[start : start + step])
+        if decompressor.eof:  # What follows is for results.py.
+            break
     if not decompressor.eof:
         raise ValueError("it is cut short")
     if data[:1] != bytes([FORMAT]):

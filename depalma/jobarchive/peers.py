@@ -19,6 +19,7 @@ log = logging.getLogger(__name__)
 
 KEEP_PATH = "/internal/archive/keep"
 RECORDS_PATH = "/internal/archive/records"
+CURVES_PATH = "/internal/archive/curves"
 #: Limits of one request or response: records, ranges, bytes.
 RECORDS_AT_ONCE = 500
 RANGES_AT_ONCE = 1_000

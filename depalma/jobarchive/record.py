@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from depalma.accounting import JobUse
 from depalma.jobarchive import detail as details
+from depalma.jobarchive.results import DAMAGE, JobResults, packed, results_in, results_of, with_results
 from depalma.jobarchive.usage import StoredHostUse, asked_for, host_uses, use_row
 from depalma.model import JobView, TaskCounts
 from depalma.model.job_changes import requests_of
@@ -25,6 +26,7 @@ from depalma.model.working_directory import DirectoryReport
 from depalma.state.attempt_history import AttemptHistory
 from depalma.state.completions import Completions, CompletionsRecord, SharedOutcome
 from depalma.state.jobs import NOTHING_DONE, Job
+from depalma.state.queries.task_results import task_results
 from depalma.state.queries.views import command_of, job_cause, job_reason
 from depalma.state.snapshot.records import JobRecord, job_of, job_record
 from depalma.state.task_states import CANCELLED, FAILED, FINAL_CODES, LOST, SUCCEEDED, TIMED_OUT, WORDS
@@ -151,7 +153,7 @@ def take(job: Job) -> Generator[None, None, RawRecord | None]:
     return RawRecord(job.id, spec.name, spec.user, job.state(), finished_at, head, stored, done)
 
 
-def pack(raw: RawRecord) -> Record:
+def pack(raw: RawRecord, results: JobResults | None = None) -> Record:
     """Returns the record of a job, and uses `raw` up. Takes long for a large one: do not call it on the event loop."""
     stored = raw.stored
     if raw.done:
@@ -165,6 +167,8 @@ def pack(raw: RawRecord) -> Record:
             usage=b"".join(part.usage for part in raw.done),
         )
     detail = details.encode(stored)
+    if results is not None:
+        detail = with_results(detail, results)
     for copies in (stored.histories, stored.done.table if stored.done else []):
         while copies:  # freeing millions at once would hold the interpreter too
             del copies[-_HISTORIES:]
@@ -240,6 +244,21 @@ def unpack(detail: bytes) -> Job:
     except (zlib.error, msgspec.MsgspecError, ValueError, TypeError, IndexError, KeyError) as error:
         raise BadRecord(f"{type(error).__name__}: {error}") from error
     return job
+
+
+def read_results(detail: bytes) -> JobResults:
+    """Returns the last values and the arguments. Records of releases before 0.6 lack the latter. Errors: BadRecord."""
+    try:
+        results = results_in(detail)
+    except DAMAGE as error:
+        raise BadRecord(f"{type(error).__name__}: {error}") from error
+    if results is not None:
+        return results
+    job = unpack(detail)
+    had_arguments = job.spec.kind == "function" or any("{}" in word for word in job.spec.argv)
+    argument = None if had_arguments else ""
+    batches = ([replace(task, argument=argument) for task in tasks] for tasks in task_results(job))
+    return results_of(job, list(map(packed, batches)))
 
 
 def read_head(data: bytes) -> Head:

@@ -9,6 +9,7 @@ from typing import Literal
 
 from msgspec import Struct
 
+from depalma.model.ranking import RankedTask
 from depalma.model.views import JobView, Outage
 
 #: A line of output: the offset of its first byte, and its text without the line feed.
@@ -22,6 +23,7 @@ class JobsFound(Struct, frozen=True):
     newest: int  #: the highest job id so far
     jobs: list[JobView]
     notes: list[str]  #: what the archive lacks
+    best: list[RankedTask] = []  #: in an order by a reported value, the best task of each job
 
 
 class BulkAction(Struct, frozen=True, forbid_unknown_fields=True):

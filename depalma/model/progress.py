@@ -155,16 +155,16 @@ class JobCurves(Struct, frozen=True):
     missing: list[str]  #: hosts that did not answer
 
 
-def thinned(points: list[_AnyPoint]) -> list[_AnyPoint]:
-    """Returns at most MAX_POINTS of a curve: both ends, and the lowest and highest point of equal spans of time.
+def thinned(points: list[_AnyPoint], most: int = MAX_POINTS) -> list[_AnyPoint]:
+    """Returns at most so many points of a curve: both ends, and the lowest and highest point of equal spans of time.
 
     So a spike stays visible however often a growing curve is thinned.
     """
-    if len(points) <= MAX_POINTS:
+    if len(points) <= most:
         return points
     times = [point[0] for point in points]
     begin, end = min(times), max(times)
-    span_s = (end - begin) / (MAX_POINTS // 3) or 1.0  # leaves a third of the room for new points
+    span_s = (end - begin) / (most // 3) or 1.0  # leaves a third of the room for new points
     spans: dict[int, list[int]] = {}
     for place, at in enumerate(times):
         spans.setdefault(int((at - begin) / span_s), []).append(place)

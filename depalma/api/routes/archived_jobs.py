@@ -15,7 +15,8 @@ from depalma.api.problems import Problem
 from depalma.api.request_parsing import BodyDecoder
 from depalma.api.route import Handler, Mode, Permission, Route
 from depalma.jobarchive.archive import ArchivePaused, ArchiveStatus
-from depalma.jobarchive.peers import KEEP_PATH, RECORDS_PATH, KeepAnswer, KeepRequest, RecordsRequest
+from depalma.jobarchive.curve_database import Cursor, CurvePage
+from depalma.jobarchive.peers import CURVES_PATH, KEEP_PATH, RECORDS_PATH, KeepAnswer, KeepRequest, RecordsRequest
 from depalma.jobarchive.record import Record
 from depalma.model import JobView
 from depalma.state.jobs import Job
@@ -23,6 +24,7 @@ from depalma.state.printable_text import moment
 from depalma.state.queries.views import job_view
 
 _KEEP = BodyDecoder(KeepRequest)
+_CURVES = BodyDecoder(Cursor)
 _RECORDS = BodyDecoder(RecordsRequest)
 #: The message with which the state refuses a job that it does not have.
 _UNKNOWN = re.compile(r"there is no job (\d{1,18})")
@@ -126,10 +128,22 @@ async def records(api: Api, request: web.Request) -> web.StreamResponse:
     return api.reply(request, found)
 
 
+async def curves(api: Api, request: web.Request) -> web.StreamResponse:
+    """Returns curves that another master has not read yet."""
+    cursor: Cursor = await api.parsed(request, _CURVES)
+    try:
+        page = await api.services.archive.curves.after(cursor)
+    except ArchivePaused as error:
+        raise Problem("job_gone", str(error)) from None
+    return api.reply(request, page)
+
+
 ROUTES = (
     Route("GET", "/v1/archive", Permission.VIEW, status, Mode.LOCAL, "The archive of finished jobs of this master",
           returns=ArchiveStatus),
     Route("POST", KEEP_PATH, Permission.MASTER, keep, Mode.LOCAL, "Archive jobs", body=_KEEP, returns=KeepAnswer),
     Route("POST", RECORDS_PATH, Permission.MASTER, records, Mode.LOCAL, "Give archived jobs", body=_RECORDS,
           returns=list[Record]),
+    Route("POST", CURVES_PATH, Permission.MASTER, curves, Mode.LOCAL, "Give archived curves", body=_CURVES,
+          returns=CurvePage),
 )  # fmt: skip

@@ -11,18 +11,20 @@ from depalma.api.request_parsing import query_integer
 from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.api.routes.tasks import find_task
 from depalma.api.views.caches import CACHES, JobCache
-from depalma.api.views.call_text import MAX_CHARACTERS, call_text
 from depalma.api.views.parameters import LAST_MOMENT, number_of, with_job
 from depalma.event_loop import in_slices
 from depalma.leader.task_failures import FailureReader
 from depalma.model import MAX_TASKS
+from depalma.model.call_text import call_text, shortened
 from depalma.model.job_views import FailedTask, FailureGroup, Failures, JobUsage, TaskArgument, TaskMap, Timeline
+from depalma.model.task_parameters import named_argument
 from depalma.state.jobs import Job
 from depalma.state.queries.task_map import task_map
 
 #: Failures that one request puts into groups: a tenth of a second for calls, more for commands.
 FAILURES_AT_ONCE = 5_000
 _GROUPS = 20
+_ARGUMENT_CHARACTERS = 200
 _ARGUMENT_BYTES = 256 * 1024
 
 
@@ -78,7 +80,7 @@ async def _group(reader: FailureReader, job: Job, cache: JobCache) -> None:
         record = job.outcome(index)
         # All that a command says about its failure is in its output.
         if record is not None and record.tail is not None and job.spec.kind == "command" and not record.error_code:
-            groups.add(index, record, await reader.stderr(record.tail) or "", await argument_text(reader, job, index))
+            groups.add(index, record, await reader.stderr(record.tail) or "", await _raw_argument(reader, job, index))
         else:
             groups.add(index, record)
         if not groups.count % 50:
@@ -92,12 +94,14 @@ async def argument(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def argument_text(reader: FailureReader, job: Job, index: int) -> str:
-    """Returns the argument of a task in a few words."""
+    """Returns the argument of a task in a few words, with the names of its parameters."""
+    text = await _raw_argument(reader, job, index)
+    return text and shortened(named_argument(job.spec.argv, text), _ARGUMENT_CHARACTERS)
+
+
+async def _raw_argument(reader: FailureReader, job: Job, index: int) -> str:
     data = await reader.argument(job, index, _ARGUMENT_BYTES) or b""
-    if job.spec.kind == "function" and data:
-        return call_text(data)
-    text = data.decode(errors="replace")
-    return text[:MAX_CHARACTERS] + "…" * (len(text) > MAX_CHARACTERS)
+    return call_text(data) if job.spec.kind == "function" and data else shortened(data.decode(errors="replace"))
 
 
 ROUTES = (

@@ -18,6 +18,7 @@ from depalma.api.routes.job_control import retry_kind
 from depalma.api.routes.job_listing import STATES
 from depalma.api.views.caches import CACHES
 from depalma.api.views.parameters import PAGE_QUERY, number_of, page_of, sort_of, states_of, text_of
+from depalma.api.views.ranking import Ranking
 from depalma.errors import Rejected
 from depalma.event_loop import in_slices
 from depalma.jobarchive.archive import ArchivePaused
@@ -79,7 +80,7 @@ def _search_of(api: Api, query: Mapping[str, str]) -> JobSearch:
         until=number_of(query, "until", NOT_YET),
         ended_since=number_of(query, "ended_since", 0.0),
         name=text_of(query, "name"),
-        sort=sort_of(query, SORTS, "-id")[0],
+        sort=field if (field := query.get("sort", "").removeprefix("-")) in SORTS else "id",
         commands_of=own if words and not caller.reads_all else None,
     )
 
@@ -87,7 +88,7 @@ def _search_of(api: Api, query: Mapping[str, str]) -> JobSearch:
 async def search(api: Api, request: web.Request) -> web.StreamResponse:
     """Returns a page of the jobs that match, and how many do."""
     wanted, states, page = _search_of(api, request.query), states_of(request.query, STATES), page_of(request)
-    descending = sort_of(request.query, SORTS, "-id")[1]
+    sort = text_of(request.query, "sort", is_name=False) if "sort" in request.query else "-id"
     newest, caches, archive = api.state.next_job - 1, request.app[CACHES], api.services.archive
     older, notes = ArchivedMatches(), []
     if query_flag(request, "archive") and not wanted.host:
@@ -97,13 +98,30 @@ async def search(api: Api, request: web.Request) -> web.StreamResponse:
         if older.searched_to is not None:
             notes.append(f"archived jobs from before {moment(older.searched_to)} were not searched; give `until`")
     keys = [*(await caches.matches(api.state, wanted)).keys.items(), *older.keys.items()]
-    ids, counts = first_jobs(keys, states, page.stop, descending=descending)[page], count_by_state(keys)
+    counts = count_by_state(keys)
+    total = sum(count for state, count in counts.items() if not states or state in states)
+    if sort.removeprefix("-") in SORTS:
+        ids, best = first_jobs(keys, states, page.stop, descending=sort.startswith("-"))[page], []
+    else:
+        matching = [job for state, jobs in keys if not states or state in states for _, job in jobs]
+        ranking = await _by_reported_value(api, matching, sort, page)
+        best, total = await ranking.rows(), ranking.total
+        ids = [task.job for task in best]
     rows = {view.id: view for view in job_rows(api, ids)}
     with contextlib.suppress(ArchivePaused):
         rows |= {view.id: _row(view) for view in await archive.views_of([job for job in ids if job not in rows])}
-    total = sum(count for state, count in counts.items() if not states or state in states)
     found = [rows[job] for job in ids if job in rows]
-    return api.reply(request, JobsFound(total, page.start, counts, newest, found, notes))
+    return api.reply(request, JobsFound(total, page.start, counts, newest, found, notes, best))
+
+
+async def _by_reported_value(api: Api, jobs: list[int], sort: str, page: slice) -> Ranking:
+    """Ranks the jobs that have reported a value by their best tasks. Errors: Problem bad_field if none has."""
+    ranking = Ranking(api, sort, page, one_per_job=True)
+    await ranking.read(jobs)
+    if not ranking.total:
+        reported = f"what these jobs have reported ({', '.join(ranking.names) or 'nothing'})"
+        raise bad_field("sort", sort, f"{', '.join(SORTS)}, or {reported}; with a minus before it for descending order")
+    return ranking
 
 
 async def bulk(api: Api, request: web.Request) -> web.StreamResponse:
@@ -111,6 +129,7 @@ async def bulk(api: Api, request: web.Request) -> web.StreamResponse:
     wanted: BulkAction = await api.parsed(request, _BULK)
     if wrong := wanted.search.keys() - _FIELDS:
         raise bad_field("search", min(wrong), ", ".join(sorted(_FIELDS)))
+    sort_of(wanted.search, SORTS, "-id")  # A reported value is refused: its list leaves out jobs that would be hit.
     if len(wanted.by) > 200:
         raise bad_field("by", wanted.by, "up to 200 characters")
     key = hashlib.sha256(plain_key(request).encode()).hexdigest()[:32]

@@ -10,12 +10,11 @@ from msgspec.structs import replace
 
 from depalma.api.context import Api
 from depalma.api.problems import Problem, bad_field
-from depalma.api.request_parsing import integer, query_flag
+from depalma.api.request_parsing import integer
 from depalma.api.route import READ_QUERY, Mode, Permission, Route
-from depalma.api.views.job import argument_text
 from depalma.api.views.parameters import PAGE_QUERY, page_of, text_of, with_job
-from depalma.event_loop import Slices, in_slices
-from depalma.leader.task_failures import FailureReader
+from depalma.api.views.ranking import ranked_page
+from depalma.event_loop import in_slices
 from depalma.model import AttemptRef, TaskView
 from depalma.model.curve_lines import RecordedAttempt, lines_of
 from depalma.model.progress import (
@@ -24,14 +23,12 @@ from depalma.model.progress import (
     AttemptCurves,
     JobCurves,
     Point,
-    Progress,
     Sweep,
     TaskCurves,
-    TaskProgress,
     thinned,
 )
 from depalma.state.jobs import Job
-from depalma.state.queries.progress import ranking, ranking_of_all
+from depalma.state.queries.progress import first_reporters
 from depalma.state.queries.views import task_view
 
 #: Clients ask again after a second.
@@ -43,40 +40,13 @@ _MAX_ATTEMPTS = 100
 @with_job
 async def sweep(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
     """Lists the tasks that have reported, or all tasks, sorted by one of their values."""
-    sort, page = text_of(request.query, "sort", is_name=False) or "index", page_of(request)
-    name = sort.removeprefix("-")
-    with_all = query_flag(request, "all")
-    rank = ranking_of_all if with_all else ranking
-    ranked = await in_slices(rank(api.state, job, name, page.stop, descending=sort.startswith("-")))
-    if ranked.names and name not in ("index", *ranked.names):
-        raise bad_field("sort", sort, f"index, {', '.join(ranked.names)}; with a minus before it for descending order")
-    rows, reader, slices = [], FailureReader(api.services.blobs), Slices()
-    for index in ranked.first[page]:
-        view = task_view(api.state, job, index)
-        if with_all or view.progress is not None:
-            rows.append(_row(view, await argument_text(reader, job, index)))
-        await slices.pause_if_due()
-    return api.reply(request, Sweep(ranked.names, ranked.total, page.start, rows))
-
-
-def _row(view: TaskView, argument: str) -> TaskProgress:
-    return TaskProgress(
-        task=view.id,
-        index=view.index,
-        state=view.state,
-        host=view.host,
-        argument=argument,
-        progress=view.progress or Progress(None, None, {}),
-        attempt=view.attempt,
-        started_at=view.started_at,
-        finished_at=view.finished_at,
-        array_index=view.array_index,
-    )
+    ranked = await ranked_page(api, request, [job.id], page_of(request))
+    return api.reply(request, Sweep(ranked.names, ranked.total, ranked.offset, list(ranked.tasks)))
 
 
 @with_job
 async def curves(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
-    """Shows what some tasks have reported and used over time, as their hosts have it."""
+    """Shows what some tasks have reported and used over time, as their hosts have it, or else the archive."""
     name = text_of(request.query, "name", is_name=False)
     views = [task_view(api.state, job, index) for index in await _wanted_tasks(api, request, job)]
     by_host: dict[str, list[AttemptRef]] = {}
@@ -84,7 +54,7 @@ async def curves(api: Api, request: web.Request, job: Job) -> web.StreamResponse
         started = [attempt for attempt in view.attempts if attempt.state != "returned"]
         for attempt in started[-(_MAX_ATTEMPTS // len(views)) :]:
             by_host.setdefault(attempt.host, []).append((job.id, view.index, attempt.number))
-    found = await _ask_hosts(api, by_host)
+    found = await _recorded(api, by_host)
     tasks = []
     for view in views:
         recorded = [
@@ -99,6 +69,13 @@ async def curves(api: Api, request: web.Request, job: Job) -> web.StreamResponse
         await asyncio.sleep(0)
     missing = sorted(host for host, refs in by_host.items() if any(ref not in found for ref in refs))
     return api.reply(request, JobCurves(tasks, missing))
+
+
+async def _recorded(api: Api, by_host: dict[str, list[AttemptRef]]) -> dict[AttemptRef, AttemptCurves]:
+    """Prefers the curves of the hosts, which have more points, to those of the archive."""
+    found = await _ask_hosts(api, {host: refs for host, refs in by_host.items() if host in api.state.hosts})
+    gone = [ref for refs in by_host.values() for ref in refs if found.get(ref) in (None, AttemptCurves())]
+    return found | await api.services.archive.curves.of(gone)
 
 
 async def _ask_hosts(api: Api, by_host: dict[str, list[AttemptRef]]) -> dict[AttemptRef, AttemptCurves]:
@@ -118,8 +95,8 @@ async def _ask_hosts(api: Api, by_host: dict[str, list[AttemptRef]]) -> dict[Att
 
 async def _wanted_tasks(api: Api, request: web.Request, job: Job) -> list[int]:
     if "tasks" not in request.query:
-        ranked = await in_slices(ranking(api.state, job, "index", MAX_CURVE_TASKS))
-        return sorted({*ranked.first, *job.running})[:MAX_CURVE_TASKS] or list(job.finished_order[:MAX_CURVE_TASKS])
+        reporters = await in_slices(first_reporters(api.state, job, MAX_CURVE_TASKS))
+        return sorted({*reporters, *job.running})[:MAX_CURVE_TASKS] or list(job.finished_order[:MAX_CURVE_TASKS])
     texts = request.query["tasks"].split(",")
     if len(texts) > MAX_CURVE_TASKS:
         raise bad_field("tasks", f"{len(texts)} indices", f"up to {MAX_CURVE_TASKS}")

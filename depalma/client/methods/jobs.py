@@ -19,6 +19,7 @@ from depalma.client.job_results import JobResults
 from depalma.client.login import login_name
 from depalma.client.named_jobs import find_job
 from depalma.client.options import ChangeOptions
+from depalma.client.ranking import fetch_ranking, flat_table
 from depalma.client.task_output import OutputFollower, Search, read_text
 from depalma.model import FINAL_STATES, JobView, ScheduleView, TaskView
 from depalma.model.job_names import is_job_name
@@ -90,6 +91,27 @@ class JobMethods:
         """
         body = {"jobs": (yield from find_ids(jobs)), "by": login_name(), "dry_run": dry_run}
         return msgspec.convert((yield from calls.send("POST", "/v1/jobs/remove", body)), JobsRemoved)
+
+    @api_method
+    def compare(
+        self, *jobs: int | str | HasId, sort: str = "", limit: int | None = None
+    ) -> ApiCall[list[dict[str, Any]]]:
+        """Returns a flat row for each task of these jobs, also archived ones, ready for `pandas.DataFrame(rows)`.
+
+        A row has `task`, `job`, `index`, `name`, `state`, `caveat`, each parameter, each last reported value,
+        `host` and `run_s`. `sort="loss"` puts the lowest loss first, and `"-loss"` the highest. Failed
+        tasks, NaN and missing values come last, and `caveat` says so.
+        Errors: ValueError, Rejected (unknown_job, job_gone, not_authorised, bad_field if nobody reported `sort`).
+        """
+        if not jobs:
+            raise bad_option("jobs", jobs, "one or more jobs")
+        if limit is not None and (type(limit) is not int or limit < 1):
+            raise bad_option("limit", limit, "a number of rows, 1 or more")
+        ranked = yield from fetch_ranking((yield from find_ids(jobs)), sort, limit)
+        for note in ranked.notes:
+            logging.getLogger("depalma").warning("%s", note)
+        table = flat_table(ranked.tasks)
+        return [dict(zip(table, row, strict=True)) for row in zip(*table.values(), strict=True)]
 
     @api_method
     def cancel_tasks(self, *tasks: str) -> ApiCall[list[str]]:

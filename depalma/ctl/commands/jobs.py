@@ -49,6 +49,7 @@ def _states(text: str) -> str:
         "--all": "List all jobs, not only those of the last hour.",
         "--user": "List only the jobs of this user.",
         "--tag": "List only jobs with this tag.",
+        "--sort": "Sort by a field, or by a reported number such as loss.",
         "--watch": "Print a line for each change, until Ctrl-C.",
         "--do": "Act on all these jobs, such as with cancel or retry.",
     },
@@ -63,6 +64,7 @@ def _states(text: str) -> str:
         "depalmactl jobs --me",
         "depalmactl jobs --failed --since yesterday",
         "depalmactl jobs resnet --sort -finished",
+        "depalmactl jobs --me --sort -val/acc  # your best runs ever",
         "depalmactl jobs --tag sweep-7 --state queued --do cancel",
         "depalmactl retry --memory 8G $(depalmactl jobs --me --failed --since 1d -o name)",
     ),
@@ -95,6 +97,8 @@ def jobs(ctx: click.Context, /, waiting: bool, watch: bool, action: str | None, 
 
     By default these are the jobs that wait or run, and those that ended in the last hour. Words are looked for in the
     id, name, user, tags and command. With words or --failed, older jobs are listed too.
+
+    --sort with a reported number lists the best task of each job that has reported it, however old.
     """
     session: CliSession = ctx.obj
     limit = given["limit"] or (100 if is_read_at_terminal(session) else sys.maxsize)
@@ -129,7 +133,8 @@ def _filters(session: CliSession, given: Mapping[str, Any]) -> dict[str, Any]:
         if given["user"] is not None:
             raise click.UsageError("give either --me or --user")
         filters["user"] = _own_name(session)
-    filters["all"] = "1" if given["everything"] or given["failed"] or given["words"] else None
+    is_ranking = given["sort"] and given["sort"].removeprefix("-") not in search.SORT_FIELDS
+    filters["all"] = "1" if is_ranking or given["everything"] or given["failed"] or given["words"] else None
     return filters
 
 

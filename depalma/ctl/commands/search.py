@@ -13,7 +13,8 @@ from depalma.ctl.command import command
 from depalma.ctl.failures import REFUSED, Failure
 from depalma.ctl.option_values import Whole
 from depalma.ctl.render.job_table import show_job_rows
-from depalma.ctl.render.output import is_read_at_terminal, show_value
+from depalma.ctl.render.output import is_read_at_terminal, show_rows, show_value
+from depalma.ctl.render.ranking import best_task_columns, doubt_about
 from depalma.ctl.render.text_format import clean, count
 from depalma.ctl.session import CliSession
 from depalma.ctl.time_options import PAST
@@ -27,6 +28,8 @@ _ACTIONS = {
     "resume": "resumed",
     "retry": "retried",
 }
+#: Any other name is that of a reported number.
+SORT_FIELDS = ("id", "name", "user", "state", "priority", "tasks", "started", "finished")
 _PAGE = 1_000
 LIMIT = click.option("--limit", type=Whole(1), default=50, show_default=True, metavar="N", help="List at most N.")
 GROUP = click.option("--group", metavar="GROUP", help="List only jobs that asked for this group of hosts.")
@@ -34,7 +37,8 @@ HOST = click.option("--host", metavar="HOST", help="List only jobs that run on t
 SORT = click.option(
     "--sort",
     metavar="[-]FIELD",
-    help="Sort by id, name, user, state, priority, tasks, started or finished. A minus reverses the order.",
+    help="Sort by id, name, user, state, priority, tasks, started, finished, or a reported number such as loss. "
+    "A minus reverses the order.",
 )
 DO = click.option(
     "--do",
@@ -117,19 +121,32 @@ def act_on_all(ctx: click.Context, action: str, filters: Mapping[str, Any], *, y
 def show_jobs(session: CliSession, path: str, limit: int, *, only_of: str | None = None, **filters: Any) -> None:
     """Prints the first jobs of a list that comes in pages, perhaps only those of one user."""
     rows: dict[int, Any] = {}  # by id, because a job may move to the next page while we read
+    best: dict[int, Any] = {}
     offset = 0
     while True:
         page_size = _PAGE if only_of else min(_PAGE, limit - len(rows))
         page = _page(session, path, offset=offset, limit=page_size, **filters)
         rows |= {job["id"]: job for job in page["jobs"] if only_of in (None, job["user"])}
+        best |= {task["job"]: task for task in page.get("best", ())}
         offset += page_size
         if offset >= page["total"] or len(rows) >= limit:
             break
-    show_job_rows(session, list(rows.values())[:limit])
+    jobs = list(rows.values())[:limit]
+    if best:
+        _show_best_tasks(session, [job | {"best": best[job["id"]]} for job in jobs], filters["sort"].removeprefix("-"))
+    else:
+        show_job_rows(session, jobs)
     if offset < page["total"] or len(rows) > limit:
         session.narrate(f"these are {limit:,} of {count(page['total'], 'job')}; --limit shows more")
     for note in page.get("notes", ()):
         session.warn(clean(note))
+
+
+def _show_best_tasks(session: CliSession, jobs: list[dict[str, Any]], name: str) -> None:
+    tasks = [job | job["best"] for job in jobs]
+    show_rows(session, jobs if session.structured else tasks, best_task_columns(tasks, name), key="id")
+    if tasks and (doubt := doubt_about(tasks[0], name)):
+        session.warn(doubt)
 
 
 def _page(session: CliSession, path: str, **query: Any) -> Any:

@@ -1,10 +1,7 @@
-"""`show`: one job or one task."""
+"""`show`: one job or one task, or the tasks of several jobs side by side."""
 
 from __future__ import annotations
 
-import sys
-from collections.abc import Sequence
-from functools import partial
 from itertools import islice
 from typing import Any
 
@@ -14,9 +11,10 @@ from depalma.ctl import ids
 from depalma.ctl.command import command, refuse_other_options, refuse_without
 from depalma.ctl.commands import report
 from depalma.ctl.commands.checkpoint import checkpoint_text
+from depalma.ctl.csv_option import OUTPUT_WITH_CSV
 from depalma.ctl.option_values import Whole
 from depalma.ctl.render import gpus, working_directories
-from depalma.ctl.render.eta import progress_bar
+from depalma.ctl.render.csv_output import CSV_FORMATS
 from depalma.ctl.render.failed_tasks import (
     advice_on_limit,
     failure_details,
@@ -29,7 +27,6 @@ from depalma.ctl.render.job_details import (
     asked_lines,
     command_to_paste,
     progress_lines,
-    reported_number,
     reported_values,
     storage_lines,
     use_lines,
@@ -37,6 +34,7 @@ from depalma.ctl.render.job_details import (
 from depalma.ctl.render.job_table import STATES, running_time
 from depalma.ctl.render.output import Column, Row, is_read_at_terminal, plain_table, show_rows, show_value
 from depalma.ctl.render.projects import image_lines, project_lines
+from depalma.ctl.render.ranking import reported_columns, with_parameters
 from depalma.ctl.render.text_format import ago, clean, duration, listed, moment, outage_text, size
 from depalma.ctl.session import CliSession
 from depalma.model.exit_words import cause_of
@@ -67,6 +65,13 @@ _FILTERED_TASK_COLUMNS = (
 )
 
 
+class _Targets(ids.TargetType):
+    """A job, a task, or a list of jobs such as `40-45`."""
+
+    def parse(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        return [ids.TARGET.parse(entry, param, ctx) for entry in ids.entries(value)]
+
+
 @command(
     "show",
     examples=(
@@ -74,6 +79,7 @@ _FILTERED_TASK_COLUMNS = (
         "depalmactl show 42.7  # task 7, with its attempts",
         "depalmactl show 42 --tasks failed  # which tasks failed, and why",
         "depalmactl show 42 --sort loss  # the best tasks of a sweep",
+        "depalmactl show 42 57 --sort -val/acc -o csv  # compare two sweeps",
         "depalmactl show last --report usage",
     ),
 )
@@ -90,45 +96,63 @@ _FILTERED_TASK_COLUMNS = (
 )
 @report.FIRST
 @report.COUNT
-@click.argument("target", type=ids.TARGET, metavar="JOB[.TASK]")
+@OUTPUT_WITH_CSV
+@click.argument("target", type=_Targets(), metavar="JOB[.TASK]")
+@click.argument("more", type=ids.JOBS, nargs=-1, metavar="[JOB…]")
 @click.pass_context
 def show(
     ctx: click.Context,
     /,
-    target: ids.Target,
+    target: list[ids.Target],
+    more: tuple[list[str], ...],
     state: str | None,
     sort: str | None,
     limit: int | None,
     topic: str | None,
     **range_of_map: int | None,
 ) -> None:
-    """Show a job or a task: what it asked for, what it uses, and why it waits or failed."""
+    """Show a job or a task: what it asked for, what it uses, and why it waits or failed.
+
+    With several jobs, --sort or -o csv, it prints one table of their tasks, with parameters and reported numbers.
+    """
     session: CliSession = ctx.obj
-    job, index = target
+    targets = [*target, *((job, None) for jobs in more for job in jobs)]
+    job, index = targets[0]
+    is_comparison = len(targets) > 1 or session.output in CSV_FORMATS
+    if is_comparison and (state or topic not in (None, "progress")):
+        raise click.UsageError(f"{'--tasks' if state else f'--report {topic}'} takes one job, and prints no CSV")
     if topic != "map":
         refuse_without(ctx, "--report map", "--first", "--count")
     if topic not in (None, "progress"):
         refuse_without(ctx, "--report progress", "--sort")
     if topic or sort:
         refuse_other_options(ctx, "--report" if topic else "--sort", "--sort", "--limit", "--first", "--count")
-        _show_report(ctx, topic or "progress", target, sort, limit, range_of_map)
+    if is_comparison or sort or topic == "progress":
+        _compare(session, targets, sort or "", limit)
+    elif topic:
+        _show_report(ctx, topic, targets[0], limit, range_of_map)
     elif index is not None:
         _show_task(session, session.get(f"/v1/tasks/{ids.job_id(session, job)}.{index}"))
     else:
         _show_job(session, session.get(f"/v1/jobs/{job}"), state, limit)
 
 
-def _show_report(
-    ctx: click.Context, topic: str, target: ids.Target, sort: str | None, limit: int | None, range_of_map: Row
-) -> None:
+def _compare(session: CliSession, targets: list[ids.Target], sort: str, limit: int | None) -> None:
+    from depalma.ctl.commands.show_ranking import show_ranking
+
+    for job, index in targets:
+        if index is not None:
+            raise click.UsageError(f"this table is about all tasks: give the job, {job}, instead of one task")
+    jobs = list(dict.fromkeys(int(job) for job, _ in targets))
+    show_ranking(session, jobs, sort, limit or (_ROWS if is_read_at_terminal(session) else None))
+
+
+def _show_report(ctx: click.Context, topic: str, target: ids.Target, limit: int | None, range_of_map: Row) -> None:
     job, index = target
     if topic in ("files", "argument"):
         ctx.invoke(report.report.commands[topic], target=target)
     elif index is not None:
         raise click.UsageError(f"this table is about all tasks: give the job, {job}, instead of one task")
-    elif topic == "progress":
-        default = _ROWS if is_read_at_terminal(ctx.obj) else sys.maxsize
-        _show_reported_numbers(ctx.obj, ids.job_id(ctx.obj, job), sort, limit or default)
     elif topic in ("failures", "usage"):
         ctx.invoke(report.report.commands[topic], job=job)
     else:
@@ -142,81 +166,76 @@ def _show_job(session: CliSession, view: Row, state: str | None, limit: int | No
         show_value(session, with_failure_groups(session, view), [], key="id")
         return
     limit = limit or (_ROWS if state is None or is_read_at_terminal(session) else view["tasks"]["total"])
-    tasks = list(islice(ids.tasks(session, view["id"], None, state=state, page_size=limit + 1), limit + 1))
+    tasks: list[Row] = list(islice(ids.tasks(session, view["id"], None, state=state, page_size=limit + 1), limit + 1))
     if state is None and view["tasks"]["total"] == 1 and is_read_at_terminal(session):
         _print_job(session, view, only_task=tasks[0])
         return
-    if not session.structured:
-        _print_job(session, view)
-        if not tasks:
-            return
+    if session.structured:
+        _show_tasks(session, view, tasks, state, limit)
+        return
+    is_sweep = view["tasks"]["total"] > 1 and state is None
+    has_results = is_sweep and bool(view["tasks"]["succeeded"] and view.get("progress"))
+    _print_job(session, view, with_failures=not has_results)
+    if tasks:
         click.echo("")
+        _show_tasks(session, view, _with_arguments(session, view, tasks) if is_sweep else tasks, state, limit)
+    if has_results:
+        if any(map(reported_values, tasks)):
+            session.narrate(f"to rank them by a number: depalmactl show {view['id']} --sort NAME")
+        if failures := failure_report(session, view):
+            click.echo("\n".join(["", *failures]))
+
+
+def _with_arguments(session: CliSession, job: Row, tasks: list[Row]) -> list[Row]:
+    """Adds the arguments to the first tasks of a job, unless the masters are too old or refuse the caller."""
+    if not is_read_at_terminal(session) and not job.get("progress"):
+        return tasks  # Scripts read the columns of such a job by their place.
+    rows: list[Row] = []
+    for offset in range(0, len(tasks), _PAGE):
+        page = {"offset": offset, "limit": min(len(tasks) - offset, _PAGE)}
+        answer = session.ask("/v1/ranking", raw=True, jobs=job["id"], all=1, **page)
+        if answer.status != 200:
+            return tasks
+        rows += answer.json()["tasks"]
+    return [{**row, **task} for row, task in zip(rows, tasks, strict=True)]
+
+
+def _show_tasks(session: CliSession, view: Row, tasks: list[Row], state: str | None, limit: int) -> None:
     *columns, reason = _TASK_COLUMNS if state is None else _FILTERED_TASK_COLUMNS
-    reported = _reported_columns(tasks) if view["tasks"]["total"] > 1 else []
+    reported = reported_columns(tasks) if view["tasks"]["total"] > 1 else []
     if reported and state is None:  # the numbers say more than why a task was placed where it is
         reason = reason._replace(optional=True)
         columns[3:5] = [column._replace(wide=True) for column in columns[3:5]]
+    numbers = with_parameters(tasks, reported)
     if any(task.get("array_index") is not None for task in tasks):
         columns.insert(1, Column("INDEX", lambda task: task["array_index"], right=True))
-    show_rows(session, tasks[:limit], [*columns, *reported, reason], key="id")
+        numbers = [column for column in numbers if column.heading != "ARRAY_INDEX"]
+    show_rows(session, tasks[:limit], [*columns, *numbers, reason], key="id")
     if len(tasks) > limit:
         session.narrate(f"these are the first {limit} tasks; --limit and --tasks STATE show others")
 
 
-def _print_job(session: CliSession, job: Row, only_task: Row | None = None) -> None:
+def _print_job(session: CliSession, job: Row, only_task: Row | None = None, *, with_failures: bool = True) -> None:
     """With its `only_task`, the lines say all about that too, so that the job fits a small terminal."""
     where = working_directories.directories_of(session, job["id"])
     lines = [*_job_lines(job, where, only_task), *_most_used(session, job)]
     notes = working_directories.notes(session, job, where)
     if only_task is None:
-        notes[:0] = failure_report(session, job)
+        notes[:0] = failure_report(session, job) if with_failures else []
     else:
         lines += (
             [line for line in failure_details(job["failure"]) if line[0] != "Command"] if job.get("failure") else []
         )
         lines.append(("Result files", _outputs(only_task)))
         notes += advice_on_limit(session, job)
+    if not with_failures and job["state"] == "failed" and is_read_at_terminal(session):
+        summary = (
+            f"{job['tasks']['succeeded']:,} of {job['tasks']['total']:,} tasks succeeded; the job counts as failed"
+        )
+        lines = [(title, summary if title == "State" else text) for title, text in lines if title != "Reason"]
     show_value(session, job, _filled(lines), key="id")
     if notes:
         click.echo("\n".join(["", *notes]))
-
-
-def _show_reported_numbers(session: CliSession, job: int, sort: str | None, limit: int) -> None:
-    tasks: list[Row] = []
-    while True:
-        page_size = min(_PAGE, limit - len(tasks))
-        page = session.get(f"/v1/jobs/{job}/progress", sort=sort, offset=len(tasks), limit=page_size)
-        tasks += page["tasks"]
-        if not page["tasks"] or len(tasks) >= min(limit, page["total"]):
-            break
-    name = (sort or "index").removeprefix("-")
-    if tasks and name not in ("index", *page["names"]):
-        raise click.UsageError(f"job {job} has not reported {name!r}; choose from: {clean(listed(page['names']))}")
-    columns = [
-        Column("TASK", lambda task: task["task"], right=True),
-        Column("STATE", lambda task: task["state"]),
-        Column("HOST", lambda task: task["host"], wide=True),
-        Column("ARGUMENT", lambda task: task["argument"], cut=True, wide=not any(one["argument"] for one in tasks)),
-        *_reported_columns(tasks, first=name),
-    ]
-    show_rows(session, tasks, columns, key="task")
-    if not tasks:
-        session.narrate(f"job {job} has reported no numbers; a task does that with depalma.report(loss=0.3)")
-    elif page["total"] > len(tasks):
-        session.narrate(f"these are {len(tasks):,} of {page['total']:,} tasks; --limit shows more")
-
-
-def _reported_columns(tasks: Sequence[Row], first: str = "") -> list[Column]:
-    """Returns a column for the progress, and one for each number that any of the tasks has reported."""
-    reports = [task["progress"] for task in tasks if task.get("progress")]
-    names = list(dict.fromkeys(name for task in tasks for name in reported_values(task)))
-    names.sort(key=lambda name: name != first)
-    columns = [
-        Column(clean(name).upper(), partial(reported_number, name), right=True, optional=name != names[0])
-        for name in names
-    ]
-    has_fraction = any(each.get("fraction") is not None for each in reports)
-    return [Column("PROGRESS", progress_bar), *columns] if has_fraction else columns
 
 
 def _filled(lines: Lines) -> Lines:

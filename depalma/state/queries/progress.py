@@ -2,18 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from math import inf
-from typing import NamedTuple
+from collections.abc import Iterator
 
 from depalma.model.progress import PROGRESS, CurrentGpuUse, CurrentUse, LastValues, Progress, TaskSample
 from depalma.state.cluster_state import ClusterState
 from depalma.state.completions import WARNED_TASKS
 from depalma.state.jobs import Job
 from depalma.state.steps import BATCH, Steps, batches
-
-#: Each task may report other names.
-_MAX_NAMES = 100
 
 
 def live_samples(state: ClusterState, job: Job) -> list[TaskSample]:
@@ -124,54 +119,17 @@ def time_left_s(state: ClusterState, job: Job, now: float) -> float | None:
     return max(0, round(job.spec.timeout_s - max(0.0, now - min(starts.values()))))
 
 
-class Ranking(NamedTuple):
-    """The first tasks of a job in some order, and the names that its tasks have reported."""
-
-    names: list[str]
-    total: int
-    first: Sequence[int]  #: indices
-
-
-def ranking(state: ClusterState, job: Job, name: str, most: int, *, descending: bool = False) -> Steps[Ranking]:
-    """Sorts the tasks that have reported by a value, or by `index`. Tasks without that value come last."""
-    names: dict[str, None] = {}
-    best: list[tuple[float, int]] = []
-    total = 0
-    for batch in batches(_last_values(state, job)):
-        for index, values in batch:
-            if not values:
-                continue
-            total += 1
-            by_name = dict(values)
-            if len(names) < _MAX_NAMES or (name in by_name and name not in names):
-                names.update(dict.fromkeys(by_name))
-            value = index if name == "index" else by_name.get(name)
-            if value is None:
-                best.append((inf, index))
-            else:
-                best.append((-value if descending else value, index))
-        best.sort()
-        del best[most:]
+def first_reporters(state: ClusterState, job: Job, most: int) -> Steps[list[int]]:
+    """Returns the lowest indices of tasks that have reported."""
+    first: list[int] = []
+    for batch in batches(last_values(state, job)):
+        first = sorted([*first, *(index for index, values in batch if values)])[:most]
         yield
-    return Ranking(list(names), total, [index for _, index in best])
+    return first
 
 
-def ranking_of_all(state: ClusterState, job: Job, name: str, most: int, *, descending: bool = False) -> Steps[Ranking]:
-    """Does the same for all tasks of a job. In an order by value, those that have reported nothing come last."""
-    reported = yield from ranking(state, job, name, most, descending=descending)
-    indices = range(job.first, job.first + job.total)
-    if name == "index":
-        return Ranking(reported.names, job.total, (indices[::-1] if descending else indices)[:most])
-    first, listed = list(reported.first), set(reported.first)
-    for batch in batches(indices):
-        if len(first) >= most:
-            break
-        first += [index for index in batch if index not in listed]
-        yield
-    return Ranking(reported.names, job.total, first[:most])
-
-
-def _last_values(state: ClusterState, job: Job) -> Iterator[tuple[int, LastValues]]:
+def last_values(state: ClusterState, job: Job) -> Iterator[tuple[int, LastValues]]:
+    """Yields the index and the values of tasks that may have reported, in no order."""
     rows = job.done.rows if job.done.has_values else 0  # of this moment, so that no task is seen running and ended
     for sample in live_samples(state, job):
         yield sample.task, sample.values

@@ -128,7 +128,9 @@ class OneMaster:
         )
         self.audit = AuditArchive(directory / "audit", self.blobs)
         limits = ArchiveLimits(settings.archive_days, settings.archive_bytes)
-        self.archive = JobArchive("m1", directory, limits, lambda: self.state, self.blobs, lambda jobs: None)
+        self.archive = JobArchive(
+            "m1", directory, limits, lambda: self.state, self.blobs, lambda jobs: None, blobs=self.blobs
+        )
         self.history = ClusterHistory("m1", directory, 1, lambda: self.state, self.replica, self.blobs)
         self.clock: Callable[[], float] = time.monotonic
         self.wall: Callable[[], float] = time.time

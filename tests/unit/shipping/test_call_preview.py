@@ -2,8 +2,8 @@
 
 from dataclasses import dataclass
 
-from depalma.api.views.call_text import call_text
 from depalma.client.functions import pack_call
+from depalma.model.call_text import call_text
 
 
 def test_an_instance_is_shown_with_the_name_of_its_class() -> None:

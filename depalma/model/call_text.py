@@ -9,7 +9,8 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import Any
 
-MAX_CHARACTERS = 200
+#: Enough for the dozens of settings that a training may be called with.
+MAX_CHARACTERS = 1_000
 _MAX_OPERATIONS = 2_000
 _MAX_DEPTH = 6
 _GLOBAL = b"c"
@@ -40,12 +41,12 @@ def call_text(data: bytes, *, outermost: bool = True) -> str:
                     return call_text(_without_attachments(call.items[0].items), outermost=False)
                 _, arguments, keywords = call.items
                 parts = (_text(_Node("", "", arguments.items)), _text(_Node("", "", keywords.items, "=")))
-                return _short(", ".join(filter(None, parts)))
+                return shortened(", ".join(filter(None, parts)))
             _step(stacks, memo, operation, value)
     except (ValueError, LookupError, AttributeError, TypeError, DeprecationWarning):
         pass
     read = [item for stack in stacks for item in stack if not isinstance(item, _Node) or item.items or not item.closing]
-    return _short(_text(_Node("", "", [*read[1:], _Node("…")])))
+    return shortened(_text(_Node("", "", [*read[1:], _Node("…")])))
 
 
 def _without_attachments(pieces: list[Any]) -> bytes:
@@ -135,6 +136,7 @@ def _pieces(value: Any, depth: int) -> Iterator[str]:
         yield value.closing
 
 
-def _short(text: str) -> str:
+def shortened(text: str, most: int = MAX_CHARACTERS) -> str:
+    """Returns a text that can be encoded, and that ends with `…` if it was longer than `most`."""
     text = text.encode(errors="replace").decode()
-    return text if len(text) <= MAX_CHARACTERS else text[: MAX_CHARACTERS - 1] + "…"
+    return text if len(text) <= most else text[: most - 1] + "…"

@@ -1,0 +1,248 @@
+"""/v1/ranking: the tasks of any number of live and archived jobs, in the order of a value that they have reported."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
+from typing import NamedTuple
+
+from aiohttp import web
+
+from depalma.api.context import Api
+from depalma.api.permissions import refusal
+from depalma.api.problems import Problem, bad_field
+from depalma.api.request_parsing import query_flag, query_integer
+from depalma.api.route import Mode, Permission, Route
+from depalma.api.routes.archived_jobs import ForgottenJob
+from depalma.api.views.parameters import PAGE_QUERY, text_of
+from depalma.event_loop import Slices, in_slices
+from depalma.jobarchive.archive import ArchivePaused
+from depalma.jobarchive.arguments import ArgumentReader
+from depalma.jobarchive.results import DAMAGE, JobResults
+from depalma.model.id_lists import MAX_RANGE
+from depalma.model.progress import Progress
+from depalma.model.ranking import BY_INDEX, MAX_RANKED_ROWS, RankedTask, RankedTasks, caveat_of, standing
+from depalma.model.task_parameters import parameters_of
+from depalma.state.jobs import Job
+from depalma.state.queries.progress import fraction_of, last_values, task_progress
+from depalma.state.queries.task_results import TaskResult, task_results
+from depalma.state.steps import BATCH, Steps, batches
+
+#: Each task may report other names.
+_MAX_NAMES = 100
+#: How long one answer waits for arguments that only other masters have.
+_PATIENCE_S = 0.5
+
+
+class _Entry(NamedTuple):
+    """A task in a ranking. No two are equal in their first three fields, so the others are never compared."""
+
+    standing: tuple[int, float]
+    job: int
+    task: int
+    result: TaskResult
+    source: Job | JobResults
+
+
+class Ranking:
+    """Finds one page of the order by `sort`, or without that, of the tasks as they are read.
+
+    `with_all` includes tasks that have reported nothing. With `one_per_job` only the best task of each job counts,
+    and jobs that are gone or closed to the caller are left out instead of refused.
+    """
+
+    def __init__(self, api: Api, sort: str, page: slice, *, with_all: bool = False, one_per_job: bool = False) -> None:
+        self.name = sort.removeprefix("-") or BY_INDEX
+        self.names: dict[str, None] = {}
+        self.total = 0
+        self.notes: list[str] = []
+        self._api = api
+        self._is_sorted, self._descending = sort not in ("", BY_INDEX), sort.startswith("-")
+        self._page = page
+        self._with_all, self._one_per_job = with_all, one_per_job
+        self._entries: list[_Entry] = []
+        self._cutoff: tuple[int, float] | None = None  #: a task with a worse standing cannot reach the page
+
+    async def read(self, jobs: Sequence[int]) -> None:
+        """Ranks the tasks of these jobs, in slices. Errors: Problem unknown_job, job_gone, not_authorised."""
+        async for sources in _sources(self._api, jobs):
+            await in_slices(self._add_jobs(sources))
+
+    def _add_jobs(self, sources: dict[int, Job | JobResults | None]) -> Steps[None]:
+        api, caller = self._api, self._api.caller
+        for job, source in sources.items():
+            if isinstance(source, Job) and caller.may_read(source):
+                if self._with_all and not self._is_sorted:
+                    yield from self._add_part_on_page(source)
+                elif self._with_all or source.done.has_values or job in api.state.samples:
+                    yield from self._add_tasks(job, source, source.first, task_results(source, api.state))
+            elif isinstance(source, JobResults) and caller.is_reader(source.user, source.submitted_by):
+                try:
+                    if self._with_all or source.has_values:
+                        yield from self._add_tasks(job, source, source.first_index, source.tasks())
+                except DAMAGE as error:
+                    raise ForgottenJob(job, f"its record on {api.services.master_id} is damaged ({error})") from None
+            elif not self._one_per_job:
+                raise _why_not(api, job, exists=source is not None)
+
+    def _add_part_on_page(self, job: Job) -> Steps[None]:
+        """Spares the work for all other tasks, as the first rows of a map of millions are asked for often."""
+        state, total = self._api.state, self.total + job.total
+        part = slice(max(0, self._page.start - self.total), min(job.total, max(0, self._page.stop - self.total)))
+        for batch in batches(last_values(state, job)):
+            self._note_names(dict.fromkeys(name for _, values in batch for name, _ in values))
+            yield
+        self.total += part.start
+        yield from self._add_tasks(job.id, job, job.first + part.start, task_results(job, state, part))
+        self.total = total
+
+    def _add_tasks(
+        self, job: int, source: Job | JobResults, first: int, results: Iterator[list[TaskResult]]
+    ) -> Steps[None]:
+        name, descending, best = self.name, self._descending, None
+        for batch in results:
+            for index, result in enumerate(batch, first):
+                values = result.values
+                if not (values or self._with_all):
+                    continue
+                if not values.keys() <= self.names.keys():
+                    self._note_names(values)
+                place = standing(index, result.state, values, name, descending=descending)
+                if not self._one_per_job:
+                    self._offer(place, job, index, result, source)
+                elif name in values and (best is None or place < best[0]):
+                    best = place, job, index, result, source
+            first += len(batch)
+            yield
+        if best is not None:
+            self._offer(*best)
+
+    def _note_names(self, names: Iterable[str]) -> None:
+        for name in names:
+            if len(self.names) < _MAX_NAMES or name == self.name:
+                self.names[name] = None
+
+    def _offer(
+        self, place: tuple[int, float], job: int, index: int, result: TaskResult, source: Job | JobResults
+    ) -> None:
+        entries, page = self._entries, self._page
+        self.total += 1
+        if not self._is_sorted:
+            if page.start < self.total <= page.stop:
+                entries.append(_Entry(place, job, index, result, source))
+        elif self._cutoff is None or place <= self._cutoff:
+            entries.append(_Entry(place, job, index, result, source))
+            if len(entries) % BATCH == 0:  # Sorting little by little keeps each step short.
+                entries.sort()
+                if len(entries) > page.stop:
+                    del entries[page.stop :]
+                    self._cutoff = entries[-1].standing
+
+    async def rows(self) -> list[RankedTask]:
+        """Returns the page, with arguments and parameters. Adds to `notes` if some of those are unknown."""
+        reader, slices, rows, unknown = ArgumentReader(self._api.services.blobs, _PATIENCE_S), Slices(), [], []
+        for entry in sorted(self._entries)[self._page] if self._is_sorted else self._entries:
+            argument = entry.result.argument
+            if argument is None and isinstance(entry.source, Job):
+                argument = await reader.text(entry.source, entry.task)
+            if argument is None:
+                unknown.append(f"{entry.job}.{entry.task}")
+            rows.append(self._row(entry, argument))
+            await slices.pause_if_due()
+        if unknown:
+            self.notes.append(f"some arguments were not kept or cannot be read now, such as that of task {unknown[0]}")
+        return rows
+
+    def _row(self, entry: _Entry, argument: str | None) -> RankedTask:
+        _, job, index, result, source = entry
+        ends_at = None
+        if isinstance(source, Job):
+            name, kind, argv = source.spec.name, str(source.spec.kind), source.spec.argv
+            if index in source.running and (live := task_progress(self._api.state, source, index)):
+                ends_at = live.ends_at
+        else:
+            name, kind, argv = source.name, source.kind, source.argv()
+        parameters = parameters_of(kind, argv, argument or "")
+        if argument == "" and result.array_index is not None:
+            argument = f"index {result.array_index}"
+            parameters = {"array_index": str(result.array_index), **parameters}
+        is_done = result.values and result.state == "succeeded"
+        return RankedTask(
+            task=f"{job}.{index}",
+            index=index,
+            state=result.state,
+            host=result.host,
+            argument=argument or "",
+            progress=Progress(1.0 if is_done else fraction_of(tuple(result.values.items())), ends_at, result.values),
+            attempt=result.attempt,
+            started_at=result.started_at,
+            finished_at=result.finished_at,
+            array_index=result.array_index,
+            job=job,
+            name=name,
+            archived=isinstance(source, JobResults),
+            parameters=parameters,
+            caveat=caveat_of(result.state, result.values, self.name),
+        )
+
+
+async def _sources(api: Api, jobs: Sequence[int]) -> AsyncIterator[dict[int, Job | JobResults | None]]:
+    """Yields the jobs in their order, in batches, between which others get to use the archive's thread."""
+    for batch in batches(jobs):
+        await api.state_at_rest()
+        state = api.state
+        found: dict[int, Job | JobResults | None] = {job: state.jobs.get(job) for job in batch}
+        forgotten = [job for job in batch if found[job] is None and job < state.next_job]
+        try:
+            found.update(await api.services.archive.results(forgotten))
+        except ArchivePaused as error:
+            raise ForgottenJob(forgotten[0], f"it finished, and {error}") from None
+        yield found
+        await asyncio.sleep(0)
+
+
+def _why_not(api: Api, job: int, *, exists: bool) -> Problem:
+    if exists:
+        return refusal(f"job {job} is not yours, so you may not read its results; ask its user or an administrator")
+    if job < api.state.next_job:
+        return ForgottenJob(job, api.services.archive.why_not(job))
+    return Problem("unknown_job", f"there is no job {job}")
+
+
+def _job_ids(text: str) -> list[int]:
+    """Returns the ids of `3,7-9` in rising order, each once. Errors: Problem bad_field."""
+    ids: list[int] = []
+    for entry in text.split(","):
+        match = re.fullmatch(r"([1-9][0-9]{0,17})(?:-([0-9]{1,18}))?", entry)
+        named = range(int(match[1]), int(match[2] or match[1]) + 1) if match else range(0)
+        if not 0 < len(named) <= MAX_RANGE - len(ids):
+            raise bad_field("jobs", entry, f"ids and ranges such as 3,7-9, of up to {MAX_RANGE:,} jobs")
+        ids += named
+    return sorted(set(ids))
+
+
+async def ranked_page(api: Api, request: web.Request, jobs: Sequence[int], page: slice) -> RankedTasks:
+    """Returns the page for the `sort` and `all` of a request. Errors: those of `Ranking.read`, Problem bad_field."""
+    sort = text_of(request.query, "sort", is_name=False)
+    ranking = Ranking(api, sort, page, with_all=query_flag(request, "all"))
+    await ranking.read(jobs)
+    allowed = (BY_INDEX, *ranking.names)
+    if ranking.names and ranking.name not in allowed:
+        raise bad_field("sort", sort, f"{', '.join(allowed)}; with a minus before it for descending order")
+    rows = await ranking.rows()
+    parameters = list(dict.fromkeys(name for row in rows for name in row.parameters))
+    return RankedTasks(list(ranking.names), parameters, ranking.total, page.start, rows, ranking.notes)
+
+
+async def rank(api: Api, request: web.Request) -> web.StreamResponse:
+    """Ranks the tasks of several jobs in one table."""
+    offset = query_integer(request, "offset", 0)
+    page = slice(offset, offset + query_integer(request, "limit", 50, least=1, most=MAX_RANKED_ROWS))
+    return api.reply(request, await ranked_page(api, request, _job_ids(request.query.get("jobs", "")), page))
+
+
+ROUTES = (
+    Route("GET", "/v1/ranking", Permission.OUTPUT, rank, Mode.READ, "Rank the tasks of jobs by a reported value",
+          query=PAGE_QUERY | {"jobs", "sort", "all"}, returns=RankedTasks),
+)  # fmt: skip

@@ -1,0 +1,95 @@
+"""Fetches a ranking of tasks, and makes the flat rows of it that Python and CSV share."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Sequence
+
+from msgspec.structs import replace
+
+from depalma.client import calls
+from depalma.client.api_call import ApiCall
+from depalma.errors import Rejected
+from depalma.model.id_lists import ids_text
+from depalma.model.ranking import BY_INDEX, MAX_RANKED_ROWS, RankedTask, RankedTasks, caveat_of, standing
+
+Cell = str | int | float | None
+
+#: A number as one writes a setting. `007`, `3.10`, `1e5678` and long strings of digits are rather names.
+_NUMBER = re.compile(r"-?(0|[1-9][0-9]{0,14})(\.0|\.[0-9]*[1-9])?([eE][+-]?[0-9]{1,2})?")
+_FIRST_COLUMNS = ("task", "job", "index", "name", "state", "caveat")
+_LAST_COLUMNS = ("host", "run_s")
+#: Masters and proxies refuse a request line of 8 KiB.
+_MAX_IDS_CHARACTERS = 3_500
+
+
+def fetch_ranking(jobs: Iterable[int], sort: str, limit: int | None, *, with_all: bool = True) -> ApiCall[RankedTasks]:
+    """Returns the first `limit` tasks, or all. Errors: Rejected, with the code old_masters before release 0.6."""
+    ids = ids_text(sorted(set(jobs))).replace(" ", ",")
+    if len(ids) > _MAX_IDS_CHARACTERS:
+        advice = "give ranges, or rank whole jobs with: depalmactl jobs --sort NAME"
+        raise Rejected(f"these are too many separate jobs for one comparison; {advice}", code="too_large")
+
+    def page(order: str, offset: int) -> ApiCall[RankedTasks]:
+        rows = min(limit or MAX_RANKED_ROWS, MAX_RANKED_ROWS)
+        query = {"jobs": ids, "all": int(with_all), "sort": order or None, "offset": offset, "limit": rows}
+        return (yield from calls.typed("/v1/ranking", RankedTasks, query))
+
+    first = yield from page(sort, 0)
+    if len(first.tasks) in (first.total, limit):
+        return first
+    # Running tasks would move between the pages of an order by value. So all are read by index, and sorted here.
+    pages = [(yield from page("", 0)) if sort else first]
+    while (offset := len(pages) * MAX_RANKED_ROWS) < pages[-1].total:
+        pages.append((yield from page("", offset)))
+    tasks = list({task.task: task for each in pages for task in each.tasks}.values())
+    parameters = list(dict.fromkeys(name for each in pages for name in each.parameters))
+    notes = next((each.notes for each in pages if each.notes), [])
+    return RankedTasks(pages[-1].names, parameters, len(tasks), 0, _sorted(tasks, sort)[:limit], notes)
+
+
+def _sorted(tasks: list[RankedTask], sort: str) -> list[RankedTask]:
+    if sort in ("", BY_INDEX):
+        return tasks
+    name, descending = sort.removeprefix("-") or BY_INDEX, sort.startswith("-")
+    tasks.sort(key=lambda task: standing(task.index, task.state, task.progress.values, name, descending=descending))
+    return [replace(task, caveat=caveat_of(task.state, task.progress.values, name)) for task in tasks]
+
+
+def flat_table(tasks: Sequence[RankedTask]) -> dict[str, list[Cell]]:
+    """Returns the columns: what names a task, its parameters, its values, and where and how long it ran.
+
+    A name that is taken gets `value.` or `parameter.` before it. A missing value is None, and a reported NaN is NaN.
+    """
+    taken = {*_FIRST_COLUMNS, *_LAST_COLUMNS}
+
+    def heading(prefix: str, name: str) -> str:
+        while name in taken:
+            name = prefix + name
+        taken.add(name)
+        return name
+
+    reported = dict.fromkeys(name for task in tasks for name in task.progress.values)
+    values = {heading("value.", name): [_value(task, name) for task in tasks] for name in reported}
+    table: dict[str, list[Cell]] = {name: [getattr(task, name) for task in tasks] for name in _FIRST_COLUMNS}
+    for name in dict.fromkeys(name for task in tasks for name in task.parameters):
+        table[heading("parameter.", name)] = _typed([task.parameters.get(name) for task in tasks])
+    table |= values
+    table["host"] = [task.host for task in tasks]
+    table["run_s"] = [
+        round(task.finished_at - task.started_at, 3) if task.started_at and task.finished_at else None for task in tasks
+    ]
+    return table
+
+
+def _value(task: RankedTask, name: str) -> Cell:
+    values = task.progress.values
+    return float("nan") if name in values and values[name] is None else values.get(name)
+
+
+def _typed(texts: list[str | None]) -> list[Cell]:
+    """Returns a column of parameters as numbers if all of them are, and otherwise unchanged."""
+    if not all(text is None or _NUMBER.fullmatch(text) for text in texts):
+        return list(texts)
+    kind = int if all(text is None or text.lstrip("-").isdigit() for text in texts) else float
+    return [None if text is None else kind(text) for text in texts]

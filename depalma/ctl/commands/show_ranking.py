@@ -1,0 +1,59 @@
+"""`show JOB… --sort NAME`: the tasks of one or more jobs in one table."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from typing import Any
+
+import msgspec
+
+from depalma.client.ranking import fetch_ranking, flat_table
+from depalma.ctl.render.csv_output import CSV_FORMATS, write_csv
+from depalma.ctl.render.output import show_rows
+from depalma.ctl.render.ranking import doubt_about, ranking_columns
+from depalma.ctl.render.text_format import clean
+from depalma.ctl.session import CliSession
+from depalma.errors import Rejected
+
+_OLD_PAGE = 1000
+
+
+def show_ranking(session: CliSession, jobs: Sequence[int], sort: str, limit: int | None) -> None:
+    """Prints the first `limit` tasks, or all. Errors: Rejected."""
+    is_csv, name = session.output in CSV_FORMATS, sort.removeprefix("-")
+    # Scripts rely on getting only those tasks of a single job that have reported.
+    with_all = is_csv or len(jobs) > 1
+    try:
+        ranked = session.run(fetch_ranking(jobs, sort, limit, with_all=with_all))
+        answer = msgspec.to_builtins(ranked)
+    except Rejected as error:
+        if error.code != "old_masters" or with_all:
+            raise
+        answer = _from_old_masters(session, jobs[0], sort, limit or sys.maxsize)
+    tasks = answer["tasks"]
+    if is_csv:
+        table = flat_table(ranked.tasks)
+        write_csv(session.output, list(table), [zip(*table.values(), strict=True)])
+    else:
+        show_rows(session, tasks, ranking_columns(tasks, name, of_several_jobs=len(jobs) > 1), key="task")
+    if not answer["names"]:
+        who = f"job {jobs[0]} has" if len(jobs) == 1 else "these jobs have"
+        session.narrate(f"{who} reported no numbers; a task does that with depalma.report(loss=0.3)")
+    if tasks and (doubt := doubt_about(tasks[0], name)):
+        session.warn(doubt)
+    if answer["total"] > len(tasks):
+        session.narrate(f"these are {len(tasks):,} of {answer['total']:,} tasks; --limit shows more")
+    for note in answer.get("notes", ()):
+        session.warn(clean(note))
+
+
+def _from_old_masters(session: CliSession, job: int, sort: str, limit: int) -> dict[str, Any]:
+    """Masters before release 0.6 rank one job, and know no parameters."""
+    tasks: list[Any] = []
+    while True:
+        page_size = min(_OLD_PAGE, limit - len(tasks))
+        page = session.get(f"/v1/jobs/{job}/progress", sort=sort or None, offset=len(tasks), limit=page_size)
+        tasks += page["tasks"]
+        if not page["tasks"] or len(tasks) >= min(limit, page["total"]):
+            return {**page, "tasks": tasks}

@@ -1,0 +1,80 @@
+"""Tasks with their parameters and reported values as a table."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+
+from depalma.ctl.render.eta import progress_bar
+from depalma.ctl.render.job_details import reported_number, reported_values
+from depalma.ctl.render.job_table import running_time
+from depalma.ctl.render.output import Column, Row
+from depalma.ctl.render.text_format import ago, clean
+
+
+def ranking_columns(tasks: Sequence[Row], name: str, *, of_several_jobs: bool) -> list[Column]:
+    """Returns the columns for tasks that are sorted by the value of this name."""
+    return [
+        Column("TASK", lambda task: task["task"], right=True),
+        *([Column("NAME", lambda task: task["name"], cut=True)] if of_several_jobs else []),
+        Column("STATE", lambda task: task["state"]),
+        Column("HOST", lambda task: task["host"], wide=True),
+        *with_parameters(tasks, reported_columns(tasks, first=name)),
+        Column("TIME", lambda task: task.get("started_at") and running_time(task), right=True, wide=True),
+    ]
+
+
+def best_task_columns(tasks: Sequence[Row], name: str) -> list[Column]:
+    """Returns the columns for the best task of each job. A row also has the `user` and `submitted_at` of its job."""
+    return [
+        Column("ID", lambda task: task["job"], right=True),
+        Column("NAME", lambda task: task["name"], cut=True),
+        Column("BEST", lambda task: task["task"], right=True),
+        Column("STATE", lambda task: task["state"]),
+        reported_columns(tasks, first=name)[0] if name == "progress" and tasks else _value_column(name),
+        *with_parameters(tasks, []),
+        Column("USER", lambda task: task["user"], optional=True),
+        Column("SUBMITTED", lambda task: ago(task["submitted_at"]), optional=True),
+    ]
+
+
+def with_parameters(tasks: Sequence[Row], values: list[Column]) -> list[Column]:
+    """Puts a column for each parameter before the values.
+
+    Parameters in which all rows agree go behind them instead, where they are the first to give way in a terminal.
+    """
+    names = list(dict.fromkeys(name for task in tasks for name in task.get("parameters", ())))
+    if not names and any(task.get("argument") for task in tasks):  # Masters before release 0.6 name no parameters.
+        return [Column("ARGUMENT", lambda task: task["argument"], cut=True), *values]
+    leading = [name for name in names if len({_parameter(name, task) for task in tasks}) > 1] or names[:1]
+
+    def column(name: str) -> Column:
+        return Column(clean(name).upper(), partial(_parameter, name), cut=True, optional=name != leading[0])
+
+    return [*map(column, leading), *values, *(column(name) for name in names if name not in leading)]
+
+
+def reported_columns(tasks: Sequence[Row], first: str = "") -> list[Column]:
+    """Returns a column for the progress, and one for each number that any of the tasks has reported."""
+    names = list(dict.fromkeys(name for task in tasks for name in reported_values(task)))
+    names.sort(key=lambda name: (name != first, name == "step"))
+    columns = [_value_column(name)._replace(optional=name != names[0]) for name in names]
+    has_fraction = any((task.get("progress") or {}).get("fraction") is not None for task in tasks)
+    return [Column("PROGRESS", progress_bar, optional=bool(names)), *columns] if has_fraction else columns
+
+
+def _value_column(name: str) -> Column:
+    return Column(clean(name).upper(), partial(reported_number, name), right=True)
+
+
+def _parameter(name: str, task: Row) -> object:
+    return task.get("parameters", {}).get(name)
+
+
+def doubt_about(best: Row, name: str) -> str:
+    """Returns a sentence if the first task of a ranking is no winner; otherwise nothing."""
+    if not best.get("caveat"):
+        return ""
+    if best["caveat"] == "unfinished":
+        return f"task {best['task']} comes first, but has not finished"
+    return f"no task has succeeded with a number for {clean(name)}"

@@ -1,0 +1,114 @@
+"""`CurveArchive`: the thinned curves of ended attempts on one master, which it keeps equal to those of the others."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+import zlib
+from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+
+import msgspec
+
+from depalma.jobarchive.curve_database import Cursor, CurveDatabase, CurvePage, CurveRow
+from depalma.jobarchive.files import ArchiveFile, ArchivePaused
+from depalma.jobarchive.peers import CURVES_PATH, Peers, ask
+from depalma.model import AttemptRef
+from depalma.model.progress import AttemptCurves, thinned
+
+log = logging.getLogger(__name__)
+
+#: The archive keeps at most so many points of a curve.
+ARCHIVED_POINTS = 96
+_ANSWER_S = 10.0
+#: A master that has not answered is left alone for so long.
+_ASK_AGAIN_S = 30.0
+
+
+class CurveArchive:
+    """The file is made when the first curve arrives. Errors of every method but `of` and `close`: ArchivePaused."""
+
+    def __init__(self, directory: Path, peers: Peers, wall: Callable[[], float], reserve_bytes: int) -> None:
+        self.size_bytes = 0
+        # A new file has no cursors, so it is filled from the other masters without further notice.
+        self._file = ArchiveFile(directory, CurveDatabase, on_new=lambda: None, reserve_bytes=reserve_bytes)
+        self._peers = peers
+        self._wall = wall
+        self._silent_until_s: dict[str, float] = {}
+
+    async def add(self, curves: Mapping[AttemptRef, AttemptCurves]) -> None:
+        """Thins the curves of attempts that have ended, and writes them."""
+        at = self._wall()
+        rows = (CurveRow(ref, at, _packed(series)) for ref, series in curves.items())
+        await self._file.write(lambda database: database.add(rows))
+
+    async def lacking(self, attempts: Collection[AttemptRef]) -> list[AttemptRef]:
+        """Returns those of the attempts that were never added."""
+        return await self._file.read(lambda database: database.lacking(attempts))
+
+    async def of(self, attempts: Collection[AttemptRef]) -> dict[AttemptRef, AttemptCurves]:
+        """Returns the curves of those attempts that can be read here."""
+        if attempts and self._file.path.exists():
+            with suppress(ArchivePaused):  # It was logged when the pause began.
+                return await self._file.read(lambda database: _unpacked(database.data(attempts)))
+        return {}
+
+    async def after(self, cursor: Cursor) -> CurvePage:
+        """Returns the next rows for another master."""
+        if not self._file.path.exists():
+            return CurvePage([], Cursor())
+        return await self._file.read(lambda database: database.after(cursor))
+
+    async def catch_up(self) -> None:
+        """Fetches what the other masters have added since they were last asked."""
+        for peer in list(self._peers.peers()):
+            if time.monotonic() >= self._silent_until_s.get(peer, 0.0):
+                await self._catch_up_with(peer)
+
+    async def _catch_up_with(self, peer: str) -> None:
+        has_file = self._file.path.exists()
+        cursor = await self._file.read(lambda database: database.cursor_of(peer)) if has_file else Cursor()
+        while (page := await self._page_of(peer, cursor)) and page.rows:
+            cursor = page.cursor
+            await self._file.write(partial(CurveDatabase.add, rows=page.rows, source=(peer, cursor)))
+        if page is None:
+            self._silent_until_s[peer] = time.monotonic() + _ASK_AGAIN_S
+
+    async def _page_of(self, peer: str, cursor: Cursor) -> CurvePage | None:
+        try:
+            async with asyncio.timeout(_ANSWER_S):
+                return await ask(self._peers, peer, CURVES_PATH, msgspec.msgpack.encode(cursor), CurvePage)
+        except TimeoutError:
+            return None
+
+    async def trim(self, copied_before: float, limit_bytes: int) -> None:
+        """Deletes the oldest curves, by age and by size."""
+        if self._file.path.exists():
+            self.size_bytes = await self._file.tidy(lambda database: database.trim(copied_before, limit_bytes))
+
+    async def close(self) -> None:
+        """Closes the file."""
+        await self._file.close()
+
+
+def _packed(series: AttemptCurves) -> bytes:
+    if not series.curves:
+        return b""
+    kept = AttemptCurves(has_checkpoint=series.has_checkpoint)
+    kept.cpus, kept.memory_bytes = thinned(series.cpus, ARCHIVED_POINTS), thinned(series.memory_bytes, ARCHIVED_POINTS)
+    for name in series.curves:
+        kept.extend(name, thinned(series.readings(name), ARCHIVED_POINTS))
+    return zlib.compress(msgspec.msgpack.encode(kept))
+
+
+def _unpacked(packed: Mapping[AttemptRef, bytes]) -> dict[AttemptRef, AttemptCurves]:
+    found = {}
+    for ref, data in packed.items():
+        try:
+            found[ref] = msgspec.msgpack.decode(zlib.decompress(data), type=AttemptCurves) if data else AttemptCurves()
+        except (zlib.error, msgspec.MsgspecError) as error:
+            log.error("the archived curves of task %d.%d, attempt %d, are damaged: %s", *ref, error)
+    return found

@@ -1,0 +1,86 @@
+"""The arguments and last values of an archived job, in a form that can be ranked without unpacking the job. [pure]
+
+They follow the compressed stream of the detail, where older releases ignore them. So they also survive in the file
+and in the backups of such a master, and come back from it whole.
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Iterator
+
+import msgspec
+from msgspec import Struct
+
+from depalma.state.jobs import Job
+from depalma.state.queries.task_results import TaskResult
+
+#: A detail that has results ends with their length and this mark.
+_MARK = b"results1"
+_LENGTH_BYTES = 4
+#: Shorter pieces are not compressed, which would save nothing and slow the ranking of many small jobs.
+_SHORT_BYTES = 200
+#: The first byte of zlib's output. No list in msgpack starts with it.
+_COMPRESSED = b"\x78"
+#: What reading damaged results may raise.
+DAMAGE = (zlib.error, msgspec.MsgspecError, ValueError)
+
+
+class JobResults(Struct, frozen=True, array_like=True, gc=False):
+    """Whose job it is, and its tasks in packed batches. New fields go at the end, with a default."""
+
+    name: str
+    user: str
+    submitted_by: str
+    kind: str
+    first_index: int
+    has_values: bool
+    packed_argv: bytes
+    packed_tasks: list[bytes]
+
+    def argv(self) -> tuple[str, ...]:
+        """Returns the command, which names the parameters. Errors: DAMAGE."""
+        return _argv.decode(_unpacked(self.packed_argv))
+
+    def tasks(self) -> Iterator[list[TaskResult]]:
+        """Yields all tasks by index, in batches of one step. Errors: DAMAGE."""
+        return map(_tasks.decode, map(_unpacked, self.packed_tasks))
+
+
+_argv = msgspec.msgpack.Decoder(tuple[str, ...])
+_tasks = msgspec.msgpack.Decoder(list[TaskResult])
+_results = msgspec.msgpack.Decoder(JobResults)
+
+
+def results_of(job: Job, packed_tasks: list[bytes]) -> JobResults:
+    """Returns the results of a job, given its `packed` batches of tasks."""
+    spec = job.spec
+    return JobResults(
+        spec.name, spec.user, job.submitted_by, spec.kind, job.first, job.done.has_values, packed(spec.argv),
+        packed_tasks,
+    )  # fmt: skip
+
+
+def packed(piece: list[TaskResult] | tuple[str, ...]) -> bytes:
+    """Returns a batch of tasks, or a command, as it is stored."""
+    data = msgspec.msgpack.encode(piece)
+    return data if len(data) < _SHORT_BYTES else zlib.compress(data, 2)
+
+
+def _unpacked(piece: bytes) -> bytes:
+    return zlib.decompress(piece) if piece.startswith(_COMPRESSED) else piece
+
+
+def with_results(detail: bytes, results: JobResults) -> bytes:
+    """Returns a detail with the results behind it."""
+    data = msgspec.msgpack.encode(results)
+    return b"".join((detail, data, len(data).to_bytes(_LENGTH_BYTES), _MARK))
+
+
+def results_in(detail: bytes) -> JobResults | None:
+    """Returns the results behind a detail; None if a release before 0.6 has written it. Errors: DAMAGE."""
+    if not detail.endswith(_MARK):
+        return None
+    end = len(detail) - len(_MARK) - _LENGTH_BYTES
+    length = int.from_bytes(detail[end : end + _LENGTH_BYTES])
+    return _results.decode(detail[end - length : end])

@@ -1,0 +1,60 @@
+"""Tasks of any number of jobs side by side, and their order by a reported value (docs/progress.md). [pure]"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from msgspec import Struct
+
+from depalma.model.progress import TaskProgress
+
+#: Most rows of one answer.
+MAX_RANKED_ROWS = 10_000
+#: This name sorts by the index of a task instead of a reported value.
+BY_INDEX = "index"
+
+_BAD_ENDS = frozenset({"failed", "timed_out", "cancelled", "lost"})
+#: A task with a caveat of a higher tier comes later, whatever its value.
+_TIERS = {"": 0, "unfinished": 0, "failed": 1, "nan": 2, "missing": 3}
+
+
+class RankedTask(TaskProgress, frozen=True, kw_only=True):
+    """One row of a ranking."""
+
+    job: int
+    name: str  #: of the job
+    archived: bool
+    parameters: dict[str, str]
+    caveat: str  #: why the value that is sorted by is no result: `unfinished`, `failed`, `nan`, `missing`, or empty
+
+
+class RankedTasks(Struct, frozen=True):
+    """A page of a ranking."""
+
+    names: list[str]  #: what the tasks have reported
+    parameters: list[str]  #: the names that occur on this page
+    total: int
+    offset: int
+    tasks: list[RankedTask]
+    notes: list[str]
+
+
+def caveat_of(state: str, values: Mapping[str, float | None], name: str) -> str:
+    """Returns why a task's value of this name cannot be taken as a result; empty if it can."""
+    if name == BY_INDEX:
+        return ""
+    if name not in values:
+        return "missing"
+    if values[name] is None:
+        return "nan"
+    if state == "succeeded":
+        return ""
+    return "failed" if state in _BAD_ENDS else "unfinished"
+
+
+def standing(
+    index: int, state: str, values: Mapping[str, float | None], name: str, *, descending: bool
+) -> tuple[int, float]:
+    """Returns a key that is lowest for the best task. In either direction, failures, NaN and gaps come last."""
+    value = index if name == BY_INDEX else values.get(name) or 0.0
+    return _TIERS[caveat_of(state, values, name)], -value if descending else value
