@@ -12,13 +12,14 @@ from depalma.api.permissions import refusal
 from depalma.api.problems import Problem, bad_field
 from depalma.api.submission import prepare_payload
 from depalma.event_loop import Slices
-from depalma.leader.job_outputs import MAX_SOURCE_TASKS, NO_FILES, files_of
+from depalma.leader.job_outputs import NO_FILES, files_of, has_too_many_tasks, must_have_files
 from depalma.model.data_sets import DataSet
 from depalma.model.features import Capability
-from depalma.model.jobs import DataVersion, JobSpec, checkpoint_dependency, takes_job_outputs
+from depalma.model.jobs import DataVersion, Dependency, JobSpec, checkpoint_dependency, takes_job_outputs
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AddSchedule, AnyCommand, SubmitGraph, SubmitJob
 from depalma.state.handlers.validation import spec_problem
+from depalma.state.queue.awaited_ends import end_of
 from depalma.state.queue.inherited_checkpoints import NoCheckpoint, versions_for
 
 if TYPE_CHECKING:
@@ -59,8 +60,16 @@ async def spec_with_data_versions(api: Api, spec: JobSpec, graph: Sequence[JobSp
     _check_checkpoint(api, spec)
     for dependency in spec.after:
         if dependency.files:
-            await _check_has_files(api, dependency.job, graph)
+            await _check_has_files(api, dependency, graph)
+    if graph and api.state.feature_level >= Capability.TASK_FILES:
+        spec = replace(spec, after=tuple(_with_job_name(one, graph) for one in spec.after))
     return replace(spec, data=tuple([await _version_of(api, wanted) for wanted in spec.data]))
+
+
+def _with_job_name(one: Dependency, graph: Sequence[JobSpec]) -> Dependency:
+    """The jobs of a graph take each other's files by name."""
+    is_input_from_graph = (one.files or one.checkpoint) and -len(graph) <= one.job < 0
+    return replace(one, job_name=graph[-1 - one.job].name) if is_input_from_graph else one
 
 
 def _takes_data(spec: JobSpec) -> bool:
@@ -78,17 +87,23 @@ def _check_checkpoint(api: Api, spec: JobSpec) -> None:
             raise Problem("job_removed" if source.removed else "bad_field", f"checkpoint: {error}") from None
 
 
-async def _check_has_files(api: Api, job_id: int, graph: Sequence[JobSpec]) -> None:
+async def _check_has_files(api: Api, dependency: Dependency, graph: Sequence[JobSpec]) -> None:
     """Refuses a job that is already known to have no files. Unknown and foreign jobs are refused later."""
+    job_id, task = dependency.job, dependency.task
     job = api.state.jobs.get(job_id)
     if job is not None and api.caller.may_read(job):
         if job.removed:
             raise Problem("job_removed", f"inputs: the files of job {job_id} were removed")
         source = job.spec
-        if not source.outputs and job.state() == "succeeded" and job.total <= MAX_SOURCE_TASKS and not files_of(job):
-            raise Problem("bad_field", f"inputs: job {job_id} {NO_FILES}")
+        if task is not None and not job.has(task) and not job.open:
+            raise Problem("unknown_task", f"inputs: {job.no_such_task(task)}")
+        is_due = must_have_files(job, dependency) and end_of(job, task) == "succeeded"
+        if is_due and not has_too_many_tasks(job, task) and not files_of(job, task):
+            raise Problem("bad_field", f"inputs: {dependency.source} {NO_FILES}")
     elif -len(graph) <= job_id < 0:
         source = graph[-1 - job_id]
+        if task is not None and not source.open and not 0 <= task - source.first_index < source.count:
+            raise Problem("unknown_task", f"inputs: job {source.name!r} of the graph has no task {task}")
     else:
         return
     if not source.outputs:  # An older leader would start the tasks without any files.

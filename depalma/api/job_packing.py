@@ -33,6 +33,14 @@ _PENDING = Packed(pending=True)
 _NEW_ENOUGH = f"Depalma {release_of_level(Capability.JOB_FILES)}"
 
 
+class _GoneFromHost(BadBlob):
+    """A host will never hand out the files that attempts have left there."""
+
+    def __init__(self, host: str, message: str) -> None:
+        super().__init__(message, code=FILES_GONE)
+        self.host = host
+
+
 async def pack_left_files(links: HostLinks, host: str, left: list[LeftBy], reader: str) -> Packed:
     """Returns an archive of the files that attempts have left on a host, and lets the host `reader` fetch it."""
     packed = await _ask(links, host, PackLeftFiles(tuple(left)))
@@ -42,16 +50,34 @@ async def pack_left_files(links: HostLinks, host: str, left: list[LeftBy], reade
 
 
 async def store_data_set(blobs: BlobService, files: JobFiles, caller: Caller) -> Packed:
-    """Returns a tree of a job's files once it is stored as if the caller had uploaded it."""
+    """Returns a tree of a job's files once it is stored as if the caller had uploaded it.
+
+    What the cluster keeps outlives the files on hosts. So if those are gone, the tree has the rest, and a warning.
+    """
+    await blobs.hosts.wait_for_hosts()
+    warning = ""
+    while True:
+        try:
+            tree = await _store_tree(blobs, files, caller)
+        except _GoneFromHost as error:
+            if not files.stored or error.host not in files.left:
+                raise
+            files = replace(files, left={host: left for host, left in files.left.items() if host != error.host})
+            warning = f"the data set lacks unnamed files: {error}"
+        else:
+            return replace(tree, warning="; ".join(filter(None, (warning, tree.warning))))
+
+
+async def _store_tree(blobs: BlobService, files: JobFiles, caller: Caller) -> Packed:
     links = blobs.hosts
-    await links.wait_for_hosts()
     packer = _packing_host(links, files)
     elsewhere = await asyncio.gather(
         *(pack_left_files(links, host, left, packer) for host, left in files.left.items() if host != packer)
     )
     if any(packed.pending for packed in elsewhere):
         return _PENDING
-    archives = (*files.outputs, *files.checkpoints, *((packed.digest, ".") for packed in elsewhere))
+    stored = ((part.archive.digest, part.directory) for part in files.stored)
+    archives = (*stored, *((packed.digest, ".") for packed in elsewhere))
     for digest, _ in archives:
         links.locations.allow(packer, digest)
     compact = links.state().lowest_level() >= Capability.COMPACT_FILES
@@ -88,13 +114,18 @@ def _packing_host(links: HostLinks, files: JobFiles) -> str:
 async def _ask(links: HostLinks, name: str, order: Order) -> Packed:
     host = links.state().hosts.get(name)
     if host is None:
-        raise BadBlob(f"host {name}, which had them, has left the cluster", code=FILES_GONE)
+        raise _GoneFromHost(name, f"host {name}, which had them, has left the cluster")
     if host.state in ("lost", "down") or host.is_silent:
         raise BadBlob(f"host {name}, which has them, does not answer; try again when it is back", code=NOT_PACKED)
     if host.feature_level < Capability.JOB_FILES:
         raise BadBlob(f"host {name} needs {_NEW_ENOUGH} to pass them on", code=FILES_GONE)
     if link := links.of(name):
-        with contextlib.suppress(Unreachable):
-            return (await link.call(order, POLL_S)).packed or _PENDING
+        try:
+            with contextlib.suppress(Unreachable):
+                return (await link.call(order, POLL_S)).packed or _PENDING
+        except BadBlob as error:
+            if error.code == FILES_GONE:
+                raise _GoneFromHost(name, str(error)) from error
+            raise
     await links.wait_for_hosts()  # The host connects again in a moment, or else is noticed to be silent.
     return _PENDING

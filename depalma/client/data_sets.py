@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import sys
 from pathlib import Path
 
@@ -25,6 +26,8 @@ from depalma.model.features import Capability
 
 #: The leader answers within this time, also while hosts are still packing.
 _PACKING_ANSWER_S = 20.0
+#: How often the master is asked whether one task has ended for good, which for a member of a gang only it can tell.
+_ASK_FOR_TASK_S = 1.0
 
 
 def add(name: str, directory: Path, progress: bool | None) -> ApiCall[DataSetAdded]:
@@ -61,20 +64,20 @@ def add(name: str, directory: Path, progress: bool | None) -> ApiCall[DataSetAdd
     )
 
 
-def add_from_job(name: str, job: int) -> ApiCall[DataSetAdded]:
-    """Waits for a job, and has the cluster store its files as the next version of a data set. Errors: Rejected."""
+def add_from_job(name: str, job: int, task: int | None) -> ApiCall[DataSetAdded]:
+    """Waits for a job or a task, and has its files stored as the next version of a data set. Errors: Rejected."""
     former = yield from _version_to_replace(name)
+    source = {"job": job} if task is None else {"job": job, "task": task}
     while True:
         try:
-            answer = yield from send(
-                "POST", f"/v1/data/{segment(name)}/from-job", {"job": job}, wait_s=_PACKING_ANSWER_S
-            )
+            answer = yield from send("POST", f"/v1/data/{segment(name)}/from-job", source, wait_s=_PACKING_ANSWER_S)
         except Rejected as error:
             if error.code == "not_found":
                 raise masters_lack(Capability.JOB_FILES, "a data set from a job") from error
             if error.code != "not_finished":
                 raise
-            yield from wait_job(job, timeout_s=None)
+            with contextlib.suppress(TimeoutError):
+                yield from wait_job(job, timeout_s=None if task is None else _ASK_FOR_TASK_S)
         else:
             if not answer["pending"]:
                 break

@@ -230,7 +230,7 @@ def _split(name: str, options: dict[str, Any]) -> tuple[list[_Named], dict[str, 
     except ValueError as error:
         raise GraphError(f"{name}: {error}") from error
     for source in sources:
-        if source.job.isdecimal():
+        if re.fullmatch(r"[0-9]+(\.[0-9]+)?", source.job):
             options["inputs"].append(f"job:{source.job}={source.directory}")
         else:
             dependencies.append(_Named(normalised(source.job), files=source.directory))
@@ -245,11 +245,13 @@ def resolved(prepared_jobs: Mapping[str, tuple[PreparedJob, list[_Named]]]) -> d
         raise GraphError(f"two of the names {list(prepared_jobs)!a} are the same but for how their accents are coded")
     jobs = {}
     for name, (prepared, dependencies) in prepared_jobs.items():
+        after = []
         for other in dependencies:
-            if other.job not in positions:
+            job, task = _job_and_task(other.job, positions) if other.files else (other.job, None)
+            if job not in positions:
                 where = f"{name}: {'inputs' if other.files else 'after'}"
                 raise GraphError(f"{where}: there is no {other.job!r} in the graph; allowed: {', '.join(positions)}")
-        after = [Dependency(positions[other.job], other.when, other.each, other.files) for other in dependencies]
+            after.append(Dependency(positions[job], other.when, other.each, other.files, task=task))
         spec = msgspec.structs.replace(
             prepared.spec, after=(*(_in_graph(one, positions) for one in prepared.spec.after), *after)
         )
@@ -260,8 +262,13 @@ def resolved(prepared_jobs: Mapping[str, tuple[PreparedJob, list[_Named]]]) -> d
 def _in_graph(one: Dependency, positions: Mapping[str, int]) -> Dependency:
     """In `checkpoint: ckpt=job:NAME`, a job of the graph comes before an earlier job of that name."""
     if isinstance(one, NamedDependency) and one.checkpoint:
-        whole = normalised(one.name)
-        name, _, task = (whole, "", "") if whole in positions else whole.rpartition(".")
-        if name in positions and (not task or task.isdecimal()):
-            return Dependency(positions[name], one.when, checkpoint=True, checkpoint_task=int(task) if task else None)
+        name, task = _job_and_task(normalised(one.name), positions)
+        if name in positions:
+            return Dependency(positions[name], one.when, checkpoint=True, checkpoint_task=task)
     return one
+
+
+def _job_and_task(text: str, names: Mapping[str, int]) -> tuple[str, int | None]:
+    """Reads `NAME` or `NAME.TASK`. A job that is named `lr0.1` comes before task 1 of `lr0`."""
+    match = re.fullmatch(r"(.+)\.([0-9]{1,9})", text)
+    return (text, None) if match is None or text in names else (match[1], int(match[2]))

@@ -17,7 +17,7 @@ from depalma.client.api_call import ApiCall
 from depalma.client.http.transport import Request, segment, with_query
 from depalma.client.old_masters import masters_lack
 from depalma.errors import Rejected
-from depalma.files import links, merging, sparse
+from depalma.files import links, sparse
 from depalma.files.writer import Attributes, BadEntry, DirectoryWriter
 from depalma.model.features import Capability
 from depalma.model.working_directory import ALL_REMOVED, FILE_UNREADABLE, UNNAMED_REMOVED, LeftoverFile
@@ -46,7 +46,7 @@ def loss_of(task: str, attempt: int | None = None) -> ApiCall[Loss]:
 
 
 def fetch_left(task: str, attempt: int, directory: Path, warn: Warn) -> ApiCall[None]:
-    """Adds what an attempt has left to a temporary directory, which may hold the outputs. Errors: Rejected, OSError."""
+    """Writes what an attempt has left into an empty directory. Errors: Rejected, OSError."""
     request, listing = partial(_request, task, "left-files", attempt=attempt), b""
     while True:
         answer = yield request(part="index", offset=len(listing))
@@ -55,16 +55,21 @@ def fetch_left(task: str, attempt: int, directory: Path, warn: Warn) -> ApiCall[
             break
     index = _decode_index(task, listing)
     for left in index:
-        if left.problem and not left.link:
+        if left.problem and not (left.link or left.is_directory):
             warn(f"{task}: {unquote(left.path)} was not kept: {left.problem}")
-    fetched = merging.hidden_place_for(directory, "left")
-    fetched.mkdir()
+    writer = DirectoryWriter(directory)
     try:
-        yield from _write_in_a_row([left for left in index if not left.problem], request, DirectoryWriter(fetched))
+        _add_directories(index, writer)
+        yield from _write_in_a_row([left for left in index if not left.problem], request, writer)
     except BadEntry as error:
         raise OSError(str(error)) from error
-    merging.merge(fetched, directory)
     _make_links(task, index, directory, warn)
+
+
+def _add_directories(index: list[LeftoverFile], writer: DirectoryWriter) -> None:
+    for entry in index:
+        if entry.is_directory:
+            writer.add_directory(_decoded(entry.path), Attributes(entry.mode, entry.modified_ns))
 
 
 def _write_in_a_row(
@@ -104,13 +109,14 @@ def fetch_live(task: str, attempt: int, directory: Path, warn: Warn, *, everythi
         if "there is nothing at" in str(error):
             raise masters_lack(Capability.LIVE_FILES, "fetching the files of a running task") from error
         raise
-    if not everything:
-        index = [file for file in index if file.named] or index
+    if not everything and any(file.named and not file.is_directory for file in index):
+        index = [file for file in index if file.named]
     writer = DirectoryWriter(directory)
     try:
+        _add_directories(index, writer)
         for file in index:
             problem = file.problem or (yield from _fetch_live_file(file, request, writer, directory))
-            if problem and not file.link:
+            if problem and not (file.link or file.is_directory):
                 warn(f"{task}: {unquote(file.path)} is left out: {problem}")
         writer.finish()
     except BadEntry as error:

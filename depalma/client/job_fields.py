@@ -16,7 +16,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from depalma.client.job_inputs import data_version, split_inputs
+from depalma.client.job_inputs import data_version, is_job_or_task, split_inputs
 from depalma.client.login import login_name
 from depalma.model.arrays import MAX_HOSTS, Array, on_hosts, parse_array
 from depalma.model.job_names import is_job_name
@@ -187,7 +187,7 @@ def _checkpoint(name: str, given: Any) -> tuple[str, Dependency | None]:
         raise ValueError(f"{name}: it is empty; name a directory, such as ckpt")
     if directory.startswith("job:"):
         raise ValueError(f"{name}: name the directory too, as in ckpt={directory}")
-    if has_origin and not (re.fullmatch(rf"(last|{_JOB_ID})(\.[0-9]{{1,9}})?", job) or is_job_name(job)):
+    if has_origin and not is_job_or_task(job):
         raise bad_option(name, given, "a directory and a job or task, as in ckpt=job:42 or ckpt=job:42.7")
     # A job that has timed out or was cancelled is as good to go on from as one that has succeeded.
     origin = NamedDependency(0, "any", checkpoint=True, name=job) if has_origin else None
@@ -228,10 +228,12 @@ def _on_job(job: str, **fields: Any) -> Dependency | None:
 
 def _input_jobs(inputs: object) -> Iterable[Dependency]:
     for one in split_inputs(inputs).jobs:
-        dependency = _on_job(one.job, files=one.directory)
-        if dependency is None:
-            raise bad_option("inputs", f"job:{one.job}", "the id of a job, as in job:42, or its name")
-        yield dependency
+        if not is_job_or_task(one.job):
+            raise bad_option("inputs", f"job:{one.job}", "the id of a job, as in job:42, its name, or a task: job:42.7")
+        if one.job.isdecimal():
+            yield Dependency(int(one.job), files=one.directory)
+        else:
+            yield NamedDependency(0, files=one.directory, name=one.job)
 
 
 def _alternatives(name: str, given: Any) -> tuple[Alternative, ...]:

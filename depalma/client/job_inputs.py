@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import os
 import posixpath
+import re
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
+from depalma.model.job_names import is_job_name
 from depalma.model.jobs import DataVersion
 
 _PREFIX = "job:"
@@ -15,7 +17,7 @@ _PREFIX = "job:"
 class JobInput(NamedTuple):
     """The files of a job, as an input of another."""
 
-    job: str  #: as it was written: an id, `last`, or a name in a graph
+    job: str  #: as it was written: an id, `last` or a name, perhaps with `.TASK`
     directory: str  #: where tasks find them
 
 
@@ -44,6 +46,11 @@ def split_inputs(given: Any) -> Inputs:
 def names_job(given: object) -> bool:
     """Returns whether something is a text such as `job:42`, and no file has that name."""
     return isinstance(given, str) and given.startswith(_PREFIX) and not os.path.exists(given)
+
+
+def is_job_or_task(text: str) -> bool:
+    """Returns whether a text may follow `job:`, as `42`, `42.7`, `last` and names may."""
+    return bool(re.fullmatch(r"(last|[1-9][0-9]{0,17})(\.[0-9]{1,9})?", text)) or is_job_name(text)
 
 
 def data_version(text: str) -> DataVersion:

@@ -11,7 +11,7 @@ import re
 from collections.abc import Iterable
 from urllib.parse import urlencode
 
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from depalma.client.api_call import ApiCall
 from depalma.client.http.transport import Request, segment
@@ -47,8 +47,13 @@ def _master_knows_caller() -> ApiCall[bool]:
     identity = yield Request("GET", "/v1/whoami", raw=True)  # Masters of 0.1 lack the route.
     if identity.status == 200 and identity.json()["kind"] != "shared":
         return True
+    return (yield from _cluster_has(Capability.JOB_LOGINS))
+
+
+def _cluster_has(capability: int) -> ApiCall[bool]:
+    """Returns whether all masters have a feature level."""
     masters = (yield Request("GET", "/v1/masters")).json()
-    return bool(masters.get("feature_level", LEVEL_0_1) >= Capability.JOB_LOGINS)
+    return bool(masters.get("feature_level", LEVEL_0_1) >= capability)
 
 
 def _newest(**filters: str) -> ApiCall[int | None]:
@@ -89,13 +94,27 @@ def with_ids(after: Iterable[Dependency]) -> ApiCall[tuple[Dependency, ...]]:
     """Returns dependencies as the masters take them. Errors: Rejected (unknown_job)."""
     found = []
     for one in after:
-        fields = asdict(one)
-        if isinstance(one, NamedDependency) and one.checkpoint:
-            fields["job"], fields["checkpoint_task"] = yield from find_task(fields.pop("name"))
-        elif isinstance(one, NamedDependency):
-            fields["job"] = yield from find_job(fields.pop("name"))
-        found.append(Dependency(**fields))
+        found.append((yield from _with_id(one)) if isinstance(one, NamedDependency) else one)
+    is_helped_by_0_6 = any(one.job_name or one.checkpoint_task is not None for one in found)
+    if is_helped_by_0_6 and (yield from _cluster_has(Capability.TASK_FILES)):
+        # Whoever starts from the checkpoint of one task need not wait for the other tasks.
+        found = [replace(one, task=one.checkpoint_task) if one.checkpoint and not one.files else one for one in found]
+    else:
+        found = [replace(one, job_name="") for one in found]
     return merged_dependencies(found)
+
+
+def _with_id(one: NamedDependency) -> ApiCall[Dependency]:
+    fields = asdict(one)
+    text = fields.pop("name")
+    if one.files or one.checkpoint:
+        fields["job"], task = yield from find_task(text)
+        fields["checkpoint_task" if one.checkpoint else "task"] = task
+        if is_job_name(text):
+            fields["job_name"] = text if task is None else text.rpartition(".")[0]
+    else:
+        fields["job"] = yield from find_job(text)
+    return Dependency(**fields)
 
 
 def _unknown(name: str) -> Rejected:

@@ -6,7 +6,8 @@ import os
 import shutil
 import tempfile
 import warnings
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from itertools import chain, islice
 from pathlib import Path
 from typing import Any
 
@@ -17,6 +18,11 @@ from depalma.client.task_archives import fetch_archive
 from depalma.errors import Rejected
 from depalma.files import merging
 from depalma.model import Payload
+from depalma.model.arrays import MAX_LISTED_INDICES
+from depalma.model.task_parts import Part, parts_of, place_of, task_directories
+from depalma.model.working_directory import ALL_REMOVED
+
+_Task = dict[str, Any]
 
 
 def fetch(
@@ -25,11 +31,36 @@ def fetch(
     """Does `save` for a Python program. Errors: those of `save`; Rejected (no_outputs)."""
     view = yield from calls.get(f"/v1/tasks/{task}", {})
     target = Path(tempfile.mkdtemp(prefix="depalma-outputs-") if directory is None else directory)
-    if not (yield from save(view, target, warnings.warn, everything=everything, attempt=attempt, force=force)):
+    job = (yield from calls.get(f"/v1/jobs/{view['job']}", {})) if view.get("checkpoint") else {}
+    saving = save(
+        view,
+        target,
+        warnings.warn,
+        checkpoint_directory=checkpoint_directory_of(job),
+        everything=everything,
+        attempt=attempt,
+        force=force,
+    )
+    if not (yield from saving):
         if directory is None:
             target.rmdir()
         raise Rejected(f"task {task} has no output files ({view['state']})", code="no_outputs")
     return target
+
+
+def checkpoint_directory_of(job: Mapping[str, Any]) -> str:
+    """Returns that directory from the view of a job; empty if the job has none."""
+    return str((job.get("asked") or {}).get("checkpoint", ""))
+
+
+def with_directories(tasks: Iterator[_Task], top: Path, *, is_alone: bool) -> Iterator[tuple[_Task, Path]]:
+    """Pairs the views of one task, or of all tasks of a job, with the directories for their files."""
+    # An array that lists its indices has at most so many tasks. Other jobs may have too many to hold them all.
+    first_tasks = list(islice(tasks, MAX_LISTED_INDICES))
+    indices = tuple(task["array_index"] for task in first_tasks if task.get("array_index") is not None)
+    directory_of = task_directories(indices)
+    for task in chain(first_tasks, tasks):
+        yield task, top if is_alone else top / directory_of(task["index"])
 
 
 def save(
@@ -37,6 +68,7 @@ def save(
     target: Path,
     warn: Warn,
     *,
+    checkpoint_directory: str,
     everything: bool,
     attempt: int | None,
     force: bool,
@@ -47,21 +79,32 @@ def save(
     Errors: FileExistsError if a different file is in the way, without `force`; ArchiveError, OSError, Rejected.
     """
     number = attempt or max((each["number"] for each in task["attempts"]), default=task["attempt"])
-    outputs = task.get("outputs") if number == task["attempt"] else None
     is_running = number == task["attempt"] and task["state"] in ("running", "suspended")
-    wants_left = not is_running and (everything or not outputs) and (yield from _has_left_files(task, number, attempt))
-    if not (outputs or is_running or wants_left):
+    archives = {} if is_running else _archives_of(task, attempt)
+    parts = parts_of(
+        has_checkpoint=Part.CHECKPOINT in archives,
+        has_outputs=Part.OUTPUTS in archives,
+        has_left=not is_running and (yield from _has_left_files(task, number, attempt)),
+        everything=everything,
+    )
+    if not (parts or is_running):
         return False
     target = target.resolve()
-    fetched = merging.hidden_place_for(target, task["id"])
-    shutil.rmtree(fetched, ignore_errors=True)  # A command that was killed may have left it.
+    workplace = merging.hidden_place_for(target, task["id"])
+    fetched, next_part = workplace / "all", workplace / "next"
+    shutil.rmtree(workplace, ignore_errors=True)  # A command that was killed may have left it.
     try:
-        if outputs:
-            yield from fetch_archive(Payload(**outputs), fetched, progress)
-        fetched.mkdir(parents=True, exist_ok=True)
-        if wants_left:
-            yield from host_files.fetch_left(task["id"], number, fetched, warn)
-        elif is_running and not (
+        fetched.mkdir(parents=True)
+        for part in parts:
+            next_part.mkdir()
+            if part is Part.LEFT:
+                yield from _fetch_left(task["id"], number, next_part, warn, may_be_gone=bool(archives))
+            else:
+                place = next_part / place_of(part, checkpoint_directory)
+                partial = workplace.with_name(f"{workplace.name}.{part.name.lower()}.partial")
+                yield from fetch_archive(archives[part], place, progress, partial=partial)
+            merging.add_newer(next_part, fetched)
+        if is_running and not (
             yield from host_files.fetch_live(task["id"], number, fetched, warn, everything=everything)
         ):
             return False
@@ -72,7 +115,7 @@ def save(
             )
         merging.replace_files(fetched, target)
     finally:
-        shutil.rmtree(fetched, ignore_errors=True)
+        shutil.rmtree(workplace, ignore_errors=True)
     if is_running:
         warn(f"task {task['id']} is still running: these are its files as they are now")
     elif number != task["attempt"]:
@@ -80,6 +123,28 @@ def save(
     elif task["state"] != "succeeded":
         warn(f"task {task['id']} has not succeeded ({task['state']}): its files may be incomplete")
     return True
+
+
+def _archives_of(task: Mapping[str, Any], attempt: int | None) -> dict[Part, Payload]:
+    """Returns what the cluster keeps of a task. Of an earlier attempt it keeps nothing."""
+    if attempt not in (None, task["attempt"]):
+        return {}
+    archives = {}
+    if checkpoint := task.get("checkpoint"):
+        archives[Part.CHECKPOINT] = Payload(digest=checkpoint["digest"], size_bytes=checkpoint["size_bytes"])
+    if outputs := task.get("outputs"):
+        archives[Part.OUTPUTS] = Payload(**outputs)
+    return archives
+
+
+def _fetch_left(task: str, attempt: int, directory: Path, warn: Warn, *, may_be_gone: bool) -> ApiCall[None]:
+    try:
+        yield from host_files.fetch_left(task, attempt, directory, warn)
+    except Rejected as error:
+        has_begun = any(directory.iterdir())
+        if not may_be_gone or has_begun or ALL_REMOVED not in str(error):
+            raise
+        warn(f"the unnamed files of task {task} are gone from its host: these are only those that the cluster keeps")
 
 
 def _has_left_files(task: Mapping[str, Any], number: int, asked_for: int | None) -> ApiCall[bool]:

@@ -88,11 +88,17 @@ def _view_of(task: str) -> ApiCall[TaskView]:
 
 
 def fetch_archive(
-    archive: Payload, directory: str | os.PathLike[str] | None, progress: bool | None = None, *, force: bool = False
+    archive: Payload,
+    directory: str | os.PathLike[str] | None,
+    progress: bool | None = None,
+    *,
+    force: bool = False,
+    partial: Path | None = None,
 ) -> ApiCall[Path]:
     """Unpacks a stored archive into a new or empty directory, by default a temporary one, and returns that.
 
-    With `force`, the directory may have files, and those of the same names are replaced.
+    With `force`, the directory may have files, and those of the same names are replaced. `partial` is the file
+    from which an interrupted download resumes; by default it is beside the directory.
     Errors: ArchiveError, FileExistsError, Rejected.
     """
     target = Path(tempfile.mkdtemp(prefix="depalma-outputs-") if directory is None else directory)
@@ -115,7 +121,7 @@ def fetch_archive(
         task_files.unpack(bytes(data), target)
         return target
     target.parent.mkdir(parents=True, exist_ok=True)
-    partial = target.parent / f".{target.name[:60]}.partial"
+    partial = partial or target.parent / f".{target.name[:60]}.partial"
     with TransferBar("fetching files", progress) as bar:
         yield from _download_rest(archive.digest, partial, bar)
     task_files.unpack(partial, target)

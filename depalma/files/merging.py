@@ -18,10 +18,15 @@ def hidden_place_for(target: Path, purpose: str) -> Path:
 
 def conflicts(source: Path, target: Path) -> Iterator[Path]:
     """Yields the paths that `merge` would replace with something different. Errors: OSError."""
+    return (path for path in overlaps(source, target) if not _are_equal(source / path.relative_to(target), path))
+
+
+def overlaps(source: Path, target: Path) -> Iterator[Path]:
+    """Yields the paths of `target` that `source` has too, unless both are directories. Errors: OSError."""
     if _is_directory(source) and _is_directory(target):
         for name in sorted(os.listdir(source)):
-            yield from conflicts(source / name, target / name)
-    elif os.path.lexists(target) and not _are_equal(source, target):
+            yield from overlaps(source / name, target / name)
+    elif os.path.lexists(target):
         yield target
 
 
@@ -41,6 +46,11 @@ def merge(source: Path, target: Path, *, replaces_equal: bool = False) -> None:
             shutil.rmtree(target)
         target.unlink(missing_ok=True)
         source.rename(target)
+
+
+def add_newer(source: Path, target: Path) -> None:
+    """Moves a part of a task's files (model/task_parts.py) over its older parts. Errors: OSError."""
+    merge(source, target, replaces_equal=True)
 
 
 def replace_files(source: Path, target: Path) -> None:

@@ -17,6 +17,7 @@ from depalma.state.cluster_state import ClusterState
 from depalma.state.jobs import Job
 from depalma.state.queries.never_starts import no_host_cause
 from depalma.state.queries.placement_reasons import explain
+from depalma.state.queue.awaited_ends import end_of
 from depalma.state.queue.dependencies import doomed
 from depalma.state.queue.eligibility import misfit
 from depalma.state.queue.quotas import holders_of
@@ -44,7 +45,7 @@ def trial_in_steps(
         return TrialView(tasks=spec.count, starting={}, waiting=0, starts_by=None, lines=[], forecast=why)
     job = Job(state.next_job, spec, state.code_index_for(spec), now)
     known = spec.user in state.shares.by_user
-    job.unmet = dict.fromkeys(one for one in spec.after if not state.jobs[one.job].is_final)
+    job.unmet = dict.fromkeys(one for one in spec.after if not end_of(state.jobs[one.job], one.task))
     job.states = yield from first_states(state, spec)
     job.blocked = job.states.count(BLOCKED)
     state.jobs[job.id] = job

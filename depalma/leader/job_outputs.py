@@ -1,97 +1,169 @@
-"""Finds the files of a job, for another job (`--input job:42`) or for a data set."""
+"""Finds the files of a job or a task, for another job (`--input job:42`), for a data set, or for the web UI."""
 
 from __future__ import annotations
 
+import hashlib
 import posixpath
 from collections.abc import Iterator
+from typing import NamedTuple
 
 from msgspec import Struct
+from msgspec.structs import replace
 
-from depalma.model import JobSpec
+from depalma.model import Dependency, JobSpec, Payload
 from depalma.model.blob_protocol import LeftBy
+from depalma.model.features import Capability
 from depalma.model.protocol import JobOutput
+from depalma.model.task_parts import Part, parts_of, place_of, task_directories
 from depalma.state.cluster_state import ClusterState
 from depalma.state.jobs import Job
+from depalma.state.queue.awaited_ends import end_of
 
 #: The outputs of so many tasks can be listed without a pause, and fit into one frame.
 MAX_SOURCE_TASKS = 10_000
 NO_FILES = "keeps no output files, has left none in a scratch directory, and has no checkpoint"
 
 
-class JobFiles(Struct):
-    """Where the files of a job are. As with `result --output`, each of several tasks has a directory of its own."""
+class StoredPart(NamedTuple):
+    """Files of a task that the cluster keeps."""
 
-    outputs: list[tuple[str, str]] = []  #: the digest of each archive, and its directory
-    checkpoints: list[tuple[str, str]] = []  #: the same, if the job has no outputs
+    part: Part
+    archive: Payload
+    directory: str  #: into which the archive is unpacked
+
+
+class JobFiles(Struct):
+    """Where the files of a job are. Each of several tasks has a directory of its own."""
+
+    stored: list[StoredPart] = []  #: of each task, the oldest first
     left: dict[str, list[LeftBy]] = {}  #: by host
     hosts: set[str] = set()  #: where the tasks ran
 
     def __bool__(self) -> bool:
-        return bool(self.outputs or self.checkpoints or self.left)
+        return bool(self.stored or self.left)
 
 
-def files_of(job: Job) -> JobFiles:
-    """Returns the files of the ended tasks of a job that has at most `MAX_SOURCE_TASKS`."""
+def files_of(job: Job, task: int | None = None, *, everything: bool = True) -> JobFiles:
+    """Returns the files of one ended task, or of all in a job with at most `MAX_SOURCE_TASKS`. See `parts_of`."""
     files = JobFiles()
-    for index in range(job.first, job.first + job.total):
-        outcome = job.outcome(index)
-        if outcome is None:
-            continue
-        directory = "." if job.total == 1 else str(index)
-        files.hosts.add(outcome.host)
-        if outcome.outputs is not None:
-            files.outputs.append((outcome.outputs.digest, directory))
-        if checkpoint := newest_checkpoint(job, index):
-            files.checkpoints.append((checkpoint, f"{directory}/{job.spec.checkpoint}"))
-        if outcome.directory is not None and outcome.directory.files:
-            files.left.setdefault(outcome.host, []).append(LeftBy((job.id, index, outcome.attempt), directory))
-    if files.outputs:
-        files.checkpoints.clear()
+    if task is not None or job.total == 1:
+        _add_task(files, job, job.first if task is None else task, ".", everything=everything)
+    else:
+        directory_of = task_directories(job.spec.indices)
+        for index in range(job.first, job.first + job.total):
+            _add_task(files, job, index, directory_of(index), everything=everything)
     return files
 
 
-def newest_checkpoint(job: Job, index: int) -> str:
-    """Returns the digest of a task's newest checkpoint; empty if it has none."""
+def has_too_many_tasks(job: Job, task: int | None) -> bool:
+    """Returns whether `files_of` must not be called."""
+    return task is None and job.total > MAX_SOURCE_TASKS
+
+
+def must_have_files(source: Job, dependency: Dependency) -> bool:
+    """Returns whether an input without any file is a mistake. Patterns may match nothing, except in a chosen task."""
+    is_chosen_task = dependency.task is not None and not dependency.each
+    return dependency.when == "ok" and (is_chosen_task or not source.spec.outputs)
+
+
+def _add_task(files: JobFiles, job: Job, index: int, directory: str, *, everything: bool) -> None:
+    outcome = job.outcome(index)
+    if outcome is None:
+        return
+    files.hosts.add(outcome.host)
+    checkpoint = _newest_checkpoint(job, index)
+    archives = {Part.CHECKPOINT: checkpoint, Part.OUTPUTS: outcome.outputs}
+    for part in parts_of(
+        has_checkpoint=checkpoint is not None,
+        has_outputs=outcome.outputs is not None,
+        has_left=outcome.directory is not None and outcome.directory.files > 0,
+        everything=everything,
+    ):
+        if archive := archives.get(part):
+            files.stored.append(StoredPart(part, archive, _below(directory, place_of(part, job.spec.checkpoint))))
+        else:
+            files.left.setdefault(outcome.host, []).append(LeftBy((job.id, index, outcome.attempt), directory))
+
+
+def _newest_checkpoint(job: Job, index: int) -> Payload | None:
     versions = job.resumption.checkpoints.get(index) if job.resumption and not job.removed else None
-    return versions.newest.digest if versions and versions.newest else ""
+    newest = versions.newest if versions else None
+    return Payload(digest=newest.digest, size_bytes=newest.size_bytes) if newest else None
+
+
+def _below(directory: str, path: str) -> str:
+    return posixpath.normpath(f"{directory}/{path}")
 
 
 def job_outputs_for(state: ClusterState, spec: JobSpec) -> tuple[JobOutput, ...]:
-    """Returns all that a job takes from other jobs."""
+    """Returns what a job takes from jobs that have succeeded. It never changes, so a host needs it only once."""
+    return _outputs_for(state, [one for one in spec.after if one.files and not one.takes_some_files])
+
+
+def attempt_outputs_for(state: ClusterState, spec: JobSpec, task: int) -> tuple[JobOutput, ...]:
+    """Returns the rest, which depends on the task, or changes when the other job is retried."""
+    wanted = (one for one in spec.after if one.takes_some_files)
+    return _outputs_for(state, [replace(one, task=task) if one.each else one for one in wanted])
+
+
+def _outputs_for(state: ClusterState, dependencies: list[Dependency]) -> tuple[JobOutput, ...]:
     outputs: list[JobOutput] = []
     tasks = 0
-    for dependency in spec.after:
-        if not dependency.files:
-            continue
+    for dependency in dependencies:
         source = state.jobs.get(dependency.job)
         if source is None:  # This happens only if a finished job is retried much later.
             return (JobOutput(dependency.job, problem="that job is no longer kept"),)
         if source.removed:
             return (JobOutput(source.id, problem="they were removed"),)
-        tasks += source.total
+        tasks += source.total if dependency.task is None else 1
         if tasks > MAX_SOURCE_TASKS:
             return (JobOutput(source.id, problem=f"a job can take the files of at most {MAX_SOURCE_TASKS:,} tasks"),)
-        outputs += _taken_from(source, dependency.files)
+        outputs += _taken_from(source, dependency)
     return tuple(outputs)
 
 
-def _taken_from(source: Job, target: str) -> Iterator[JobOutput]:
-    files = files_of(source)
-    if not files and not source.spec.outputs:
-        yield JobOutput(source.id, problem=f"that job {NO_FILES}")
-    for digest, directory in files.outputs:
-        yield JobOutput(source.id, digest, posixpath.normpath(f"{target}/{directory}"))
+def _taken_from(source: Job, dependency: Dependency) -> Iterator[JobOutput]:
+    task, target = dependency.task, dependency.files
+    if dependency.each and task is not None and source.total > 1:
+        target = _below(target, task_directories(source.spec.indices)(task))
     # Two steps of a project find these files at the same place in it, in whichever subdirectory each has started.
-    at_top = target == "." and source.total == 1 and bool(source.spec.project and source.spec.project.source)
-    for digest, directory in files.checkpoints:
-        yield JobOutput(source.id, digest, posixpath.normpath(f"{target}/{directory}"), at_top=at_top)
-    is_optional = bool(source.spec.outputs or files.checkpoints)
-    for host in files.left:
-        yield JobOutput(source.id, directory=target, at_top=at_top, left_on=host, is_optional=is_optional)
+    is_one_task = task is not None or source.total == 1
+    at_top = target == "." and is_one_task and bool(source.spec.project and source.spec.project.source)
+    taken = JobOutput(source.id, directory=target, at_top=at_top, task=task)
+
+    files, end = files_of(source, task), end_of(source, task)
+    if not end and dependency.when != "ok":
+        yield replace(taken, problem=f"{dependency.source} is being retried; retry this job when it has ended")
+    elif not files and must_have_files(source, dependency):
+        yield replace(taken, problem=f"that {'job' if task is None else 'task'} {NO_FILES}")
+    # Beside the files that a job was asked to keep, its other files must not make the next job fail.
+    has_outputs = any(stored.part is Part.OUTPUTS for stored in files.stored)
+    for part, archive, directory in files.stored:
+        is_extra = has_outputs and part is Part.CHECKPOINT
+        yield replace(
+            taken, part=part, digest=archive.digest, directory=_below(target, directory), is_optional=is_extra
+        )
+    # The named outputs of a task that has failed are among its left files.
+    are_left_extra = end == "succeeded" if source.spec.outputs else bool(files.stored)
+    for host, left in files.left.items():
+        yield replace(
+            taken,
+            part=Part.LEFT,
+            left_on=host,
+            attempts_hash=hashlib.sha256(repr(left).encode()).hexdigest(),
+            is_optional=are_left_extra,
+            may_be_gone=dependency.when != "ok",
+        )
 
 
-def for_older_agent(outputs: tuple[JobOutput, ...], host: str) -> tuple[JobOutput, ...]:
-    """Returns what an agent of 0.4 is sent instead, which cannot fetch the files that a job has left."""
+def for_agent(outputs: tuple[JobOutput, ...], host: str, level: int) -> tuple[JobOutput, ...]:
+    """Returns what an agent of a feature level is sent instead."""
+    if level >= Capability.TASK_FILES:
+        return outputs
+    # An agent of 0.5 would let the task resume from the checkpoint beside another job's outputs.
+    outputs = tuple(output for output in outputs if not (output.is_optional and output.part is Part.CHECKPOINT))
+    if level >= Capability.JOB_FILES:
+        return outputs
     problem = f"they were not named with --output, so host {host} needs Depalma 0.5 to take them"
     needed = (output for output in outputs if not output.is_optional)
     return tuple(JobOutput(output.job, problem=problem) if output.left_on else output for output in needed)

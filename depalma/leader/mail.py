@@ -147,7 +147,8 @@ async def _ending(context: LeaderContext, event: EventView, index: int) -> list[
         (task,) = await with_failures(context.state, context.blobs, [task_view(context.state, job, index)])
         if task.started_at and task.finished_at:
             lines.append(f"Task {task.id} ran for {task.finished_at - task.started_at:.0f} s on {task.host}")
-        if task.left_files:  # A mail may be read days later, so it cannot promise that they are still there.
+        if task.left_files and task.left_files.names:
+            # A mail may be read days later, so it cannot promise that they are still there.
             lines.append(f"It left files on {task.host}. To see which of them remain: depalmactl show {task.id}")
         if task.failure:
             lines += [f"Cause: {task.failure.cause}", "", task.failure.stderr or ""]

@@ -15,7 +15,7 @@ from depalma.leader.agent_session import AgentSession
 from depalma.leader.context import LeaderContext
 from depalma.leader.data_locations import DataLocations
 from depalma.leader.hidden_gpus import hides_gpus, may_have_gpus, with_gpus_hidden
-from depalma.leader.job_outputs import for_older_agent, job_outputs_for
+from depalma.leader.job_outputs import attempt_outputs_for, for_agent, job_outputs_for
 from depalma.leader.source_results import TABLE_LIMIT_BYTES, with_results, with_table_as_blob
 from depalma.leader.task_blobs import AGENT_TOO_OLD, blobs_named, needs_chunks
 from depalma.model import INLINE_LIMIT_BYTES, AttemptRef, Payload, faults
@@ -79,6 +79,8 @@ class TaskMessages:
             tasks.append(assignment)
             size_bytes += len(assignment.argument or b"") + sum(map(len, assignment.gang))
             size_bytes += 66 * len(assignment.user_code + assignment.attached) + len(assignment.source_results)
+            if assignment.job_outputs:
+                size_bytes += len(msgspec.msgpack.encode(assignment.job_outputs))
             if size_bytes > _FRAME_LIMIT_BYTES:
                 self._send_live(session, templates, tasks)
                 templates, tasks, size_bytes = {}, [], 0
@@ -190,13 +192,13 @@ class TaskMessages:
     def _template(self, session: AgentSession, job: Job) -> JobTemplate:
         state, job_id = self._context.state, job.id
         self.data_locations.note(session.host, data_of(job.spec))
-        job_outputs = job_outputs_for(state, job.spec)
-        if session.facts.feature_level < Capability.JOB_FILES:
-            job_outputs = for_older_agent(job_outputs, session.host)
+        job_outputs = for_agent(job_outputs_for(state, job.spec), session.host, session.facts.feature_level)
         self.data_locations.note(session.host, [output.digest for output in job_outputs if output.digest])
         user = job.spec.user if job.submitted_by else ""
         token = task_token(self._context.secrets.raft_secret, job_id, job.submitted_at)
         spec = replace(job.spec, sources=()) if job.spec.sources else job.spec  # each task is sent with its own
+        if spec.after:  # Agents have no use for these fields, and those before 0.6 refuse them.
+            spec = replace(spec, after=tuple(replace(one, job_name="", task=None) for one in spec.after))
         if may_have_gpus(state.hosts.get(session.host)) and hides_gpus(self._context.config.settings, state):
             spec = with_gpus_hidden(spec, state.hosts[session.host])
         return JobTemplate(
@@ -305,6 +307,7 @@ def _bare(state: ClusterState, job: Job, ref: AttemptRef, attempt: Attempt) -> A
         alternative=attempt.alternative,
         checkpoint=checkpoint,
         worker=attempt.worker,
+        job_outputs=attempt_outputs_for(state, job.spec, ref[1]) if job.spec.after else (),
     )
 
 

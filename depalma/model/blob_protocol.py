@@ -62,11 +62,12 @@ class Holders(Struct, frozen=True):
     follower: str = ""  #: the base URL of a master that has the blob and does not lead
 
 
-class LeftFilesWanted(Struct, frozen=True, forbid_unknown_fields=True):
+class LeftFilesWanted(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
     """An agent asks for an archive of the files that a job has left on a host."""
 
     job: int
     host: str
+    task: int | None = None  #: since 0.6: only the files of this task, without a directory for it
 
 
 class Packed(Struct, frozen=True):
@@ -190,7 +191,7 @@ class PackDataSet(_Message, frozen=True):
     """Make a tree of these files and of the contents of archives. The reply has `packed`."""
 
     left: tuple[LeftBy, ...]
-    archives: tuple[tuple[str, str], ...]  #: the digest and the directory of each
+    archives: tuple[tuple[str, str], ...]  #: the digest and the directory of each; a later one replaces files
     compact: bool
 
 

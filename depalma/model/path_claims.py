@@ -18,6 +18,7 @@ from typing import NamedTuple
 from depalma.model.hub import repository_of
 from depalma.model.jobs import SCRIPT_START, DataVersion, JobSpec, hub_data
 from depalma.model.projects import OWN_PACKAGES
+from depalma.model.task_parts import Part
 
 #: The directory at the top of the scratch directory for a job's script and for Depalma's other files.
 OWN_DIRECTORY = ".depalma"
@@ -31,7 +32,7 @@ class Kind(Enum):
     INPUT = "input"
     JOB_FILES = "job's files"
     JOB_CHECKPOINT = "job's checkpoint"  #: of another job, among the files that `--input job:N` brings
-    STRAY_FILES = "stray files"  #: the unnamed files of another job that also has outputs or a checkpoint
+    STRAY_FILES = "stray files"  #: what another job has beside its outputs or, if it has none, beside its checkpoint
     DATA_SET = "data set"
     HUB_CACHE = "hub cache"
     OWN = "Depalma's files"
@@ -70,7 +71,8 @@ class Claim(NamedTuple):
     kind: Kind
     path: str  #: normalised, and relative to the scratch directory, which is `.`
     label: str  #: how messages name the claim
-    job: int = 0  #: from which the files come, if they are another job's
+    job: str = ""  #: from which the files come, if they are another job's: `42`, or `42.7` for one task
+    part: Part = Part.OUTPUTS  #: which of that job's files they are
 
 
 class Rule(NamedTuple):

@@ -25,6 +25,7 @@ from depalma.model.lease import SurvivalRule
 from depalma.model.owner_policy import HostPause, OwnerPolicy
 from depalma.model.progress import AttemptCurves, TaskSample
 from depalma.model.rendezvous import Offer, Roster, Step
+from depalma.model.task_parts import Part
 
 PROTOCOL_VERSION = 1
 MAX_FRAME_BYTES = 16 * 1024 * 1024
@@ -325,6 +326,8 @@ class Assignment(Struct, frozen=True, array_like=True, gc=False):
     gpu_parts: int = 0  #: its hundredths of that GPU, if it asked by memory
     roster: Roster | None = None  #: of a job over several hosts; the agent adds it when the members have met
     worker: AttemptRef | None = None  #: the kept worker that is to run it
+    #: since 0.6: the files of other jobs that may differ between tasks and attempts; the template has the others
+    job_outputs: tuple[JobOutput, ...] = ()
 
 
 class JobOutput(Struct, frozen=True, array_like=True, gc=False):
@@ -337,6 +340,16 @@ class JobOutput(Struct, frozen=True, array_like=True, gc=False):
     at_top: bool = False  #: `directory` is relative to the scratch directory, not to where in it the task starts
     left_on: str = ""  #: instead of a digest: the host on which the job has left the files without naming them
     is_optional: bool = False  #: the task gets a warning, and does not fail, if the files are gone or in the way
+    part: Part | None = None  #: This field and the following ones came with 0.6.
+    task: int | None = None  #: the only task whose files are taken; None = those of all tasks
+    may_be_gone: bool = False  #: the task gets a warning if the files are gone, even if they are not optional
+    #: With `left_on`: a hash of the attempts that have left the files, which a retry of that job replaces.
+    attempts_hash: str = ""
+
+    @property
+    def source(self) -> str:
+        """What follows `job:` in the option that asks for these files."""
+        return str(self.job) if self.task is None else f"{self.job}.{self.task}"
 
 
 class JobTemplate(Struct, frozen=True, array_like=True, gc=False):

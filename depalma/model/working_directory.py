@@ -24,9 +24,9 @@ class DirectoryReport(Struct, frozen=True, array_like=True, gc=False):
 
     in_submit_dir: bool = False
     disk_bytes: int = 0  #: the most that was seen in the scratch directory
-    files: int = 0  #: that it left there
+    files: int = 0  #: that it left there; caches and empty directories count only if it has left nothing else
     files_bytes: int = 0
-    names: tuple[str, ...] = ()  #: the first of them
+    names: tuple[str, ...] = ()  #: the first of them; none if there are only caches and empty directories
     is_due: bool = False  #: the scratch directory is still to be looked at
 
 
@@ -35,7 +35,7 @@ class LeftoverFiles(Struct, frozen=True):
 
     count: int
     size_bytes: int
-    names: tuple[str, ...]  #: the first of them
+    names: tuple[str, ...]  #: the first of them; none if there are only caches and empty directories
 
 
 class LeftoverFile(Struct, frozen=True, omit_defaults=True):
@@ -48,6 +48,7 @@ class LeftoverFile(Struct, frozen=True, omit_defaults=True):
     modified_ns: int | None = None  #: None = not known
     same_file: str = ""  #: the `path` of an earlier hard link to the same file; the bytes are sent for both
     named: bool = False  #: in the list of a running attempt: its job names the file as an output
+    is_directory: bool = False  #: since 0.6: an empty directory; clients make it despite `problem`
 
 
 class JobDirectories(Struct, frozen=True):
@@ -56,7 +57,7 @@ class JobDirectories(Struct, frozen=True):
     cwd: str
     submit_dir: str
     not_shared_by: tuple[str, ...]  #: hosts that ran it in a scratch directory instead
-    tasks_with_files: int
+    tasks_with_files: int  #: other than caches and empty directories
     first_tasks: dict[str, LeftoverFiles]
     tasks_with_killed: int = 0  #: tasks that succeeded while processes of them still ran
     first_killed: dict[str, str] = {}  #: the first of these tasks, each with its `error`

@@ -126,7 +126,7 @@ def _released_by(state: ClusterState, report: Report) -> tuple[Job, SourceGroup]
     waiters = dependents.results.by_job.get(report.job, {}).get(report.task, ())
     if report.outcome != "succeeded" or len(waiters) != 1:
         return None
-    if report.job in dependents.whole or report.job in dependents.each:
+    if report.job in dependents.whole or report.job in dependents.each or report.job in dependents.single:
         return None
     (waiter,) = waiters
     source, job = state.jobs[report.job], state.jobs[waiter.job]

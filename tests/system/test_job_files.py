@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import shutil
 import signal
@@ -11,14 +12,19 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
+from random import Random
 from typing import Any
+from urllib.parse import quote
 
 import pytest
 
 from depalma import Client, LocalCluster
-from depalma.client import blobs
+from depalma.client import blobs, calls
+from depalma.client.api_call import ApiCall
+from depalma.client.http.transport import Request
 from depalma.errors import JobFailed, Rejected
 from tests.support.directories import write_files
+from tests.support.seeds import SEED
 from tests.support.user_projects import write
 from tests.system.calm import START_S, STEADY
 
@@ -74,17 +80,166 @@ def test_the_files_of_several_hosts_are_joined(client: Client) -> None:
     assert run(client, "cat in/?/n parts/?/n", inputs=f"job:{job}=in", data="parts").split() == ["0", "1"] * 2
 
 
-@pytest.mark.parametrize(
-    ("outputs", "as_input", "as_data"), [([], "ckpt log out", "ckpt log out"), (["out"], "log out", "out")]
-)
-def test_a_checkpoint_is_taken_only_without_outputs(
-    client: Client, outputs: list[str], as_input: str, as_data: str
+def tree_of(top: Path) -> dict[str, str]:
+    """Returns the contents of each file and the text of each link. Directories have a slash."""
+    return {
+        str(path.relative_to(top)): f"-> {path.readlink()}"
+        if path.is_symlink()
+        else "/"
+        if path.is_dir()
+        else path.read_text()
+        for path in top.rglob("*")
+    }
+
+
+def generated_script(random: Random) -> str:
+    """Returns commands that make files, links and empty directories, commit, and then replace some of them."""
+
+    def make(path: str, text: str) -> str:
+        command = random.choice([f"echo {text} >", f"echo {text} >", "mkdir", f"ln -s {text}"])
+        return f"rm -rf '{path}'; mkdir -p '{os.path.dirname(path)}'; {command} '{path}'"
+
+    paths = [
+        f"{top}/{name}" for top in (".", "out", "ckpt", "ckpt/best") for name in ("a", "b ä", "d/e", "__pycache__/f")
+    ]
+    early, late = ([make(path, text) for path in random.sample(paths, 10)] for text in ("early", "late"))
+    both = "mkdir -p ckpt/best out classes/empty; echo {} | tee ckpt/state ckpt/best/w >out/model"
+    return "\n".join(["set -e", *early, both.format("mid"), "depalmactl checkpoint", *late, both.format("final")])
+
+
+@pytest.mark.parametrize("outputs", [[], ["out", "ckpt/best"]], ids=["unnamed", "named"])
+@pytest.mark.parametrize("gang", [None, "all"])  # A gang does not commit at its end.
+def test_all_ways_give_the_files_that_a_task_had_at_its_end(
+    client: Client, ctl: Call, tmp_path: Path, outputs: list[str], gang: str | None
+) -> None:
+    (tmp_path / "truth").mkdir()
+    script = generated_script(Random(f"{SEED} {outputs} {gang}")) + f"\ncp -a . {tmp_path}/truth/$DEPALMA_TASK_INDEX"
+    job = finished(client, script, array="1,4", gang=gang, checkpoint="ckpt", outputs=outputs)
+
+    taker = client.command(["cp", "-a", ".", str(tmp_path / "input")], inputs=[f"job:{job}=job", f"job:{job}.1=task"])
+    ctl("result", str(job), "--all", "--output", "result")
+    for name, source in {"of-job": f"job:{job}", "of-task": f"job:{job}.1"}.items():
+        client.add_data(name, source)
+        client.get_data(name, tmp_path / name)
+    stored = client._run(calls.get(f"/v1/tasks/{job}.1/files", {}))["files"]
+    assert not taker.wait(60).view().warnings
+
+    whole = tree_of(tmp_path / "truth/4")
+    named = {name: text for name, text in whole.items() if name == "ckpt" or name.startswith(tuple(outputs))}
+    assert tree_of(tmp_path / "result") == tree_of(tmp_path / "input/job") == tree_of(tmp_path / "truth")
+    assert tree_of(client.job(job).outputs(tmp_path / "all", 1, everything=True)) == whole
+    assert tree_of(tmp_path / "input/task") == whole
+    for way in (tmp_path / "of-job/4", tmp_path / "of-task", client.job(job).outputs(tmp_path / "default", 1)):
+        assert tree_of(way) == (named if outputs else whole)
+    assert stored or gang
+    for name in (file["name"] for file in stored):
+        assert client._run(body_of(f"/v1/tasks/{job}.1/file?name={quote(name)}")) == whole[name]
+
+
+def body_of(path: str) -> ApiCall[str]:
+    return (yield Request("GET", path)).body.decode()
+
+
+def test_a_named_output_replaces_the_stale_file_in_a_subdirectory(
+    client: Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    write(tmp_path / "project", {"exp/clean.csv": "stale"})
+    monkeypatch.chdir(tmp_path / "project/exp")
+    step: dict[str, Any] = {"project": "..", "python": sys.executable}
+    good = finished(client, "echo fresh >clean.csv", outputs=["clean.csv"], **step)
+    bad = client.command(["sh", "-c", "echo half >clean.csv; false"], outputs=["clean.csv"], **step).id
+
+    assert run(client, "cat clean.csv", inputs=f"job:{good}", **step) == "fresh"
+    assert run(client, "cat clean.csv", inputs=f"job:{bad}", after=f"{bad}:fail", **step) == "half"
+
+
+def test_one_task_feeds_the_next_step_while_others_fail_or_run(client: Client, ctl: Call) -> None:
+    line = (
+        "echo $DEPALMA_TASK_INDEX | tee model log >ckpt/w; case $DEPALMA_TASK_INDEX in 0) false;; 3) sleep 600;; esac"
+    )
+    sweep = client.command(["sh", "-c", line], array=4, name="lr0.1", outputs=["model"], checkpoint="ckpt")
+    try:
+        assert ctl("run", "--input=job:lr0.1.2", f"--input=job:{sweep.id}.1=b", "cat model b/log").stdout == "2\n1\n"
+        assert run(client, "cat c/w", checkpoint="c=job:lr0.1.2") == "2"
+        assert f"from task {sweep.id}.2" in ctl("data", "add", "best", "job:lr0.1.2").stderr
+        with pytest.raises(Rejected, match=rf"task {sweep.id}\.0 has not succeeded"):
+            client.add_data("best", "job:lr0.1.0")
+        with pytest.raises(Rejected, match="has no task 9"):
+            client.command(["true"], inputs="job:lr0.1.9")
+    finally:
+        sweep.cancel()
+
+    way_on = f"job:{sweep.id}.1 takes the files of one"
+    assert way_on in ctl("data", "add", "best", "job:lr0.1", code=5).stderr
+    assert way_on in client.command(["true"], inputs="job:lr0.1").wait(60).view().reason
+
+
+def test_a_stated_condition_holds_beside_an_input(client: Client) -> None:
+    line = "echo $DEPALMA_ATTEMPT | tee log >part; [ $DEPALMA_TASK_INDEX$DEPALMA_ATTEMPT != 21 ]"
+    first = client.command(["sh", "-c", line], array="1,2,4", outputs=["part"], on_host="h1")
+    each = client.command(["sh", "-c", "echo */*"], array="1,2,4", after_each=first, inputs=f"job:{first.id}")
+    whatever: dict[str, Any] = {"after": f"{first.id}:any", "inputs": f"job:{first.id}", "on_host": "h2"}
+
+    assert [task.state for task in each.wait(60).tasks()] == ["succeeded", "cancelled", "succeeded"]
+    assert each.logs(index=2) == "4/log 4/part\n"
+    assert run(client, "cat */part", **whatever).split() == ["1", "1", "1"]
+    first.retry()
+    assert run(client, "cat 2/*", **whatever).split() == ["2", "2"]
+
+
+def test_a_graph_takes_single_tasks_and_stated_conditions(client: Client, ctl: Call, tmp_path: Path) -> None:
+    jobs = {
+        "fit.v1": {"command": "echo $DEPALMA_TASK_INDEX >n; exit $DEPALMA_TASK_INDEX", "array": "0-1"},
+        "one": {"command": "cat n", "inputs": ["job:fit.v1.0"]},
+        "both": {"command": "cat ?/n", "inputs": ["job:fit.v1"], "after": "fit.v1:any"},
+    }
+    write(tmp_path, {"graph.yaml": json.dumps({"jobs": jobs})})
+
+    ctl("submit", "-f", "graph.yaml")
+
+    assert [client.job(name).wait(60).logs() for name in ("one", "both")] == ["0\n", "0\n1\n"]
+
+
+def test_each_rank_of_an_index_has_a_directory(client: Client, ctl: Call, tmp_path: Path) -> None:
+    job = finished(client, "touch n", array="3-4", hosts=2)
+
+    ctl("result", str(job), "--output", "got")
+
+    expected = ["3/0/n", "3/1/n", "4/0/n", "4/1/n"]
+    assert run(client, "echo */*/n", inputs=f"job:{job}").split() == expected
+    assert tree_of(tmp_path / "got").keys() >= set(expected)
+
+
+@pytest.mark.parametrize("outputs", [[], ["out"]])
+def test_what_the_cluster_keeps_outlives_the_files_on_the_host(
+    cluster: LocalCluster, client: Client, ctl: Call, tmp_path: Path, outputs: list[str]
 ) -> None:
     job = finished(client, "head -c 2000000 /dev/urandom >ckpt/w; touch log out", checkpoint="ckpt", outputs=outputs)
-    client.add_data("made", f"job:{job}")
+    shutil.rmtree(left_by(cluster, job))
 
-    assert run(client, "echo *", inputs=f"job:{job}") == as_input
-    assert run(client, "cd made; echo *", data="made") == as_data
+    fetched = ctl("result", str(job), "--all", "--output", "got")
+    added = ctl("data", "add", "old", f"job:{job}")
+    taken = ctl("run", f"--input=job:{job}=in", "--data=old", "ls in; ls old/")
+
+    assert sorted(os.listdir(tmp_path / "got")) == ["ckpt", *outputs]
+    assert taken.stdout.split() == ["ckpt", *outputs, *(outputs or ["ckpt"])]
+    assert ["unnamed files" in way.stderr for way in (fetched, taken, added)] == [True, True, not outputs]
+
+
+def test_caches_are_kept_but_not_announced(client: Client, ctl: Call) -> None:
+    caches = "mkdir -p a/__pycache__ target empty; touch a/__pycache__/m target/A target/CACHEDIR.TAG"
+    quiet, sweep = finished(client, caches), finished(client, f"{caches}; echo >targets", array=5)
+
+    assert "left" not in ctl("wait", str(quiet)).stderr
+    assert run(client, "ls target/A", inputs=f"job:{quiet}") == "target/A"
+    (line,) = (line for line in ctl("wait", str(sweep)).stderr.splitlines() if "left" in line)
+    assert line.endswith("directory: targets (1 B); 4 other tasks left files too")
+
+
+def test_the_checkpoints_beside_the_outputs_of_two_jobs_fail_no_pipeline(client: Client) -> None:
+    jobs = [finished(client, f"echo {name} | tee {name} >ckpt/w", outputs=[name], checkpoint="ckpt") for name in "ab"]
+
+    assert run(client, "cat a b", inputs=[f"job:{job}" for job in jobs]) == "a\nb"
 
 
 def test_stray_files_beside_outputs_fail_no_pipeline(cluster: LocalCluster, client: Client, ctl: Call) -> None:

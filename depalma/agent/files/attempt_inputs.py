@@ -5,9 +5,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import posixpath
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
+
+from msgspec.structs import replace
 
 from depalma.agent.core import events as ev
 from depalma.agent.core.agent_core import AgentCore
@@ -30,7 +33,8 @@ from depalma.model.hub import repository_of
 from depalma.model.jobs import checkpoint_dependency, trees_of
 from depalma.model.old_wording import NOT_STAGED
 from depalma.model.path_claims import data_claims, start_of
-from depalma.model.protocol import JobOutput
+from depalma.model.protocol import JobOutput, JobTemplate
+from depalma.model.task_parts import Part
 
 log = logging.getLogger(__name__)
 
@@ -106,22 +110,19 @@ class AttemptInputs:
             inherits_checkpoint=checkpoint_dependency(spec) is not None,
         )
         await self._add_data(files, attempt)
-        targets = {dependency.job: dependency.files for dependency in spec.after if dependency.files}
-        archive_counts = Counter(output.job for output in template.job_outputs if output.digest)
         with contextlib.ExitStack() as pins:
 
             async def fetched(digest: str) -> Path:
                 pins.enter_context(self._blobs.cache.pinned(digest))
                 return await self._blobs.have(digest, FETCH_FOR_S)
 
-            for output in template.job_outputs:
-                with _errors_about(f"the output files of job {output.job}", output.digest):
+            for output in (*with_parts(template), *attempt.argument.job_outputs):
+                with _errors_about(f"the output files of job {output.source}", output.digest):
                     if output.problem:
                         raise ArchiveError(output.problem)
-                    digest = await self._fetch_left(output, attempt.ref, pins) if output.left_on else output.digest
-                    if digest:
-                        is_only = archive_counts[output.job] == 1
-                        files.add_job_output(output, await fetched(digest), targets[output.job], is_only=is_only)
+                    with self._dispensing_with(output, attempt.ref):
+                        digest = await self._fetch_left(output, attempt.ref, pins) if output.left_on else output.digest
+                        files.add_job_output(output, await fetched(digest))
             with _errors_about("the input files", spec.inputs.digest if spec.inputs else ""):
                 files.inputs = await fetched(spec.inputs.digest) if spec.inputs else None
                 warnings = await asyncio.to_thread(self._staging.place_files, files, attempt.ref)
@@ -136,17 +137,26 @@ class AttemptInputs:
             self._deliver(ev.WarnUser(attempt.ref, topic, text))
 
     async def _fetch_left(self, output: JobOutput, ref: AttemptRef, pins: contextlib.ExitStack) -> str:
-        """Returns the digest of the files that a job has left on a host; empty if the attempt does without them."""
+        """Returns the digest of the files that a job has left on a host."""
+        packed = await self._left_files.fetch(output, pins)
+        if packed.warning:
+            self._warn_about(output, ref, packed.warning)
+        return packed.digest
+
+    @contextlib.contextmanager
+    def _dispensing_with(self, output: JobOutput, ref: AttemptRef) -> Iterator[None]:
+        """Turns an error into a warning if the attempt may run without these files."""
         try:
-            packed = await self._left_files.fetch(output.job, output.left_on, pins)
-            digest, warning = packed.digest, packed.warning
+            yield
         except DepalmaError as error:
-            if not output.is_optional:
+            if not (output.is_optional or (output.may_be_gone and isinstance(error, ArchiveError))):
                 raise
-            digest, warning = "", f"the task runs without the unnamed files: {error}"
-        if warning:
-            self._deliver(ev.WarnUser(ref, f"files of job {output.job}", printable(f"job:{output.job}: {warning}")))
-        return digest
+            missing = "the unnamed files" if output.left_on else "the checkpoint"
+            self._warn_about(output, ref, f"the task runs without {missing}: {error}")
+
+    def _warn_about(self, output: JobOutput, ref: AttemptRef, text: str) -> None:
+        topic = f"{'files' if output.left_on else 'checkpoint'} of job {output.source}"
+        self._deliver(ev.WarnUser(ref, topic, printable(f"job:{output.source}: {text}")))
 
     async def _add_data(self, files: InputFiles, attempt: ev.LocalAttempt) -> None:
         claims, user = data_claims(attempt.job.spec), attempt.job.template.proven_user
@@ -168,6 +178,24 @@ class AttemptInputs:
 
     def _on_tree_removed(self, digest: str, user: str) -> None:
         self._deliver(ev.Evicted(SnapshotNeed(user, digest)))
+
+
+def with_parts(template: JobTemplate) -> Iterator[JobOutput]:
+    """Yields the files of other jobs, each with its part, which a leader before 0.6 does not name.
+
+    Such a leader sends outputs to `TARGET` or `TARGET/INDEX`, and appends the directory's name for a checkpoint.
+    """
+    targets = {dependency.job: dependency.files for dependency in template.spec.after if dependency.files}
+    archive_counts = Counter(output.job for output in template.job_outputs if output.digest)
+    for output in template.job_outputs:
+        if output.part or output.problem:
+            yield output
+        elif output.left_on:
+            yield replace(output, part=Part.LEFT)
+        else:
+            below_target = posixpath.relpath(f"/{output.directory}", f"/{targets[output.job]}")
+            is_index = below_target.isdecimal() and archive_counts[output.job] > 1
+            yield replace(output, part=Part.OUTPUTS if below_target == "." or is_index else Part.CHECKPOINT)
 
 
 @contextlib.contextmanager

@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator, Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
-from depalma.agent.files import leftover_files
+from depalma.agent.files import leftover_files, scratch_walk
 from depalma.agent.files.agent_directory import remove_recursively
 from depalma.agent.files.blob_transfer import BlobTransfer
 from depalma.agent.files.trees import FETCH_FOR_S
@@ -130,9 +130,8 @@ class JobPacker:
                 archive = await self._blobs.have(digest, FETCH_FOR_S)
                 await asyncio.to_thread(task_files.unpack, archive, place / "next" / directory)
             self._blobs.spare(digest)
-            await asyncio.to_thread(merging.merge, place / "next", place / "all")
-        # Left files come last, since those in a checkpoint directory are newer than its last commit.
-        await asyncio.to_thread(merging.merge, place / "files", place / "all")
+            await asyncio.to_thread(merging.add_newer, place / "next", place / "all")
+        await asyncio.to_thread(merging.add_newer, place / "files", place / "all")
         packer = TreePacker(place / "all", "files of a job", compact=order.compact)
         manifest = await asyncio.to_thread(_lay_out, packer, place / "all")
         self._blobs.cache.evict(room_bytes=manifest.size_bytes)
@@ -142,8 +141,8 @@ class JobPacker:
 
 
 def _write_archive(directory: Path, target: Path) -> None:
-    # The directories were made just now. Without their times, packing again gives the same blob.
-    members = [(found.name, found) for found in walker.walk(str(directory)) if not found.is_directory]
+    # Directories with contents were made just now. Without their times, packing again gives the same blob.
+    members = [(found.name, found) for found in walker.walk(str(directory)) if scratch_walk.is_leaf(found)]
     with target.open("wb") as file:
         task_files.write_archive(members, file, os.path.realpath(directory), compact=True)
 

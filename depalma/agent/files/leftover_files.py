@@ -27,14 +27,16 @@ from msgspec.structs import replace
 
 from depalma.agent.files import scratch_walk
 from depalma.agent.files.agent_directory import read_slice, remove_recursively
+from depalma.agent.files.tool_caches import ToolCaches
 from depalma.files import links
 from depalma.files.walker import Found, look_at, shared_inode
 from depalma.files.writer import Attributes, BadEntry, DirectoryWriter
 from depalma.model import AttemptRef
+from depalma.model.path_claims import OWN_DIRECTORY
 from depalma.model.working_directory import LEFT_INDEX, UNNAMED_REMOVED, DirectoryReport, LeftoverFile
 
 ENDING = ".files"
-OURS = (".depalma/exit", ".depalma/steps/")  #: the FIFO of ctl/interactive.py, and the state of srun
+_OURS = (".depalma/exit", ".depalma/steps/")  #: the FIFO of ctl/interactive.py, and the state of srun
 _MOST_FILES = 100_000
 _LISTED, _NAME_CHARACTERS = 5, 100
 
@@ -55,7 +57,7 @@ def keep(
     former_path: str = "",
     named: Collection[str] = (),
 ) -> DirectoryReport:
-    """Moves the files of a scratch directory to `target`. Files that cannot be moved are counted and listed too.
+    """Moves the files of a scratch directory to `target`. Empty directories and what cannot be moved are listed too.
 
     `former_path` is a regular expression for the path that the task knew the directory by. `named` are the files that
     the job has named as its outputs.
@@ -63,16 +65,19 @@ def keep(
     kept: list[LeftoverFile] = []
     names: list[str] = []
     first_paths: dict[tuple[int, ...], str] = {}
-    count = named_count = size_bytes = disk_bytes = 0
+    count = named_count = size_bytes = disk_bytes = notable_count = notable_bytes = 0
     # The task may have replaced its directory by a file. If the disk is full, users are told that the files are gone.
     with contextlib.suppress(OSError):
-        for entry in _named_first(scratch, named):
-            disk_bytes += entry.status.st_blocks * 512
-            if entry.name.startswith(OURS) or is_elsewhere(entry):
+        for entry, is_notable in _named_first(scratch, named):
+            disk_bytes += 0 if entry.is_directory else entry.status.st_blocks * 512
+            if is_ours(entry) or is_elsewhere(entry):
                 continue
-            count, size_bytes = count + 1, size_bytes + entry.status.st_size
-            if count <= _LISTED:
-                names.append(os.fsencode(entry.name).decode(errors="backslashreplace")[:_NAME_CHARACTERS])
+            entry_bytes = 0 if entry.is_directory else entry.status.st_size
+            count, size_bytes = count + 1, size_bytes + entry_bytes
+            if is_notable:
+                notable_count, notable_bytes = notable_count + 1, notable_bytes + entry_bytes
+                if notable_count <= _LISTED:
+                    names.append(os.fsencode(entry.name).decode(errors="backslashreplace")[:_NAME_CHARACTERS])
             named_count += entry.name in named
             if count <= max(_MOST_FILES, named_count):
                 file, inode = _move(entry, target, len(kept), former_path), shared_inode(entry.status)
@@ -85,14 +90,42 @@ def keep(
             (target / "named").write_text(str(named_count))
         if kept:
             (target / "index").write_bytes(msgspec.json.encode(kept))
-    return DirectoryReport(False, disk_bytes, count, size_bytes, tuple(names))
+    if notable_count:
+        return DirectoryReport(False, disk_bytes, notable_count, notable_bytes, tuple(names))
+    return DirectoryReport(False, disk_bytes, count, size_bytes)
 
 
-def _named_first(scratch: str, named: Collection[str]) -> Iterator[Found]:
-    """In this order the other files can be removed later without shifting the bytes under a user who is reading."""
-    if named:
-        yield from (entry for entry in scratch_walk.files(scratch, scratch, stat.S_IRWXU) if entry.name in named)
-    yield from (entry for entry in scratch_walk.files(scratch, scratch, stat.S_IRWXU) if entry.name not in named)
+def _named_first(scratch: str, named: Collection[str]) -> Iterator[tuple[Found, bool]]:
+    """Yields the files and the empty directories, each with whether users are told of it.
+
+    In this order the other files can be removed later without shifting the bytes under a user who is reading.
+    """
+    for entry in scratch_walk.walk(scratch, scratch, stat.S_IRWXU) if named else ():
+        if entry.name in named and scratch_walk.is_leaf(entry):
+            yield entry, _is_file(entry)
+    caches = ToolCaches()
+    for entry in scratch_walk.walk(scratch, scratch, stat.S_IRWXU):
+        is_cache = caches.include(entry)
+        if entry.name not in named and scratch_walk.is_leaf(entry):
+            yield entry, _is_file(entry) and not is_cache
+
+
+def _is_file(entry: Found) -> bool:
+    """A directory that cannot be entered stands for its files."""
+    return bool(entry.problem) or not entry.is_directory
+
+
+def is_ours(entry: Found) -> bool:
+    """Returns whether Depalma has made an entry of a scratch directory, and not the task."""
+    return entry.name.startswith(_OURS) or (entry.is_directory and entry.name.partition("/")[0] == OWN_DIRECTORY)
+
+
+def kept_bytes(directory: Path) -> int:
+    """Returns the size of the files that `keep` has moved to a directory."""
+    try:
+        return sum(file.size_bytes for file in _index(directory))
+    except (OSError, ValueError):
+        return 0
 
 
 def unnamed_bytes(directory: Path) -> int:
@@ -145,6 +178,14 @@ def describe(entry: Found, former_path: str) -> LeftoverFile:
         return LeftoverFile(name, problem=f"a link to {entry.link!a}", link=link)
     if entry.problem:
         return LeftoverFile(name, problem=entry.problem)
+    if entry.is_directory:  # Without a `problem`, clients before 0.6 would write an empty file.
+        return LeftoverFile(
+            name,
+            problem="an empty directory",
+            mode=mode & 0o777,
+            modified_ns=entry.status.st_mtime_ns,
+            is_directory=True,
+        )
     return LeftoverFile(
         name, entry.status.st_size, bool(mode & 0o100), mode=mode & 0o777, modified_ns=entry.status.st_mtime_ns
     )
@@ -171,21 +212,24 @@ def restore(output: Path, ref: AttemptRef, target: Path) -> dict[str, str]:
     """
     directory, whose = directory_of(output, ref), f"the files that task {ref[0]}.{ref[1]} left"
     advice = "run that job again, and name its files with --output"
-    target.mkdir(exist_ok=True)
+    target.mkdir(parents=True, exist_ok=True)
     writer, left_out = DirectoryWriter(target), {}
     try:
         ended_ns = (directory / "index").stat().st_mtime_ns
         for number, file in enumerate(_index(directory)):
             name = os.fsdecode(unquote_to_bytes(file.path))
-            if file.path == "*":
+            if file.path == "*" and file.problem != UNNAMED_REMOVED:
                 raise Incomplete(f"not all of {whose} are kept ({file.problem}); {advice}")
             if file.link:
                 writer.add_link(name, os.fsdecode(unquote_to_bytes(file.link)), ended_ns)
+            elif file.is_directory:
+                writer.add_directory(name, Attributes(file.mode, file.modified_ns))
             elif file.problem:
                 left_out[name] = file.problem
             else:
                 _add_file(writer, look_at(name, f"{directory}/{number}"), file.size_bytes)
         writer.finish()
+        os.utime(target, ns=(ended_ns, ended_ns))  # If it has stayed empty, its time is packed.
     except FileNotFoundError:
         raise Incomplete(f"{whose} have been removed; {advice}") from None
     except (BadEntry, ValueError) as error:

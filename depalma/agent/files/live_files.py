@@ -26,8 +26,9 @@ def index(scratch: str, globs: Sequence[str], was_given: Callable[[Found], bool]
     entries = list(scratch_walk.walk(scratch, _real_path(scratch)))
     outputs = task_files.Outputs(scratch, entries, former_path, was_given)
     outputs.add_matching(globs)
-    files = [found for found in entries if found.problem or not found.is_directory]
-    files = [found for found in files if not (was_given(found) or found.name.startswith(leftover_files.OURS))]
+    parents = {found.name.rpartition("/")[0] for found in entries}
+    files = [found for found in entries if found.name not in parents]
+    files = [found for found in files if not (was_given(found) or leftover_files.is_ours(found))]
     listed: list[LeftoverFile] = []
     room_bytes = _INDEX_BYTES
     for found in sorted(files, key=lambda found: found.name not in outputs.members):

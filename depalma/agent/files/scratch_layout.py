@@ -23,11 +23,12 @@ from depalma.files.writer import copy_snapshot
 from depalma.model import path_claims
 from depalma.model.path_claims import OWN_DIRECTORY, SNAPSHOT_CLAIM, Claim, Kind, Meaning, meaning_of
 from depalma.model.protocol import JobOutput
+from depalma.model.task_parts import Part
 
 #: These files only make Git keep an empty directory, so no program resumes from them.
 _PLACEHOLDERS = (".gitkeep", ".gitignore", ".keep")
-#: So much of a name leaves room for `.job-N` within the 255 bytes that Linux allows.
-_STEM_BYTES = 230
+#: So much of a name leaves room for `.job-N.TASK` within the 255 bytes that Linux allows.
+_STEM_BYTES = 210
 
 
 class OutputsOfJob(NamedTuple):
@@ -49,20 +50,16 @@ class InputFiles(Struct, kw_only=True):
     checkpoint: str = ""  #: the job's checkpoint directory
     inherits_checkpoint: bool = False  #: even the first attempt gets a version, which is that of another job
 
-    def add_job_output(self, output: JobOutput, archive: Path, target: str, *, is_only: bool = False) -> None:
-        """Adds an archive of the job whose files the specification wants in the directory `target`.
-
-        With `is_only`, that job has no other stored archive, so a number names its checkpoint rather than a task.
-        """
-        # The leader sends outputs to `target` or `target/INDEX`, and appends the directory's name for a checkpoint.
-        below_target = posixpath.relpath(f"/{output.directory}", f"/{target}")
+    def add_job_output(self, output: JobOutput, archive: Path) -> None:
+        """Adds an archive with files of another job."""
+        assert output.part is not None
         if output.is_optional:
             kind = Kind.STRAY_FILES
         else:
-            is_index = below_target.isdecimal() and not is_only
-            kind = Kind.JOB_FILES if below_target == "." or is_index else Kind.JOB_CHECKPOINT
+            kind = Kind.JOB_CHECKPOINT if output.part is Part.CHECKPOINT else Kind.JOB_FILES
         path = path_claims.below("." if output.at_top else self.start_in, output.directory)
-        self.job_outputs.append(OutputsOfJob(archive, Claim(kind, path, f"job {output.job}", output.job)))
+        claim = Claim(kind, path, f"job {output.source}", output.source, output.part)
+        self.job_outputs.append(OutputsOfJob(archive, claim))
 
 
 class ScratchLayout:
@@ -82,7 +79,8 @@ class ScratchLayout:
         self._jobs_set_aside = {
             output.claim.job
             for output in files.job_outputs
-            if meaning_of(output.claim, self._checkpoint) is Meaning.SET_ASIDE
+            if output.claim.part is Part.CHECKPOINT
+            and meaning_of(output.claim._replace(kind=Kind.JOB_CHECKPOINT), self._checkpoint) is Meaning.SET_ASIDE
         }
 
     def build(self) -> dict[str, str]:
@@ -126,14 +124,29 @@ class ScratchLayout:
     def _add_job_output(self, output: OutputsOfJob) -> None:
         task_files.unpack(output.archive, self._spare / output.claim.path)
         claim = output.claim
-        # The stray files of such a job move too: they hold what it wrote after its last commit.
-        if claim.job in self._jobs_set_aside and _is_real_directory(self._spare, self._checkpoint.path):
+        # The left files of such a job move too: they hold what it wrote after its last commit.
+        moves = claim.job in self._jobs_set_aside and claim.part is not Part.OUTPUTS
+        if moves and _is_real_directory(self._spare, self._checkpoint.path):
             aside = self._set_aside(claim.job)
-            if claim.kind is Kind.JOB_CHECKPOINT:
+            if claim.part is Part.CHECKPOINT:
                 claim = claim._replace(path=aside)
+        self._remove_outdated(claim)
         self._merge(claim)
 
-    def _set_aside(self, job: int) -> str:
+    def _remove_outdated(self, claim: Claim) -> None:
+        """Where two parts of the same task have a path, leaves only the newer one. That is no clash of claims."""
+        for path in list(merging.overlaps(self._spare, self._top)):
+            name = str(path.relative_to(self._top))
+            owner = self._owners.get(name, SNAPSHOT_CLAIM)
+            if owner.job != claim.job:
+                continue
+            if owner.part < claim.part:
+                remove_entry(path)
+                del self._owners[name]
+            elif owner.part > claim.part:
+                remove_entry(self._spare / name)
+
+    def _set_aside(self, job: str) -> str:
         """Renames the checkpoint directory among the files of another job. Returns its new path."""
         directory = self._checkpoint.path
         aside = f"{directory.encode()[:_STEM_BYTES].decode(errors='ignore')}.job-{job}"
@@ -146,7 +159,7 @@ class ScratchLayout:
             )
         return aside
 
-    def _how_to_go_on(self, job: int) -> str:
+    def _how_to_go_on(self, job: str) -> str:
         option = shlex.quote(f"{self._shown(self._checkpoint.path)}=job:{job}")
         return f"To go on from job {job}, submit with --checkpoint {option}"
 
@@ -196,7 +209,7 @@ class ScratchLayout:
                         f"the checkpoint that this job goes on from replaces the files of {owner.label} in its "
                         f"directory, such as {self._shown(name)!r}. To have both, name another checkpoint directory"
                     )
-            elif owner.kind is Kind.JOB_CHECKPOINT and owner.path.startswith(f"{directory}/"):
+            elif owner.part is Part.CHECKPOINT and owner.path.startswith(f"{directory}/"):
                 self._warnings[topic] = (
                     f"the checkpoint of job {owner.job} is in {self._shown(owner.path)!r}, and is committed as part of "
                     f"this job's own. {self._how_to_go_on(owner.job)} in place of --input. To keep the two apart, name "

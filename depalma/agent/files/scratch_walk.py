@@ -36,6 +36,17 @@ def files(path: str, real_path: str, unlock: int = 0) -> Iterator[Found]:
     return (found for found in walk(path, real_path, unlock) if found.problem or not found.is_directory)
 
 
+def is_leaf(found: Found) -> bool:
+    """Returns whether a walk finds nothing below the entry that it has just yielded, as for an empty directory."""
+    if found.problem or not found.is_directory:
+        return True
+    try:
+        with opened_directory(found.path) as opened, os.scandir(opened) as children:
+            return next(children, None) is None
+    except OSError:  # The task has just removed or replaced it.
+        return False
+
+
 def readable(path: str) -> Iterator[Found]:
     """Walks a directory that is to be packed, and lets the owner read whatever the task has made unreadable."""
     for found in walk(path, os.path.realpath(path), stat.S_IRUSR | stat.S_IXUSR):

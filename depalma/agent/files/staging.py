@@ -253,10 +253,12 @@ class StagingDirectory:
         self._input_hashes.pop(ref, None)
 
         def is_unwanted(entry: Found) -> bool:
+            if entry.is_directory and entry.name == checkpoint.directory:  # A finished program may have emptied it.
+                return not entry.problem
             return given.includes(entry) or _version(entry) in elsewhere
 
         found = leftover_files.keep(str(directory), target, is_unwanted, self._scratch, named)
-        self.kept_bytes += found.files_bytes
+        self.kept_bytes += leftover_files.kept_bytes(target)
         remove_entry(directory)
         remove_entry(self._given_file(ref))
         return found

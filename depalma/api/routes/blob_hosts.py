@@ -18,7 +18,7 @@ from depalma.api.routes.chunks import chunked_digest_in
 from depalma.api.routes.task_streams import require_upgrade
 from depalma.blobs.host_links import HostLink
 from depalma.http_server import abort
-from depalma.leader.job_outputs import MAX_SOURCE_TASKS, files_of
+from depalma.leader.job_outputs import files_of, has_too_many_tasks
 from depalma.model.blob_protocol import (
     MAX_MESSAGE_BYTES,
     Call,
@@ -88,9 +88,9 @@ async def left_files(api: Api, request: web.Request) -> web.StreamResponse:
     """Has the files that a job has left on one host packed, for a host whose tasks take them as inputs."""
     wanted: LeftFilesWanted = await api.parsed(request, _LEFT_FILES)
     reader, blobs, job = _host_of(api, request), api.services.blobs, api.state.jobs.get(wanted.job)
-    if job is None or job.total > MAX_SOURCE_TASKS or job.id not in blobs.readers.jobs_read_on(reader):
+    if job is None or has_too_many_tasks(job, wanted.task) or job.id not in blobs.readers.jobs_read_on(reader):
         raise Problem("not_authorised", f"no task of host {reader.name} needs the files of job {wanted.job}")
-    left = files_of(job).left.get(wanted.host)
+    left = files_of(job, wanted.task).left.get(wanted.host)
     if not left:
         raise Problem("output_gone", f"job {job.id} has no files on host {shown(wanted.host)}")
     return api.reply(request, await pack_left_files(blobs.hosts, wanted.host, left, reader.name))

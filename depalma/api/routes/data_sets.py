@@ -15,14 +15,15 @@ from depalma.api.request_parsing import BodyDecoder, idempotency_key, query_choi
 from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.api.submission import prepare_payload
 from depalma.blobs.errors import BadBlob
-from depalma.leader.job_outputs import MAX_SOURCE_TASKS, NO_FILES, JobFiles, files_of
-from depalma.model import Payload
+from depalma.leader.job_outputs import MAX_SOURCE_TASKS, NO_FILES, JobFiles, files_of, has_too_many_tasks
+from depalma.model import Dependency, Payload
 from depalma.model.data_sets import DataSet, DataSetView
 from depalma.model.features import Capability
 from depalma.state.commands import Applied
 from depalma.state.commands.data_sets import AddDataSet, RemoveDataSet
 from depalma.state.handlers.data_sets import data_set_problem
 from depalma.state.handlers.validation import name_problem
+from depalma.state.queue.awaited_ends import advice_on_parts, end_of
 
 
 class DataSetToAdd(Struct, frozen=True, forbid_unknown_fields=True):
@@ -34,6 +35,7 @@ class DataSetToAdd(Struct, frozen=True, forbid_unknown_fields=True):
 
 class JobToAdd(Struct, frozen=True, forbid_unknown_fields=True):
     job: int
+    task: int | None = None  #: since 0.6: only the files of this task
 
 
 class JobAdded(Struct, frozen=True):
@@ -79,12 +81,12 @@ async def _add(api: Api, request: web.Request, wanted: DataSetToAdd) -> Applied:
 
 
 async def add_from_job(api: Api, request: web.Request) -> web.StreamResponse:
-    """Adds the files of a job as a data set, or as its next version."""
+    """Adds the files of a job or a task as a data set, or as its next version."""
     wanted: JobToAdd = await api.parsed(request, _ADD_JOB)
     name = request.match_info["name"]
     await _check_can_add(api, name, Capability.JOB_FILES)
     try:
-        tree = await store_data_set(api.services.blobs, _files_to_add(api, wanted.job), api.caller)
+        tree = await store_data_set(api.services.blobs, _files_to_add(api, wanted.job, wanted.task), api.caller)
     except BadBlob as error:
         raise Problem(error.code, f"the files of job {wanted.job} cannot be stored: {error}") from error
     if tree.pending:
@@ -95,8 +97,8 @@ async def add_from_job(api: Api, request: web.Request) -> web.StreamResponse:
     return api.reply(request, added, status=201, version=applied.version)
 
 
-def _files_to_add(api: Api, job_id: int) -> JobFiles:
-    """Returns the named outputs of a job, or else all its other files. Errors: Problem."""
+def _files_to_add(api: Api, job_id: int, task: int | None) -> JobFiles:
+    """Returns the files that `result` gives without `--all`. Errors: Problem."""
     job = api.state.jobs.get(job_id)
     if job is None:
         raise Problem("unknown_job", f"there is no job {job_id}, or its files are no longer kept")
@@ -104,15 +106,18 @@ def _files_to_add(api: Api, job_id: int) -> JobFiles:
         raise refusal(f"job {job_id} is not yours, so you may not read its files; ask its user or an administrator")
     if job.removed:
         raise Problem("job_removed", f"the files of job {job_id} were removed")
-    if job.state() != "succeeded":
-        why = f"job {job_id} has not succeeded ({job.state()}), so its files may be incomplete"
-        raise Problem("rejected" if job.is_final else "not_finished", why)
-    if job.total > MAX_SOURCE_TASKS:
+    if task is not None and not job.has(task):
+        raise Problem("unknown_task", job.no_such_task(task))
+    source, end = Dependency(job_id, task=task).source, end_of(job, task)
+    if end != "succeeded":
+        why = f"{source} has not succeeded ({end or job.state()}), so its files may be incomplete"
+        raise Problem("rejected", why + advice_on_parts(job)) if end else Problem("not_finished", why)
+    if has_too_many_tasks(job, task):
         raise Problem("rejected", f"a data set can have the files of at most {MAX_SOURCE_TASKS:,} tasks")
-    files = files_of(job)
+    files = files_of(job, task, everything=False)
     if not files:
-        raise Problem("rejected", f"job {job_id} {NO_FILES}")
-    return replace(files, left={}) if files.outputs else files
+        raise Problem("rejected", f"{source} {NO_FILES}")
+    return files
 
 
 async def _check_can_add(api: Api, name: str, capability: int) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from urllib.parse import quote
 
+import msgspec
 from aiohttp import web
 
 from depalma.api.context import Api
@@ -18,7 +19,15 @@ from depalma.event_loop import in_slices
 from depalma.model import AttemptRef
 from depalma.model.features import Capability
 from depalma.model.protocol import Output
-from depalma.model.working_directory import LEFT_BYTES, LEFT_INDEX, LIVE_FILE, LIVE_INDEX, JobDirectories
+from depalma.model.working_directory import (
+    ALL_REMOVED,
+    LEFT_BYTES,
+    LEFT_INDEX,
+    LIVE_FILE,
+    LIVE_INDEX,
+    JobDirectories,
+    LeftoverFile,
+)
 from depalma.state.queries.views import task_view
 from depalma.state.queries.working_directories import directories_of
 
@@ -60,12 +69,28 @@ async def read_live(api: Api, request: web.Request) -> web.StreamResponse:
     return response
 
 
+async def left_index(api: Api, host: str, ref: AttemptRef) -> list[LeftoverFile]:
+    """Returns the list of the files that an attempt has left. Errors: Problem log_unavailable."""
+    listing = b""
+    while True:
+        answer = await _ask_host(api, host, ref, LEFT_INDEX, len(listing))
+        listing += answer.data
+        if not answer.data or len(listing) >= answer.size_bytes:
+            break
+    try:
+        return msgspec.json.decode(listing, type=list[LeftoverFile])
+    except msgspec.MsgspecError as error:
+        raise Problem("log_unavailable", f"host {host} has sent a damaged list of files") from error
+
+
 async def _ask_host(api: Api, host: str, ref: AttemptRef, stream: str, offset: int) -> Output:
     known = api.state.hosts.get(host)
     ask, patient = api.services.sessions.queries.output, known is not None and known.state not in ("lost", "down")
     answer = await ask(host, ref, stream, offset, MAX_LOG_BYTES, ASK_S, patient=patient)
     if answer is None or answer.error:
         why = answer.error if answer is not None else "it does not answer; ask again when it is back"
+        if known is None:
+            why = f"{ALL_REMOVED}, since it has left the cluster"
         raise Problem("log_unavailable", f"the files of task {ref[0]}.{ref[1]} on host {host}: {why}")
     return answer
 

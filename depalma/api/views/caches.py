@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from typing import Generic, NamedTuple, TypeVar
 
 from aiohttp import web
+from msgspec.structs import replace
 
 from depalma.event_loop import in_slices
 from depalma.jobarchive.archive import JobArchive
@@ -75,10 +76,16 @@ class _Archived(NamedTuple):
 
 def dependencies_of(spec: JobSpec) -> tuple[Dependency, ...]:
     """Returns the jobs that a job names in its `after`, and then those whose results are its arguments."""
+    after = tuple(map(_as_shown, spec.after))
     if not spec.sources:
-        return spec.after
+        return after
     unnamed = source_jobs(spec.sources) - {dependency.job for dependency in spec.after}
-    return (*spec.after, *map(Dependency, sorted(unnamed)[:_MAX_DEPENDENTS]))
+    return (*after, *map(Dependency, sorted(unnamed)[:_MAX_DEPENDENTS]))
+
+
+def _as_shown(one: Dependency) -> Dependency:
+    """Clients of 0.5 refuse fields that they do not know, so a job that they could have submitted shows none."""
+    return replace(one, job_name="", task=None if one.checkpoint and not one.files else one.task)
 
 
 class _Dependents:

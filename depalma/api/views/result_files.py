@@ -1,11 +1,19 @@
-"""/v1/jobs/{job}/files, /v1/tasks/{task}/files and /file: what tasks have left as their outputs, file by file."""
+"""/v1/jobs/{job}/files, /v1/tasks/{task}/files and /file: what the cluster keeps of ended tasks, file by file.
+
+These are the files of `result --output` without those that only a host has, which /left-files hands out.
+"""
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import os
+import posixpath
 from collections.abc import Generator, Iterator
 from functools import lru_cache
 from pathlib import Path
+from typing import NamedTuple
+from urllib.parse import unquote_to_bytes
 
 from aiohttp import web
 
@@ -14,12 +22,14 @@ from depalma.api.context import Api
 from depalma.api.problems import Problem, shown
 from depalma.api.request_parsing import MAX_INTEGER, query_integer
 from depalma.api.route import READ_QUERY, Mode, Permission, Route
+from depalma.api.routes.leftover_files import left_index
 from depalma.api.routes.tasks import find_task
 from depalma.api.views.caches import CACHES
 from depalma.api.views.parameters import with_job
 from depalma.blobs.errors import BadBlob
 from depalma.event_loop import in_slices
 from depalma.files import names, task_files
+from depalma.leader.job_outputs import files_of
 from depalma.model.job_views import JobFiles, ResultFile, TaskFiles, TaskOutputs
 from depalma.state.jobs import Job
 from depalma.state.task_states import QUEUED
@@ -29,6 +39,21 @@ MAX_FILES = 1_000
 MAX_LISTED_BYTES = 1024**3
 
 
+class _Packed(NamedTuple):
+    """The stored files of a task."""
+
+    archive: bytes | Path
+    directory: str  #: where the task has written them
+    outdated: frozenset[str]  #: the paths of which its host has a newer state
+
+    def files(self) -> Iterator[tuple[str, int, Iterator[bytes]]]:
+        """Yields the escaped path, the size and the contents of each file. Errors: ArchiveError."""
+        for name, size_bytes, chunks in archive.files_in(self.archive, task_files.LIMITS):
+            path = posixpath.normpath(f"{self.directory}/{name}")
+            if path not in self.outdated:
+                yield names.escaped(path), size_bytes, chunks
+
+
 @with_job
 async def of_job(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
     """Lists the tasks of a job that have left files."""
@@ -36,7 +61,7 @@ async def of_job(api: Api, request: web.Request, job: Job) -> web.StreamResponse
         query_integer(request, "after", -1, least=-1),
         query_integer(request, "limit", 50, least=1, most=1000),
     )
-    has_any = job.spec.outputs and job.id in api.state.jobs
+    has_any = (job.spec.outputs or job.spec.checkpoint) and job.id in api.state.jobs
     found = await in_slices(_with_outputs(job, after, limit + 1)) if has_any else []
     return api.reply(request, JobFiles(found[:limit], len(found) > limit))
 
@@ -45,21 +70,29 @@ def _with_outputs(job: Job, after: int, most: int) -> Generator[None, None, list
     found: list[TaskOutputs] = []
     begun = len(job.states.rstrip(bytes([QUEUED]))) - job.done.bulk_count
     for index in range(max(job.first, after + 1), job.first + begun):
-        if (record := job.outcome(index)) is not None and record.outputs is not None:
-            found.append(TaskOutputs(f"{job.id}.{index}", index, record.outputs.size_bytes))
+        if stored := files_of(job, index, everything=False).stored:
+            found.append(TaskOutputs(f"{job.id}.{index}", index, stored[0].archive.size_bytes))
             if len(found) == most:
                 break
         yield
     return found
 
 
-async def _packed(api: Api, request: web.Request) -> bytes | Path | None:
+async def _packed(api: Api, request: web.Request) -> _Packed | None:
     job, index = find_task(api, request.match_info["task"])
-    record = job.outcome(index)
-    if record is None or record.outputs is None:
+    files = files_of(job, index, everything=False)
+    if not files.stored:
         return None
+    (stored,) = files.stored
+    outdated: frozenset[str] = frozenset()
+    for host, (left,) in files.left.items():
+        with contextlib.suppress(Problem):  # The stored state is then the newest that anybody can get.
+            newer = await left_index(api, host, left.attempt)
+            paths = {os.fsdecode(unquote_to_bytes(file.path)) for file in newer}
+            outdated = frozenset(path for path in paths if path.startswith(f"{stored.directory}/"))
     try:
-        return record.outputs.inline or await api.services.blobs.fetch(record.outputs.digest)
+        contents = stored.archive.inline or await api.services.blobs.fetch(stored.archive.digest)
+        return _Packed(contents, stored.directory, outdated)
     except BadBlob as error:
         if error.code != "too_large":
             raise
@@ -76,12 +109,12 @@ async def of_task(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 @lru_cache(maxsize=16)
-def _listing(packed: bytes | Path) -> TaskFiles:
+def _listing(packed: _Packed) -> TaskFiles:
     files: list[ResultFile] = []
     listed_bytes = 0
     try:
-        for name, size_bytes, _ in archive.files_in(packed, task_files.LIMITS):
-            files.append(ResultFile(names.escaped(name), size_bytes))
+        for name, size_bytes, _ in packed.files():
+            files.append(ResultFile(name, size_bytes))
             listed_bytes += size_bytes
             if len(files) > MAX_FILES or listed_bytes > MAX_LISTED_BYTES:
                 return TaskFiles(files[:MAX_FILES], more=True)
@@ -108,10 +141,10 @@ async def file(api: Api, request: web.Request) -> web.StreamResponse:
     return response
 
 
-def _chunks(packed: bytes | Path | None, wanted: str) -> Iterator[bytes]:
+def _chunks(packed: _Packed | None, wanted: str) -> Iterator[bytes]:
     try:
-        for name, _, chunks in archive.files_in(packed, task_files.LIMITS) if packed else ():
-            if names.escaped(name) == wanted:
+        for name, _, chunks in packed.files() if packed else ():
+            if name == wanted:
                 yield from chunks
                 return
     except archive.ArchiveError as error:

@@ -8,7 +8,8 @@ from pathlib import Path
 from depalma.client.api_call import ApiCall, api_method, file_method
 from depalma.client.calls import listed, send
 from depalma.client.http.transport import segment
-from depalma.client.job_inputs import names_job
+from depalma.client.job_inputs import is_job_or_task, names_job
+from depalma.client.named_jobs import find_task
 from depalma.model.data_sets import DataSetAdded, DataSetView
 
 
@@ -32,6 +33,7 @@ class DataSetMethods:
         """Stores a directory as a data set, or as its next version, and returns when that is durable.
 
         `"job:42"` instead of a directory waits for that job, and takes its files without downloading them.
+        `"job:42.7"` does so for one task. A name may stand for the id.
 
         Only what the cluster lacks is sent, also after an interruption. `progress` shows a bar on stderr; the default
         is to show one at a terminal. Errors: ArchiveError or OSError that names a file; Rejected.
@@ -39,10 +41,11 @@ class DataSetMethods:
         from depalma.client import data_sets
 
         if names_job(directory):
-            job = str(directory).partition(":")[2]
-            if not job.isdecimal():
-                raise ValueError(f"directory: {directory!r} given; allowed: a path, or the id of a job as in job:42")
-            return (yield from data_sets.add_from_job(name, int(job)))
+            source = str(directory).partition(":")[2]
+            if not is_job_or_task(source):
+                raise ValueError(f"directory: {directory!r} given; allowed: a path, job:42, job:42.7 or job:NAME")
+            job, task = yield from find_task(source)
+            return (yield from data_sets.add_from_job(name, job, task))
         return (yield from data_sets.add(name, Path(directory).expanduser(), progress))
 
     @file_method

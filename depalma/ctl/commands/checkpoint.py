@@ -45,17 +45,17 @@ def fetch_checkpoints(
 ) -> None:
     """Unpacks the newest checkpoint of each task, and prints where it is. Errors: Failure."""
     from depalma.archive import ArchiveError
+    from depalma.client.result_files import with_directories
     from depalma.client.task_archives import fetch_archive
     from depalma.model import Payload
 
     view = session.get(f"/v1/jobs/{job}")
     is_single = index is not None or view["tasks"]["total"] == 1
     rows = []
-    for task in ids.tasks(session, job, index):
+    for task, target in with_directories(ids.tasks(session, job, index), directory, is_alone=is_single):
         newest = task.get("checkpoint")
         if newest is None:
             continue
-        target = directory if is_single else directory / str(task["index"])
         try:
             archive = Payload(digest=newest["digest"], size_bytes=newest["size_bytes"])
             session.run(fetch_archive(archive, target, False if session.quiet else None, force=force))

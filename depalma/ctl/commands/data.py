@@ -41,7 +41,7 @@ def data() -> None:
 
 @data.command("add", examples=("depalmactl data add images ~/datasets/images", "depalmactl data add tokens job:42"))
 @click.argument("name", metavar="NAME")
-@click.argument("directory", metavar="DIR|job:JOB", type=click.Path(file_okay=False))
+@click.argument("directory", metavar="DIR|job:JOB[.TASK]", type=click.Path(file_okay=False))
 @click.pass_obj
 def data_add(session: CliSession, name: str, directory: str) -> None:
     """Store a directory, or the files of a job, as a data set, or as its next version.
@@ -50,16 +50,17 @@ def data_add(session: CliSession, name: str, directory: str) -> None:
     submitted keep their version.
 
     job:42 waits for that job, and takes its outputs, or else its checkpoint and the files that it left. They do not
-    pass through this machine.
+    pass through this machine. job:42.7 does so for one task, whatever becomes of the others.
     """
     from depalma.client import data_sets
     from depalma.client.job_inputs import names_job
 
     if names_job(directory):
-        job = ids.job_id(session, ids.JOB.convert(directory.partition(":")[2], None, None))
-        if session.get(f"/v1/jobs/{job}")["state"] not in FINAL:
-            session.narrate(f"waiting for job {job} to end")
-        added, origin = session.run(data_sets.add_from_job(name, job)), f"from job {job}"
+        job, task = ids.TARGET.with_ids(session, ids.TARGET.convert(directory.partition(":")[2], None, None))
+        kind, number = ("job", job) if task is None else ("task", f"{job}.{task}")
+        if session.get(f"/v1/{kind}s/{number}")["state"] not in FINAL:
+            session.narrate(f"waiting for {kind} {number} to end")
+        added, origin = session.run(data_sets.add_from_job(name, int(job), task)), f"from {kind} {number}"
     elif Path(directory).is_dir() and directory:
         added = session.run(data_sets.add(name, Path(directory), False if session.quiet else None))
         origin = f"sent {size(added.sent_bytes)}"

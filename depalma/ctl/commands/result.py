@@ -35,7 +35,7 @@ from depalma.errors import Rejected
     ),
 )
 @click.option("--output", "folder", metavar="DIR", help="Save the job's files in this directory.")
-@click.option("--all", "everything", is_flag=True, help="With --output: also files that the job did not name.")
+@click.option("--all", "everything", is_flag=True, help="With --output: also the checkpoint and unnamed files.")
 @click.option("--attempt", type=Whole(1), metavar="N", help="With --output: the files that an earlier attempt left.")
 @click.option("--checkpoint", is_flag=True, help="Get the newest checkpoint, into --output DIR or checkpoint-JOB.")
 @click.option("--force", is_flag=True, help="With --output or --checkpoint: replace files of the same names.")
@@ -54,9 +54,9 @@ def result(
 ) -> None:
     """Fetch the files of a job, or print what its function returned.
 
-    --output saves the files that the job was asked to keep, or else those that its tasks left in their scratch
-    directories: those of one task in DIR, those of several in DIR/INDEX. A running task gives its files as they are
-    now. Only --force replaces files.
+    --output saves the files that the job was asked to keep, or else the checkpoint and the files that its tasks left:
+    those of one task in DIR, those of several in DIR/INDEX. A running task gives its files as they are now. Only
+    --force replaces files.
 
     Without it, the value of each task is printed on a line: its repr, or with -o json as JSON if it can be.
 
@@ -127,11 +127,17 @@ def _get_files(
         raise failures.Failure(f"the output files of job {job} are no longer kept: {why}", code="output_gone")
     alone = index is not None or view["tasks"]["total"] == 1
     rows, is_complete = [], True
-    for task in ids.tasks(session, job, index):
-        target = directory if alone else directory / str(task["index"])
+    for task, target in result_files.with_directories(ids.tasks(session, job, index), directory, is_alone=alone):
         try:
             saving = result_files.save(
-                task, target, warn, everything=everything, attempt=attempt, force=force, progress=progress
+                task,
+                target,
+                warn,
+                checkpoint_directory=result_files.checkpoint_directory_of(view),
+                everything=everything,
+                attempt=attempt,
+                force=force,
+                progress=progress,
             )
             if session.run(saving):
                 rows.append({"task": task["id"], "folder": str(target)})

@@ -52,7 +52,7 @@ def files_text(left: Row) -> str:
 
 def offer_of(session: CliSession, task: Row) -> str | None:
     """Returns the files that a task has left and, unless they are gone, how to get them; None if it has left none."""
-    if not task.get("left_files"):
+    if not task.get("left_files") or not task["left_files"]["names"]:
         return None
     from depalma.client.host_files import Loss, loss_of
 
@@ -64,19 +64,16 @@ def offer_of(session: CliSession, task: Row) -> str | None:
 def _file_notes(session: CliSession, job: int, directories: Row) -> list[str]:
     from depalma.client.host_files import Loss, loss_of
 
-    lines: list[str] = []
-    losses: set[Loss] = set()
-    for task, left in directories["first_tasks"].items():
-        # A silent host costs seconds each time.
-        loss = Loss.NONE if Loss.UNKNOWN in losses else session.run(loss_of(task))
-        losses.add(loss)
-        lines.append(f"task {task} left in its scratch directory: {files_text(left)}{loss}")
-    if more := directories["tasks_with_files"] - len(directories["first_tasks"]):
-        lines.append(f"{count(more, 'other task')} left files too")
-    if more or losses != {Loss.ALL}:
-        which = "these files" if losses == {Loss.NONE} else "any that remain"
-        lines.append(f"get {which} with: depalmactl result {job} --all --output DIR")
-    return lines
+    task, left = next(iter(directories["first_tasks"].items()))
+    loss = session.run(loss_of(task))
+    others = directories["tasks_with_files"] - 1
+    line = f"task {task} left in its scratch directory: {files_text(left)}{loss}"
+    if others:
+        line += f"; {count(others, 'other task')} left files too"
+    if loss is Loss.ALL and not others:
+        return [line]
+    which = "these files" if loss is Loss.NONE else "any that remain"
+    return [line, f"get {which} with: depalmactl result {job} --all --output DIR"]
 
 
 def _data_notes(session: CliSession, job: Row) -> list[str]:

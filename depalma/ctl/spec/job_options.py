@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import base64
 import os
-import re
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -14,12 +13,12 @@ import msgspec
 from depalma.client import submit_directory
 from depalma.client.image_directory import host_cwd_variables
 from depalma.client.job_fields import new_job_fields
-from depalma.client.job_inputs import split_inputs
+from depalma.client.job_inputs import is_job_or_task, split_inputs
 from depalma.client.project.request import paths_from_top
 from depalma.ctl import ids
 from depalma.ctl.option_values import parse_env
 from depalma.ctl.session import FORMATS, CliSession
-from depalma.ctl.spec.flags import JOB, given_values
+from depalma.ctl.spec.flags import given_values
 from depalma.files import whole_files
 from depalma.model.images import Image
 from depalma.model.jobs import OPTIONS, DataVersion, Project
@@ -53,9 +52,11 @@ def keywords_of(session: CliSession, options: Mapping[str, Any]) -> dict[str, An
         given[name] = [f"{ids.job_id(session, job)}:{when}" for listed in given[name] for job, when in listed]
     given["inputs"], jobs = split_inputs(given.get("inputs"))
     for job, directory in jobs:
-        if not re.fullmatch(JOB, job):
-            raise click.BadParameter(f"job:{job} names no job (such as job:42, job:last)", param_hint="'--input'")
-        given["inputs"].append(f"job:{ids.job_id(session, job)}={directory}")
+        if not is_job_or_task(job):
+            raise click.BadParameter(
+                f"job:{job} names no job (such as job:42, job:42.7, job:last)", param_hint="'--input'"
+            )
+        given["inputs"].append(f"job:{job}={directory}")
     # An unset variable of the shell, as in `--name "$NAME"`, asks for the default.
     return {name: value for name, value in given.items() if value or name not in ("name", "user", "cwd", "env")}
 
@@ -79,7 +80,7 @@ def build_spec(
     except ValueError as error:
         keyword, _, problem = str(error).partition(": ")
         raise click.BadParameter(problem, param_hint=OPTIONS[keyword.partition(".")[0]].flags) from error
-    if any(one.checkpoint for one in spec.get("after", ())):
+    if any(one.files or one.checkpoint for one in spec.get("after", ())):
         from depalma.client.named_jobs import with_ids
 
         spec["after"] = session.run(with_ids(spec["after"]))

@@ -16,7 +16,7 @@ from itertools import pairwise
 from msgspec.structs import replace
 
 from depalma import items
-from depalma.model import MAX_TASKS, JobSpec, Payload, cards
+from depalma.model import MAX_TASKS, Dependency, JobSpec, Payload, cards
 from depalma.model.arrays import MAX_HOSTS, MAX_LISTED_INDICES
 from depalma.model.data_sets import MAX_DATA_SETS_OF_JOB
 from depalma.model.digests import is_digest
@@ -394,8 +394,6 @@ def _data_problem(spec: JobSpec) -> CommandRejected | None:
             return bad_field("data.path", inner, "a path outside of the job's other data sets")
     for dependency in spec.after:
         directory = dependency.files
-        if directory and (dependency.each or dependency.when != "ok"):
-            return bad_field("after.files", directory, "only where the whole job has to succeed")
         if directory not in ("", ".") and not _is_subdirectory(directory):
             return bad_field("after.files", directory, "'.', or a path of up to 200 characters below that")
     return None
@@ -503,6 +501,16 @@ def _inheritance_problem(spec: JobSpec) -> CommandRejected | None:
     return range_problem("after.checkpoint_task", origins[0].checkpoint_task or 0, 0, 1 << 50)
 
 
+def _dependency_problem(one: Dependency) -> CommandRejected | None:
+    if _too_long([one.job_name]):
+        return bad_field("after.job_name", one.job_name, "the name of a job")
+    if one.task is None:
+        return None
+    if one.each or (one.checkpoint and one.checkpoint_task != one.task):
+        return bad_field("after.task", one.task, "only without `each`, and for a checkpoint only `checkpoint_task`")
+    return range_problem("after.task", one.task, 0, 1 << 50)
+
+
 def _after_problem(spec: JobSpec) -> CommandRejected | None:
     """Refuses dependencies that no cluster could keep; whether the jobs are there is not looked at."""
     after = spec.after
@@ -510,11 +518,11 @@ def _after_problem(spec: JobSpec) -> CommandRejected | None:
         return None
     if len(after) > MAX_AFTER:
         return bad_field("after", f"{len(after)} dependencies", f"at most {MAX_AFTER}")
-    if len({(one.job, one.each) for one in after}) < len(after):
+    if len({(one.job, one.each, one.task) for one in after}) < len(after):
         return bad_field("after", [one.job for one in after], "each job once, and its tasks of equal index once")
     if wrong := next((one.when for one in after if one.when not in ("ok", "fail", "any")), None):
         return bad_field("after.when", wrong, "ok, fail, any")
-    if problem := _inheritance_problem(spec):
+    if problem := _inheritance_problem(spec) or next(filter(None, map(_dependency_problem, after)), None):
         return problem
     each = sum(one.each for one in after)
     if each > MAX_AFTER_EACH:

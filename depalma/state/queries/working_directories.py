@@ -26,7 +26,7 @@ def directories_of(job: Job) -> Generator[None, None, JobDirectories]:
             has_run = outcome.exit_code is not None or outcome.signal is not None
             if submit_dir and has_run and not (outcome.directory and outcome.directory.in_submit_dir):
                 hosts.add(outcome.host)
-            if not job.removed and (left := left_files(outcome.directory)):
+            if not job.removed and (left := left_files(outcome.directory)) and left.names:
                 tasks += 1
                 if tasks <= _NAMED:
                     first[f"{job.id}.{index}"] = left

@@ -12,10 +12,12 @@ from itertools import groupby, islice
 from typing import TYPE_CHECKING, Final
 
 from depalma.model import Dependency, JobSpec
+from depalma.model.features import Capability
 from depalma.state.cancelled_tasks import CancelledTasks
 from depalma.state.commands import CommandRejected
 from depalma.state.completions import OWN_INDEX
 from depalma.state.handlers.validation import bad_field
+from depalma.state.queue.awaited_ends import ABSENT, advice_on_parts, end_of
 from depalma.state.queue.inherited_checkpoints import NoCheckpoint, inherit
 from depalma.state.queue.sources import (
     ResultWaiters,
@@ -44,28 +46,33 @@ _NAMED = 3
 
 
 class Dependents:
-    """Which jobs wait for which: for the end of a job, for each of its tasks, or for single results."""
+    """Which jobs wait for which: for the end of a job, for each or one of its tasks, or for single results."""
 
-    __slots__ = ("each", "results", "seen", "whole")
+    __slots__ = ("each", "results", "seen", "single", "whole")
 
     def __init__(self) -> None:
         self.whole: dict[int, dict[int, Dependency]] = {}  #: job → jobs that wait for its end
         self.each: dict[int, dict[int, Dependency]] = {}  #: job → jobs whose tasks wait for its tasks
-        self.seen: dict[int, int] = {}  #: job in `each` → how much of its order of completion they have seen
+        self.single: dict[int, dict[int, dict[int, Dependency]]] = {}  #: job → task → jobs that wait for that task
+        #: job in `each` or `single` → how much of its order of completion they have seen
+        self.seen: dict[int, int] = {}
         self.results = ResultWaiters()
 
     def __contains__(self, job: int) -> bool:
-        return job in self.each or job in self.whole or job in self.results.by_job
+        return job in self.seen or job in self.whole or job in self.results.by_job
 
     def add(self, job: Job, seen: Mapping[int, int]) -> None:
         """Notes a job under all that it waits for; `seen`: how many completions of these it has seen."""
         for one in job.unmet:
-            (self.each if one.each else self.whole).setdefault(one.job, {})[job.id] = one
-            if one.each:
+            if one.task is None:
+                (self.each if one.each else self.whole).setdefault(one.job, {})[job.id] = one
+            else:
+                self.single.setdefault(one.job, {}).setdefault(one.task, {})[job.id] = one
+            if one.each or one.task is not None:
                 self.seen[one.job] = seen[one.job]
 
     def between(self, source: Job, waiter: Job) -> list[Dependency]:
-        """Returns what a job still waits for of another one, in the order of its spec."""
+        """Returns what a job still waits for of another one, apart from single tasks, in the order of its spec."""
         found = [
             index[source.id][waiter.id] for index in (self.each, self.whole) if waiter.id in index.get(source.id, ())
         ]
@@ -79,13 +86,20 @@ class Dependents:
 
     def remove(self, one: Dependency, waiter: int) -> None:
         """Forgets one thing that a job waits for."""
-        index = self.each if one.each else self.whole
-        waiters = index[one.job]
-        del waiters[waiter]
-        if not waiters:
-            del index[one.job]
-            if one.each:
-                del self.seen[one.job]
+        if one.task is None:
+            _remove_waiter(self.each if one.each else self.whole, one.job, waiter)
+        else:
+            _remove_waiter(self.single[one.job], one.task, waiter)
+            if not self.single[one.job]:
+                del self.single[one.job]
+        if one.job not in self.each and one.job not in self.single:
+            self.seen.pop(one.job, None)
+
+
+def _remove_waiter(index: dict[int, dict[int, Dependency]], awaited: int, waiter: int) -> None:
+    del index[awaited][waiter]
+    if not index[awaited]:
+        del index[awaited]
 
 
 def jobs_after_problem(state: ClusterState, spec: JobSpec) -> CommandRejected | None:
@@ -108,9 +122,15 @@ def doomed(state: ClusterState, spec: JobSpec) -> str:
     """Returns why a job that is submitted now would be cancelled at once; empty if it would not."""
     for one in spec.after:
         source = state.jobs[one.job]
-        if not one.each and source.is_final and source.state() not in _MEETS[one.when]:
-            return f"it would wait for job {one.job} to {_EXPECTED[one.when]}, which {as_verb(source.state())}"
+        end = end_of(source, one.task)
+        if not one.each and end and end not in _MEETS[one.when]:
+            advice = advice_on_parts(source) if one.files and one.task is None else ""
+            return f"it would wait for {one.source} to {_EXPECTED[one.when]}, which {_end_as_verb(end)}{advice}"
     return ""
+
+
+def _end_as_verb(end: str) -> str:
+    return "does not exist" if end == ABSENT else as_verb(end)
 
 
 def begin(state: ClusterState, job: Job, at: float) -> Steps[None]:
@@ -125,14 +145,14 @@ def begin(state: ClusterState, job: Job, at: float) -> Steps[None]:
 def watch(state: ClusterState, job: Job, at: float) -> Steps[None]:
     """Notes what a job waits for, and applies what of it has ended already. Settle it afterwards."""
     after = tuple(job.unmet)
-    state.dependents.add(job, {one.job: len(state.jobs[one.job].finished_order) for one in after if one.each})
+    state.dependents.add(job, {one.job: len(state.jobs[one.job].finished_order) for one in after})
     for one in after:
         if job.cancelled:
             return
         source = state.jobs[one.job]
         if one.each:
             yield from _apply_tasks(state, job, one, source, 0, at)
-        if source.is_final:
+        if end_of(source, one.task):
             yield from _apply_end(state, job, one, source, at)
 
 
@@ -155,17 +175,35 @@ def follow(state: ClusterState, job: Job, at: float) -> Steps[None]:
 
 
 def _follow_tasks(state: ClusterState, source: Job, at: float) -> Steps[dict[int, None]]:
-    """Updates the jobs whose tasks wait for tasks of the source; returns them if any task of it ended."""
+    """Updates the jobs that wait for tasks of the source; returns those that an ended task may have changed."""
     waiting = state.dependents
-    waiters = waiting.each.get(source.id)
-    seen = waiting.seen.get(source.id, 0)
-    if waiters is None or seen == len(source.finished_order):
+    seen = waiting.seen.get(source.id)
+    if seen is None or seen == len(source.finished_order):
         return {}
     waiting.seen[source.id] = len(source.finished_order)
+    waiters = waiting.each.get(source.id, {})
     told = dict.fromkeys(sorted(waiters))  # as a restored replica has them, also after a retry
     for waiter in told:
         yield from _apply_tasks(state, state.jobs[waiter], waiters[waiter], source, seen, at)
         yield
+    if source.id in waiting.single:
+        for ended in source.finished_order.ended_since(seen, range(source.first, source.first + source.total)):
+            told |= yield from _follow_single(state, source, ended, at)
+            yield
+    return told
+
+
+def _follow_single(state: ClusterState, source: Job, tasks: list[int], at: float) -> Steps[dict[int, None]]:
+    """Updates the jobs that wait for one of these tasks, if it has ended; returns them."""
+    told: dict[int, None] = {}
+    by_task = state.dependents.single.get(source.id, {})
+    for task in tasks:
+        if task in by_task and end_of(source, task):
+            for waiter, one in sorted(by_task[task].items()):
+                told[waiter] = None
+                if not state.jobs[waiter].cancelled:
+                    yield from _apply_end(state, state.jobs[waiter], one, source, at)
+                yield
     return told
 
 
@@ -181,7 +219,7 @@ def _follow_end(state: ClusterState, source: Job, at: float) -> Steps[dict[int, 
             if not job.cancelled:
                 yield from _apply_end(state, job, one, source, at)
         yield
-    return told
+    return told | (yield from _follow_single(state, source, sorted(state.dependents.single.get(source.id, ())), at))
 
 
 def _apply_tasks(state: ClusterState, job: Job, one: Dependency, source: Job, seen: int, at: float) -> Steps[None]:
@@ -205,7 +243,7 @@ def _apply_tasks(state: ClusterState, job: Job, one: Dependency, source: Job, se
 
 
 def _apply_end(state: ClusterState, job: Job, one: Dependency, source: Job, at: float) -> Steps[None]:
-    """Applies the end of the source to a job that waits for it."""
+    """Applies the end of the source, or of one task of it, to a job that waits for it."""
     if one.each:
         bit = _bit(job, one)
         cancelled = CancelledTasks(state, job, at, f"waited for tasks that job {source.id} does not have")
@@ -215,8 +253,10 @@ def _apply_end(state: ClusterState, job: Job, one: Dependency, source: Job, at: 
             cancelled.cancel(waiting, reason, UnmetNeed("absent_task", source.id))
             yield
         cancelled.add_events()
-    elif source.state() not in _MEETS[one.when]:
-        reason = f"waited for job {source.id} to {_EXPECTED[one.when]}; it {as_verb(source.state())}"
+    elif (end := end_of(source, one.task)) not in _MEETS[one.when]:
+        reason = f"waited for {one.source} to {_EXPECTED[one.when]}; it {_end_as_verb(end)}"
+        if one.files and one.task is None and state.feature_level >= Capability.TASK_FILES:
+            reason += advice_on_parts(source)
         yield from state.cancel_in_steps(job, at, reason=reason, need=UnmetNeed("job", source.id))
         return
     elif one.checkpoint:
@@ -239,7 +279,7 @@ def waiting_for(job: Job) -> str:
     if not job.unmet:
         return awaited_results(job)
     names = [
-        f"{'each task of equal index of ' if one.each else ''}job {one.job} to {_EXPECTED[one.when]}"
+        f"{'each task of equal index of ' if one.each else ''}{one.source} to {_EXPECTED[one.when]}"
         for one in islice(job.unmet, _NAMED)
     ]
     more = len(job.unmet) - _NAMED
@@ -266,8 +306,9 @@ def check_dependencies(state: ClusterState, must: Callable[[bool, str], None]) -
             must((mask != 0) == waits, f"{name}: position {position} has mask {mask}")
         for one in job.unmet:
             source = state.jobs.get(one.job)
-            must(source is not None and not source.is_final, f"{name}: waits for job {one.job}, which is over")
+            must(source is not None and not end_of(source, one.task), f"{name}: waits for {one.source}, which is over")
         derived.add(job, {one.job: len(state.jobs[one.job].finished_order) for one in job.unmet})
     must(derived.whole == state.dependents.whole, "the index of jobs that are waited for is not what the jobs say")
     must(derived.each == state.dependents.each, "the index of tasks that are waited for is not what the jobs say")
+    must(derived.single == state.dependents.single, "the index of single awaited tasks is not what the jobs say")
     must(derived.seen == state.dependents.seen, "completions were missed by those that wait for them")

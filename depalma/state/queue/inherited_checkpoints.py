@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from depalma.model.arrays import indices_of
 from depalma.model.jobs import Dependency, JobSpec
+from depalma.state.queue.awaited_ends import end_of
 from depalma.state.resumption import TaskCheckpoints, Version
 
 if TYPE_CHECKING:
@@ -37,7 +38,9 @@ def versions_for(spec: JobSpec, dependency: Dependency, source: Job) -> dict[int
     if not source.spec.checkpoint:
         raise NoCheckpoint(f"job {source.id} was submitted without --checkpoint")
     origins = _origins(spec, dependency, source)
-    return {index: _newest(source, origin) for index, origin in origins.items()} if source.is_final else {}
+    if not end_of(source, dependency.task):
+        return {}
+    return {index: _newest(source, origin) for index, origin in origins.items()}
 
 
 def _origins(spec: JobSpec, dependency: Dependency, source: Job) -> dict[int, int]:

@@ -7,12 +7,14 @@ from pathlib import Path
 import pytest
 
 from depalma.agent.checkpoints.directory import CheckpointDirectory
+from depalma.agent.files.attempt_inputs import with_parts
 from depalma.agent.files.scratch_layout import InputFiles
 from depalma.agent.files.staging import StagingDirectory
 from depalma.archive import ArchiveError
-from depalma.model.jobs import DataVersion, JobSpec
+from depalma.model.jobs import DataVersion, Dependency, JobSpec
 from depalma.model.path_claims import data_claims, linked_in_checkpoint
-from depalma.model.protocol import JobOutput
+from depalma.model.protocol import JobOutput, JobTemplate
+from depalma.model.task_parts import Part
 from tests.support.directories import write_files
 from tests.unit.agent.files.test_staging import archive_of
 
@@ -32,8 +34,10 @@ def place(root: Path, files: InputFiles) -> tuple[set[str], str]:
 def test_the_checkpoint_of_another_job_is_set_aside_with_its_stray_files(tmp_path: Path) -> None:
     files = InputFiles(start_in="app", checkpoint="app/ckpt")
     stray = archive_of(tmp_path / "stray", {"app/ckpt/late": b"", "app/log": b""})
-    files.add_job_output(JobOutput(7, "", "app/ckpt", at_top=True), archive_of(tmp_path / "a", {"epoch": b""}), ".")
-    files.add_job_output(JobOutput(7, "", ".", at_top=True, is_optional=True), stray, ".")
+    files.add_job_output(
+        JobOutput(7, "", "app/ckpt", at_top=True, part=Part.CHECKPOINT), archive_of(tmp_path / "a", {"epoch": b""})
+    )
+    files.add_job_output(JobOutput(7, "", ".", at_top=True, is_optional=True, part=Part.LEFT), stray)
 
     names, warning = place(tmp_path, files)
 
@@ -42,18 +46,18 @@ def test_the_checkpoint_of_another_job_is_set_aside_with_its_stray_files(tmp_pat
 
 
 @pytest.mark.parametrize(
-    ("target", "directory", "name", "is_warned"),
+    ("directory", "name", "is_warned"),
     [
-        (".", ".", "ckpt/a", True),
-        ("ckpt", "ckpt", "a", False),
-        ("ckpt", "ckpt/0", "a", False),
+        (".", "ckpt/a", True),
+        ("ckpt", "a", False),
+        ("ckpt/0", "a", False),
     ],
 )
 def test_other_files_of_a_job_seed_it_silently_only_if_asked_to(
-    tmp_path: Path, target: str, directory: str, name: str, is_warned: bool
+    tmp_path: Path, directory: str, name: str, is_warned: bool
 ) -> None:
     files = InputFiles(checkpoint="ckpt")
-    files.add_job_output(JobOutput(7, "", directory), archive_of(tmp_path / "a", {name: b""}), target)
+    files.add_job_output(JobOutput(7, "", directory, part=Part.OUTPUTS), archive_of(tmp_path / "a", {name: b""}))
 
     names, warning = place(tmp_path, files)
 
@@ -61,18 +65,51 @@ def test_other_files_of_a_job_seed_it_silently_only_if_asked_to(
     assert ("--input job:7=NAME" in warning) == is_warned
 
 
+def test_a_named_output_stays_in_place_when_the_checkpoint_around_it_is_set_aside(tmp_path: Path) -> None:
+    files = InputFiles(checkpoint="ckpt")
+    checkpoint = JobOutput(7, "", "ckpt", is_optional=True, part=Part.CHECKPOINT, task=2)
+    files.add_job_output(checkpoint, archive_of(tmp_path / "a", {"epoch": b""}))
+    files.add_job_output(
+        JobOutput(7, "", ".", part=Part.OUTPUTS, task=2), archive_of(tmp_path / "b", {"ckpt/best": b""})
+    )
+
+    names, warning = place(tmp_path, files)
+
+    assert names == {"ckpt.job-7.2/epoch", "ckpt/best"}
+    assert "--checkpoint ckpt=job:7.2" in warning
+
+
+@pytest.mark.parametrize(
+    ("directories", "part"),
+    [
+        (["in"], Part.OUTPUTS),
+        (["in/0", "in/1"], Part.OUTPUTS),
+        (["in/42"], Part.CHECKPOINT),
+        (["in/0/c", "in/1/c"], Part.CHECKPOINT),
+    ],
+)
+def test_the_archives_that_a_leader_of_0_5_sends_are_told_apart(directories: list[str], part: Part) -> None:
+    spec = JobSpec(kind="command", after=(Dependency(7, files="in"),))
+    outputs = tuple(JobOutput(7, "digest", directory) for directory in directories)
+
+    assert {output.part for output in with_parts(JobTemplate(9, spec, 0, "", job_outputs=outputs))} == {part}
+
+
 def test_the_warning_says_when_several_checkpoints_are_set_aside(tmp_path: Path) -> None:
     files = InputFiles(checkpoint="ckpt")
     for job in (7, 8):
-        files.add_job_output(JobOutput(job, "", "ckpt"), archive_of(tmp_path / str(job), {"epoch": b""}), ".")
+        files.add_job_output(
+            JobOutput(job, "", "ckpt", part=Part.CHECKPOINT), archive_of(tmp_path / str(job), {"epoch": b""})
+        )
 
     assert "'ckpt.job-8', and those of the other jobs are beside it" in place(tmp_path, files)[1]
 
 
-@pytest.mark.parametrize("target", [".", "ckpt"])
-def test_a_checkpoint_that_lands_inside_it_gets_the_option_that_goes_on(tmp_path: Path, target: str) -> None:
+def test_a_checkpoint_that_lands_inside_it_gets_the_option_that_goes_on(tmp_path: Path) -> None:
     files = InputFiles(checkpoint="ckpt")
-    files.add_job_output(JobOutput(7, "", "ckpt/ckpt"), archive_of(tmp_path / "a", {"epoch": b""}), target)
+    files.add_job_output(
+        JobOutput(7, "", "ckpt/ckpt", part=Part.CHECKPOINT), archive_of(tmp_path / "a", {"epoch": b""})
+    )
 
     names, warning = place(tmp_path, files)
 
@@ -99,7 +136,9 @@ def test_an_input_that_an_inherited_checkpoint_replaces_is_named(tmp_path: Path)
 
 def test_a_file_in_its_place_fails_the_task_unless_it_is_a_stray_one(tmp_path: Path) -> None:
     files = InputFiles(checkpoint="ckpt")
-    files.add_job_output(JobOutput(7, "", ".", is_optional=True), archive_of(tmp_path / "a", {"ckpt": b""}), ".")
+    files.add_job_output(
+        JobOutput(7, "", ".", is_optional=True, part=Part.LEFT), archive_of(tmp_path / "a", {"ckpt": b""})
+    )
 
     assert "left out of the inputs: 'ckpt'" in place(tmp_path, files)[1]
     with pytest.raises(ArchiveError, match="the project is in its way"):

@@ -16,6 +16,7 @@ from depalma.agent.files.staging import StagingDirectory
 from depalma.files import task_files
 from depalma.model.path_claims import Claim, Kind
 from depalma.model.protocol import JobOutput
+from depalma.model.task_parts import Part
 from depalma.model.working_directory import DirectoryReport
 from tests.support.directories import contents_of, write_files
 
@@ -74,7 +75,9 @@ def test_inputs_replace_what_a_project_has_and_follow_none_of_its_links(tmp_path
         inputs=archive_of(tmp_path / "inputs", {"a": b"new", ".depalma/start": b"2"}),
         data_sets={Claim(Kind.DATA_SET, "app/images", "data set images"): tmp_path / "tree"},
     )
-    files.add_job_output(JobOutput(7, directory="out"), archive_of(tmp_path / "outputs", {"b": b"3"}), "out")
+    files.add_job_output(
+        JobOutput(7, directory="out", part=Part.OUTPUTS), archive_of(tmp_path / "outputs", {"b": b"3"})
+    )
 
     StagingDirectory(tmp_path, 1000).place_files(files, (1, 0, 1))
 
