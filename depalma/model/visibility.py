@@ -123,7 +123,9 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
         readers="error outputs failure folder left_files checkpoint warnings",
     ),
     AttemptView: _seen_by(everybody="number host state started_at finished_at", readers="reason"),
-    TaskFailure: _seen_by(readers="task state cause exit_code signal host command argument stderr stderr_file"),
+    TaskFailure: _seen_by(
+        readers="task state cause exit_code signal host command argument named_argument stderr stderr_file"
+    ),
     CheckpointView: _seen_by(readers="version committed_at size_bytes digest resumes_from is_last_state"),
     LeftoverFiles: _seen_by(readers="count size_bytes names"),
     Outage: _seen_by(everybody="task host silent_since moves_at runs_again advice"),
