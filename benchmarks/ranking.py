@@ -29,7 +29,7 @@ from depalma.consensus.snapshot_format import Header
 from depalma.jobarchive import record as records
 from depalma.jobarchive.arguments import ArgumentReader, results_to_archive
 from depalma.jobarchive.database import Database
-from depalma.local import folder
+from depalma.local import directory as folder
 from depalma.model import JobSpec, Payload
 from depalma.model.map_template import Template
 from depalma.state.completions import Completions

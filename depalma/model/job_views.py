@@ -53,6 +53,7 @@ class FailedTask(Struct, frozen=True):
     task: str
     host: str
     argument: str
+    named_argument: str = ""  #: as in `TaskFailure`
 
 
 class FailureGroup(Struct, frozen=True):
@@ -118,6 +119,7 @@ class JobUsage(Struct, frozen=True):
 
 class TaskArgument(Struct, frozen=True):
     argument: str
+    named_argument: str = ""  #: as in `TaskFailure`
 
 
 class TaskOutputs(Struct, frozen=True):

@@ -64,7 +64,7 @@ async def failures(api: Api, request: web.Request, job: Job) -> web.StreamRespon
                 if index not in cache.arguments:
                     cache.arguments[index] = await argument_text(reader, job, index)
                     await asyncio.sleep(0)
-            examples = [FailedTask(f"{job.id}.{index}", host, cache.arguments[index]) for index, host in group.examples]
+            examples = [_example(job, index, host, cache.arguments[index]) for index, host in group.examples]
             hosts = dict(group.hosts.most_common(5))
             groups.append(
                 FailureGroup(group.number, group.message, group.state, group.count, hosts, group.error, examples)
@@ -74,13 +74,17 @@ async def failures(api: Api, request: web.Request, job: Job) -> web.StreamRespon
     return api.reply(request, Failures(total, other, total - cache.failures.count, groups))
 
 
+def _example(job: Job, index: int, host: str, argument: str) -> FailedTask:
+    return FailedTask(f"{job.id}.{index}", host, argument, named_argument(job.spec.argv, argument))
+
+
 async def _group(reader: FailureReader, job: Job, cache: JobCache) -> None:
     groups = cache.failures
     for index in cache.figures.failed_tasks[groups.count : groups.count + FAILURES_AT_ONCE]:
         record = job.outcome(index)
         # All that a command says about its failure is in its output.
         if record is not None and record.tail is not None and job.spec.kind == "command" and not record.error_code:
-            groups.add(index, record, await reader.stderr(record.tail) or "", await _raw_argument(reader, job, index))
+            groups.add(index, record, await reader.stderr(record.tail) or "", await argument_text(reader, job, index))
         else:
             groups.add(index, record)
         if not groups.count % 50:
@@ -90,18 +94,16 @@ async def _group(reader: FailureReader, job: Job, cache: JobCache) -> None:
 async def argument(api: Api, request: web.Request) -> web.StreamResponse:
     """Shows the argument of a task, shortened."""
     reader = FailureReader(api.services.blobs)
-    return api.reply(request, TaskArgument(await argument_text(reader, *find_task(api, request.match_info["task"]))))
+    job, index = find_task(api, request.match_info["task"])
+    text = await argument_text(reader, job, index)
+    return api.reply(request, TaskArgument(text, named_argument(job.spec.argv, text)))
 
 
 async def argument_text(reader: FailureReader, job: Job, index: int) -> str:
-    """Returns the argument of a task in a few words, with the names of its parameters."""
-    text = await _raw_argument(reader, job, index)
-    return text and shortened(named_argument(job.spec.argv, text), _ARGUMENT_CHARACTERS)
-
-
-async def _raw_argument(reader: FailureReader, job: Job, index: int) -> str:
+    """Returns the argument of a task in a few words."""
     data = await reader.argument(job, index, _ARGUMENT_BYTES) or b""
-    return call_text(data) if job.spec.kind == "function" and data else shortened(data.decode(errors="replace"))
+    text = call_text(data) if job.spec.kind == "function" and data else data.decode(errors="replace")
+    return shortened(text, _ARGUMENT_CHARACTERS)
 
 
 ROUTES = (

@@ -139,9 +139,10 @@ async def test_bodies(stage: Bench, route: Route) -> None:
 async def test_parameters(stage: Bench, route: Route) -> None:
     """Those that say nothing, and one that there is not."""
     body = {} if route.body else None
+    required = {"jobs": "1"} if route.path == "/v1/ranking" else {}
     for name in sorted(route.query - FREE_TEXT - FREE_TEXT_AT.get(route.path, set())):
         for text in ("", "é", "nan", "1e999"):
-            detail = await refusal(stage, route, body, **{name: text})
+            detail = await refusal(stage, route, body, **required | {name: text})
             assert detail.startswith(f"{name}: "), detail
             assert "allowed: " in detail, detail
     detail = await refusal(stage, route, body, coulor="1")

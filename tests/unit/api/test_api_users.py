@@ -111,6 +111,7 @@ NAMING = {
     "/v1/jobs/set": {"jobs": [1], "name": "x"},
     "/v1/tasks/cancel": {"tasks": ["1.0"]},
 }
+QUERIES = {"/v1/ps": "?job=1", "/v1/ranking": "?jobs=1"}
 #: Routes that name no job, but give each caller what is theirs; they have tests of their own.
 SELECTING = {
     "GET /v1/exec/{visit}": Permission.SUBMIT,
@@ -138,7 +139,7 @@ async def test_each_route_with_each_role(lab: Lab, settings: Settings) -> None:
         for route in ROUTES:
             name, version = f"{route.method} {route.path}", lab.bench.master.state.version
             body = NAMING.get(route.path, {"jobs": [1]}) if route.body else None
-            status, text = await lab.raw(who, route.method, path_of(route) + "?job=1" * (route.path == "/v1/ps"), body)
+            status, text = await lab.raw(who, route.method, path_of(route) + QUERIES.get(route.path, ""), body)
             allowed = who in promised[SELECTING.get(name, route.permission)]
             if name == "POST /v1/sign-ins":
                 allowed = who not in ("browser", "task")
