@@ -55,6 +55,7 @@ from depalma.leader.change_notifier import AT_REST, CODE, HOSTS, LEADER, ChangeN
 from depalma.leader.known_masters import known_masters, urls
 from depalma.leader.leader_services import LeaderServices
 from depalma.leader.rates import Rates
+from depalma.leader.retention import JobRetention
 from depalma.model import MasterAddress
 from depalma.model.views import BackupView
 from depalma.scheduler.placement import HostOffer
@@ -195,7 +196,7 @@ class Master:
         self._blob_upkeep = BlobUpkeep(self.blobs, lambda: self.machine.state, self._newest_version, grace_s)
         self.audit = AuditArchive(directory / "audit", self.blobs)
         self._leader_services = LeaderServices(self)
-        self.blobs.room.old_jobs = self._leader_services.job_retention
+        self.blobs.room.old_jobs = JobRetention(self)  # It serves in every term in which this master leads.
         self.archive = JobArchive(
             master_id,
             directory,

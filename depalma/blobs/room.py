@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import time
 from collections import Counter
 from collections.abc import Collection
 from typing import TYPE_CHECKING, Protocol
@@ -20,8 +19,6 @@ if TYPE_CHECKING:
 
 #: The places of the masters. The others are named after their hosts, whose names have no spaces.
 _BUDGET, _DISK = "the budget", "the disk"
-#: An unreferenced blob that was used so recently is taken to wait for its job, not for its deletion.
-_AWAITS_JOB_S = 30.0
 
 
 class OldJobs(Protocol):
@@ -99,9 +96,9 @@ class Room:
         room[_BUDGET] = blobs.budget_bytes - sum(files.sizes.values()) - sum(files.part_sizes.values())
         room[_DISK] = files.spare_bytes()
         # A reader, a backup or an election may delay the deletion of what was given up. No more jobs go meanwhile.
-        for other in {*files.sizes, *blobs.hosts.digests()} - referenced - {digest}:
-            if self._is_garbage(other):
-                room.update(self._takes(other))
+        awaiting_jobs = blobs.uploads.recent() - blobs.referenced.short_lived
+        for other in {*files.sizes, *blobs.hosts.digests()} - referenced - awaiting_jobs - {digest}:
+            room.update(self._takes(other))
         machines = blobs.copies.usable_machines()
 
         def is_over_with(freed: Counter[str]) -> bool:
@@ -113,12 +110,6 @@ class Room:
             return len({machine for host, machine in machines.items() if fits(host)}) >= blobs.copies.wanted
 
         return Shortage(self._takes, is_over_with)
-
-    def _is_garbage(self, unreferenced: str) -> bool:
-        blobs = self._blobs
-        if unreferenced in blobs.referenced.short_lived or unreferenced not in blobs.used_s:
-            return True
-        return time.monotonic() - blobs.used_s[unreferenced] > _AWAITS_JOB_S
 
     def _takes(self, digest: str) -> dict[str, int]:
         blobs = self._blobs

@@ -209,6 +209,10 @@ class Uploads:
         upload.active_s = time.monotonic()
         return upload
 
+    def recent(self) -> set[str]:
+        """Returns the blobs that are being uploaded, or just were. A job or a report may be about to name them."""
+        return {digest for digest, _ in self._uploads}
+
     def longest_s(self) -> float:
         """Returns for how long the oldest upload has been going on. Its job may name blobs that were sent before it."""
         now_s = time.monotonic()

@@ -65,7 +65,7 @@ class LeaderServices:
         self.host_capacity = HostCapacity(context, self.sessions)
         self._dispatch_loop = DispatchLoop(context, self.sessions, self.host_capacity)
         self.sessions.on_capacity = self._dispatch_loop.wake
-        self.job_retention = JobRetention(context)
+        self._job_retention = JobRetention(context)
         self._webhook_deliveries = WebhookDeliveries(context, self._ended)
         self._tasks: list[asyncio.Task[None]] = []
         self._killed_tasks: dict[int, object] = {}  #: of each job, the `cancelling` that agents were told
@@ -84,7 +84,7 @@ class LeaderServices:
             asyncio.create_task(self._watch_code(), name="code log"),
             asyncio.create_task(self.sessions.environments.run(), name="environments"),
             asyncio.create_task(keep_time(self._context), name="time"),
-            asyncio.create_task(self.job_retention.run(), name="history"),
+            asyncio.create_task(self._job_retention.run(), name="history"),
             asyncio.create_task(self._close_idle(), name="idle jobs"),
             asyncio.create_task(self._add_listed_hosts(), name="hosts of the cluster file"),
             asyncio.create_task(self._record_masters(), name="masters"),
@@ -137,7 +137,7 @@ class LeaderServices:
                 self._killed_tasks.pop(job_id, None)
                 self._requeued_tasks.pop(job_id, None)
                 if job is not None:
-                    self.job_retention.note_ended()
+                    self._job_retention.note_ended()
             elif job.cancelled and job.running:
                 # Only once: the job gets no more tasks, and agents that connect later are told then. Doing this at each
                 # report took 20 ms for a job of 64,000 tasks.

@@ -43,6 +43,7 @@ class TaskFailure(Struct, frozen=True, kw_only=True):
     argument: str | None  #: of a command
     stderr: str | None  #: its last lines; None = they cannot be had now
     stderr_file: str = ""  #: where the job sends stderr instead
+    named_argument: str = ""  #: `lr=0.1 wd=0` where `argument` has `_1=0.1 _2=0`
 
 
 class Advice(Struct, frozen=True):

@@ -22,14 +22,17 @@ def lifetimes_of(job: Job, settings: Settings, feature_level: int, now: float) -
         "code": job.spec.project is not None and job.spec.project.source is not None,
         "inputs": job.spec.inputs is not None,
     }
+    old_at = job.finished_at + settings.history_days * DAY_S
     lifetimes = []
     if not job.removed and (any(in_store.values()) or job.spec.keep):
         things = ", ".join(name for name, is_there in in_store.items() if is_there) or "the job"
-        old_at = job.finished_at + settings.history_days * DAY_S
         lifetimes.append(Lifetime(things, _in_store(job, settings, feature_level, old_at, now)))
     if job.started_at is not None:
         of_tags = [days for tag, days in settings.output_keep_tag_days.items() if tag in job.spec.tags]
         until = job.finished_at + max(of_tags, default=settings.output_keep_days) * DAY_S
+        outlasts_history = (job.spec.keep and not job.removed) or (settings.results_last and has_results(job))
+        if not outlasts_history and now < old_at:
+            until = min(until, old_at)  # Nothing of an archived job can be fetched from its hosts.
         has_left_files = not job.removed and job.done.has_left_files()
         how_long = f"until {_day(until)}, if their hosts have room"
         if until < now:

@@ -133,10 +133,11 @@ def _gang(tasks: int, hosts: int) -> str | None:
 
 
 def _dependency(after: Row) -> str:
-    when = after.get("when", "ok")
+    source = f"job {after['job']}" if after.get("task") is None else f"task {after['job']}.{after['task']}"
+    remarks = [] if after.get("when", "ok") == "ok" else [after["when"]]
     if after.get("files"):
-        return f"job {after['job']} (with its output files)"
-    return f"job {after['job']}" + ("" if when == "ok" else f" ({when})")
+        remarks.append("with its output files")
+    return source + (f" ({', '.join(remarks)})" if remarks else "")
 
 
 def use_lines(job: Row) -> Lines:

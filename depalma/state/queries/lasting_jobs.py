@@ -128,10 +128,14 @@ def due_jobs(ended: EndedJobs, rule: HistoryRule, now: float) -> Steps[DueJobs]:
     before = now - rule.days * DAY_S
     expired = [job for job in ended.jobs if ended.since[job.id] < before and job.id not in ended.lasting]
     yield
-    too_large = _largest_beyond(old_results(ended, rule, now), MAX_OLD_TASKS)
+    old = old_results(ended, rule, now)
+    yield
+    too_large = _largest_beyond(old, MAX_OLD_TASKS)
     yield
     going = {job.id for job in (*expired, *too_large)}
-    excess = beyond_count([job for job in ended.jobs if job.id not in going], ended.lasting, rule.most_jobs)
+    others = [job for job in ended.jobs if job.id not in going]
+    yield
+    excess = beyond_count(others, ended.lasting, rule.most_jobs)
     return DueJobs(
         plain=expired + [job for job in excess if job.id not in ended.lasting],
         too_many=[job for job in excess if job.id in ended.lasting],

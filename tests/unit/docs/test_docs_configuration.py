@@ -38,6 +38,8 @@ def default_of(field: FieldInfo) -> str:
         return "required"
     if isinstance(default, Settings | OwnerPolicy):
         return "all defaults"
+    if isinstance(default, float):
+        return f"`{round(default, 9)}`"  # The default of `history_days` is marked in its last digit.
     if default == "":
         return "empty"
     if isinstance(default, str):

@@ -174,6 +174,8 @@ class JobMakers:
                 {"priority": 7},
                 {"priority": -7},
                 {"changes": JobChanges(cpus=2.0, memory_bytes=1 << 20, timeout_s=60.0)},
+                {"changes": JobChanges(keep=True)},
+                {"changes": JobChanges(keep=False)},
                 {"changes": JobChanges(gpus=0, group="", max_running=1, start_at=0.0)},
                 {"priority": 10**9},
                 {"name": "n"},

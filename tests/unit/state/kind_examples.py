@@ -72,7 +72,7 @@ ACCEPTED: dict[type[Any], Maker] = {
     c.CloseJob: lambda b: c.CloseJob(AGAIN, 2, b.now),
     c.CancelJobs: lambda b: c.CancelJobs(AGAIN, (1, 4), b.now, "ann"),
     c.CancelTasks: lambda b: c.CancelTasks(AGAIN, ((1, 0), (3, 0), (4, 0)), b.now, "ann"),
-    c.ForgetJobs: lambda b: c.ForgetJobs((3,), b.now),
+    c.ForgetJobs: lambda b: c.ForgetJobs((3,), b.now, "the store needed room"),
     c.HoldJobs: lambda b: c.HoldJobs(AGAIN, (4,), b.now),
     c.ReleaseJobs: lambda b: c.ReleaseJobs(AGAIN, (2,), b.now),
     c.SuspendJobs: lambda b: c.SuspendJobs(AGAIN, (1, 4), b.now, "ann", "night"),

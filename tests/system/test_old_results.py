@@ -1,0 +1,162 @@
+"""Old results stay until a real store or quota is full, and then the oldest make room, also under a new leader."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from depalma import Client, LocalCluster
+from depalma.client import blobs
+from depalma.errors import DepalmaError
+from tests.support.directories import write_files
+from tests.system.calm import START_S, STEADY
+from tests.system.conftest import Ctl
+
+MIB = 2**20
+Call = Callable[..., Any]
+#: While a file `past` lies beside this module, the daemons live 40 days ago.
+CLOCK = """
+import os, time
+real_time, flag = time.time, os.path.join(os.path.dirname(__file__), "past")
+time.time = lambda: real_time() - 40 * 86_400 * os.path.exists(flag)
+"""
+
+
+@pytest.fixture(scope="module")
+def clock(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return write_files(tmp_path_factory.mktemp("clock"), {"sitecustomize.py": CLOCK.encode()})
+
+
+@contextlib.contextmanager
+def long_ago(clock: Path) -> Iterator[None]:
+    (clock / "past").touch()
+    try:
+        yield
+    finally:
+        (clock / "past").unlink()
+
+
+@pytest.fixture(scope="module")
+def cluster(clock: Path, wait_until: Call) -> Iterator[LocalCluster]:
+    """The masters have room for three models, and so have the hosts."""
+    settings = {**STEADY, "master_data_bytes": 7 * MIB, "host_data_bytes": 7 * MIB}
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("PYTHONPATH", str(clock), prepend=os.pathsep)
+        with LocalCluster(masters=3, agents=2, slots=2, settings=settings, start_s=START_S) as made:
+            with made.client() as client:
+                wait_until(lambda: client._run(blobs.takes_chunks()))
+            yield made
+
+
+@pytest.fixture(autouse=True)
+def _empty_store(client: Client, wait_until: Call, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+    if jobs := [job.id for job in client.jobs(all=True)]:
+        client.remove_jobs(*jobs)
+    wait_until(client.storage, lambda store: not store.master_bytes and not any(one.kept_bytes for one in store.hosts))
+
+
+def train(client: Client, **options: Any) -> int:
+    job = client.command(["sh", "-c", f"head -c {2 * MIB} /dev/urandom >model"], outputs=["model"], **options)
+    assert job.wait(60).view().state == "succeeded"
+    return job.id
+
+
+def gone(client: Client, jobs: list[int]) -> list[int]:
+    return [job for job in jobs if client.job(job).view().archived]
+
+
+def noise(directory: Path, mebibytes: int) -> Path:
+    return write_files(directory / str(mebibytes), {"file": os.urandom(mebibytes * MIB)})
+
+
+def test_a_user_at_the_quota_loses_only_own_old_results(
+    cluster: LocalCluster, client: Client, ctl: Ctl, clock: Path, tmp_path: Path
+) -> None:
+    with long_ago(clock):
+        jobs = [train(client, user=user) for user in ("bob", "ann", "ann", "ann", "ann")]
+    _, kept, source, third, fourth = jobs
+    ctl("order", "quota", "user", "ann", "storage=7M")
+    with cluster.client(token=client.add_user("ann").token) as ann:
+        with pytest.raises(DepalmaError, match="not yours"):
+            ann.set_jobs(jobs[0], keep=True)
+        with pytest.raises(DepalmaError, match="kept jobs of ann would take 8"):
+            ann.set_jobs(*jobs[1:], keep=True)
+        ann.set_jobs(kept, keep=True)
+        assert gone(client, jobs) == []
+
+        assert ann.command(["test", "-s", "model"], inputs=[f"job:{source}"]).wait(60).view().state == "succeeded"
+        assert gone(client, jobs) == [third]
+        with pytest.raises(DepalmaError, match="cannot be uploaded"):
+            ann.add_data("large", noise(tmp_path, 6))
+        assert gone(client, jobs) == [third]
+        ann.add_data("small", noise(tmp_path, 2))
+        assert gone(client, jobs) == [source, third]
+        assert f"room is needed: job {fourth} " in ctl("usage", "--users").stderr
+        ann.remove_data("small")
+
+
+def test_too_many_tasks_cannot_be_kept(client: Client) -> None:
+    with pytest.raises(DepalmaError, match="at most 10,000 jobs with 100,000 tasks"):
+        client.command(["true"], array=100_001, hold=True, keep=True)
+
+
+def test_the_oldest_results_make_room_in_a_full_store(
+    cluster: LocalCluster, client: Client, ctl: Ctl, clock: Path, tmp_path: Path, wait_until: Call
+) -> None:
+    with long_ago(clock):
+        jobs = [train(client, keep=True), *(train(client) for _ in range(5))]
+    ctl("set", str(jobs[1]), "--keep")
+    assert "outputs: until you remove the job" in ctl("show", str(jobs[1])).stdout
+    assert "outputs: while the store has room" in ctl("show", str(jobs[2])).stdout
+    assert f"room is needed: job {jobs[2]} " in ctl("doctor", code=None).stdout
+    assert f"room is needed: job {jobs[2]} " in ctl("usage").stderr
+    with pytest.raises(DepalmaError, match="too much for the masters"):
+        client.add_data("never", noise(tmp_path, 8))
+    assert gone(client, jobs) == []
+
+    jobs.append(train(client))
+    assert gone(client, jobs) == jobs[2:3], "on the masters"
+    first_leader = cluster.leader()
+    cluster.kill(first_leader)
+    jobs.append(train(client))
+    assert gone(client, jobs) == jobs[2:4], "on the hosts"
+    assert "the store needed room" in ctl("events", "--kind", "job.expired").stdout
+    assert "cannot be kept any more" in ctl("set", str(jobs[3]), "--keep", code=None).stderr
+    with pytest.raises(DepalmaError, match="the store is full"):
+        client.add_data("more-than-is-old", noise(tmp_path, 6))
+    assert gone(client, jobs) == jobs[2:4]
+
+    ctl("set", str(jobs[1]), "--no-keep")
+    client.add_data("fits", noise(tmp_path, 2))
+    assert gone(client, jobs) == jobs[1:4]
+
+    cluster.kill("h2")
+    wait_until(client.storage, lambda store: len(store.hosts) == 1)
+    with pytest.raises(DepalmaError, match="the store is full"):
+        client.add_data("needs-both-hosts", noise(tmp_path, 3))
+    assert gone(client, jobs) == jobs[1:4]
+    for job in (jobs[0], jobs[4]):
+        ctl("result", str(job), "--output", str(tmp_path / f"job-{job}"))
+        assert (tmp_path / f"job-{job}/model").stat().st_size == 2 * MIB
+
+    # A model that was just read stays on its disks for a while. No second job goes for that, whoever leads.
+    cluster.restart(first_leader)
+    cluster.restart("h2")
+    late = noise(tmp_path, 2)
+
+    def gone_after_upload() -> list[int]:
+        wait_until(client.storage, lambda store: len(store.hosts) == 2)
+        with pytest.raises(DepalmaError, match="the store is full"):
+            client.add_data("late", late)
+        return gone(client, jobs)
+
+    ctl("result", str(jobs[4]), "--output", str(tmp_path / "again"))
+    assert gone_after_upload() == jobs[1:5]
+    cluster.kill(cluster.leader())
+    assert gone_after_upload() == jobs[1:5]

@@ -1,0 +1,115 @@
+"""Which ended jobs age and the limits of memory remove, and what `--keep` exempts."""
+
+from __future__ import annotations
+
+import msgspec
+import pytest
+
+from depalma import config
+from depalma.api.views.lifetimes import lifetimes_of
+from depalma.model import Dependency, Payload
+from depalma.model.checkpoints import Checkpoint
+from depalma.model.features import CURRENT_LEVEL, LEVEL_0_5
+from depalma.model.job_changes import JobChanges
+from depalma.state import commands as c
+from depalma.state.queries import lasting_jobs
+from depalma.state.queries.lasting_jobs import DAY_S, HistoryRule, due_jobs, ended_jobs, old_results
+from depalma.state.steps import at_once
+
+RULE = HistoryRule(days=30, most_jobs=100, results_last=True)
+
+
+@pytest.fixture(autouse=True)
+def _host(bench):
+    bench.ok(c.RaiseFeatureLevel(CURRENT_LEVEL, (), bench.tick()))
+    bench.host(slots=8)
+
+
+def run(bench, *, model=False, tasks=1, **spec):
+    """Runs the first task, and cancels the others."""
+    job = bench.submit(tasks, outputs=("model",), **spec)
+    bench.assign((job.id, 0, 1))
+    bench.finish((job.id, 0, 1), outputs=Payload(digest="a" * 64, size_bytes=9) if model else None)
+    bench.cancel(job.id)
+    assert job.is_final
+    return job.id
+
+
+def taking(job):
+    return (Dependency(job, files="."),)
+
+
+def due(bench, days_later, **changes):
+    rule = RULE._replace(**changes)
+    groups = at_once(due_jobs(at_once(ended_jobs(bench.state, rule)), rule, bench.now + days_later * DAY_S))
+    return sorted(job.id for group in groups for job in group)
+
+
+def setting(bench, job, **changes):
+    return c.SetJobs("", (job,), bench.tick(), changes=JobChanges(**changes))
+
+
+def test_age_removes_only_jobs_without_results_unless_it_is_stated(bench):
+    plain, sweep, removed = run(bench), run(bench, model=True, tasks=3), run(bench, model=True, keep=True)
+    bench.ok(c.RemoveJobs("", (removed,), bench.tick()))
+    run(bench, keep=True)
+    failed = bench.submit(checkpoint="ckpt")
+    attempt = (failed.id, 0, 1)
+    bench.assign(attempt)
+    bench.ok(c.CommitCheckpoint("h1", attempt, failed.running[0].fence, Checkpoint("b" * 64, 9, 1), bench.tick()))
+    bench.finish(attempt, outcome="failed")
+    assert due(bench, 29) == []
+    assert due(bench, 365) == [plain, removed]
+    assert due(bench, 365, results_last=False) == [plain, sweep, removed, failed.id]
+
+
+def test_a_flood_of_calls_evicts_no_model(bench):
+    run(bench, model=True)
+    calls = [run(bench) for _ in range(9)]
+    assert due(bench, 0, most_jobs=4) == calls[:6]
+
+
+def test_models_do_not_crowd_out_the_newest_calls(bench):
+    models = [run(bench, model=True) for _ in range(4)]
+    calls = [run(bench) for _ in range(3)]
+    assert due(bench, 0, most_jobs=4) == [*models[:2], calls[0]]
+
+
+def test_a_huge_old_job_goes_instead_of_all_older_ones(bench, monkeypatch):
+    monkeypatch.setattr(lasting_jobs, "MAX_OLD_TASKS", 10)
+    _, huge, _ = (run(bench, model=True, tasks=tasks) for tasks in (2, 9, 2))
+    assert (due(bench, 29), due(bench, 31)) == ([], [huge])
+
+
+def test_a_source_is_as_young_as_its_reader_but_its_own_source_is_not(bench):
+    first = run(bench, model=True)
+    second = run(bench, model=True, after=taking(first))
+    bench.tick(100 * DAY_S)
+    run(bench, model=True, after=taking(second))
+    assert [job.id for job in old_results(at_once(ended_jobs(bench.state, RULE)), RULE, bench.now)] == [first]
+
+
+def test_keeping_wins_against_a_leader_that_has_already_chosen(bench):
+    source = run(bench, model=True)
+    job = run(bench, model=True, after=taking(source))
+    forget = c.ForgetJobs((source, job), bench.now, "the store needed room")
+    assert "give it alone" in bench.refused(setting(bench, job, keep=True, cpus=2.0)).message
+    assert bench.ok(setting(bench, job, keep=True)) == (job,)
+    bench.check_snapshot()
+    assert bench.ok(forget) == ()
+    bench.ok(setting(bench, job, keep=False))
+    assert bench.ok(forget) == (source, job)
+    assert bench.kinds()[-2:] == ["job.expired"] * 2
+
+
+@pytest.mark.parametrize(
+    ("stated", "level", "lasts"),
+    [("", CURRENT_LEVEL, True), ("history_days: 30", CURRENT_LEVEL, False), ("", LEVEL_0_5, False)],
+)
+def test_a_job_promises_only_what_every_leader_will_hold(bench, stated, level, lasts):
+    written = config.parse(f"masters: [{{id: m1, host: a, dir: b}}]\nsettings: {{{stated}}}")
+    spelt_out = config.parse(msgspec.yaml.encode(written).decode()).settings
+    assert ("history_days" in spelt_out.stated()) == bool(stated)
+    outputs, logs = lifetimes_of(bench.state.jobs[run(bench, model=True)], spelt_out, level, bench.now)
+    assert (outputs.things, logs.things) == ("outputs", "logs")
+    assert ("while there is room" in outputs.how_long) == lasts
