@@ -91,6 +91,7 @@ class Capability:
     GANG_FILES = LEVEL_0_6  #: a member of a gang reports the outputs that it lacks, and checkpoint files that are lost
     TASK_COPIES = LEVEL_0_6  #: `--like` takes a single task
     JOB_LOGINS = LEVEL_0_6  #: a job remembers the login that has submitted it for another user
+    JOB_CODE = LEVEL_0_6  #: GET /v1/jobs/{job}/code sends the snapshot, script and lock of a job
     ARCHIVED_CURVES = LEVEL_0_6  #: masters keep thinned curves, exchange them, and put them into backups
     RANKING = LEVEL_0_6  #: GET /v1/ranking compares the tasks of several jobs
 
