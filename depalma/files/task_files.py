@@ -228,6 +228,14 @@ def _among_inputs(link: Found, within: _Input, input_names: dict[Path, str]) -> 
 # ---------------------------------------------------------------- outputs and checkpoints
 
 
+class NotWritten(ArchiveError):
+    """A task has not written some of the outputs that are named without wildcards."""
+
+    def __init__(self, reasons: dict[str, str]) -> None:
+        super().__init__(next(iter(reasons.values())))
+        self.names = set(reasons)
+
+
 class Outputs:
     """Selects members among the entries that a walk has found in a task's directory.
 
@@ -262,23 +270,24 @@ class Outputs:
         self._add(list(self._matching("", [tuple(normalised(glob).split("/")) for glob in globs])))
 
     def check_named(self, globs: Sequence[str]) -> None:
-        """Errors: ArchiveError, if a name without wildcards is not among the members, or was left out later."""
+        """Errors: NotWritten if a name without wildcards is not among the members; ArchiveError if it was left out."""
+        unwritten = {}
         by_name = {normalised(name): found for name, found in self._entries.items()}
         for glob in globs:
             if _WILDCARDS & set(glob):
                 continue
             found = self._entries.get(glob) or by_name.get(normalised(glob))
             if found is None:
-                raise ArchiveError(
+                unwritten[glob] = (
                     f"there is no {glob!r} in the scratch directory "
                     "(--output names files that the task writes there; --stdout saves what it prints)"
                 )
-            if found.name in self.left_out:
+            elif found.name in self.left_out:
                 raise ArchiveError(f"{glob!r} is {self.left_out[found.name]}")
-            if found.name not in self.members and not found.is_directory:
-                raise ArchiveError(
-                    f"the task did not write {glob!r}: it is still the file of the project or the inputs"
-                )
+            elif found.name not in self.members and not found.is_directory:
+                unwritten[glob] = f"the task did not write {glob!r}: it is still the file of the project or the inputs"
+        if unwritten:
+            raise NotWritten(unwritten)
 
     def _matching(self, directory: str, globs: list[tuple[str, ...]]) -> Iterator[str]:
         for name in self._children.get(directory, ()):

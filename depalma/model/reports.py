@@ -38,6 +38,9 @@ class Report(Struct, frozen=True, array_like=True, gc=False):
     gpu: GpuUse | None = None  #: since 0.4
     warnings: tuple[str, ...] = ()  #: for its user; since 0.5
     fault: Fault | None = None  #: what has stopped it, if its program has not; since 0.5
+    #: of a gang's member: the positions in its job's `outputs` of the names that it has not written; since 0.6
+    unwritten_outputs: tuple[int, ...] = ()
+    has_unkept_checkpoint: bool = False  #: it has written checkpoint files, but only rank 0's are kept; since 0.6
 
 
 #: `error_code` of a task: which of its limits ended it, or what of its files or peers could not be had.

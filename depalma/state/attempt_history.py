@@ -66,6 +66,7 @@ class AttemptHistory(Struct, gc=False, array_like=True):
     resumes: int = 0  #: time limits that were covered by the job's `resume_on_timeout`
     setbacks: Setbacks = NO_SETBACKS
     quick_losses: int = 0  #: attempts in a row whose host was lost soon after their start
+    has_unkept_checkpoint: bool = False  #: the report of some attempt has said so
 
     def add(self, past: PastAttempt) -> None:
         """Appends an attempt; one is forgotten for it, and the output of one before that."""

@@ -269,3 +269,46 @@ def test_the_example_starts_ray_on_two_hosts(lab: SeparateHosts) -> None:
     done = lab.ctl("run", *options, str(ROOT / "examples/ray_cluster.py"), code=None)
     assert done.returncode == 0, done.stderr + lab.ctl("logs", "--stderr", "last.1").stdout
     assert len(set(re.findall(r"(h\d) has summed up 4999950000", done.stdout))) == 2
+
+
+def test_the_output_of_one_rank_is_enough(lab: SeparateHosts, client: Client) -> None:
+    script = f"""
+    echo "$RANK" >log
+    test "$RANK" = 0 || exit 0
+    until test -e {lab.shared}/may-save; do sleep 0.05; done
+    echo weights >model.pt
+    """
+    job = client.command(["sh", "-c", script], hosts=2, outputs=["model.pt", "log"])
+    eventually(lambda: job.tasks()[1].finished_at)
+    (lab.shared / "may-save").touch()
+    assert job.wait(60).state == "succeeded"
+    lab.ctl("result", str(job.id), "--output", "ranks")
+    assert {path.read_text() for path in lab.laptop.glob("ranks/*/*")} == {"weights\n", "0\n", "1\n"}
+
+    misspelt = client.submit_like(job, outputs=["model.pt", "modle.pt"]).wait(60)
+    assert misspelt.state == "failed"
+    assert "no rank has written modle.pt (" in misspelt.view().failure.cause
+    lab.ctl("result", f"{misspelt.id}.0", "--output", "rescued")
+    assert (lab.laptop / "rescued/model.pt").read_text() == "weights\n"
+
+
+def test_a_rank_that_resumes_without_its_shard_is_named(client: Client) -> None:
+    script = """
+    test "$DEPALMA_ATTEMPT" = 1 || exit 0
+    trap 'test "$RANK" = 2 || echo saved >state/shard.$RANK; exit 0' USR1
+    mkdir state/empty; echo ready
+    while :; do sleep 0.05; done
+    """
+    job = client.command(["sh", "-c", script], hosts=3, checkpoint="state", signal="USR1")
+    eventually(lambda: all(job.logs(rank) for rank in range(3)))
+    client.post(f"/v1/jobs/{job.id}/requeue", {"tasks": [0]})
+    (warning,) = job.wait(60).view().warnings
+    assert warning.startswith(f"task {job.id}.1: it ran again without the checkpoint files")
+
+
+def test_a_rank_is_warned_of_its_shard_while_it_runs(client: Client) -> None:
+    job = client.command(["sh", "-c", "echo saved >state/shard; sleep 600"], hosts=2, checkpoint="state")
+    (warning,) = eventually(lambda: job.view().warnings)
+    assert "rank 1 has written to its checkpoint directory" in warning
+    client.cancel(job)
+    job.wait(60)

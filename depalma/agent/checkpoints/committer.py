@@ -16,7 +16,7 @@ from depalma.agent.attempt_listener import AttemptListener, Running
 from depalma.agent.checkpoints.directory import CheckpointDirectory, Listing, NotReady
 from depalma.agent.checkpoints.script_crashes import ScriptCrashes
 from depalma.agent.core.agent_core import AgentCore
-from depalma.agent.core.events import LocalAttempt, WarnUser
+from depalma.agent.core.events import UNKEPT_CHECKPOINT, LocalAttempt, WarnUser
 from depalma.agent.files.blob_transfer import BlobTransfer, BlobUnavailable, NoRoomYet
 from depalma.agent.files.staging import StagingDirectory, name_of
 from depalma.agent.host.host_facts import printable
@@ -36,6 +36,8 @@ _AGAIN_S = 1.0
 _MOST_REFUSALS = 5
 #: Files count as complete once they have not changed for this part of the job's interval, within these bounds.
 _QUIET_PART, _LEAST_QUIET_S, _MOST_QUIET_S = 0.25, 0.05, 10.0
+#: How often the directory of a rank other than 0 is looked at.
+_OTHER_RANK_EVERY_S = 5.0
 _EMPTY = "the directory {!r} is empty; write to $DEPALMA_CHECKPOINT"
 
 
@@ -44,7 +46,6 @@ class _Commits:
 
     def __init__(self) -> None:
         self.one_at_a_time = asyncio.Lock()
-        self.was_warned = False  #: the attempt has been told that only rank 0 commits
         self.compare_at_s = 0.0  #: when files that look unchanged are next read, for a commit at an interval
         self.answers: asyncio.Queue[CheckpointAnswer] = asyncio.Queue()
 
@@ -74,7 +75,9 @@ class Committer(AttemptListener):
         try:
             attempt = self._attempt(ref)
             if not attempt.keeps_checkpoints:
-                await self._warn_of_unkept_files(attempt)
+                # The request does not fail, because many programs have every rank save the same state and commit it.
+                if await self._has_uncommitted_files(ref, self._live_directory(attempt)):
+                    self._warn_of_unkept_files(attempt)
                 return ""
             self._crashes.accept_changes(ref)
             # The state recognises a repeated request by the time at which the task first asked. A time in the future
@@ -110,16 +113,34 @@ class Committer(AttemptListener):
         if has_succeeded and (problem := self._crashes.problem(ref)):
             self._runner.emit(WarnUser(ref, "new checkpoint files", f"the checkpoint has new files, but {problem}"))
 
-    async def _warn_of_unkept_files(self, attempt: LocalAttempt) -> None:
-        """Tells a rank other than 0, once, that its files are not committed.
+    async def check_other_rank(self, ref: AttemptRef) -> None:
+        """Warns if an ended attempt of a rank other than 0 has left checkpoint files."""
+        attempt = self._core.attempts.get(ref)
+        if attempt is None or not _may_lose_files_unwarned(attempt):
+            return
+        if await self._has_uncommitted_files(ref, _directory_in(str(self._staging.ended(ref)), attempt)):
+            self._warn_of_unkept_files(attempt)
 
-        Its request does not fail, because many programs have every rank save the same state and ask for a commit.
-        """
-        if not self._of(attempt).was_warned and await self._has_uncommitted_files(
-            attempt.ref, self._live_directory(attempt)
-        ):
-            self._of(attempt).was_warned = True
-            self._warn(attempt, "only that of rank 0 is kept, and all ranks resume from it")
+    async def _watch_other_rank(self, attempt: LocalAttempt) -> None:
+        """Warns soon after the first save, while little work is at stake. It reads no contents, which may be large."""
+        while self._runs(attempt) and _may_lose_files_unwarned(attempt):
+            directory = self._live_directory(attempt)
+            with contextlib.suppress(CheckpointFailed):  # `check_other_rank` deals with a directory that stays so.
+                files = await asyncio.to_thread(directory.listing)
+                if (
+                    files
+                    and self._runs(attempt)
+                    and not self._staging.looks_committed(attempt.ref, directory.name, files)
+                ):
+                    self._warn_of_unkept_files(attempt)
+            await asyncio.sleep(_OTHER_RANK_EVERY_S)
+
+    def _warn_of_unkept_files(self, attempt: LocalAttempt) -> None:
+        text = (
+            f"rank {attempt.rank} has written to its checkpoint directory, but only that of rank 0 is kept, and all "
+            "ranks resume from it; gather a sharded state on rank 0"
+        )
+        self._runner.emit(WarnUser(attempt.ref, UNKEPT_CHECKPOINT, text))
 
     async def _has_uncommitted_files(self, ref: AttemptRef, directory: CheckpointDirectory) -> bool:
         """Returns whether there are uncommitted files. A finished program may have deleted its checkpoint."""
@@ -143,7 +164,8 @@ class Committer(AttemptListener):
     # ------------------------------------------------------------ at intervals
 
     async def started(self, attempt: LocalAttempt) -> None:
-        """Commits at the interval of the attempt's job, if that has one."""
+        """Commits at the interval of the attempt's job, if that has one. A rank other than 0 is only watched."""
+        await self._watch_other_rank(attempt)
         every_s = attempt.job.spec.checkpoint_every_s
         if not (every_s and attempt.keeps_checkpoints):
             return
@@ -312,6 +334,11 @@ class Committer(AttemptListener):
 
     def _of(self, attempt: LocalAttempt) -> _Commits:
         return self._commits.setdefault(attempt.ref, _Commits())
+
+
+def _may_lose_files_unwarned(attempt: LocalAttempt) -> bool:
+    is_other_rank = bool(attempt.job.spec.checkpoint) and not attempt.keeps_checkpoints
+    return is_other_rank and UNKEPT_CHECKPOINT not in attempt.warnings
 
 
 def _directory_in(scratch: str, attempt: LocalAttempt) -> CheckpointDirectory:

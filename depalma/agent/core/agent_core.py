@@ -26,7 +26,7 @@ from depalma.agent.core.worker_key import WorkerKey
 from depalma.agent.monitor.messages import LEASE_OVER
 from depalma.model import AttemptRef, HostFacts, Payload, Report, faults
 from depalma.model.faults import Fault
-from depalma.model.features import LEVEL_0_1
+from depalma.model.features import LEVEL_0_1, Capability
 from depalma.model.output_tail import not_kept
 from depalma.model.protocol import (
     PROTOCOL_VERSION,
@@ -830,8 +830,20 @@ class AgentCore:
         is_superseded = report.outcome == "moved" and attempt.job.spec.restartable and not self.stopping
         named = () if is_superseded else attempt.job.spec.outputs
         commits = attempt.commits_at_exit
+        may_lack = bool(attempt.job.spec.gang) and self.feature_level >= Capability.GANG_FILES
         self._actions.append(
-            ev.Upload(attempt.ref, result.digest, result.size_bytes, outputs, due, directory, commits, durable, named)
+            ev.Upload(
+                attempt.ref,
+                result.digest,
+                result.size_bytes,
+                outputs,
+                due,
+                directory,
+                commits,
+                durable,
+                named,
+                may_lack,
+            )
         )
         # A failed commit makes a success a failure, and a good one makes the checkpoint exit code a move.
         commit_decides = attempt.commits_at_exit and report.outcome in ("succeeded", "failed")

@@ -77,6 +77,7 @@ class Uploaded(Event, frozen=True):
     directory: DirectoryReport | None = None
     checkpoint_problem: str = ""  #: why the checkpoint that it left was not committed
     result: Payload | None = None  #: with the digest that the result's file has got
+    unwritten_outputs: tuple[int, ...] = ()  #: see `Report`
 
 
 class FilesStored(Event, frozen=True):
@@ -248,6 +249,10 @@ class LimitReached(Event, frozen=True):
 
 class Ending(Event, frozen=True):
     """What still runs is about to be killed, because the agent was told to stop."""
+
+
+#: The topic of the warning that a rank has written checkpoint files which are not kept.
+UNKEPT_CHECKPOINT = "unkept checkpoint"
 
 
 class WarnUser(Event, frozen=True):
@@ -500,6 +505,7 @@ class Upload(Action, frozen=True):
     checkpoint: bool = False  #: commit its checkpoint directory first
     durable: bool = True  #: False: the result stays on this host
     named_files: tuple[str, ...] = ()  #: patterns of its outputs; what is not uploaded of them stays on this host
+    may_lack_outputs: bool = False  #: another member of its gang may write them, which the masters check
 
 
 class KeepReports(Action, frozen=True):

@@ -91,8 +91,8 @@ def after_upload(attempt: LocalAttempt, report: Report, event: ev.Uploaded) -> R
         report = msgspec.structs.replace(
             report, outcome="failed", error=event.error, error_code=event.error_code, result=None
         )
-    elif event.outputs is not None:
-        report = msgspec.structs.replace(report, outputs=event.outputs)
+    else:
+        report = msgspec.structs.replace(report, outputs=event.outputs, unwritten_outputs=event.unwritten_outputs)
     if attempt.is_cancelled and (event.error or event.checkpoint_problem):  # It has stopped waiting for room.
         report = msgspec.structs.replace(report, outcome="cancelled", error_code="")
     if event.tail is not None:
@@ -108,4 +108,6 @@ def with_notes(attempt: LocalAttempt, report: Report, feature_level: int) -> Rep
         report = msgspec.structs.replace(report, values=attempt.last_values, gpu=attempt.gpu_use)
     if attempt.warnings and feature_level >= Capability.TASK_WARNINGS:
         report = msgspec.structs.replace(report, warnings=tuple(attempt.warnings.values()))
+    if ev.UNKEPT_CHECKPOINT in attempt.warnings and feature_level >= Capability.GANG_FILES:
+        report = msgspec.structs.replace(report, has_unkept_checkpoint=True)
     return report

@@ -7,6 +7,7 @@ import contextlib
 import logging
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 from depalma.agent.code.log_replay import CodeLogReplay
@@ -20,6 +21,7 @@ from depalma.agent.host.host_facts import printable
 from depalma.archive import ArchiveError
 from depalma.errors import DepalmaError
 from depalma.files.names import left_out_text
+from depalma.files.task_files import NotWritten
 from depalma.model import AttemptRef, Payload
 from depalma.model.digests import is_chunked
 from depalma.model.faults import Fault
@@ -104,9 +106,12 @@ class TaskData:
         problem, code = "", ""
         outputs: Payload | None = None
         result: Payload | None = None
+        unwritten: tuple[int, ...] = ()
         try:
-            # A problem with the checkpoint fails the attempt, so its files stay here.
-            outputs, result = await self._store(action, pins, with_outputs=not checkpoint_problem)
+            packed = None
+            if action.outputs and not checkpoint_problem:  # Such a problem fails the attempt, so its files stay here.
+                packed, unwritten = await self._pack_outputs(action)
+            outputs, result = await self._store(action, pins, packed)
         except ArchiveError as error:
             problem, code = f"the output files cannot be kept: {error}", "bad_outputs"
         except (BlobUnavailable, OSError) as error:
@@ -124,15 +129,25 @@ class TaskData:
             self._staging.keep_rest, action.attempt, action.directory, named
         )
         self._deliver(
-            ev.Uploaded(action.attempt, printable(problem), outputs, code, tail, directory, checkpoint_problem, result)
+            ev.Uploaded(
+                action.attempt,
+                printable(problem),
+                outputs,
+                code,
+                tail,
+                directory,
+                checkpoint_problem,
+                result,
+                unwritten,
+            )
         )
 
     async def _store(
-        self, action: ev.Upload, pins: contextlib.ExitStack, *, with_outputs: bool
+        self, action: ev.Upload, pins: contextlib.ExitStack, packed_outputs: Path | None
     ) -> tuple[Payload | None, Payload | None]:
         """Returns the output files and the result. Errors: ArchiveError, BlobUnavailable, OSError."""
         durable = []
-        outputs = await self._adopt_outputs(action) if action.outputs and with_outputs else None
+        outputs = await self._blobs.adopt(packed_outputs) if packed_outputs else None
         if outputs is not None:
             pins.enter_context(self._blobs.cache.pinned(outputs.digest))
             durable.append(outputs.digest)
@@ -165,15 +180,21 @@ class TaskData:
             if has_warned:
                 self._deliver(ev.WarnUser(action.attempt, "room", ""))
 
-    async def _adopt_outputs(self, action: ev.Upload) -> Payload | None:
-        """Returns None if no file matches. Errors: ArchiveError, BlobUnavailable, OSError."""
-        any_size = self._blobs.cluster_takes_chunks
-        packed, left_out = await asyncio.to_thread(
-            self._staging.pack_outputs, action.attempt, action.outputs, any_size=any_size
-        )
+    async def _pack_outputs(self, action: ev.Upload) -> tuple[Path | None, tuple[int, ...]]:
+        """Returns the archive, if any file matches, and `Report.unwritten_outputs`. Errors: ArchiveError, OSError."""
+        pack = partial(self._staging.pack_outputs, action.attempt, any_size=self._blobs.cluster_takes_chunks)
+        unwritten: tuple[int, ...] = ()
+        try:
+            packed, left_out = await asyncio.to_thread(pack, action.outputs)
+        except NotWritten as error:
+            if not action.may_lack_outputs:
+                raise
+            unwritten = tuple(position for position, name in enumerate(action.outputs) if name in error.names)
+            others = tuple(name for name in action.outputs if name not in error.names)
+            packed, left_out = await asyncio.to_thread(pack, others)
         if left_out:
             self._deliver(ev.WarnUser(action.attempt, "output files", left_out_text("the outputs", left_out)))
-        return await self._blobs.adopt(packed) if packed else None
+        return packed, unwritten
 
     def _result_file(self, action: ev.Upload) -> Path:
         return self._blobs.cache.directory.with_name("out") / action.digest

@@ -16,7 +16,7 @@ from depalma.model.features import Capability
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import Applied, CommandRejected, FinishOutcome, FinishTasks
 from depalma.state.event_log import MOVED, RETURNED
-from depalma.state.handlers import checkpoints, lost_results
+from depalma.state.handlers import checkpoints, gang_files, lost_results
 from depalma.state.hosts import Host
 from depalma.state.jobs import Attempt, Job
 from depalma.state.queue import memory_ranges
@@ -117,6 +117,8 @@ def finish_tasks(state: ClusterState, command: FinishTasks) -> Steps[Applied | C
             ended.append(ref)
             words.append(SUCCEEDED)
         else:
+            if job.gangs and state.feature_level >= Capability.GANG_FILES:
+                report = gang_files.with_earlier_loss(job, gang_files.check_outputs(job, report))
             _end_attempt(state, job, attempt, report, _decide(state, job, attempt, report), at, endings)
             if job.sources is not None and report.outcome == "returned":
                 touched.update((yield from lost_results.task_returned(state, job, report, at)))
@@ -271,6 +273,8 @@ def _end_member(
             run.code = decision.code
     if back:
         job.requeue(report.task, attempt, report, decision.word, at, run.ending, wait=True)
+        if report.has_unkept_checkpoint and state.feature_level >= Capability.GANG_FILES:
+            job.histories[report.task - job.first].has_unkept_checkpoint = True
     else:
         job.finish_task(report.task, decision.code, attempt, report, at)
     if not run.live:

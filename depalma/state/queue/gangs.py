@@ -28,6 +28,7 @@ class GangRun(Struct, gc=False, array_like=True):
     ending: str = ""  #: why the rest is to end; empty = all is well so far
     again: bool = False  #: the whole gang is run again then
     code: int = 0  #: and has used up a retry of this kind (FAILED, TIMED_OUT, LOST); 0 = of none
+    unwritten_outputs: tuple[int, ...] = ()  #: those that the reports of all ended members have in common
 
 
 def gang_of(job: Job, index: int) -> int:

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import itertools
+
 import msgspec
 import pytest
 
 from depalma.model import Dependency, JobSpec
+from depalma.model.features import CURRENT_LEVEL
 from depalma.state import commands as c
 from depalma.state.queries.placement_reasons import explain
 from depalma.state.queue.gangs import rest_of_gangs
+from depalma.state.snapshot import codec
 
 
 def states(job):
@@ -270,3 +274,26 @@ def test_what_is_missing_is_explained(bench):
         explain(bench.state, limited)[1]
         == "the limit of the job is 3 tasks at once, and 2 are running; a gang of 2 starts at once"
     )
+
+
+@pytest.mark.parametrize("unwritten", list(itertools.product([(), (0,), (0, 1), (1, 99)], repeat=3)))
+def test_each_output_needs_one_member_that_writes_it(bench, unwritten):
+    bench.state.feature_level = CURRENT_LEVEL
+    job = started(bench, 3, outputs=("model", "log"))
+    for rank, positions in enumerate(unwritten):
+        assert not rest_of_gangs(job)
+        assert codec.decode(bench.machine.snapshot())[0].jobs[job.id].gangs == job.gangs
+        end(bench, job, rank, exit_code=0, unwritten_outputs=positions)
+    is_lacking = bool({0, 1}.intersection(*unwritten))
+    assert states(job) == ["succeeded", "succeeded", "failed" if is_lacking else "succeeded"]
+    assert bool(job.exit_code()) == is_lacking
+
+
+def test_the_outputs_of_an_earlier_run_do_not_count(bench):
+    bench.state.feature_level = CURRENT_LEVEL
+    job = started(bench, outputs=("model", "log"), retries=1)
+    for unwritten in ((0,), (1,)):
+        end(bench, job, 0, unwritten_outputs=unwritten)
+        end(bench, job, 1, unwritten_outputs=unwritten)
+        bench.dispatch()
+    assert job.outcome(1).error.startswith("no rank has written log (")
