@@ -12,7 +12,6 @@ from depalma.model.features import CURRENT_LEVEL
 from depalma.state import commands as c
 from depalma.state.queries.placement_reasons import explain
 from depalma.state.queue.gangs import rest_of_gangs
-from depalma.state.snapshot import codec
 
 
 def states(job):
@@ -278,19 +277,19 @@ def test_what_is_missing_is_explained(bench):
 
 @pytest.mark.parametrize("unwritten", list(itertools.product([(), (0,), (0, 1), (1, 99)], repeat=3)))
 def test_each_output_needs_one_member_that_writes_it(bench, unwritten):
-    bench.state.feature_level = CURRENT_LEVEL
+    bench.ok(c.RaiseFeatureLevel(CURRENT_LEVEL, tuple(one.id for one in bench.state.masters), bench.now))
     job = started(bench, 3, outputs=("model", "log"))
     for rank, positions in enumerate(unwritten):
         assert not rest_of_gangs(job)
-        assert codec.decode(bench.machine.snapshot())[0].jobs[job.id].gangs == job.gangs
+        bench.check_snapshot()
         end(bench, job, rank, exit_code=0, unwritten_outputs=positions)
     is_lacking = bool({0, 1}.intersection(*unwritten))
     assert states(job) == ["succeeded", "succeeded", "failed" if is_lacking else "succeeded"]
-    assert bool(job.exit_code()) == is_lacking
+    assert (job.exit_code != 0) == is_lacking
 
 
 def test_the_outputs_of_an_earlier_run_do_not_count(bench):
-    bench.state.feature_level = CURRENT_LEVEL
+    bench.ok(c.RaiseFeatureLevel(CURRENT_LEVEL, tuple(one.id for one in bench.state.masters), bench.now))
     job = started(bench, outputs=("model", "log"), retries=1)
     for unwritten in ((0,), (1,)):
         end(bench, job, 0, unwritten_outputs=unwritten)
