@@ -82,7 +82,7 @@ def _saved_context(name: str) -> tuple[str, Context]:
     if not name:
         raise ConfigError(
             "no cluster is named: give masters (--masters), set DEPALMA_MASTERS, or choose a context with "
-            "`depalmactl context use`"
+            "`depalmactl context use`; `depalmactl dev --detach` starts one on this machine, also after `dev --stop`"
         )
     return name, contexts.get(name)
 

@@ -22,6 +22,8 @@ from depalma.model.views import ExecGranted
 ENDED = "job_ended"
 #: So many of the newest jobs with a name are considered.
 _NAMESAKES = 100
+#: So many jobs of other users are named in an error.
+_HINTED = 3
 
 
 class Target(NamedTuple):
@@ -73,5 +75,12 @@ def id_of_name(name: str) -> ApiCall[int]:
     user = (yield from UsersMethods.whoami()).name or os.environ.get(JOB_USER, login_name())
     matches = yield from calls.jobs({"name": name, "user": user, "limit": _NAMESAKES})
     if not name or not matches:
-        raise Rejected(f"you have no job named {name!r} that runs or waits", code="unknown_job")
+        hint = (yield from _hint_at_colleagues(name)) if name else ""
+        raise Rejected(f"you have no job named {name!r} that runs or waits{hint}", code="unknown_job")
     return max(matches, key=lambda job: (job.state == "running", job.state not in FINAL_STATES, job.id)).id
+
+
+def _hint_at_colleagues(name: str) -> ApiCall[str]:
+    running = yield from calls.jobs({"name": name, "state": "running", "limit": _HINTED})
+    jobs = ", ".join(f"{job.id} (of {job.user!r})" for job in running)
+    return f"; for the job of another user, give its number: {jobs}" if jobs else ""

@@ -12,6 +12,8 @@ from depalma.ctl.command import PASS_THROUGH, command
 from depalma.ctl.exec_terminal import ExecTerminal, at_terminal
 from depalma.ctl.session import CliSession
 
+_NOT_FOUND = 127
+
 
 @command(
     "exec",
@@ -51,7 +53,12 @@ def exec_command(session: CliSession, /, target: ids.Target, words: tuple[str, .
     name, task = target
     wants_tty = False if wants_tty is None and words else wants_tty
     words = words[1:] if words[:1] == ("--",) else words
-    sys.exit(run_in_task(session, ids.job_id(session, name), task, words, wants_tty=wants_tty))
+    code = run_in_task(session, ids.job_id(session, name), task, words, wants_tty=wants_tty)
+    if code == _NOT_FOUND and words and "/" not in words[0]:
+        # A package need not be called like its program, and one of that name may be a stranger's.
+        install = f"depalmactl exec {name if task is None else f'{name}.{task}'} -- pip install PACKAGE"
+        session.narrate(f"note: if a program of a Python package is missing, add it to this task: {install}")
+    sys.exit(code)
 
 
 def run_in_task(

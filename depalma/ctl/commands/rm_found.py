@@ -1,0 +1,53 @@
+"""`jobs --do rm`: hands the jobs of a search to `rm`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+import click
+
+from depalma.client.login import login_name
+from depalma.ctl.commands.rm import rm
+from depalma.ctl.failures import REFUSED, Failure
+from depalma.ctl.render.output import show_value
+from depalma.ctl.render.text_format import clean, count
+from depalma.ctl.session import CliSession
+
+_PAGE = 1000
+
+
+def remove_found(ctx: click.Context, filters: Mapping[str, Any], *, yes: bool) -> None:
+    """Removes the caller's jobs among those found, or those of `--user`. Errors: Failure if all belong to others.
+
+    The shared token may remove anybody's results, and a forgotten `--me` could not be undone.
+    """
+    session: CliSession = ctx.obj
+    owners = _owners_by_job(session, filters)
+    caller = session.get("/v1/whoami")
+    own_name = caller["name"] if caller["proven"] else login_name()
+    jobs = [job for job, owner in owners.items() if filters["user"] or owner == own_name]
+    if others := len(owners) - len(jobs):
+        skipped = f"skipped {count(others, 'job')} of other users; to remove those, name their user with --user"
+        if not jobs:
+            raise Failure(skipped, exit_code=REFUSED, code="forbidden")
+        session.warn(skipped)
+    if jobs:
+        ctx.invoke(rm, jobs=([(str(job), None) for job in jobs],), yes=yes)
+    elif session.structured:
+        show_value(session, {"removed": [], "freed_bytes": 0, "shared_bytes": 0}, [], key="removed")
+    else:
+        session.narrate("there are no such jobs")
+
+
+def _owners_by_job(session: CliSession, filters: Mapping[str, Any]) -> dict[int, str]:
+    owners: dict[int, str] = {}
+    offset = 0
+    while True:
+        page = session.get("/v1/search/jobs", **{**filters, "sort": None}, offset=offset, limit=_PAGE)
+        owners |= {job["id"]: job["user"] for job in page["jobs"]}
+        offset += _PAGE
+        if offset >= page["total"]:
+            for note in page.get("notes", ()):
+                session.warn(clean(note))
+            return owners
