@@ -245,7 +245,7 @@ class AsyncClient(
 
     async def submit_like(self, job: int | str | HasId, **options: Unpack[JobOptions]) -> AsyncJobHandle:
         """Submits one of your jobs again as a new job; see `Client.submit_like`."""
-        (earlier,) = await self._run(find_ids([job]))
+        earlier = job if isinstance(job, str) else (await self._run(find_ids([job])))[0]
         copy = await self._run_in_thread(job_changes.submit_like(earlier, options))  # It may read many files.
         self._core.submitted.append(copy)
         return AsyncJobHandle(self, copy)

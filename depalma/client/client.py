@@ -221,9 +221,10 @@ class Client(
     def submit_like(self, job: int | str | HasId, **options: Unpack[JobOptions]) -> JobHandle:
         """Submits one of your jobs again as a new job, with these options replaced and `env` added.
 
+        The id of a task, such as `"42.7"` or `"sweep.7"`, repeats that task with its index and arguments.
         Its dependencies, start time and hold are not copied. Errors: Rejected (unknown_job, job_gone, not_authorised).
         """
-        (earlier,) = self._run(find_ids([job]))
+        earlier = job if isinstance(job, str) else self._run(find_ids([job]))[0]
         copy = self._run(job_changes.submit_like(earlier, options))
         self._core.submitted.append(copy)
         return JobHandle(self, copy)

@@ -14,7 +14,7 @@ from depalma.client.freed_blobs import send_with_blobs
 from depalma.client.http.transport import MSGPACK, Request
 from depalma.client.job_fields import as_changes, fields_of
 from depalma.client.login import login_name
-from depalma.client.named_jobs import with_ids
+from depalma.client.named_jobs import find_task, with_ids
 from depalma.client.old_masters import masters_lack, unknown_field
 from depalma.client.options import ChangeOptions
 from depalma.client.project.request import paths_from_top
@@ -56,12 +56,13 @@ def change(action: str, jobs: list[int], options: Mapping[str, Any], **fields: A
     return [int(job) for job in answer["changed"]]
 
 
-def submit_like(job: int, options: Mapping[str, Any]) -> ApiCall[int]:
-    """Submits a copy of a job in which these `JobOptions` are replaced, and returns its id."""
+def submit_like(earlier: int | str, options: Mapping[str, Any]) -> ApiCall[int]:
+    """Submits a copy of a job or task in which these `JobOptions` are replaced, and returns its id."""
     from depalma.client.old_snapshots import notes_on_edits
 
     if specs.project_options(options):
         raise TypeError("a copy keeps the project of its job, and its image; for others, submit a new job")
+    job, task = (yield from find_task(earlier)) if isinstance(earlier, str) else (earlier, None)
     options = specs.rereadable(options)
     changes = as_changes(specs.fields(options))
     if "after" in changes:
@@ -82,8 +83,9 @@ def submit_like(job: int, options: Mapping[str, Any]) -> ApiCall[int]:
         uploaded = yield from calls.stored(with_files)
         # An empty value removes the job's files, while `inputs=["job:42"]` uploads nothing and leaves them.
         sent |= {name: getattr(uploaded, name) for name in files if getattr(uploaded, name) or not files[name]}
-        return Request("POST", f"/v1/jobs/{job}/like", msgspec.msgpack.encode({"changes": sent}), MSGPACK)
+        body = {"changes": sent} if task is None else {"changes": sent, "task": task}
+        return Request("POST", f"/v1/jobs/{job}/like", msgspec.msgpack.encode(body), MSGPACK)
 
     answer = yield from send_with_blobs(upload_all)
-    log_warnings(answer.json() | {"warnings": [answer.json().get("note"), *(yield from notes_on_edits([job]))]})
+    log_warnings(answer.json() | {"warnings": [answer.json().get("note"), *(yield from notes_on_edits([job], task))]})
     return int(answer.json()["id"])

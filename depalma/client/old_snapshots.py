@@ -18,8 +18,11 @@ _CHECKED_JOBS = 10
 _NAMED_FILES = 3
 
 
-def notes_on_edits(jobs: Sequence[int]) -> ApiCall[list[str]]:
-    """Returns a sentence for each snapshot of these jobs whose project is here and has changed."""
+def notes_on_edits(jobs: Sequence[int], task: int | None = None) -> ApiCall[list[str]]:
+    """Returns a sentence for each snapshot of these jobs whose project is here and has changed.
+
+    `task` is the only one that is repeated.
+    """
     notes: dict[str, str] = {}
     for job_id in jobs[:_CHECKED_JOBS]:
         digest = ""
@@ -28,7 +31,7 @@ def notes_on_edits(jobs: Sequence[int]) -> ApiCall[list[str]]:
             project = (job.get("asked") or {}).get("project") or {}
             digest = project["source"]["digest"] if project.get("source") and project.get("name") else ""
             if digest and digest not in notes:
-                notes[digest] = yield from _note(job, project["name"], digest)
+                notes[digest] = yield from _note(job, task, project["name"], digest)
         except (ArchiveError, DepalmaError, OSError) as error:  # The job runs already, so this must not fail the call.
             if digest:
                 notes[digest] = f"this runs the snapshot of job {job_id}, which may lack your edits ({error})"
@@ -36,7 +39,7 @@ def notes_on_edits(jobs: Sequence[int]) -> ApiCall[list[str]]:
     return list(filter(None, notes.values()))
 
 
-def _note(job: Mapping[str, Any], name: str, digest: str) -> ApiCall[str]:
+def _note(job: Mapping[str, Any], task: int | None, name: str, digest: str) -> ApiCall[str]:
     from depalma.client.project.edits import changed_files, local_root  # Most jobs have no project.
 
     root = local_root(name)
@@ -44,7 +47,7 @@ def _note(job: Mapping[str, Any], name: str, digest: str) -> ApiCall[str]:
         return ""
     files = ", ".join(changed[:_NAMED_FILES]) + (", …" if changed[_NAMED_FILES:] else "")
     submitted = time.strftime("%Y-%m-%d %H:%M", time.localtime(job["submitted_at"]))
-    how = command_with_edits(job, os.path.relpath(root)) if job["kind"] == "command" else "run your program again"
+    how = command_with_edits(job, os.path.relpath(root), task) if job["kind"] == "command" else "run your program again"
     return (
         f"this runs the snapshot of job {job['id']} ({submitted}), and the project has changed since ({files}); "
         f"for your edits: {how}"

@@ -23,12 +23,12 @@ _SHORT_BYTES = 4096
 _SLICE_S = 1.0
 
 
-def copy_until_final(session: CliSession, job: int, sinks: Mapping[str, BinaryIO]) -> dict[str, Any]:
+def copy_until_final(session: CliSession, job: int, sinks: Mapping[str, BinaryIO], task: int = 0) -> dict[str, Any]:
     """Returns the job's last view. `sinks` are by stream, and `unbuffered`. Errors: OSError of a sink, DepalmaError."""
     view = _await_end(session, job, _AT_ONCE_S)
-    if view["state"] in FINAL and _copy_if_short(session, job, sinks):
+    if view["state"] in FINAL and _copy_if_short(session, f"{job}.{task}", sinks):
         return view
-    pumps = [_Pump(session, job, stream, sink) for stream, sink in sinks.items()]
+    pumps = [_Pump(session, f"{job}.{task}", stream, sink) for stream, sink in sinks.items()]
     for pump in pumps:
         pump.start()
     notice = WaitingNotice(session)
@@ -52,11 +52,11 @@ def _await_end(session: CliSession, job: int, wait_s: float) -> dict[str, Any]:
     return view
 
 
-def _copy_if_short(session: CliSession, job: int, sinks: Mapping[str, BinaryIO]) -> bool:
+def _copy_if_short(session: CliSession, task: str, sinks: Mapping[str, BinaryIO]) -> bool:
     """Copies all output of an ended job, or nothing if it is long, of several attempts, or out of reach."""
     answers = []
     for stream in sinks:
-        answer = session.ask(f"/v1/tasks/{job}.0/logs", raw=True, stream=stream, limit=_SHORT_BYTES)
+        answer = session.ask(f"/v1/tasks/{task}/logs", raw=True, stream=stream, limit=_SHORT_BYTES)
         if (answer.headers.get("depalma-attempt"), answer.headers.get("depalma-ended")) != ("1", "true"):
             return False
         answers.append(answer)
@@ -70,12 +70,12 @@ def _copy_if_short(session: CliSession, job: int, sinks: Mapping[str, BinaryIO])
 class _Pump(threading.Thread):
     """Copies one stream, across retries."""
 
-    def __init__(self, session: CliSession, job: int, stream: str, sink: BinaryIO) -> None:
+    def __init__(self, session: CliSession, task: str, stream: str, sink: BinaryIO) -> None:
         super().__init__(name=f"pump-{stream}", daemon=True)
         self.stream = stream
         self.error: DepalmaError | OSError | None = None
         self._session = session
-        self._task = f"{job}.0"
+        self._task = task
         self._sink = sink
 
     def run(self) -> None:

@@ -42,11 +42,12 @@ def retry_with_higher_limit(job: Mapping[str, Any]) -> Advice | None:
     return None
 
 
-def command_with_edits(job: Mapping[str, Any], root: str) -> str:
-    """Returns the command that submits a job again with a new snapshot of the directory `root`."""
+def command_with_edits(job: Mapping[str, Any], root: str, task: int | None = None) -> str:
+    """Returns the command that submits a job or a task again with a new snapshot of the directory `root`."""
     asked, project = job["asked"], job["asked"]["project"]
     packages_from = project.get("packages_from", "")
-    words = ["--like", str(job["id"]), "--project", "installed" if packages_from.startswith("installed") else root]
+    like = str(job["id"]) if task is None else f"{job['id']}.{task}"
+    words = ["--like", like, "--project", "installed" if packages_from.startswith("installed") else root]
     if project.get("interpreter") and not asked.get("image"):  # A copy keeps the image, with its Python.
         words += ["--python", project["interpreter"]]
     if packages_from.endswith("added packages"):  # The job does not record their names.

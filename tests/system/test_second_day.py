@@ -129,3 +129,37 @@ def test_the_version_of_a_waiting_job_outlives_newer_ones_rm_and_the_leader(
     cluster.kill(cluster.leader())
     second.release()
     assert second.wait(60).logs() == checksum
+
+
+def test_one_task_of_a_failed_sweep_runs_again(ctl: Ctl, client: Client, tmp_path: Path) -> None:
+    line = f"test {{1}} = good || exit 1; echo {{1}} {{#}} $DEPALMA_TASK_INDEX; {EPOCH}"
+    ctl("map", "--name", "rates", "--checkpoint", "ckpt", line, ":::", "bad", "good", "bad")
+    assert client.job("rates").wait(60).state == "failed"
+    again = ctl("run", "--like", "rates.1")
+    assert again.stdout == "good 2 1\n1\n"
+    advised = again.stderr.partition("ended, add: ")[2].splitlines()[0]
+    assert ctl("run", "--like", "rates.1", *advised.split()).stdout == "good 2 1\n2\n"
+
+    (tmp_path / "gaps.sh").write_text("#!/bin/sh\n#SBATCH --array=1,2,7\necho $SLURM_ARRAY_TASK_ID")
+    ctl("submit", "--hold", "gaps.sh")
+    assert ctl("run", "--like", "gaps.sh.2").stdout == "7\n"
+    client.cancel("gaps.sh")
+
+
+def test_one_call_of_a_map_runs_again_with_its_data(client: Client) -> None:
+    job = client.map(len, [None, bytes(3_000_000), bytes(2_000_000)]).wait(60)
+    assert list(client.submit_like(f"{job.id}.2").results()) == [2_000_000]
+
+
+def test_exec_says_how_to_get_a_missing_program(ctl: Ctl, client: Client) -> None:
+    job = client.command(["sleep", "600"])
+    client.request(Request("GET", f"/v1/jobs/{job.id}?until=started&wait=30s"))
+    assert f"exec {job.id} -- pip install" in ctl("exec", str(job.id), "--", "no-such-board", code=127).stderr
+    client.cancel(job)
+
+
+def test_forward_names_the_job_of_a_colleague(ctl: Ctl, client: Client) -> None:
+    job = client.command(["sleep", "600"], name="llm", user="ann", ports=["api"], share=["all"])
+    client.request(Request("GET", f"/v1/jobs/{job.id}?until=started&wait=30s"))
+    assert f"give its number: {job.id} (of 'ann')" in ctl("forward", "llm", code=3).stderr
+    client.cancel(job)

@@ -5,9 +5,7 @@ The master makes the copy, since no client is ever shown the environment of a jo
 
 from __future__ import annotations
 
-import posixpath
 import shlex
-from bisect import bisect_left
 from functools import partial
 from typing import Annotated, Any
 
@@ -15,8 +13,8 @@ import msgspec
 from aiohttp import web
 from msgspec.structs import asdict, replace
 
-from depalma import items
 from depalma.api.context import Api
+from depalma.api.newer_inputs import checkpoint_option, warning_of_newer_inputs
 from depalma.api.permissions import refusal
 from depalma.api.problems import Problem
 from depalma.api.request_parsing import BodyDecoder
@@ -24,10 +22,11 @@ from depalma.api.route import Mode, Permission, Route
 from depalma.api.routes.archived_jobs import ForgottenJob
 from depalma.api.routes.jobs import find_job, submit_spec, try_spec
 from depalma.api.schemas import JobCreated
+from depalma.api.submission import check_spec
+from depalma.api.task_copies import chosen_arguments, spec_of_task
 from depalma.blobs.attached import payloads_of_spec
 from depalma.blobs.errors import UnknownBlob
-from depalma.model import JobSpec, Payload
-from depalma.model.arrays import MAX_LISTED_INDICES, indices_of
+from depalma.model import JobSpec
 from depalma.model.job_changes import changed_spec
 from depalma.model.job_names import default_name
 from depalma.model.jobs import OPTIONS, Dependency, checkpoint_dependency, merged_dependencies, shown_argv
@@ -37,6 +36,7 @@ from depalma.model.policy_views import TrialView
 from depalma.model.submit_directory import SUBMIT_DIR, SUBMIT_DIR_ID
 from depalma.model.typed_commands import edited_argv, shell_line
 from depalma.state.jobs import Job
+from depalma.state.queue.gangs import checkpoint_owner
 
 #: A JobSpec in which every field may be missing.
 SpecChanges: Any = msgspec.defstruct(
@@ -50,6 +50,7 @@ SpecChanges: Any = msgspec.defstruct(
 class SimilarJob(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     changes: SpecChanges = SpecChanges()
     command_line: Annotated[str, msgspec.Meta(max_length=10_000)] | None = None  #: the job's own, edited
+    task: int | None = None  #: since 0.6: copy only this task, with the rest of its gang
 
 
 _SIMILAR = BodyDecoder(SimilarJob)
@@ -58,17 +59,17 @@ _NOT_COPIED = {option.field: option.default for option in OPTIONS.values() if no
 
 async def submit(api: Api, request: web.Request) -> web.StreamResponse:
     """Creates a job like another one."""
-    job, spec = await _job_and_copy(api, request)
-    return await submit_spec(api, request, spec, _note_on_checkpoint(job, spec))
+    spec, note = await _copy_and_note(api, request)
+    return await submit_spec(api, request, spec, note, warning_of_newer_inputs(api, spec))
 
 
 async def dry_run(api: Api, request: web.Request) -> web.StreamResponse:
     """Predicts where and when a job like another one would start."""
-    _, spec = await _job_and_copy(api, request)
-    return await try_spec(api, request, spec)
+    spec, _ = await _copy_and_note(api, request)
+    return await try_spec(api, request, spec, warning_of_newer_inputs(api, spec))
 
 
-async def _job_and_copy(api: Api, request: web.Request) -> tuple[Job, JobSpec]:
+async def _copy_and_note(api: Api, request: web.Request) -> tuple[JobSpec, str]:
     wanted: SimilarJob = await api.parsed(request, _SIMILAR)
     await api.state_at_rest()
     try:
@@ -88,38 +89,45 @@ async def _job_and_copy(api: Api, request: web.Request) -> tuple[Job, JobSpec]:
         except ValueError as error:
             raise Problem("bad_field", f"command_line: {error}") from None
     if changes.get("argv") and job.spec.argv and job.spec.name in (_name_for(job.spec), job.spec.argv[0]):
-        changes.setdefault("name", _name_for(replace(job.spec, argv=changes["argv"])))  # A chosen name stays.
-    spec = with_normalised_names(_copy_of(job, changes))
+        name = _name_for(replace(job.spec, argv=changes["argv"]))
+        if name != job.spec.name:
+            changes.setdefault("name", name)  # A chosen name stays.
+    _check_can_be_copied(job, wanted.task, changes)
+    earlier = job.spec if wanted.task is None else await spec_of_task(api.state, api.services.blobs, job, wanted.task)
+    spec = with_normalised_names(_copy_of(earlier, changes))
     if "count" in changes and "arguments" not in changes and spec.arguments is not None:
-        spec = replace(spec, arguments=await _chosen_arguments(api, job, spec, spec.arguments))
+        spec = replace(spec, arguments=await chosen_arguments(api.services.blobs, job, spec))
     if not api.caller.claims_names and "user" not in changes:
         spec = replace(spec, user=api.caller.name)
-    if not job.reruns().in_this_job:
-        await _require_data(api, job, spec)
-    return job, spec
+    if wanted.task is not None or not job.reruns().in_this_job:
+        await _require_data(api, job, earlier, spec)
+    check_spec(spec)  # The notes and warnings rely on sound numbers.
+    return spec, _note_on_checkpoint(job, wanted.task, earlier, spec)
 
 
 def _name_for(spec: JobSpec) -> str:
     return default_name(shell_line(spec.argv).split() or shown_argv(spec) or spec.argv)
 
 
-def _note_on_checkpoint(job: Job, copy: JobSpec) -> str:
-    """Returns a sentence if the copy does not go on from the checkpoint that the job has."""
+def _note_on_checkpoint(job: Job, task: int | None, earlier: JobSpec, copy: JobSpec) -> str:
+    """Returns a sentence if the copy does not go on from the checkpoint that the job or task has."""
     origin = checkpoint_dependency(copy)
-    has_checkpoint = job.resumption is not None and job.resumption.checkpoints
-    if not (copy.checkpoint and has_checkpoint) or (origin and origin != checkpoint_dependency(job.spec)):
+    checkpoints = job.resumption.checkpoints if job.resumption is not None else {}
+    has_checkpoint = bool(checkpoints) if task is None else checkpoint_owner(job, task) in checkpoints
+    if not (copy.checkpoint and has_checkpoint) or (origin and origin != checkpoint_dependency(earlier)):
         return ""
     start = f"from the checkpoint of job {origin.job} again" if origin else "afresh"
-    directory = posixpath.relpath(f"/{copy.checkpoint}", f"/{copy.project.directory if copy.project else ''}")
-    option = shlex.quote(f"{directory}=job:{job.id}")
-    return f"the copy starts {start}; to go on where job {job.id} ended, add: --checkpoint {option}"
+    is_one_checkpoint = task is not None and copy.count == (copy.hosts or 1)  # In a plain gang, each has its own.
+    kind, source = ("task", f"{job.id}.{task}") if is_one_checkpoint else ("job", str(job.id))
+    option = shlex.join(checkpoint_option(copy, source))
+    return f"the copy starts {start}; to go on where {kind} {source} ended, add: {option}"
 
 
-async def _require_data(api: Api, job: Job, copy: JobSpec) -> None:
+async def _require_data(api: Api, job: Job, earlier: JobSpec, copy: JobSpec) -> None:
     """Errors: Problem unknown_blob if the copy needs attachments that were deleted after the job had succeeded."""
     blobs = api.services.blobs
     try:
-        for needed in set(payloads_of_spec(copy)).intersection(payloads_of_spec(job.spec)):
+        for needed in set(payloads_of_spec(copy)).intersection(payloads_of_spec(earlier)):
             for digest in needed.digests(await blobs.attachments(needed.payload)):
                 await blobs.ensure_majority(digest)
     except UnknownBlob:
@@ -127,11 +135,13 @@ async def _require_data(api: Api, job: Job, copy: JobSpec) -> None:
         raise Problem("unknown_blob", f"job {job.id} cannot be copied: {why}; run its program again") from None
 
 
-def _copy_of(job: Job, changes: dict[str, Any]) -> JobSpec:
-    """Returns the specification without what tied it to its moment: its start, its dependencies and its parent."""
+def _check_can_be_copied(job: Job, task: int | None, changes: dict[str, Any]) -> None:
+    """Errors: Problem job_removed, bad_field."""
+    if task is not None and changes.keys() & {"count", "first_index", "indices", "hosts"}:
+        raise Problem("bad_field", f"the copy of a task takes no other array or hosts; for these, copy job {job.id}")
     if job.removed:
         raise Problem("job_removed", f"the files of job {job.id} were removed, so it cannot be copied")
-    if not job.reruns().in_a_copy and "arguments" not in changes:
+    if task is None and not job.reruns().in_a_copy and "arguments" not in changes:
         raise Problem("bad_field", f"job {job.id} got its tasks after its submission, so it cannot be copied; retry it")
     if "inputs" in changes and "argv" not in changes and shown_argv(job.spec) != job.spec.argv:
         raise Problem("bad_field", f"the script of job {job.id} is among its inputs; to replace these, name it again")
@@ -139,16 +149,20 @@ def _copy_of(job: Job, changes: dict[str, Any]) -> JobSpec:
         raise Problem("bad_field", f"job {job.id} runs over several hosts; with another array, give the hosts too")
     if changes.get("hosts") and not changes.get("indices") and job.total > (job.spec.hosts or 1):
         raise Problem("bad_field", f"job {job.id} is an array; with another number of hosts, give the array too")
+
+
+def _copy_of(earlier: JobSpec, changes: dict[str, Any]) -> JobSpec:
+    """Returns the specification without what tied it to its moment: its start, its dependencies and its parent."""
     # Hosts prefer the directory of the submission to any other, so a copy that needs another one has to forget it.
     moves = "cwd" in changes or any(map(changes.get, ("inputs", "outputs", "data")))
     dropped = (PARENT, SUBMIT_DIR, SUBMIT_DIR_ID) if moves else (PARENT,)
-    env = {name: value for name, value in job.spec.env.items() if name not in dropped}
-    spec = replace(job.spec, **_NOT_COPIED)
+    env = {name: value for name, value in earlier.env.items() if name not in dropped}
+    spec = replace(earlier, **_NOT_COPIED)
     if "count" in changes:
         spec = replace(spec, first_index=0, indices=())
-    changes = changes | {"after": _dependencies(job.spec, changes)}
+    changes = changes | {"after": _dependencies(earlier, changes)}
     if "image" in changes:
-        changes = _with_image(job.spec, changes)
+        changes = _with_image(earlier, changes)
     return changed_spec(spec, changes | {"env": env | changes.get("env", {})})
 
 
@@ -172,24 +186,6 @@ def _dependencies(earlier: JobSpec, changes: dict[str, Any]) -> tuple[Dependency
     if any(one.files for one in new):
         inputs = []
     return merged_dependencies([*inputs, *new, *([replace(origin, files="")] if origin else [])])
-
-
-async def _chosen_arguments(api: Api, job: Job, wanted: JobSpec, packed: Payload) -> Payload:
-    """Returns the arguments of those tasks of a map whose indices the copy has."""
-    if job.spec.kind != "command" or wanted.count > MAX_LISTED_INDICES:
-        raise Problem("bad_field", f"only up to {MAX_LISTED_INDICES:,} tasks of a map of commands can be chosen")
-    known = indices_of(job.spec)
-    chosen = []
-    for index in indices_of(wanted):
-        position = bisect_left(known, index)
-        if position == len(known) or known[position] != index:
-            raise Problem("bad_field", f"job {job.id} has no task with the index {index}")
-        if packed.digest:
-            chosen.append(await api.services.blobs.item(packed.digest, position))
-        else:
-            chosen.append(items.read(packed.inline, position))
-    data = items.pack(chosen)
-    return Payload(inline=data, size_bytes=len(data))
 
 
 ROUTES = (

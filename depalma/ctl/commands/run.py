@@ -20,7 +20,7 @@ from depalma.ctl.session import CliSession
 from depalma.ctl.spec.command_words import job_spec, read_command
 from depalma.ctl.spec.flags import OPTION_GROUPS, main_spec_options, spec_options
 from depalma.ctl.spec.post_job import post_job
-from depalma.ctl.spec.similar_job import LIKE, changes_of, earlier_job, post_copy
+from depalma.ctl.spec.similar_job import LIKE, Earlier, changes_of, find_earlier, post_copy
 from depalma.ctl.standard_streams import has_unread_input, unbuffered
 from depalma.model.images import IMAGE_COMMAND
 
@@ -29,10 +29,10 @@ from depalma.model.images import IMAGE_COMMAND
     "run",
     context_settings=PASS_THROUGH,
     option_groups=OPTION_GROUPS,
-    main_options=main_spec_options("--data", "--output", "--checkpoint", "--port", "--name", "--like", "--detach"),
+    main_options=main_spec_options("--data", "--input", "--output", "--port", "--after", "--like", "--detach"),
     examples=(
         "depalmactl run -- echo hello",
-        "depalmactl run --project . -- python train.py",
+        "depalmactl run --project . --name fit --checkpoint ckpt -- python train.py",
         "depalmactl run --cwd . --cpus 2 --timeout 10m -- make -j2 test",
         "depalmactl run --gpus 1 -- bash",
         "depalmactl run --port web -- tensorboard --logdir runs --port {port}",
@@ -73,6 +73,8 @@ def run(
     session: CliSession = ctx.obj
     session.passes_job_code = True
     if not (words or options["image"] or options["entrypoint"]) and options["like"] is None:
+        if detach:
+            raise click.UsageError("--detach needs a command; for a shell, add: -- bash")
         raise click.MissingParameter(ctx=ctx, param=next(one for one in ctx.command.params if one.name == "words"))
     earlier = None if options["like"] is None else _job_to_repeat(session, options["like"])
     if earlier is None:
@@ -84,7 +86,7 @@ def run(
     if passes_stdin and options["stdin"] not in (None, "-"):
         raise click.UsageError("give -i or --stdin FILE, not both")
     if tty is None:
-        had_terminal = bool(earlier and (earlier.get("asked") or {}).get("terminal")) and sys.stdin.isatty()
+        had_terminal = bool(earlier and (earlier.job.get("asked") or {}).get("terminal")) and sys.stdin.isatty()
         tty = (wants_terminal(words) if words else had_terminal) and not (options["stdin"] or session.structured)
     if passes_stdin and not tty:
         ctx.params["stdin"] = "-"
@@ -94,11 +96,15 @@ def run(
         _run_copy(ctx, earlier, words, tty=tty, detach=detach)
 
 
-def _job_to_repeat(session: CliSession, like: str) -> dict[str, Any]:
-    job = earlier_job(session, like)
-    if job["tasks"]["total"] > ((job.get("asked") or {}).get("hosts") or 1):
-        raise click.UsageError(f"job {job['id']} has several tasks; use: depalmactl submit --like {job['id']} --wait")
-    return job
+def _job_to_repeat(session: CliSession, like: str) -> Earlier:
+    earlier = find_earlier(session, like)
+    job, asked = earlier.job["id"], earlier.job.get("asked") or {}
+    if earlier.task_count <= (asked.get("hosts") or 1):
+        return earlier
+    if earlier.task is not None:
+        raise click.UsageError(f"that task is in a gang; use: depalmactl submit --like {job}.{earlier.task} --wait")
+    one = f"--like {job}.{asked.get('first_index', 0)} repeats one"
+    raise click.UsageError(f"job {job} has several tasks; use: depalmactl submit --like {job} --wait ({one})")
 
 
 def _run_new(ctx: click.Context, words: tuple[str, ...], *, tty: bool, detach: bool) -> None:
@@ -114,12 +120,12 @@ def _run_new(ctx: click.Context, words: tuple[str, ...], *, tty: bool, detach: b
         sys.exit(run_interactive(session, spec))
 
 
-def _run_copy(ctx: click.Context, earlier: dict[str, Any], words: tuple[str, ...], *, tty: bool, detach: bool) -> None:
+def _run_copy(ctx: click.Context, earlier: Earlier, words: tuple[str, ...], *, tty: bool, detach: bool) -> None:
     session: CliSession = ctx.obj
     given = read_command(ctx, words) if words else None
     # Files for the output would leave nothing to show here.
-    changes = changes_of(ctx, earlier, given, upload=True) | {"terminal": "", "stdout": "", "stderr": ""}
-    changes.setdefault("ports", earlier["asked"]["ports"])
+    changes = changes_of(ctx, earlier.job, given, upload=True) | {"terminal": "", "stdout": "", "stderr": ""}
+    changes.setdefault("ports", earlier.job["asked"]["ports"])
     if detach or tty:
         changes = with_terminal(changes, "detached" if detach else "attached")
     job = post_copy(session, earlier, changes, given)
@@ -128,15 +134,15 @@ def _run_copy(ctx: click.Context, earlier: dict[str, Any], words: tuple[str, ...
     elif tty:
         sys.exit(attend_terminal(session, job, changes))
     else:
-        _follow(ctx, job, changes)
+        _follow(ctx, job, changes, session.get(f"/v1/jobs/{job}")["asked"]["first_index"])
 
 
-def _follow(ctx: click.Context, job: int, spec: dict[str, Any]) -> None:
+def _follow(ctx: click.Context, job: int, spec: dict[str, Any], task: int = 0) -> None:
     session: CliSession = ctx.obj
     # The input is not read unasked: loops such as `while read x; do depalmactl run …; done < list` rely on that.
     is_settled = ctx.params["stdin"] or "stdin" in spec or _warn_of_unread_input(session)
     with attending(session, job), forwarded_ports(session, job, spec):
-        code = attend(session, job)
+        code = attend(session, job, task)
     if not is_settled:  # the program before the pipe may have been slow
         _warn_of_unread_input(session)
     sys.exit(code)
@@ -162,12 +168,12 @@ def _warn_of_unread_input(session: CliSession) -> bool:
     return True
 
 
-def attend(session: CliSession, job: int) -> int:
+def attend(session: CliSession, job: int, task: int = 0) -> int:
     """Streams until the job is over; returns its exit code. For programs, one value at the end has it all."""
     sinks = [unbuffered(sys.stdout), unbuffered(sys.stderr)]
     if session.structured:
         sinks = [io.BytesIO(), io.BytesIO()]
-    view = copy_until_final(session, job, dict(zip(("stdout", "stderr"), sinks, strict=True)))
+    view = copy_until_final(session, job, dict(zip(("stdout", "stderr"), sinks, strict=True)), task)
     tell_directories(session, view)
     if session.structured:
         from depalma.ctl.render.output import show_value

@@ -18,7 +18,7 @@ from depalma.ctl.spec.dry_run import show_trial
 from depalma.ctl.spec.flags import OPTION_GROUPS, main_spec_options, spec_options
 from depalma.ctl.spec.post_job import post_job
 from depalma.ctl.spec.project_options import given_options
-from depalma.ctl.spec.similar_job import LIKE, changes_of, earlier_job, post_copy
+from depalma.ctl.spec.similar_job import LIKE, changes_of, find_earlier, post_copy
 from depalma.model.images import IMAGE_COMMAND
 
 
@@ -26,10 +26,10 @@ from depalma.model.images import IMAGE_COMMAND
     "submit",
     context_settings=PASS_THROUGH,
     option_groups=OPTION_GROUPS,
-    main_options=main_spec_options("--data", "--output", "--checkpoint", "--array", "--name", "--like", "--wait"),
+    main_options=main_spec_options("--data", "--input", "--output", "--checkpoint", "--array", "--after", "--like"),
     examples=(
         "depalmactl submit --project . --gpus 1 --timeout 2d -- python train.py",
-        "depalmactl submit train.sh --epochs 3    # reads its #SBATCH lines",
+        "depalmactl submit --name fit --wait train.sh  # reads its #SBATCH lines",
         "depalmactl submit --array 0-99%10 --cpus 2 -- ./simulate",
         "depalmactl submit --project . --hosts 2 --gpus 2 -- torchrun train.py",
         "depalmactl submit --like 42 --memory 8G  # job 42 again, with more memory",
@@ -110,13 +110,13 @@ def _submit_new(ctx: click.Context, given: Command, *, dry_run: bool, waits: boo
 
 def _submit_like(ctx: click.Context, like: str, given: Command | None, *, dry_run: bool, waits: bool) -> int | None:
     session: CliSession = ctx.obj
-    earlier = earlier_job(session, like)
-    changes = changes_of(ctx, earlier, given, upload=not dry_run)
+    earlier = find_earlier(session, like)
+    changes = changes_of(ctx, earlier.job, given, upload=not dry_run)
     if dry_run:
-        show_trial(session, {"changes": changes}, f"/v1/jobs/{earlier['id']}/like/trial")
+        show_trial(session, earlier.request(changes, given), f"/v1/jobs/{earlier.job['id']}/like/trial")
         return None
     job = post_copy(session, earlier, changes, given)
-    tasks = changes.get("count", earlier["tasks"]["total"])
+    tasks = changes.get("count", earlier.task_count)
     announce(session, job, tasks, waits=waits, indices=changes.get("indices", ()))
     return job
 

@@ -13,7 +13,7 @@ from depalma.ctl.render.help_screens import grouped_options, without_range, writ
 _SCREEN_COLUMNS = 80
 #: The 24th line of the terminal is for the next prompt.
 _SCREEN_LINES = 23
-_FLAG_COLUMNS = 24
+_FLAG_COLUMNS = 25
 #: This many examples are shown even if options have to make room for them.
 _FEWEST_EXAMPLES = 2
 

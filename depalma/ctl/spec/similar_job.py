@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, NamedTuple
 
 import click
 import msgspec
@@ -21,27 +21,46 @@ from depalma.ctl.spec.unknown_targets import warn_of_unknown_places
 from depalma.model.images import Image
 
 LIKE = click.option(
-    "--like", metavar="JOB", help="Submit this job again. Other options, or a command, change the copy."
+    "--like", metavar="JOB[.TASK]", help="Submit this job or task again. Other options, or a command, change the copy."
 )
 
 
-def earlier_job(session: CliSession, like: str) -> dict[str, Any]:
-    """Returns the view of the job that `--like` names."""
-    return dict(session.get(f"/v1/jobs/{ids.job_id(session, like)}"))
+class Earlier(NamedTuple):
+    """What `--like` names."""
+
+    job: dict[str, Any]  #: its view
+    task: int | None
+
+    @property
+    def task_count(self) -> int:
+        """How many tasks are copied. A task brings the rest of its gang."""
+        gang = (self.job.get("asked") or {}).get("gang", 0)
+        return int(self.job["tasks"]["total"] if self.task is None or gang < 0 else gang or 1)
+
+    def request(self, changes: dict[str, Any], command: Command | None) -> dict[str, Any]:
+        """Returns the body that asks for a copy."""
+        body: dict[str, Any] = {"changes": changes}
+        takes_lines = "advice" in self.job and self.job["kind"] == "command"  # Masters have both since 0.5.
+        if command and takes_lines and (line := _line_of_map(command)):
+            body = {"changes": {name: value for name, value in changes.items() if name != "argv"}, "command_line": line}
+        return body if self.task is None else body | {"task": self.task}
 
 
-def post_copy(session: CliSession, job: Mapping[str, Any], changes: dict[str, Any], command: Command | None) -> int:
+def find_earlier(session: CliSession, like: str) -> Earlier:
+    """Reads the value of `--like`. Errors: click.BadParameter, Rejected."""
+    job, task = ids.TARGET.with_ids(session, ids.TARGET.convert(like, None, None))
+    return Earlier(session.get(f"/v1/jobs/{job}"), task)
+
+
+def post_copy(session: CliSession, earlier: Earlier, changes: dict[str, Any], command: Command | None) -> int:
     """Submits the copy, says if it lacks the user's edits, and returns its id."""
     from depalma.client.old_snapshots import notes_on_edits
 
     warn_of_unknown_places(session, [changes])
-    body: dict[str, Any] = {"changes": changes}
-    takes_lines = "advice" in job and job["kind"] == "command"  # Masters have both since 0.5.
-    if command and takes_lines and (line := _line_of_map(command)):
-        body = {"changes": {name: value for name, value in changes.items() if name != "argv"}, "command_line": line}
-    copy = post_to(session, f"/v1/jobs/{job['id']}/like", body)
+    job = earlier.job["id"]
+    copy = post_to(session, f"/v1/jobs/{job}/like", earlier.request(changes, command))
     if "project" not in changes:
-        for note in session.run(notes_on_edits([job["id"]])):
+        for note in session.run(notes_on_edits([job], earlier.task)):
             session.warn(clean(note))
     return copy
 
