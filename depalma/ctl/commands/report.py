@@ -53,7 +53,7 @@ def failures(session: CliSession, job: str) -> None:
         _field("count", heading="TASKS"),
         Column("MESSAGE", lambda row: row["message"], cut=True),
         Column("FIRST", lambda row: row["task"]),
-        Column("ARGUMENT", lambda row: row["argument"], cut=True),
+        Column("ARGUMENT", lambda row: row.get("named_argument") or row["argument"], cut=True),
         Column("HOSTS", lambda row: listed(row["hosts"]), wide=True, cut=True),
     )
     _show(session, found, [{**group, **group["examples"][0]} for group in found["groups"]], columns, "task")
@@ -144,4 +144,4 @@ def argument(session: CliSession, target: ids.Target) -> None:
     if target[1] is None:
         raise click.UsageError(f"name a task, such as {target[0]}.0")
     found = session.get(f"/v1/tasks/{target[0]}.{target[1]}/argument")
-    show_value(session, found, [("Argument", found["argument"])], key="argument")
+    show_value(session, found, [("Argument", found.get("named_argument") or found["argument"])], key="argument")
