@@ -39,7 +39,9 @@ def test_an_input_by_name_during_an_upgrade(tmp_path: Path, tmp_path_factory: py
         assert next_step("h2") == "1\n1\n1\n"
         cluster.exchange("m1", today())
         wait_until(
-            lambda: client._run(calls.get("/v1/masters", {}))["feature_level"] == CURRENT_LEVEL, what="the level rises"
+            lambda: client._run(calls.get("/v1/masters", {}))["feature_level"] == CURRENT_LEVEL,
+            within_s=60,
+            what="the level rises",
         )
 
         assert next_step("h1") == "1\n1\n1\n"

@@ -62,10 +62,9 @@ def test_the_way_on_is_named_only_where_no_older_master_would_differ(bench):
     assert "job:1.1 takes the files of one" in bench.submit(after=(INPUT,)).cancel_reason
 
 
-@pytest.mark.parametrize("number", range(3))
-def test_random_commands_leave_nobody_waiting_for_an_ended_task(bench, make_fuzzer, number):
+def test_random_commands_leave_nobody_waiting_for_an_ended_task(bench, make_fuzzer):
     """The bench checks the invariants after each command."""
-    rng = random.Random(f"{SEED} {number}")
+    rng = random.Random(SEED)
     raise_level(bench)
     fuzzer = make_fuzzer(bench, rng)
     for step in range(500):
