@@ -68,7 +68,7 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
         owner="env function_pickle arguments inputs stdin",
     ),
     Alternative: _seen_by(everybody="cpus memory_bytes gpus resources gpu_memory_bytes gpu_model"),
-    Dependency: _seen_by(everybody="job when each checkpoint checkpoint_task task", readers="files job_name"),
+    Dependency: _seen_by(everybody="job when each checkpoint checkpoint_task task", readers="files", nobody="job_name"),
     SourceGroup: _seen_by(everybody="first count sources"),
     Source: _seen_by(everybody="key job task"),
     Payload: _seen_by(readers="inline digest size_bytes"),
