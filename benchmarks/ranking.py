@@ -59,20 +59,25 @@ def finished_sweep(job_id: int, tasks: int, rng: random.Random) -> Job:
     return job
 
 
-async def prepare(directory: Path, jobs: int, tasks: int) -> None:
+def prepare(directory: Path, jobs: int, tasks: int) -> None:
     """Makes the directory of a cluster with these jobs in its archive."""
     config = folder.make(directory, masters=1, agents=0, slots=1, settings={"api_tls": "off"})
     machine, saved = ClusterStateMachine(), directory / "state.snap"
     machine.state.next_job = jobs + 1
     recovery.write_file(saved, Header(1000, 1, machine.state.version), machine.snapshot())
     master_directories.restore(saved, config, ["m1"], force=False)
+    asyncio.run(fill_archive(directory / config.masters[0].dir / Database.FILE, jobs, tasks))
+
+
+async def fill_archive(path: Path, jobs: int, tasks: int) -> None:
+    """Writes the records as a master does."""
     rng, rows = random.Random(1), []
     for job_id in range(1, jobs + 1):
         job = finished_sweep(job_id, tasks, rng)
         raw = at_once(records.take(job))
         assert raw is not None
         rows.append(records.pack(raw, await results_to_archive(job, ArgumentReader(None, 0))))
-    with closing(Database(Path(config.masters[0].dir) / Database.FILE)) as database:
+    with closing(Database(path)) as database:
         database.write(rows)
 
 
@@ -113,7 +118,7 @@ def measure(cluster: LocalCluster, name: str, jobs: int, rank: Callable[[], int]
 def measure_shape(jobs: int, tasks: int) -> None:
     """Measures `show --sort` and `jobs --sort` on jobs of so many tasks each."""
     with tempfile.TemporaryDirectory() as directory:
-        asyncio.run(prepare(Path(directory), jobs, tasks))
+        prepare(Path(directory), jobs, tasks)
         with LocalCluster(masters=1, agents=0, directory=directory) as cluster, cluster.client() as client:
             measure(cluster, "show", jobs, lambda: get(cluster, f"/v1/ranking?jobs=1-{jobs}&sort=loss")["total"])
             measure(cluster, "jobs", jobs, lambda: get(cluster, "/v1/search/jobs?archive=1&sort=loss")["total"])

@@ -29,7 +29,7 @@ def test_two_sweeps_are_compared_without_their_host_and_their_leader(
         for job in (1, 2):
             client.job(job).wait(60)
         shown = ctl(cluster, "show", "a")
-        assert shown.index(" LR ") < shown.index("lr=0 "), "the results come before the failures"
+        assert shown.index(" LR ") < shown.rindex("task 1.1"), "the results come before the failures"
         rows = client.compare("a", "b", sort="loss")
         assert [(row["task"], row["lr"], row["caveat"]) for row in rows] == [
             ("1.2", 0.125, ""), ("2.0", 0.25, ""), ("1.0", 0.5, ""), ("1.1", 0, "failed"),

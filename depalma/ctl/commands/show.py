@@ -84,7 +84,11 @@ class _Targets(ids.TargetType):
     ),
 )
 @click.option("--tasks", "state", metavar="STATE", type=click.Choice(STATES), help="List only the tasks in this state.")
-@click.option("--sort", metavar="[-]NAME", help="List the tasks by a number that they reported. A minus reverses it.")
+@click.option(
+    "--sort",
+    metavar="[-]NAME",
+    help="Rank the tasks of these jobs by a number that they reported. A minus reverses it.",
+)
 @click.option("--limit", type=Whole(1), metavar="N", help="Print at most N rows (default: 20).")
 @click.option(
     "--report",
@@ -126,7 +130,9 @@ def show(
     if topic not in (None, "progress"):
         refuse_without(ctx, "--report progress", "--sort")
     if topic or sort:
-        refuse_other_options(ctx, "--report" if topic else "--sort", "--sort", "--limit", "--first", "--count")
+        refuse_other_options(
+            ctx, "--report" if topic else "--sort", "--sort", "--limit", "--first", "--count", "--output"
+        )
     if is_comparison or sort or topic == "progress":
         _compare(session, targets, sort or "", limit)
     elif topic:
