@@ -39,6 +39,8 @@ def lacking_capability(refusal: str) -> int | None:
         return Capability.DATA_PATHS
     if unknown_field(refusal) == "has_build_settings":
         return Capability.BUILD_SETTINGS
+    if unknown_field(refusal) == "task":
+        return Capability.TASK_FILES if "after[" in refusal else Capability.TASK_COPIES
     if field := unknown_field(refusal):
         from depalma.model.jobs import OPTIONS  # Most commands start faster without msgspec.
 

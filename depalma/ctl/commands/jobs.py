@@ -51,7 +51,7 @@ def _states(text: str) -> str:
         "--tag": "List only jobs with this tag.",
         "--sort": "Sort by a field, or by a reported number such as loss.",
         "--watch": "Print a line for each change, until Ctrl-C.",
-        "--do": "Act on all these jobs, such as with cancel or retry.",
+        "--do": "Act on all these jobs, as with cancel, retry or rm.",
     },
     option_groups={
         "Which jobs": (

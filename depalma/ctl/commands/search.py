@@ -27,6 +27,7 @@ _ACTIONS = {
     "suspend": "suspended",
     "resume": "resumed",
     "retry": "retried",
+    "rm": "removed",
 }
 #: Any other name is that of a reported number.
 SORT_FIELDS = ("id", "name", "user", "state", "priority", "tasks", "started", "finished")
@@ -45,7 +46,7 @@ DO = click.option(
     "action",
     type=click.Choice(list(_ACTIONS)),
     metavar="ACTION",
-    help=f"Act on all these jobs: {', '.join(_ACTIONS)}.",
+    help=f"Act on all these jobs: {', '.join(_ACTIONS)}. Without --user, rm takes only your own.",
 )
 YES = click.option("-y", "--yes", is_flag=True, help="Do not ask before --do.")
 
@@ -101,6 +102,11 @@ def act_on_all(ctx: click.Context, action: str, filters: Mapping[str, Any], *, y
         if not value.strip():  # most likely a variable of the shell that is not set
             what = "a word" if name == "q" else f"--{name}"
             raise click.UsageError(f"{what} is empty and would match every job; leave it out if you mean that")
+    if action == "rm":
+        from depalma.ctl.commands.rm_found import remove_found
+
+        remove_found(ctx, filters, yes=yes)
+        return
     found = _page(session, "/v1/search/jobs", limit=1, **wanted)
     if found["total"] and not yes and sys.stdin.isatty():
         click.confirm(f"{action.capitalize()} {count(found['total'], 'job')}?", abort=True, err=True)
