@@ -219,6 +219,15 @@ def _replacement_for(reference: str, *, is_numbered: bool) -> str:
     return f"{{{position}{part}}}"
 
 
+def with_positions(text: str, headings: Sequence[str]) -> str:
+    """Returns a text with `{2}` in place of `{lr}`, and `{2.}` of `{lr.}`, if `lr` is the second heading."""
+    names = "|".join(re.escape(heading) for heading in headings if heading)
+    if not names:
+        return text
+    pattern = rf"(?<!\$)\{{({names})(|\.|//|/\.|/)\}}"
+    return re.sub(pattern, lambda match: f"{{{headings.index(match[1]) + 1}{match[2]}}}", text)
+
+
 def filled(text: str, row: Row, number: int) -> str:
     """Returns a text that is no command with its replacement strings replaced."""
     return REPLACEMENT.sub(lambda match: " ".join(_values(match, row, number).values()), text)

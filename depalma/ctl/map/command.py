@@ -19,7 +19,7 @@ from depalma.ctl.commands.wait import print_endings, wait_and_exit, watcher_for
 from depalma.ctl.interruptions import attending
 from depalma.ctl.map import joblog
 from depalma.ctl.map.halt import parse_halt
-from depalma.ctl.map.inputs import SEPARATORS, Source, parse_colsep, rows_of, separator, sources_of
+from depalma.ctl.map.inputs import SEPARATORS, Source, parse_colsep, rows_of, separator, sources_of, split_header
 from depalma.ctl.map.tag_option import with_tag_told
 from depalma.ctl.option_values import Parsed
 from depalma.ctl.render.job_ending import exit_code
@@ -31,7 +31,7 @@ from depalma.ctl.spec.flags import OPTION_GROUPS, main_spec_options, spec_option
 from depalma.ctl.spec.job_options import payload_of
 from depalma.ctl.spec.post_job import post_job
 from depalma.model.jobs import SCRIPT_START
-from depalma.model.map_template import REPLACEMENT, Row, Template, TemplateError, filled
+from depalma.model.map_template import REPLACEMENT, Row, Template, TemplateError, filled, with_positions
 
 if TYPE_CHECKING:
     from depalma.ctl.map.printer import Printer
@@ -40,7 +40,9 @@ Options = dict[str, Any]
 _PRINTING = ("prints", "keep_order", "tag_lines", "tagstring", "ungroup", "line_buffer")
 _OPTION_GROUPS = {
     "Common options": OPTION_GROUPS["Common options"],
-    "Arguments": ("--arg-file", "--null", "--colsep", "--link", "--no-run-if-empty", "--literal-braces", "--open"),
+    "Arguments": (
+        "--arg-file", "--null", "--colsep", "--header", "--link", "--no-run-if-empty", "--literal-braces", "--open",
+    ),
     "Following the job": (
         "--print", "--keep-order", "--tag-lines", "--tagstring", "--ungroup", "--line-buffer", "--eta", "--joblog",
         "--resume", "--resume-failed", "--halt",
@@ -101,6 +103,12 @@ class _Map(CliCommand):
     help="Split each argument into columns: {1}, {2} and so on.",
 )
 @click.option(
+    "--header",
+    type=click.Choice([":"]),
+    metavar=":",
+    help="Take the first argument of each list as its name: {lr} for ::: lr 0.1 0.01.",
+)
+@click.option(
     "--link", is_flag=True, help="Pair the lists of arguments instead of combining them. Shorter lists repeat."
 )
 @click.option(
@@ -151,11 +159,19 @@ def map_command(ctx: click.Context, /, words: tuple[str, ...], **options: Any) -
     waits = session.passes_job_code = options["wait"] or options["eta"] or follows
     _check_options(session, options, follows=follows)
     given = _command(ctx, words)
-    rows = _rows(session, given.words, words[len(given.words) :], options)
+    headings, rows = _rows(session, given.words, words[len(given.words) :], options)
     if not rows:
         session.narrate("there is no argument, so nothing was submitted")
         return
-    tasks = _tasks(given.words, rows, options)
+    if headings and not options["literal_braces"]:
+        _refuse_replacements_in_paths(options, headings)
+        words = tuple(with_positions(word, headings) for word in given.words)
+        if not follows_dashes(ctx):
+            _refuse_shell_words(words)
+    else:
+        words = tuple(given.words)
+    options["tagstring"] = with_positions(options["tagstring"] or "", headings)
+    tasks = _tasks(words, headings, rows, options)
     argv = tasks.template.argv(rows, starter=SCRIPT_START if given.script else ())
     spec = job_spec(ctx, given, argv=argv, upload=bool(tasks.numbers) and not options["dry_run"])
     if not tasks.numbers:
@@ -178,6 +194,7 @@ def _check_options(session: CliSession, options: Options, *, follows: bool) -> N
     for wrong, message in (
         (resumes and options["log"] in (None, "-"), "--resume and --resume-failed need --joblog FILE"),
         (follows and options["is_open"], "--open cannot go with --joblog, --halt or printed output"),
+        (options["header"] and options["is_open"], "--open cannot go with --header"),
         (options["halt"] and options["gang"], "--halt cannot go with --gang"),
         ((resumes or options["halt"]) and options["after_each"], "--after-each cannot go with --resume or --halt"),
         (options["prints"] and session.structured, f"the tasks' output is printed, so not -o {session.output}"),
@@ -189,8 +206,13 @@ def _check_options(session: CliSession, options: Options, *, follows: bool) -> N
     ):
         if wrong:
             raise click.UsageError(message)
+    if not options["literal_braces"]:
+        _refuse_replacements_in_paths(options)
+
+
+def _refuse_replacements_in_paths(options: Options, headings: Row = ()) -> None:
     for name in ("cwd", "stdout", "stderr", "outputs"):
-        if not options["literal_braces"] and (found := REPLACEMENT.search(str(options[name]))):
+        if found := REPLACEMENT.search(with_positions(str(options[name]), headings)):
             raise click.UsageError(f"--{name.removesuffix('s')}: {found[0]} is replaced in the command only")
 
 
@@ -203,11 +225,13 @@ def _command(ctx: click.Context, words: Sequence[str]) -> Command:
     return read_command(ctx, words[:at])
 
 
-def _tasks(words: Sequence[str], rows: list[Row], options: Options) -> _Tasks:
+def _tasks(words: Sequence[str], headings: Row, rows: list[Row], options: Options) -> _Tasks:
     widths = min(map(len, rows)), max(map(len, rows))
     try:
         is_file = os.path.exists(words[0])
-        template = Template(words, *widths, literal_braces=options["literal_braces"], is_file=is_file)
+        template = Template(
+            words, *widths, literal_braces=options["literal_braces"], is_file=is_file, headings=headings
+        )
         if options["tagstring"]:
             Template([options["tagstring"]], *widths)  # for its refusals
     except TemplateError as error:
@@ -233,21 +257,28 @@ def _refuse_shell_words(words: Sequence[str]) -> None:
         )
 
 
-def _rows(session: CliSession, command_words: Sequence[str], words: Sequence[str], options: Options) -> list[Row]:
+def _rows(
+    session: CliSession, command_words: Sequence[str], words: Sequence[str], options: Options
+) -> tuple[Row, list[Row]]:
+    """Returns the names that `--header` gives to the columns, and the arguments of each task."""
     words = [*(word for name in options["files"] for word in ("::::", name)), *words]
     if options["stdin"] == "-" and (not words or ("::::" in words and "-" in words)):
         raise click.UsageError("stdin has the arguments here, so --stdin - is of no use: give them after ':::'")
     sources = sources_of(words, null=options["null"])
+    has_header = bool(options["header"])
+    headings, sources = split_header(sources, options["colsep"]) if has_header else ((), sources)
     by_position = any(match["position"] for match in REPLACEMENT.finditer(" ".join(command_words)))
-    combines = options["link"] or (by_position and not options["literal_braces"])
+    combines = options["link"] or has_header or (by_position and not options["literal_braces"])
     if len(sources) > 1 and not combines and sum(word in SEPARATORS for word in words) == 1:
         # Scripts rely on this; with combinations, their `cp {} dir` would get other arguments.
         session.narrate("the files are read one after the other; for their combinations, put :::: before each")
         sources = [Source([value for source in sources for value in source.values])]
-    rows = rows_of(sources, link=options["link"], colsep=options["colsep"], skip_empty=options["skip_empty"])
+    rows = rows_of(
+        sources, link=options["link"], colsep=options["colsep"], skip_empty=options["skip_empty"], has_header=has_header
+    )
     if empty := rows.count(("",)):
         session.narrate(f"note: {count(empty, 'empty argument')}; -r skips them")
-    return rows
+    return headings, rows
 
 
 def _arguments(tasks: _Tasks) -> list[str]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import sys
+from collections import Counter
 from collections.abc import Sequence
 from itertools import chain, cycle, islice, product
 from math import prod
@@ -19,7 +20,6 @@ from depalma.model.map_template import Row
 
 #: What stands before arguments, and before names of files of arguments; with `+`, linked to the source before.
 SEPARATORS = (":::", "::::", ":::+", "::::+")
-#: The arguments of one task: one from each source, or their columns.
 
 _NOTHING = "nothing to map over: no argument came, so nothing was submitted"
 
@@ -60,8 +60,35 @@ def arguments_of(ctx: click.Context, words: Sequence[str], *, null: bool = False
     return arguments
 
 
+def split_header(sources: Sequence[Source], colsep: re.Pattern[str] | None) -> tuple[Row, list[Source]]:
+    """Returns the names of all columns, and the sources without their first values. Errors: click.UsageError."""
+    headings: list[str] = []
+    for source in sources:
+        names = _columns(source.values[:1], colsep)
+        # With more or fewer columns, the values of the following sources would get the wrong names.
+        for value in source.values[1:] if source is not sources[-1] else ():
+            if len(_columns([value], colsep)) != len(names):
+                raise click.UsageError(f"--header: {value!r} does not have the columns of {source.values[0]!r}")
+        headings += names
+    if twice := [name for name, times in Counter(headings).items() if name and times > 1]:
+        raise click.UsageError(f"--header: two columns have the name {twice[0]!r}")
+    return tuple(headings), [source._replace(values=source.values[1:]) for source in sources]
+
+
+def _columns(values: Sequence[str], colsep: re.Pattern[str] | None) -> Row:
+    """Splits values as GNU parallel does: at `colsep` into trimmed columns, or else at tabs."""
+    if colsep is None:
+        return tuple(cell for value in values for cell in value.split("\t"))
+    return tuple((cell or "").strip(" \t\r\n") for value in values for cell in colsep.split(value))
+
+
 def rows_of(
-    sources: Sequence[Source], *, link: bool = False, colsep: re.Pattern[str] | None = None, skip_empty: bool = False
+    sources: Sequence[Source],
+    *,
+    link: bool = False,
+    colsep: re.Pattern[str] | None = None,
+    skip_empty: bool = False,
+    has_header: bool = False,
 ) -> list[Row]:
     """Returns all combinations of the sources; with `link`, their n-th values together. Errors: click.UsageError."""
     if not all(source.values for source in sources):
@@ -80,8 +107,8 @@ def rows_of(
     if (total := prod(map(len, tables))) > MAX_TASKS:
         raise click.UsageError(f"the arguments make {total:,} tasks; allowed: {MAX_TASKS:,}")
     rows = tables[0] if len(tables) == 1 else [tuple(chain(*parts)) for parts in product(*tables)]
-    if colsep is not None:
-        rows = [tuple((cell or "").strip(" \t\r\n") for value in row for cell in colsep.split(value)) for row in rows]
+    if colsep is not None or has_header:
+        rows = [_columns(row, colsep) for row in rows]
     if skip_empty:
         rows = [row for row in rows if "".join(row).strip()]
     return rows

@@ -26,6 +26,7 @@ def lists(own_environment, tmp_path, monkeypatch):
     monkeypatch.setenv("PARALLEL_HOME", str(tmp_path))
     Path("ab").write_text("a\nb\n")
     Path("table").write_text("x.y , 1,\n\nz\n")
+    Path("tabs").write_text("lr\tnet size\n0.1\t big\n0.2\tsmall\n")
     Path("null").write_text("a\nb\0c d\0")
 
 
@@ -45,6 +46,11 @@ def dry_run(line, stdin=None):
         "--link e ::: 1 2 3 :::: ab",
         "-r --colsep , e {1.} {2} {} :::: table",
         "-0 e :::: null",
+        "--header : e {wd} --lr={lr} {1} {#} {other} ::: lr 0.1 0.2 ::: wd 0 'a b'",
+        "--header : 'e {f.} {f/} {f//} {f/.} {f2}' ::: f a/b.c d :::+ f2 1 2",
+        "--header : e :::: ab tabs",
+        "--header : --link e {n} '{net size}' {lr} :::: tabs ::: n 1 2 3",
+        "--header : --colsep , e {b} {a} ::: a,b '1 , 2' 3,4,5",
     ],
 )
 def test_the_commands_are_those_of_parallel(line):
@@ -85,6 +91,13 @@ def test_no_value_breaks_out_and_the_line_shown_does_the_same(words, expected):
         ("--resume --joblog ab e ::: a", "not a joblog"),
         ("--halt now e ::: a", "allowed: never"),
         ("--open e {.} ::: a", "with --open"),
+        ("--header 0 e :::: ab", "--header"),
+        ("--header : e ::: lr", "nothing to map over"),
+        ("--header : e :::: ab ab", "two columns have the name 'a'"),
+        ("--header : --colsep , e ::: a,b 1 ::: c 2", "'1' does not have the columns of 'a,b'"),
+        ("--header : --stdout {a}.out e :::: ab", "in the command only"),
+        ("--header : e {a} '>' out :::: ab", "'>' is ambiguous"),
+        ("--header : --open e :::: ab", "cannot go with --header"),
         ("e :::: null", "needs -0"),
         ("e" + " :::: ab" * 30, "1,073,741,824 tasks"),
         ("--tag grep no-such-program ::: a", "--tag=grep"),
