@@ -16,6 +16,7 @@ from depalma.blobs.service import BlobService, UnknownBlob
 from depalma.blobs.store import BadBlob
 from depalma.model.exit_words import cause_of
 from depalma.model.output_tail import OutputTail, unpack
+from depalma.model.task_parameters import named_argument
 from depalma.model.typed_commands import command_line
 from depalma.model.views import EventView, JobView, TaskFailure, TaskView
 from depalma.state.cluster_state import ClusterState
@@ -72,7 +73,8 @@ class FailureReader:
         record, spec = job.outcome(index), job.spec
         if record is None or record.state not in _BAD_STATES:
             return None
-        argument = await self.argument(job, index, _TEXT_BYTES) if spec.kind == "command" else None
+        data = await self.argument(job, index, _TEXT_BYTES) if spec.kind == "command" else None
+        argument = None if data is None else data.decode(errors="backslashreplace")
         # A task that has failed without a host has the output of its environment's installer in its error.
         stderr = await self.stderr(record.tail) if record.host else record.error.rpartition("\n")[0][-_TEXT_BYTES:]
         return TaskFailure(
@@ -83,7 +85,8 @@ class FailureReader:
             signal=record.signal,
             host=record.host,
             command=(command_line(spec) or command_of(spec))[:_TEXT_BYTES],
-            argument=None if argument is None else argument.decode(errors="backslashreplace"),
+            argument=argument,
+            named_argument=named_argument(spec.argv, argument or ""),
             stderr=stderr,
             stderr_file=spec.stderr if record.host else "",
         )

@@ -49,6 +49,7 @@ _OWN_PACE_S = {
     "/v1/masters": 1.0,
     "/v1/overview": 1.0,
     "/v1/ps": 3.0,
+    "/v1/ranking": 2.0,
     "/v1/storage": 2.0,
     "/v1/gpus": 1.0,
     "/v1/audit": 1.0,

@@ -80,6 +80,7 @@ def test_the_examples_of_the_page(typed):
     [
         r"""-k --tag 'printf "a\rb\n\n%s" {2/.}' ::: x 'y z' ::: d/e.f""",
         r"-k --tagstring '{#}\t{.}' seq {.} ::: 200000.x 2.y",
+        "-k --header : --tagstring {f.} 'echo {n} {f/}' ::: f a/b.c 'd e' ::: n 1 2",
         "-j1 -k --halt now,fail=1 'echo {} {%}; exit {}' ::: 0 3 0 0",
         "-j1 -u --halt soon,success=1 'echo {}; exit {}' ::: 1 0 2",
         "-j2 -k --halt now,fail=1 echo ::: 1 2 3 4 5",
@@ -88,6 +89,11 @@ def test_the_examples_of_the_page(typed):
 def test_output_and_exit_code_are_those_of_parallel(typed, line):
     theirs = parallel(line)
     assert typed(f"map {line}", theirs.returncode).stdout_bytes == theirs.stdout != b""
+
+
+def test_a_failure_names_its_parameters_and_scripts_still_get_the_variables(typed):
+    assert "lr=0.1 wd=0" in typed("map --wait false --lr {1} wd={2} ::: 0.1 ::: 0", 1).output
+    assert json.loads(typed("show last -o json").stdout)["failure"]["argument"] == "_1=0.1 _2=0"
 
 
 @needs_parallel

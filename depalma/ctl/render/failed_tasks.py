@@ -72,7 +72,7 @@ def failure_details(failure: Row) -> list[tuple[str, str]]:
     command, *rest = failure["command"].split("\n", 1)
     details = [("Command", command + " …" * len(rest))]
     if failure["argument"] is not None:
-        details.append(("Argument", failure["argument"] or "''"))
+        details.append(("Argument", _argument(failure) or "''"))
     stderr = failure["stderr"]
     if failure["stderr_file"]:
         stderr = f"(in {failure['stderr_file']} on its host)"
@@ -82,8 +82,13 @@ def failure_details(failure: Row) -> list[tuple[str, str]]:
     return details + [("" if place else "Stderr", line) for place, line in enumerate(lines)]
 
 
+def _argument(failure: Row) -> str:
+    """A master before release 0.6 gives no names."""
+    return str(failure.get("named_argument") or failure["argument"])
+
+
 def failure_line(failure: Row) -> str:
     """Returns a failure in one line: cause, argument, and the last line of stderr."""
-    argument = f" for {failure['argument']}" if failure["argument"] else ""
+    argument = f" for {_argument(failure)}" if failure["argument"] else ""
     last = (failure["stderr"] or "").rpartition("\n")[2].strip()
     return f"{failure['cause']}{argument}" + (f": {last}" if last and last not in failure["cause"] else "")

@@ -16,6 +16,7 @@ const ROUTES = [
     "/v1/history/marks?limit=5&without=master.snapshot",
   ]),
   route(/^\/jobs$/, "jobs"),
+  route(/^\/jobs\/compare$/, "compare"),
   route(/^\/jobs\/(\d+|last)$/, "job", (id) => [`/v1/jobs/${id}`]),
   route(/^\/jobs\/(\d+|last)\/why$/, "why"),
   route(/^\/tasks\/(\d+\.\d+)$/, "task"),

@@ -10,6 +10,8 @@ import { Table } from "./table.js";
 
 /** The style sheet has this many colours for lines. */
 export const LOOKS = 10;
+/** The look of lines for which no colour is left. They lie behind the others. */
+export const GREY = "grey";
 /** This many values under the pointer fit into a chart. */
 const [READOUT_ROWS, LARGE_READOUT_ROWS] = [10, 16];
 
@@ -71,6 +73,7 @@ function Readout({ points, axis, format, side }) {
   const row = (point) => html`
     <tr class=${point === points[0] ? "nearest" : null}>
       <td><${Swatch} ...${point.line} />${point.line.name}</td>
+      <td class="about">${point.line.about}</td>
       <td class="figure">${format(point.value)}</td>
       <td class="figure muted">at ${axis.format(point.at)}</td>
     </tr>
@@ -99,13 +102,14 @@ function Canvas({ lines, x, y, axis, format, tick, limit, lit, isLarge }) {
       ${dot(points.at(-1), look)}
     </g>
   `;
+  const backToFront = lines.toSorted((one, other) => (other.look === GREY) - (one.look === GREY));
   const grid = [...x.ticks.map((at) => `M${left(at)} 0v100`), ...y.ticks.map((value) => `M0 ${top(value)}h100`)];
   return html`
     <div class="scale">${y.ticks.map((value) => html`<span style=${{ top: `${top(value)}%` }}>${tick(value)}</span>`)}</div>
     <div class="plot" onPointerDown=${move} onPointerMove=${move} onPointerLeave=${() => setPointer(null)}>
       <svg viewBox="0 0 100 100" preserveAspectRatio="none" aria-hidden="true">
         <path class="grid" d=${grid.join("")} />
-        ${limit > 0 && html`<path class="grid limit" d="M0 ${top(limit)}h100" />`} ${lines.map(draw)}
+        ${limit > 0 && html`<path class="grid limit" d="M0 ${top(limit)}h100" />`} ${backToFront.map(draw)}
         ${pointed.map((point) => dot(point, point.line.look))}
       </svg>
       ${pointer &&
@@ -122,10 +126,11 @@ function Canvas({ lines, x, y, axis, format, tick, limit, lit, isLarge }) {
 }
 
 /**
- * `lines` are `{name, task, look, dashed, points}`. They are drawn against `axis`, or against the time if they lack
- * that axis. The lines of the task `lit` stand out. `use` is given for a resource: `{format, stepFor, limit}`.
+ * `lines` are `{name, about, task, look, dashed, points}`. They are drawn against `axis`, or against the time if they
+ * lack that axis. The lines of the task `lit` stand out. `use` is given for a resource: `{format, stepFor, limit}`.
+ * `noteOf` gets the title and the set of tasks that are drawn, and returns a sentence to stand below the chart.
  */
-export function Plot({ title, lines: given, axis: wanted = AXES.time, use, lit }) {
+export function Plot({ title, lines: given, axis: wanted = AXES.time, use, lit, noteOf }) {
   const [isLog, switchLog] = switchOf("log", title);
   const [isLarge, switchLarge] = switchOf("large", title);
   const { format = figure, stepFor, limit } = use ?? {};
@@ -146,6 +151,7 @@ export function Plot({ title, lines: given, axis: wanted = AXES.time, use, lit }
     const y = isLog ? logScale(low, high, intervals) : linearScale(use ? 0 : low, high, intervals, { stepFor, rounded: true });
     return html`<${Canvas} ...${{ lines, x, y, axis, format, limit, lit, isLarge }} tick=${use ? format : tickText} />`;
   };
+  const note = noteOf?.(title, new Set(lines.map(({ task }) => task)));
   const isOneTask = given.every(({ task }) => task === given[0].task);
   return html`
     <figure class=${isLarge ? "curve large" : "curve"}>
@@ -159,6 +165,7 @@ export function Plot({ title, lines: given, axis: wanted = AXES.time, use, lit }
         </button>
       </figcaption>
       ${shown.length > 0 && canvas()}
+      ${note && html`<small>${note}</small>`}
       ${isLog && all.some(([, value]) => value <= 0) && html`<small>Values of zero or less are left out.</small>`}
       ${all.some((point) => point[axis.place] == null) &&
       html`<small>Values without a ${axis.title.toLowerCase()} are left out.</small>`}

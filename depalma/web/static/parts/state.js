@@ -14,6 +14,7 @@ const LOOKS = {
   assigned: ["busy", "play"],
   running: ["busy", "play"],
   succeeded: ["good", "check"],
+  mostly_good: ["warn", "check"],
   failed: ["bad", "cross"],
   timed_out: ["bad", "clock"],
   lost: ["bad", "alert"],

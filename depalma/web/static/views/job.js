@@ -7,9 +7,8 @@ import { href } from "../core/router.js";
 import { ctl } from "../core/text.js";
 import { ActionButton } from "../parts/actions.js";
 import { Chart, runningTotal } from "../parts/chart.js";
-import { Sweep } from "../parts/curves.js";
 import { removeJob } from "../parts/job-removal.js";
-import { controlJobs, editJob, JOB_CONTROL, retryJobs } from "../parts/job-actions.js";
+import { controlJobs, editJob, JOB_CONTROL, retryJobs, toggleKeeping } from "../parts/job-actions.js";
 import { jobTitle, reasonOf } from "../parts/job-columns.js";
 import { Asked, Details, Vitals } from "../parts/job-facts.js";
 import { JobGraph } from "../parts/job-graph.js";
@@ -20,6 +19,7 @@ import { outageNotice } from "../parts/outage.js";
 import { JobFiles, JobLeftFiles } from "../parts/result-files.js";
 import { doneTasks, FAILED, FINAL, shownState, State, wordOf } from "../parts/state.js";
 import { submitLike } from "../parts/submit.js";
+import { Sweep } from "../parts/sweep.js";
 import { Table } from "../parts/table.js";
 import { TaskWork } from "../parts/task-work.js";
 
@@ -28,7 +28,7 @@ const PAGED_TASKS = 100;
 
 const EXAMPLES = [
   { title: "Task", cell: ({ task }) => taskLink(task) },
-  { title: "Argument", class: "fill", cell: ({ argument }) => html`<code>${argument || "–"}</code>` },
+  { title: "Argument", class: "fill", cell: (row) => html`<code>${row.named_argument || row.argument || "–"}</code>` },
   { title: "Host", cell: ({ host }) => hostLink(host) },
 ];
 
@@ -150,17 +150,23 @@ const Callout = ({ text, children, ...look }) => html`
   <//>
 `;
 
+const isMostlyGood = ({ state, tasks }) => FAILED.includes(state) && tasks.succeeded > tasks.total / 2;
+
+function Badge({ job }) {
+  if (!isMostlyGood(job)) return html`<${State} state=${shownState(job)} />`;
+  return html`<${State} state="mostly_good">${number(job.tasks.succeeded)} of ${number(job.tasks.total)} succeeded<//>`;
+}
+
 /** How a job has failed, and what helps. A job of which most tasks have succeeded says that first. */
 function Failure({ job, me }) {
   const { succeeded, total } = job.tasks;
-  const isMostlyGood = succeeded > total / 2;
   const canRetry = job.asked && me.mayControl(job) && JOB_CONTROL.retry.fits(job);
   const summary = total > 1 ? `${number(succeeded)} of ${count(total, "task")} succeeded. ` : "";
   // The output of a single task follows right below, so its last lines are not repeated here.
-  const stderr = total > 1 && !isMostlyGood && job.failure?.stderr;
+  const stderr = total > 1 && !isMostlyGood(job) && job.failure?.stderr;
   const advice = ({ purpose, command }) => html`<div class="row">${capital(purpose)}: <${Command} text=${command} /></div>`;
   return html`
-    <${Notice} tone=${isMostlyGood ? "warn" : "bad"}>
+    <${Notice} tone=${isMostlyGood(job) ? "warn" : "bad"}>
       <div class="failure">
         <p class="clamp"><b>${summary || reasonOf(job)}</b>${summary && reasonOf(job)}</p>
         ${stderr && html`<pre>${stderr}</pre>`}
@@ -203,6 +209,7 @@ function Actions({ job, me }) {
     me.mayControl(job) && !FINAL.includes(job.state) && html`<${ActionButton} action=${editJob(job)}>Edit<//>`,
     hasFiles && job.asked && html`<${ActionButton} action=${submitLike(job)}>Run again<//>`,
     verbs.map((verb) => html`<${ActionButton} key=${verb} action=${control(verb)}>${capital(verb)}<//>`),
+    hasFiles && job.asked && html`<${ActionButton} action=${toggleKeeping(job)} />`,
     hasFiles && FINAL.includes(job.state) && html`<${ActionButton} action=${removeJob(job)} />`,
   ];
 }
@@ -215,7 +222,12 @@ function Body({ job, query, me }) {
   const hasFailures = job.tasks.failed + job.tasks.lost > 0 && !(single && kept);
   const large = job.tasks.total > FEW_TASKS;
   const isSweep = me.mayRead(job) && !single && Boolean(job.progress);
+  const sweep = isSweep && html`<${Sweep} key="sweep" jobs=${[job]} query=${query} />`;
+  const files = kept && !single && html`<${JobFiles} key="files" job=${job} query=${query} />`;
+  // A few failures should not push the results of all other tasks out of sight.
+  const leading = isMostlyGood(job) && (sweep || files);
   return html`
+    ${leading}
     <${Verdict} job=${job} me=${me} />
     ${outages.slice(0, 3).map(outageNotice)}
     <${Warnings} warnings=${job.warnings} />
@@ -231,7 +243,7 @@ function Body({ job, query, me }) {
     ${(job.after?.length > 0 || job.dependents?.length > 0) && html`<${JobGraph} job=${job} />`}
     ${job.tasks.total > (isSweep ? PAGED_TASKS : FEW_TASKS) && html`<${TaskMap} job=${job} query=${query} />`}
     ${kept && single && html`<${OnlyTask} job=${job} query=${query} />`}
-    ${isSweep && html`<${Sweep} job=${job} query=${query} />`}
+    ${leading !== sweep && sweep}
     <div class="columns">
       <div class="stack">
         ${me.mayRead(job) && hasFailures && html`<${Failures} job=${job} />`}
@@ -245,7 +257,7 @@ function Body({ job, query, me }) {
         ${large && html`<${Timeline} job=${job} />`}
       </div>
     </div>
-    ${kept && !single && html`<${JobFiles} job=${job} query=${query} />`}
+    ${leading !== files && files}
     ${kept && !single && !job.removed && html`<${JobLeftFiles} job=${job} query=${query} />`}
   `;
 }
@@ -255,7 +267,7 @@ export default function Job({ id, query, me }) {
   const job = view.data;
   const head = job && {
     title: `Job ${job.id} · ${jobTitle(job)}`,
-    badge: html`<${State} state=${shownState(job)} />`,
+    badge: html`<${Badge} job=${job} />`,
     actions: html`<${Actions} job=${job} me=${me} />`,
   };
   return html`

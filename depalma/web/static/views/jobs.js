@@ -1,12 +1,12 @@
-// Finding jobs, and changing any number of them at once.
+// Finding jobs, and comparing or changing any number of them at once.
 
-import { capital, count, number, sum } from "../core/format.js";
+import { capital, number, sum } from "../core/format.js";
 import { html, useLayoutEffect, useState } from "../core/html.js";
 import { useView } from "../core/live.js";
 import { href, setQuery } from "../core/router.js";
-import { ActionButton } from "../parts/actions.js";
-import { controlFound, controlJobs, JOB_CONTROL, retryJobs, searchCommand } from "../parts/job-actions.js";
+import { searchCommand } from "../parts/job-actions.js";
 import { JOB } from "../parts/job-columns.js";
+import { NONE, Selection, tickColumn } from "../parts/job-selection.js";
 import { Card, loaded, Notes, Page } from "../parts/layout.js";
 import { MomentField } from "../parts/moment-field.js";
 import { FAILED, RUNNING, WAITING } from "../parts/state.js";
@@ -21,8 +21,6 @@ const GROUPS = {
 };
 const FILTERS = ["user", "tag", "group", "host"];
 const SEARCH = ["q", "state", "ended_since", "until", ...FILTERS];
-// Either the `ids` of ticked rows, or all that were `found`.
-const NONE = { ids: [], found: null };
 
 function Filters({ query, me, states = {} }) {
   const option = ([text, among]) => [among.join(), `${text} ${number(sum(among.map((state) => states[state] ?? 0)))}`];
@@ -57,53 +55,6 @@ function Filters({ query, me, states = {} }) {
   `;
 }
 
-function Selection({ selection: { ids, found }, select, all }) {
-  if (!found && !ids.length) return null;
-  const clear = () => select(NONE);
-  const action = (verb) => {
-    if (found) return controlFound(verb, found, clear);
-    return verb === "retry" ? retryJobs(ids, { done: clear }) : controlJobs(verb, ids, clear);
-  };
-  return html`
-    <div class="selection row apart" role="group" aria-label="Selected jobs">
-      <div class="row">
-        <b>${count(found?.total ?? ids.length, "job")} selected</b>
-        ${!found && all.total > ids.length &&
-        html`
-          <button onClick=${() => select({ ids: [], found: all })}>Select all ${number(all.total)}</button>
-        `}
-        <button onClick=${clear}>Clear</button>
-      </div>
-      <div class="row">
-        ${Object.keys(JOB_CONTROL).map((verb) => html`<${ActionButton} action=${action(verb)}>${capital(verb)}<//>`)}
-      </div>
-    </div>
-  `;
-}
-
-function tickColumn(selectable, { ids, found }, select) {
-  const ticked = found ? selectable.filter((id) => id <= found.newest) : ids;
-  const box = (label, these) => {
-    const others = ticked.filter((id) => !these.includes(id));
-    const change = (event) => select({ ids: event.target.checked ? [...others, ...these] : others });
-    return html`
-      <input
-        type="checkbox"
-        aria-label=${label}
-        checked=${these.every((id) => ticked.includes(id))}
-        onChange=${change}
-      />
-    `;
-  };
-  return {
-    title: [
-      html`<span class="spoken">Selected</span>`,
-      box("Select this page", selectable),
-    ],
-    cell: ({ id }) => selectable.includes(id) && box(`Select job ${id}`, [id]),
-  };
-}
-
 export default function Jobs({ query, me }) {
   const search = Object.fromEntries(SEARCH.map((name) => [name, query[name]]));
   const listed = { ...search, archive: query.archive, sort: query.sort };
@@ -117,7 +68,7 @@ export default function Jobs({ query, me }) {
       `
     : query.archive ? "No jobs yet." : "No recent jobs.";
   const show = ({ jobs, total, notes }) => {
-    const selectable = jobs.filter((job) => me.mayControl(job) && !job.archived).map((job) => job.id);
+    const selectable = jobs.filter((job) => me.mayControl(job) || me.mayRead(job));
     const ticks = selectable.length > 0 && tickColumn(selectable, selection, select);
     const columns = [
       ticks,
@@ -138,11 +89,7 @@ export default function Jobs({ query, me }) {
   };
   return html`
     <${Page} title="Jobs" command=${searchCommand(listed)}>
-      <${Selection}
-        selection=${selection}
-        select=${select}
-        all=${{ search, total: view.data?.total, newest: view.data?.newest }}
-      />
+      <${Selection} selection=${selection} select=${select} all=${{ ...view.data, search }} me=${me} />
       <${Card}>
         <${Filters} query=${query} me=${me} states=${view.data?.states} />
         ${loaded(view, show)}

@@ -34,7 +34,8 @@ function Attempts({ task }) {
 }
 
 function Details({ task, readable }) {
-  const argument = useFetched(readable && `/v1/tasks/${task.id}/argument`).data?.argument;
+  const given = useFetched(readable && `/v1/tasks/${task.id}/argument`).data;
+  const argument = given?.named_argument || given?.argument;
   const facts = {
     Argument: argument && html`<code>${argument}</code>`,
     Progress: task.progress?.fraction != null && html`<${Reported} ...${task} />`,

@@ -1,0 +1,176 @@
+// The tasks of one or several jobs side by side: their curves, and a table of their parameters and last values.
+
+import { useAnswers } from "../core/answers.js";
+import { count, figure, NOTHING, number, sum } from "../core/format.js";
+import { html, useState } from "../core/html.js";
+import { useView } from "../core/live.js";
+import { setQuery } from "../core/router.js";
+import { ctl, flags } from "../core/text.js";
+import { AXIS_NAMES, Charts, jobOf, named, useCurves } from "./curves.js";
+import { TASK } from "./job-tasks.js";
+import { Card, loaded, Notes } from "./layout.js";
+import { GREY, LOOKS, Swatch } from "./plot.js";
+import { COUNTED, Counts, FINAL, Reported } from "./state.js";
+import { offsetOf, Pager, Table } from "./table.js";
+
+/** Up to this many tasks are all drawn. The curves of one task can take 100 KB. */
+const DRAWN_TASKS = 50;
+/** The extremes are looked for in this many names, because the masters rank all tasks twice for each. */
+const SEARCHED_NAMES = 16;
+
+/** Returns the request for ranked rows. One job has a route of its own, which leaders before 0.6 know too. */
+function ranking(jobs, query) {
+  const ids = jobs.map(({ id }) => id);
+  return {
+    route: ids.length > 1 ? "/v1/ranking" : `/v1/jobs/${ids[0]}/progress`,
+    query: ids.length > 1 ? { jobs: ids.join(), ...query } : query,
+    watched: jobs.some(({ state }) => !FINAL.includes(state)),
+    version: jobs.map((job) => job.finished_at).join(),
+  };
+}
+
+/** Returns the page of the table that the address asks for. */
+function usePage(jobs, sort) {
+  const { route, query } = ranking(jobs, { sort, offset: offsetOf(), limit: LOOKS });
+  const all = useView(route, { ...query, all: 1 });
+  const reported = useView(all.error && route, query); // A leader of release 0.4 refuses `all`.
+  return all.error ? reported : all;
+}
+
+/**
+ * Returns the `rows` that are drawn beside those of the table's page, and the tasks that are the `extremes` of a name.
+ * Nothing tells whether low or high is good, so of too many tasks both ends are taken.
+ */
+function useOtherRows(jobs, sort, total, names) {
+  const isTooMany = total > DRAWN_TASKS;
+  // Without an order, the first job would take all the room.
+  const groups = isTooMany && sort === "index" ? jobs.map((job) => [job]) : [jobs];
+  const limit = Math.ceil(DRAWN_TASKS / groups.length);
+  const first = useAnswers(total > LOOKS ? groups.map((group) => ranking(group, { sort: isTooMany ? sort : null, limit })) : []);
+  const orders = isTooMany ? names.slice(0, SEARCHED_NAMES).flatMap((name) => [name, `-${name}`]) : [];
+  const ends = useAnswers(orders.map((order) => ranking(jobs, { sort: order, limit: 1 })));
+  const answers = [...first, ...ends];
+  return {
+    rows: answers.flatMap(({ data }) => data?.tasks ?? []),
+    extremes: (name) => [name, `-${name}`].map((order) => ends[orders.indexOf(order)]?.data?.tasks[0]?.task),
+    notes: answers.flatMap(({ error }) => error?.message ?? []),
+  };
+}
+
+/** Says how many tasks a chart leaves out. `drawn` is the set of those that have a line in it. */
+function omission(drawn, total, extremes) {
+  if (drawn.size >= total) return null;
+  const amount = `This shows ${number(drawn.size)} of ${count(total, "task")}`;
+  if (total <= DRAWN_TASKS) return `${amount}. The others have no curve here.`;
+  if (!extremes.every((task) => drawn.has(task))) return `${amount}. Sort by this number to find the best.`;
+  return `${amount}, with the lowest result (${extremes[0]}) and the highest (${extremes[1]}).`;
+}
+
+/** A leader before release 0.6 gives no names. */
+const parametersOf = (row) => row.parameters ?? (row.argument ? { argument: row.argument } : {});
+
+function differingParameters(rows) {
+  const all = rows.map(parametersOf);
+  const names = [...new Set(all.flatMap(Object.keys))];
+  return names.filter((name) => all.some((one) => named(one, name) !== named(all[0], name)));
+}
+
+const parameterText = (row, names) =>
+  Object.entries(parametersOf(row))
+    .filter(([name]) => names.includes(name))
+    .map(([name, value]) => (name === "argument" ? value : `${name}=${value}`))
+    .join(" ");
+
+/** A phone has no room for a column for each of several parameters, so there they share one. */
+function parameterColumns(names) {
+  const column = (name) => ({
+    title: name === "argument" ? "Argument" : name,
+    class: names.length > 1 ? "minor" : "argument",
+    cell(row) {
+      const value = named(parametersOf(row), name);
+      return value === undefined ? NOTHING : html`<code title=${value}>${value}</code>`;
+    },
+  });
+  const together = (row) => html`<code>${parameterText(row, names)}</code>`;
+  return [...names.map(column), names.length > 1 && { title: "Parameters", class: "argument phone-only", cell: together }];
+}
+
+function valueColumn(name, isOnPhone) {
+  const width = isOnPhone ? "" : "minor";
+  if (name === "progress")
+    return { title: "Progress", sort: name, class: width, cell: (row) => html`<${Reported} ...${row} />` };
+  const cell = ({ progress }) => {
+    const value = named(progress.values, name);
+    return value === undefined ? NOTHING : figure(value);
+  };
+  return { title: name, sort: name, class: `figure ${width}`, cell };
+}
+
+/** A phone has room for one reported number, so the others have no heading there to sort by. */
+const SortMenu = ({ names, sortedBy }) => html`
+  <label class="row phone-only">
+    Sort by
+    <select value=${sortedBy} onChange=${({ target }) => setQuery({ sort: target.value, offset: null })}>
+      <option value="index">Task</option>
+      ${names.map((name) => html`<option value=${name}>${name}</option>`)}
+    </select>
+  </label>
+`;
+
+function Tasks({ jobs, sort, page: { names: reported, total, tasks, notes = [] } }) {
+  const [lit, light] = useState(null);
+  const sortedBy = sort.replace(/^-/, "");
+  const names = reported.toSorted((one, other) => AXIS_NAMES.includes(one) - AXIS_NAMES.includes(other));
+  const others = useOtherRows(jobs, sort, total, names.filter((name) => !AXIS_NAMES.includes(name)));
+  const rows = tasks.map((row) => ({ ...row, id: row.task }));
+  const drawn = new Map([...others.rows, ...rows].map((row) => [row.task, row]));
+  const curves = useCurves([...drawn.values()]);
+  const parameters = differingParameters([...drawn.values()]);
+  // The colour does not follow the row's place, because a task should keep it when it overtakes another.
+  const byIndex = rows.toSorted((one, other) => one.index - other.index).map(({ task }) => task);
+  const lookOf = (task) => {
+    if (jobs.length > 1) return lookOfJob(jobs, jobOf(task));
+    return byIndex.includes(task) ? byIndex.indexOf(task) : GREY;
+  };
+  const onPhone = names.includes(sortedBy) ? sortedBy : names[0];
+  const columns = [
+    { title: "Task", sort: "index", cell: (row) => html`<${Swatch} look=${lookOf(row.id)} />${TASK.name.cell(row)}` },
+    jobs.length > 1 && { title: "Job", class: "minor", cell: (row) => row.name || row.job },
+    TASK.state,
+    ...parameterColumns(parameters),
+    ...names.map((name) => valueColumn(name, name === onPhone)),
+    { ...TASK.host, class: "minor" },
+    rows.some((row) => row.attempt > 1) && TASK.attempts,
+    { ...TASK.ran, class: "figure minor muted" },
+  ];
+  return html`
+    <${Charts}
+      tasks=${curves.tasks}
+      styleOf=${(task) => ({ look: lookOf(task), about: parameterText(drawn.get(task), parameters) })}
+      noteOf=${(name, shown) => omission(shown, total, others.extremes(name))}
+      lit=${byIndex.includes(lit) ? lit : null}
+    />
+    <${Notes} notes=${[...new Set([...notes, ...others.notes, ...curves.notes])]} />
+    <${SortMenu} names=${names} sortedBy=${sortedBy} />
+    <div class="sweep">
+      <${Table} label="Tasks" columns=${columns} rows=${rows} rowKey="id" sort=${sort} onPoint=${(row) => light(row?.id)} />
+    </div>
+    <${Pager} total=${total} rows=${LOOKS} />
+  `;
+}
+
+/** Where jobs are compared, all tasks of a job have one colour. */
+export const lookOfJob = (jobs, id) => jobs.findIndex((job) => job.id === id) % LOOKS;
+
+export function Sweep({ jobs, query }) {
+  const sort = query.sort ?? "index";
+  const view = usePage(jobs, sort);
+  const tasksThat = (state) => sum(jobs.map(({ tasks }) => tasks[state]));
+  const counts = html`<${Counts} counts=${Object.fromEntries(COUNTED.map((state) => [state, tasksThat(state)]))} />`;
+  const command = ctl("show", jobs.map(({ id }) => id), flags({ sort: query.sort }));
+  return html`
+    <${Card} title=${count(tasksThat("total"), "task")} tools=${counts} command=${command}>
+      ${loaded(view, (page) => html`<${Tasks} jobs=${jobs} sort=${sort} page=${page} />`)}
+    <//>
+  `;
+}
