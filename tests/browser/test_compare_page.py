@@ -46,7 +46,7 @@ def lab(start_cluster, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lab
             result = CliRunner().invoke(cli, shlex.split(line), env=environment)
             assert result.exit_code == 0, result.output
             lab.call("GET", f"/v1/jobs/{job}?until=final&wait=80s")
-        wait_until(lambda: lab.call("GET", "/v1/jobs/1")["archived"], timeout_s=90)
+        wait_until(lambda: lab.call("GET", "/v1/jobs/1")["archived"], what="job 1 is archived", within_s=90)
         yield lab
 
 

@@ -959,7 +959,10 @@ def test_users_are_shown_and_offered_what_they_may(own_page: Page, lab: Lab) -> 
 
     visit(page, "/jobs/1")
     sign_in(page, lab.url("m3"), lab.tokens["ann"], "/jobs/1")  # a link pasted into the open tab
-    expect(offers).to_have_text(["Run again", "Retry", "Remove files"])
+    expect(offers).to_have_text(["Run again", "Retry", "Keep", "Remove files"])
+    assert act(page, button(page, "Keep")) == "depalmactl set 1 --keep"
+    expect(page.locator("main")).to_contain_text("until you remove the job")
+    assert act(page, button(page, "Stop keeping")) == "depalmactl set 1 --no-keep"
     for view in ("/jobs/2", "/hosts/h2", "/workstation?host=h2"):
         visit(page, view)
         assert offers.all_text_contents() == [], view

@@ -72,11 +72,11 @@ export function Vitals({ job }) {
   return html`<div class="card vitals">${progressVital(job)}${timeVital(job)}${job.uses && usageVitals(job)}</div>`;
 }
 
-/** Links to jobs `{job, when, each, files}`. */
+/** Links to jobs `{job, task, when, each, files}`. */
 function jobLinks(links) {
-  const link = ({ job, when, each, files }) => html`
+  const link = ({ job, task, when, each, files }) => html`
     <span>
-      <a href=${href(`/jobs/${job}`)}>Job ${job}</a>
+      <a href=${href(task == null ? `/jobs/${job}` : `/tasks/${job}.${task}`)}>${task == null ? `Job ${job}` : `Task ${job}.${task}`}</a>
       ${when && ` ${CONDITIONS[when]}`}${each && ", task by task"}${files && ", for its files"}
     </span>
   `;
@@ -147,8 +147,8 @@ const SHOWN = {
   counts: (counts) => tags(resourceWords(counts)),
 };
 
-export function Asked({ job: { id, asked, priority, tasks, finished_at } }) {
-  if (!asked) return null;
+/** Returns what a job asks for, by label. */
+export function askedFacts({ id, asked, priority, finished_at }) {
   const ceiling = asked.memory_max_bytes ? `, and up to ${size(asked.memory_max_bytes)} if needed` : "";
   const facts = {
     CPUs: String(asked.cpus),
@@ -180,7 +180,12 @@ export function Asked({ job: { id, asked, priority, tasks, finished_at } }) {
     "Result files": tags(asked.outputs),
   };
   for (const { label, kind, value } of asked.options ?? []) facts[label] = (SHOWN[kind] ?? String)(value);
-  return html`<${Card} title=${tasks.total > 1 ? "Each task asks for" : "Asked for"}><${Facts} facts=${facts} /><//>`;
+  return facts;
+}
+
+export function Asked({ job }) {
+  const title = job.tasks.total > 1 ? "Each task asks for" : "Asked for";
+  return job.asked && html`<${Card} title=${title}><${Facts} facts=${askedFacts(job)} /><//>`;
 }
 
 function dataText({ name, version, path: place, hub }) {

@@ -69,7 +69,7 @@ function HostBrowser({ task, list, query }) {
   if (answer.error) return html`<${Notes} notes=${[answer.error.message]} />`;
   const show = (listed) => {
     const files = listed.filter(({ problem }) => !problem);
-    const problems = listed.filter(({ problem }) => problem);
+    const problems = listed.filter(({ problem, is_directory }) => problem && !is_directory);
     const notes = problems.slice(-MAX_PROBLEMS).map(({ name, problem }) => `Not shown: ${name} (${problem})`);
     const more = files.length > MAX_FILES || problems.length > MAX_PROBLEMS;
     return html`
@@ -94,6 +94,9 @@ export function LiveFiles({ task, query }) {
   `;
 }
 
+/** Caches and empty directories are not among the names. */
+const hasLeftFiles = (task) => task.left_files?.names?.length > 0;
+
 const LeftCard = ({ id, task, query, children }) => html`
   <${Card} title="Files left on ${task.host}" command=${ctl("result", id, "--all", "--output", "results")}>
     ${children}
@@ -103,13 +106,13 @@ const LeftCard = ({ id, task, query, children }) => html`
 
 /** The files of a task that are not among its results. For a task that has failed, these may be all it has. */
 export const TaskLeftFiles = ({ task, query }) =>
-  task.left_files && html`<${LeftCard} id=${task.id} task=${task} query=${query} />`;
+  hasLeftFiles(task) && html`<${LeftCard} id=${task.id} task=${task} query=${query} />`;
 
 /** The same for the first tasks of a job that did not succeed. */
 export function JobLeftFiles({ job, query }) {
   const state = job.tasks.failed + job.tasks.lost ? FAILED.join() : job.tasks.cancelled && "cancelled";
   const { data } = useView(state && `/v1/jobs/${job.id}/tasks`, { state, limit: MAX_TASKS });
-  const tasks = data?.tasks.filter((task) => task.left_files) ?? [];
+  const tasks = data?.tasks.filter(hasLeftFiles) ?? [];
   const task = tasks.find(({ id }) => id === query.left_by) ?? tasks[0];
   if (!task) return null;
   return html`
@@ -126,13 +129,15 @@ const FilesCard = ({ id, children }) => html`
   <${Card} title="Result files" command=${ctl("result", id, "--output", "results")}>${children}<//>
 `;
 
-export const TaskFiles = ({ task, query }) =>
-  task.outputs &&
-  html`
+export function TaskFiles({ task, query }) {
+  const stored = task.outputs ?? (task.finished_at && task.checkpoint);
+  if (!stored) return null;
+  return html`
     <${FilesCard} id=${task.id}>
-      <${Browser} key=${task.attempt} task=${task.id} packedBytes=${task.outputs.size_bytes ?? 0} query=${query} />
+      <${Browser} key=${task.attempt} task=${task.id} packedBytes=${stored.size_bytes ?? 0} query=${query} />
     <//>
   `;
+}
 
 /** The chosen file stays when another task is chosen, so that their results can be compared. */
 export function JobFiles({ job, query }) {
