@@ -14,7 +14,7 @@ from chaos.waiting import wait_until
 from depalma.ctl.main import cli
 from tests.browser.driver import chromium, sign_in, visit
 from tests.browser.lab import Lab
-from tests.browser.test_page import DESK, MARKUP, PHONE, axe_findings, button, check_commands, row, sticks_out
+from tests.browser.test_page import DESK, MARKUP, PHONE, act, axe_findings, button, check_commands, row, sticks_out
 from tests.system.calm import START_S, STEADY
 
 pytestmark = pytest.mark.timeout(400)
@@ -113,13 +113,22 @@ def test_ticked_jobs_are_compared_also_from_the_archive(page: Page) -> None:
     )
     expect(row(page, "Time limit").locator("td")).to_have_text(["Time limit", "No limit", "No limit", "1h"])
     expect(differences).to_contain_text(f"constructor––{MARKUP}")
-    expect(differences).not_to_contain_text("CPUs")
+    expect(differences).not_to_contain_text(re.compile("CPUs|Inputs"))
     assert check_commands(page) == ["depalmactl show 1 2 3 --sort loss"]
     assert axe_findings(page) == []
     page.set_viewport_size(PHONE)
     assert sticks_out(page) == []
     assert page.locator(".sweep .table").evaluate("(table) => table.scrollWidth <= table.clientWidth")
     page.set_viewport_size(DESK)
+
+
+def test_the_best_task_runs_again_alone(page: Page, lab: Lab) -> None:
+    visit(page, "/tasks/4.56")
+
+    assert act(page, button(page, "Run again")) == "depalmactl submit --like 4.56"
+
+    [task] = lab.call("GET", "/v1/ranking?jobs=5&all=1")["tasks"]
+    assert task["parameters"] == {"lr": "56", "wd": "1"}
 
 
 def test_a_comparison_follows_a_running_job_and_names_an_unknown_one(page: Page, lab: Lab) -> None:

@@ -32,12 +32,14 @@ function valueList(values) {
   return html`<code>${text}</code>${values.length > LISTED_VALUES && ` (${number(values.length)} values)`}`;
 }
 
-const settingsOf = (job) => ({
+const settingsOf = (job, jobs) => ({
   Command: html`<code>${job.command_line || job.command}</code>`,
   Tasks: number(job.tasks.total),
   User: job.user,
   "Installed code": job.code_index > 0 && `Entry ${job.code_index}`,
   ...(job.asked && askedFacts(job)),
+  // The archive forgets inputs, which would look like a difference.
+  ...(jobs.some(({ archived }) => archived) && { Inputs: null }),
 });
 
 /** `facts` has an object for each job. Returns a row for each name under which they do not all have the same. */
@@ -64,7 +66,7 @@ export function Differences({ jobs }) {
     const columns = [{ title: "Setting", class: "muted", cell: ({ name }) => name }, ...jobs.map(column)];
     const rows = [
       ...differingRows(answers.map(({ data }) => parameterValues(data.tasks)), valueList),
-      ...differingRows(jobs.map(settingsOf), (value) => value),
+      ...differingRows(jobs.map((job) => settingsOf(job, jobs)), (value) => value),
     ];
     const notes = answers.flatMap(({ data }) => data.notes);
     if (answers.some(({ data }) => data.total > READ_TASKS))

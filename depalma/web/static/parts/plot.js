@@ -12,8 +12,8 @@ import { Table } from "./table.js";
 export const LOOKS = 10;
 /** The look of lines for which no colour is left. They lie behind the others. */
 export const GREY = "grey";
-/** This many values under the pointer fit into a chart. */
-const [READOUT_ROWS, LARGE_READOUT_ROWS] = [10, 16];
+/** This many values under the pointer fit into half of a chart. */
+const [READOUT_ROWS, LARGE_READOUT_ROWS] = [4, 9];
 
 /** The horizontal axes. `place` is where a point of the API, `[seconds, value, step, progress]`, has that number. */
 export const AXES = {
@@ -69,7 +69,7 @@ function pointsUnder(pointer, lines, x, y) {
   return found.filter(passes);
 }
 
-function Readout({ points, axis, format, side }) {
+function Readout({ points, axis, format, pointer }) {
   const row = (point) => html`
     <tr class=${point === points[0] ? "nearest" : null}>
       <td><${Swatch} ...${point.line} />${point.line.name}</td>
@@ -79,7 +79,8 @@ function Readout({ points, axis, format, side }) {
     </tr>
   `;
   const rows = points.toSorted((one, other) => other.value - one.value).map(row);
-  return html`<div class="readout" style=${{ [side]: 0 }}><table><tbody>${rows}</tbody></table></div>`;
+  const farCorner = { [pointer.x > 0.5 ? "left" : "right"]: 0, [pointer.y > 0.5 ? "bottom" : "top"]: 0 };
+  return html`<div class="readout" style=${farCorner}><table><tbody>${rows}</tbody></table></div>`;
 }
 
 function Canvas({ lines, x, y, axis, format, tick, limit, lit, isLarge }) {
@@ -115,7 +116,7 @@ function Canvas({ lines, x, y, axis, format, tick, limit, lit, isLarge }) {
       ${pointer &&
       html`
         <${Cursor} share=${x.share(pointed[0].at)} />
-        <${Readout} points=${pointed} axis=${axis} format=${format} side=${pointer.x > 0.5 ? "left" : "right"} />
+        <${Readout} points=${pointed} axis=${axis} format=${format} pointer=${pointer} />
       `}
     </div>
     <div class="ticks">

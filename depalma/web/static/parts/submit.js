@@ -150,19 +150,20 @@ export function submitJob(me) {
 /** `depalmactl` hands a single word to a shell, so a line that needs a shell stays in one piece. */
 const commandWords = (line) => (/^[\w./-]+( [\w .,:/=+{}-]*)?$/.test(line) ? line.split(/ +/) : line);
 
-export function submitLike(job) {
+/** Copies a job, or only its `task` if that is given. */
+export function submitLike(job, task) {
   const { fields, edited } = optionsForm([...REQUESTS, "name", "tag"], job);
   const line = { name: "line", label: "Command", rows: 2, required: true, value: job.command_line };
   const editedLine = (values) => (values.line?.trim() === job.command_line.trim() ? undefined : values.line?.trim());
   return {
-    title: `Run job ${job.id} again`,
+    title: task ? `Run task ${task.id} again` : `Run job ${job.id} again`,
     verb: "Submit",
     about: "This submits a new job with the same code, files and variables. It does not wait for other jobs.",
     fields: job.kind === "command" ? [line, ...commonFirst(fields)] : commonFirst(fields),
     command: (values) =>
-      ctl("submit", "--like", job.id, optionWords(edited(values)), editedLine(values) ? ["--", commandWords(editedLine(values))] : []),
+      ctl("submit", "--like", (task ?? job).id, optionWords(edited(values)), editedLine(values) ? ["--", commandWords(editedLine(values))] : []),
     async run(values) {
-      const copy = { changes: parseOptions(edited(values)), command_line: editedLine(values) };
+      const copy = { changes: parseOptions(edited(values)), command_line: editedLine(values), task: task?.index };
       return opened(await post(`/v1/jobs/${job.id}/like`, copy));
     },
   };

@@ -47,8 +47,9 @@ function useOtherRows(jobs, sort, total, names) {
   const groups = isTooMany && sort === "index" ? jobs.map((job) => [job]) : [jobs];
   const limit = Math.ceil(DRAWN_TASKS / groups.length);
   const first = useAnswers(total > LOOKS ? groups.map((group) => ranking(group, { sort: isTooMany ? sort : null, limit })) : []);
-  const orders = isTooMany ? names.slice(0, SEARCHED_NAMES).flatMap((name) => [name, `-${name}`]) : [];
-  const ends = useAnswers(orders.map((order) => ranking(jobs, { sort: order, limit: 1 })));
+  // The first and the last task of a grid differ in every parameter, so with them each parameter gets its column.
+  const orders = isTooMany ? ["index", ...names.slice(0, SEARCHED_NAMES)].flatMap((name) => [name, `-${name}`]) : [];
+  const ends = useAnswers(orders.map((order) => ranking(jobs, { sort: order, all: 1, limit: 1 })));
   const answers = [...first, ...ends];
   return {
     rows: answers.flatMap(({ data }) => data?.tasks ?? []),
@@ -85,7 +86,7 @@ const parameterText = (row, names) =>
 function parameterColumns(names) {
   const column = (name) => ({
     title: name === "argument" ? "Argument" : name,
-    class: names.length > 1 ? "minor" : "argument",
+    class: names.length > 1 ? "parameter minor" : "argument",
     cell(row) {
       const value = named(parametersOf(row), name);
       return value === undefined ? NOTHING : html`<code title=${value}>${value}</code>`;

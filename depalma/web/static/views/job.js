@@ -221,7 +221,8 @@ function Body({ job, query, me }) {
   const single = job.tasks.total === 1;
   const hasFailures = job.tasks.failed + job.tasks.lost > 0 && !(single && kept);
   const large = job.tasks.total > FEW_TASKS;
-  const isSweep = me.mayRead(job) && !single && Boolean(job.progress);
+  // Of the only task of an archived job, just what a sweep shows is left.
+  const isSweep = me.mayRead(job) && (!single || job.archived) && Boolean(job.progress);
   const sweep = isSweep && html`<${Sweep} key="sweep" jobs=${[job]} query=${query} />`;
   const files = kept && !single && html`<${JobFiles} key="files" job=${job} query=${query} />`;
   // A few failures should not push the results of all other tasks out of sight.

@@ -6,12 +6,14 @@ import { html } from "../core/html.js";
 import { useView } from "../core/live.js";
 import { href } from "../core/router.js";
 import { ctl } from "../core/text.js";
+import { ActionButton } from "../parts/actions.js";
 import { checkpointFact } from "../parts/checkpoint.js";
 import { gpuUseText } from "../parts/gpu-use.js";
 import { elapsed } from "../parts/job-columns.js";
 import { Card, Facts, hostLink, loaded, momentLink, Notice, Page, Warnings, when } from "../parts/layout.js";
 import { outageNotice } from "../parts/outage.js";
 import { Reported, State, WAITING } from "../parts/state.js";
+import { submitLike } from "../parts/submit.js";
 import { PagedTable } from "../parts/table.js";
 import { TaskWork } from "../parts/task-work.js";
 
@@ -80,6 +82,8 @@ export default function Task({ id, query, me }) {
       <${Details} task=${task} readable=${readable} />
     </div>
   `;
+  const isOneOfMany = job?.asked && job.tasks.total > 1 && !job.asked.gang && !job.asked.hosts;
+  const canRunAlone = view.data && isOneOfMany && me.owns(job) && !job.archived && !job.removed;
   const above = [
     ["Jobs", "/jobs"],
     [`${jobId} ${job?.name ?? ""}`, `/jobs/${jobId}`],
@@ -90,6 +94,7 @@ export default function Task({ id, query, me }) {
       above=${above}
       badge=${view.data && html`<${State} state=${view.data.state} />`}
       command=${ctl("why", id)}
+      actions=${canRunAlone && html`<${ActionButton} action=${submitLike(job, view.data)}>Run again<//>`}
     >
       ${loaded(view, show)}
     <//>
