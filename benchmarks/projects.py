@@ -28,6 +28,13 @@ from depalma.files.package_files import uv_program
 
 #: As many patterns, and of the same kinds, as in the usual .gitignore for Python.
 GITIGNORE = "".join(f"build{n}/\n*.tmp{n}\n.tool{n}\n*.x{n}[cod]\ndocs/out{n}/\n" for n in range(25))
+COMPILED_PACKAGE = {
+    ".gitignore": "build/\n*.so\n",
+    "pyproject.toml": '[project]\nname = "fast"\nversion = "1"\n[build-system]\nrequires = ["setuptools"]\n',
+    "setup.py": 'from setuptools import Extension, setup\nsetup(ext_modules=[Extension("fast.core", ["fast/core.c"])])',
+    "fast/__init__.py": "",
+    "fast/core.c": '#include <Python.h>\n#include "size.h"\nlong size(void) { return SIZE; }\n',
+}
 
 
 def seconds(*words: str) -> float:
@@ -66,6 +73,24 @@ def cold_start(packages: list[str], scratch: Path) -> None:
 def run_after_an_edit() -> float:
     Path("train.py").write_text(f"print({time.time()})")
     return depalmactl("run", "--project", ".", "--", "python", "train.py")
+
+
+def compiled_package(directory: Path, rounds: int) -> None:
+    """Measures a package of setuptools with a C extension, after an edit of its header and without an edit."""
+    (directory / "fast").mkdir(parents=True)
+    os.chdir(directory)
+    for name, text in COMPILED_PACKAGE.items():
+        Path(name).write_text(text)
+
+    def run() -> float:
+        return depalmactl("run", "--project", ".", "--", "true")
+
+    def edit_and_run() -> float:
+        Path("fast/size.h").write_text(f"#define SIZE {time.time_ns()}")
+        return run()
+
+    edited_s, unchanged_s = in_turns(rounds, edit_and_run, run)
+    print_row("run a project with a C extension after an edit", "s", edited_s, {"without an edit": unchanged_s})
 
 
 def calls_a_second(client: Client, calls: int) -> float:
@@ -118,6 +143,7 @@ def main() -> None:
                 )
             print_row("empty calls in a project", "calls/s", rate, {"without a project": plain_rate})
             many_files(options.files, options.rounds)
+            compiled_package(scratch / "compiled", options.rounds)
 
 
 if __name__ == "__main__":

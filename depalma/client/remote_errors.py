@@ -90,6 +90,10 @@ def _advice(module: str, python: str, project: str) -> str:
     top = module.partition(".")[0]
     if top in sys.stdlib_module_names:
         return f"Its Python {python} lacks this part of the standard library; this program runs on {results.PYTHON}."
+    from depalma.client.project.workspace import members_with  # loads tomllib
+
+    if members := members_with(module):
+        return f"It was not installed: {missing_modules.member_advice(members, in_python=True)}."
     requirement = installed.requirement_for(module)
     how = missing_modules.advice(requirement or top, json.loads(project) if project else None, in_python=True)
     if requirement:

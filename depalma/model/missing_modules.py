@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import json
 import shlex
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 #: The command that adds a package, by the file that a project's packages come from.
@@ -17,6 +18,15 @@ _ADD_COMMANDS = {
     "Pipfile.lock": "pipenv install",
     "pixi.lock": "pixi add",
 }
+
+
+def member_advice(members: Sequence[str], *, in_python: bool) -> str:
+    """Returns such a sentence as `advice` does, for a module that these directories of a workspace have."""
+    if in_python:
+        add = f"pass packages={json.dumps(list(members), ensure_ascii=False)}"
+    else:
+        add = "submit with " + " ".join(f"--with {shlex.quote(member)}" for member in members)
+    return f"it is part of your workspace, so {add}, or add it to the project with `uv add {shlex.join(members)}`"
 
 
 def advice(requirement: str, project: Mapping[str, Any] | None, *, in_python: bool) -> str:

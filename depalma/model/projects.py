@@ -10,6 +10,12 @@ from msgspec import Struct
 
 #: The directory in a snapshot for what the project's own packages need: `bin`, `metadata`, and `source` from elsewhere.
 OWN_PACKAGES = ".depalma-packages"
+#: In a snapshot, a JSON list of the files that builds have added to it.
+PRODUCTS_LIST = f"{OWN_PACKAGES}/products.json"
+#: The lock in the fetched code of a job. It comes before every other source of packages.
+FETCHED_LOCK = "pylock.depalma.toml"
+#: Where fetched code has the package files that no server has.
+FETCHED_FILES = f"{OWN_PACKAGES}/files"
 
 
 class CondaPackage(Struct, frozen=True, array_like=True):
@@ -50,3 +56,14 @@ class Environment(Struct, frozen=True, omit_defaults=True, kw_only=True):
     conda: dict[str, tuple[CondaPackage, ...]] = {}
     #: By the name of a package in `pylock`. The other packages are built with the default settings.
     builds: dict[str, BuildSettings] = {}
+
+
+class FetchedSettings(Struct, frozen=True, omit_defaults=True, kw_only=True):
+    """The table `[tool.depalma]` of FETCHED_LOCK: what a job had that a `pylock.toml` cannot say."""
+
+    job: int
+    python: str = ""
+    conda: dict[str, tuple[CondaPackage, ...]] = {}
+    builds: dict[str, BuildSettings] = {}
+    import_paths: tuple[str, ...] = ()
+    script: str = ""  #: the name of the job's script, whose inline metadata the lock replaces

@@ -17,17 +17,19 @@ import msgspec
 from msgspec import Struct
 
 from depalma.client.project.request import ProjectError, ProjectRequest, parse_toml
-from depalma.client.project.snapshot import git_references
+from depalma.client.project.snapshot import Snapshot, files_of_package, git_references
 from depalma.files.durable import replace_file
 from depalma.model import saved_text
 from depalma.model.environments import ClusterNeeds
 from depalma.model.projects import Environment
 
-_FORMAT = 2  #: Raise it when the same files would be resolved differently, so that old entries are not used.
+_FORMAT = 3  #: Raise it when the same files would be resolved differently, so that old entries are not used.
 #: How the names of variables begin that can change a resolution.
 _VARIABLES = ("UV_", "PIP_", "CONDA_OVERRIDE_", "POETRY_", "PDM_", "PIXI_ENVIRONMENT_NAME", "PIXI_PROJECT_ROOT")
 _UNUSED_S = 30 * 86400
-_HASHED_BYTES = 4 << 20  #: Larger files are told apart by their size and time.
+_HASHED_BYTES = 4 << 20  #: Larger files are told apart by their size and times.
+#: A compiler may read such files from anywhere in the project, as with `-I../include`.
+_COMPILED_SUFFIXES = (".h", ".hh", ".hpp", ".c", ".cc", ".cpp", ".cxx", ".cu", ".cuh", ".pxd", ".pyx", ".f90", ".rs")
 
 
 class OwnPackage(Struct, frozen=True):
@@ -36,6 +38,30 @@ class OwnPackage(Struct, frozen=True):
     name: str
     directory: str
     import_paths: tuple[str, ...]  #: relative to its directory
+
+
+class BuiltSource(Struct, frozen=True):
+    """The source from which a package with compiled parts was built."""
+
+    directory: str
+    root: str  #: that of the project's snapshot, if it has one
+    fingerprint: str
+
+    @classmethod
+    def now(cls, directory: Path, root: str) -> BuiltSource:
+        """Reads the source. Errors: ConfigError, OSError."""
+        files = files_of_package(directory, root)
+        if root and Path(root) != directory:
+            files += [found for found in Snapshot(Path(root)).files if found.name.endswith(_COMPILED_SUFFIXES)]
+        contents = [(one.name, one.status.st_mode, fingerprint(one.path)) for one in files if not one.is_directory]
+        return cls(str(directory), root, short_hash(sorted(contents)))
+
+    def is_current(self) -> bool:
+        """Returns whether no file was added, changed or removed since. Errors: ConfigError."""
+        try:
+            return self == self.now(Path(self.directory), self.root)
+        except OSError:
+            return False
 
 
 class Delivery(Struct, frozen=True):
@@ -60,13 +86,19 @@ class Resolution(Struct, kw_only=True):
     private_urls: dict[str, str]  #: for URLs in the environment, the form with its credentials
     platforms: list[str]  #: conda's names for the platforms that the cluster had
     warnings: list[str]
+    built_sources: list[BuiltSource] = []
+    #: What builds have made, such as `_version.py`: the path in the cache, by the path beside the source.
+    products: dict[str, str] = {}
+    #: Of code that was fetched from a job, the import paths that its own packages had there. None for other projects.
+    fetched_import_paths: tuple[str, ...] | None = None
     deliveries: dict[str, Delivery] = {}  #: by cluster
 
     def is_current(self) -> bool:
         """Returns whether resolving again would give the same result."""
         if self.expires_at is not None and time.time() > self.expires_at:
             return False
-        return all(fingerprint(path) == known for path, known in self.watched.items())
+        is_unchanged = all(fingerprint(path) == known for path, known in self.watched.items())
+        return is_unchanged and all(source.is_current() for source in self.built_sources)
 
 
 class WatchedFiles:
@@ -108,7 +140,7 @@ def fingerprint(path: str) -> str:
         if os.path.isdir(path):
             return short_hash(sorted(set(os.listdir(path)) - {"__pycache__"}))
         if status.st_size > _HASHED_BYTES or not os.path.isfile(path):
-            return f"{status.st_size} {status.st_mtime_ns}"
+            return f"{status.st_size} {status.st_mtime_ns} {status.st_ctime_ns}"
         return hashlib.sha256(Path(path).read_bytes()).hexdigest()
     except OSError as error:
         return str(error)
@@ -125,6 +157,7 @@ class CacheEntry:
     def __init__(self, directory: Path) -> None:
         self.directory = directory
         self.generated = directory / "generated"  #: metadata and programs of the project's own packages
+        self.products = directory / "products"  #: see `Resolution.products`
         self.downloads = directory / "downloads"
         self._file = directory / "resolution.json"
 

@@ -10,35 +10,45 @@ import shutil
 import sys
 import tarfile
 import tempfile
+import zipfile
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import cached_property, partial
 from importlib.metadata import PathDistribution
 from pathlib import Path
 
-from depalma.client.project.cache import CacheEntry, OwnPackage, WatchedFiles, short_hash
+from depalma.client.project.cache import BuiltSource, CacheEntry, OwnPackage, WatchedFiles, short_hash
+from depalma.client.project.clean_copy import clean_copy
 from depalma.client.project.credentials import Credentials, server_of, without_login
 from depalma.client.project.lock import Package
 from depalma.client.project.pip_index import pip_index_variables
 from depalma.client.project.request import ProjectError
-from depalma.client.project.snapshot import Snapshot
+from depalma.client.project.snapshot import Snapshot, files_of_package
 from depalma.files.package_files import PackageProblem, run_tool, uv_program
+from depalma.files.walker import walk
 from depalma.model.projects import BuildSettings
 
 _ARCHIVE_TIME = 10**9  #: Any fixed time will do, but wheels cannot hold one before 1980.
+_MODULE_SUFFIXES = (".py", ".so")
 _BUILD_FILES = ("pyproject.toml", "setup.py", "setup.cfg", "requirements.txt")
 
 
 class LocalPackages:
     """Prepares such packages in a cache entry. Errors of all methods: ConfigError, PackageProblem, OSError."""
 
-    def __init__(self, entry: CacheEntry, python: str, watched: WatchedFiles, credentials: Credentials) -> None:
+    def __init__(
+        self, entry: CacheEntry, python: str, watched: WatchedFiles, credentials: Credentials, root: str
+    ) -> None:
         self.own: list[OwnPackage] = []
+        self.built_sources: list[BuiltSource] = []
+        self.products: dict[str, str] = {}  #: see `Resolution.products`
+        self._root = root
         self._entry = entry
         self._python = python
         self._watched = watched
         self._credentials = credentials
-        shutil.rmtree(entry.generated, ignore_errors=True)
+        for directory in (entry.generated, entry.products):
+            shutil.rmtree(directory, ignore_errors=True)
 
     def prepare(self, package: Package, settings: BuildSettings) -> Package | None:
         """Returns a package with files that hosts can install; None if it goes with the source, as one of `own`."""
@@ -51,28 +61,33 @@ class LocalPackages:
             self._watched.watch(directory / name)
         if "version" not in self._watched.toml(directory / "pyproject.toml").get("project", {}):
             self._watched.watch_commit(directory)  # The build computes the version, most often from Git.
-        has_settings = settings != BuildSettings()
-        try:
-            if self._add_as_source(package["name"], directory):
-                return None
-        except PackageProblem:
-            if not has_settings:  # With settings, a host tries again, and reports what is still wrong.
-                raise
+        name, built = package["name"], self._entry.directory / "built" / package["name"]
+        if settings != BuildSettings():
+            with suppress(PackageProblem):  # A host tries again with the settings, and reports what is still wrong.
+                if self._add_as_source(name, directory):
+                    return None
+            self.built_sources.append(BuiltSource.now(directory, self._root))
+            _pack(directory, [found.name for found in files_of_package(directory, self._root)], name, built)
+            return _with_files(package, built)
 
-        # The package has compiled parts, so any edit may need a new build.
-        built = self._entry.directory / "built" / package["name"]
-        if has_settings:
-            _pack(directory, [found.name for found in Snapshot(directory).files], package["name"], built)
-        else:
-            self._build(directory, built)
-        for found in Snapshot(directory).files:
-            self._watched.watch(directory / found.name)
+        # Trying it as source would compile it too, so a package that had compiled parts last time is built first.
+        was_compiled = _has_compiled_wheel(built)
+        if not was_compiled and self._add_as_source(name, directory):
+            return None
+        source = BuiltSource.now(directory, self._root)  # It is read first, so that an edit during the build counts.
+        with clean_copy([directory], self._root) as copy:
+            self._build(copy.place_of(directory), built)
+        if was_compiled and not _has_compiled_wheel(built) and self._add_as_source(name, directory):
+            return None
+        self.built_sources.append(source)
+        self._keep_products_of_wheel(next(built.glob("*.whl")), directory)
         return _with_files(package, built)
 
     def _add_as_source(self, name: str, directory: Path) -> bool:
         """Learns from an editable installation where the modules are. Returns False unless it is pure Python."""
-        with tempfile.TemporaryDirectory() as temporary:
-            target = Path(temporary)
+        with tempfile.TemporaryDirectory() as temporary, clean_copy([directory], self._root) as copy:
+            target, source = Path(temporary), copy.place_of(directory)
+            times_before = {found.name: found.status.st_mtime_ns for found in walk(str(source))}
             words = [
                 "--quiet",
                 "--no-deps",
@@ -81,11 +96,12 @@ class LocalPackages:
                 "--python-version",
                 self._python.rstrip("t"),
             ]
-            self._uv(directory, "pip", "install", *words, "--target", target, "-e", ".")
+            self._uv(source, "pip", "install", *words, "--target", target, "-e", ".")
             (metadata,) = target.glob("*.dist-info")
-            import_paths = _import_paths(target, directory)
+            import_paths = _import_paths(target, source)
             if import_paths is None or "-none-any" not in (metadata / "WHEEL").read_text("utf-8"):
                 return False
+            self._keep_products_of_copy(source, times_before, directory)
 
             # The other files of the metadata name paths of this machine.
             for file in (*metadata.glob("METADATA"), *metadata.glob("entry_points.txt")):
@@ -100,6 +116,34 @@ class LocalPackages:
                 self._generate(f"bin/{point.name}", "\n".join(lines)).chmod(0o755)
         self.own.append(OwnPackage(name, str(directory), import_paths))
         return True
+
+    def _keep_products_of_copy(self, copy: Path, times_before: dict[str, int], directory: Path) -> None:
+        """Keeps what an editable installation has written beside the source. Modules count even if they are ignored."""
+        not_ignored = {found.name for found in Snapshot(copy).files}
+        for found in walk(str(copy), lambda name, _: name == "build" or name.startswith(".")):
+            is_written = times_before.get(found.name) != found.status.st_mtime_ns and os.path.isfile(found.path)
+            if is_written and (found.name in not_ignored or found.name.endswith(_MODULE_SUFFIXES)):
+                self._watched.watch(directory / found.name)  # The product must not hide an edit of that file.
+                kept = self._keep_product(directory / found.name, Path(found.path).read_bytes())
+                shutil.copymode(found.path, kept)
+
+    def _keep_products_of_wheel(self, wheel: Path, directory: Path) -> None:
+        """Keeps the built modules, since a program beside a package's source imports that, and not the wheel."""
+        sent = {found.name for found in files_of_package(directory, self._root)}
+        with zipfile.ZipFile(wheel) as archive:
+            for member in (name for name in archive.namelist() if name.endswith(_MODULE_SUFFIXES)):
+                for prefix in ("", "src/"):
+                    name, top = prefix + member, prefix + member.partition("/")[0]
+                    is_source = name in sent and name.endswith(".py") and not name.endswith("/_version.py")
+                    if top in sent and not is_source:
+                        self._keep_product(directory / name, archive.read(member))
+
+    def _keep_product(self, place: Path, data: bytes) -> Path:
+        file = self._entry.products / short_hash(str(place))
+        file.parent.mkdir(exist_ok=True)
+        file.write_bytes(data)
+        self.products[str(place)] = str(file)
+        return file
 
     def _generate(self, name: str, text: str) -> Path:
         file = self._entry.generated / name
@@ -154,6 +198,10 @@ def local_interpreter(version: str) -> str:
         return run_tool(uv_program(), "python", "find", "--no-project", version)
     except PackageProblem:
         return sys.executable
+
+
+def _has_compiled_wheel(built: Path) -> bool:
+    return any(not wheel.name.endswith("-none-any.whl") for wheel in built.glob("*.whl"))
 
 
 def _import_paths(installation: Path, directory: Path) -> tuple[str, ...] | None:

@@ -210,9 +210,25 @@ def _image_name(image: str | os.PathLike[str], directory: Path) -> str:
     return os.path.abspath(path) if is_path else text
 
 
+def nearest_project() -> Path:
+    """Returns the nearest directory that lists packages, or else the current one. It never leaves a repository."""
+    here = Path.cwd()
+    listing = _nearest_with(*_PROJECT_FILES)
+    for directory in (here, *here.parents) if listing else ():
+        if directory == listing or (directory / ".git").exists():
+            # A stray file in the home directory does not make all of that a project.
+            return here if Path.home().resolve().is_relative_to(directory) else directory
+    return here
+
+
 def _project_path(project: object) -> Path:
     if project is True:
-        return _nearest_with("pyproject.toml") or _nearest_with(*_PROJECT_FILES) or Path.cwd()
+        # `docs/requirements.txt` does not hide the `pyproject.toml` of the same repository.
+        nearest, top = nearest_project(), _nearest_with("pyproject.toml")
+        if top is None or Path.home().resolve().is_relative_to(top):
+            return nearest
+        is_other_repository = any((one / ".git").exists() for one in (nearest, *nearest.parents) if top in one.parents)
+        return nearest if is_other_repository else top
     if not isinstance(project, str | os.PathLike):
         raise ProjectError(f"the project must be a path, {INSTALLED!r}, True or False, not {project!r}")
     path = Path(os.path.expanduser(project))

@@ -1,11 +1,10 @@
 """Finds what a project takes its packages from, and has uv turn that into a lock.
 
-Nothing here writes a lock or an environment into the user's directory.
+Nothing here writes into the user's directory.
 """
 
 from __future__ import annotations
 
-import glob
 import html
 import os
 import platform
@@ -18,6 +17,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+import msgspec
 from packaging.specifiers import SpecifierSet
 from packaging.utils import canonicalize_name
 from packaging.version import VERSION_PATTERN
@@ -36,11 +36,13 @@ from depalma.client.project.managers.tool import unusable
 from depalma.client.project.pip_index import pip_index_variables
 from depalma.client.project.python_version import choose_python
 from depalma.client.project.request import INSTALLED, ProjectError, ProjectRequest, parse_toml, table_at
+from depalma.client.project.resolving_place import resolving_place
 from depalma.client.project.uv_settings import read_settings, settings_for_hosts
+from depalma.client.project.workspace import members_of
 from depalma.errors import ConfigError
 from depalma.files.package_files import PackageProblem, is_needed, run_tool, uv_program
 from depalma.model.environments import Platform
-from depalma.model.projects import CondaPackage
+from depalma.model.projects import FETCHED_LOCK, CondaPackage, FetchedSettings
 
 _INCLUDED_FILE = (
     r"(?m)^\s*(?P<option>-r|-c|-f|--requirement|--constraint|--find-links)[ \t=]*(?P<name>\S.*?)(?:\s+#.*|[ \t]*)$"
@@ -67,6 +69,8 @@ class Resolver:
         self.is_locked = False  #: resolving again later would give the same versions
         self.indexes: list[str] = []  #: those of another tool's lock, with their logins
         self.warnings: list[str] = []
+        self.fetched: FetchedSettings | None = None  #: set if the packages are those of a job whose code was fetched
+        self._requirement_files: list[Path] = []  #: the copies for the next call of uv
         self._requirements = ""  #: the text of all requirements files that were read
         self._request = request
         self._added = list(request.packages)
@@ -123,14 +127,14 @@ class Resolver:
         workspace = self._directory
         above = [parent for parent in workspace.parents if self.watched.watch(parent / "pyproject.toml")]
         if above and "project" in self._pyproject:
-            workspace = Path(self._uv("workspace", "dir"))
-        settings = table_at(self.watched.toml(workspace / "pyproject.toml"), "tool", "uv", "workspace")
-        for pattern in settings.get("members", ()):
-            for member in glob.glob(f"{pattern}/pyproject.toml", root_dir=workspace, recursive=True):
-                self.watched.watch(workspace / member)
+            workspace = Path(self._uv(self._directory, "workspace", "dir"))
+        for member in (workspace, *members_of(workspace)):
+            self.watched.watch(member / "pyproject.toml")
         return workspace
 
     def _find_source(self) -> str:
+        if self.watched.watch(self._directory / FETCHED_LOCK):
+            return str(self._directory / FETCHED_LOCK)
         others = [self._directory / name for name in ("pylock.toml", "pixi.lock", *_PINNED_LOCKS, "conda-lock.yml")]
         locks = [path for path in (self._workspace / "uv.lock", *others) if self.watched.watch(path)]
         for unused in locks[1:]:
@@ -168,7 +172,12 @@ class Resolver:
     def _of_source(self) -> list[Package]:
         file = Path(self.source)
         if self._request.script_metadata is not None:
+            lock = Path(self._request.root or file.parent, FETCHED_LOCK)
+            if table_at(self.watched.toml(lock), "tool", "depalma").get("script") == file.name:
+                return self._of_fetched_lock(lock)
             return self._of_script(file, self._request.script_metadata)
+        if file.name == FETCHED_LOCK:
+            return self._of_fetched_lock(file)
         if self.source == INSTALLED:
             return self._of_installed()
         if file.name in _NEED_A_LOCK:
@@ -202,6 +211,26 @@ class Resolver:
             raise ProjectError(f"{file} is not a project; give its directory, or a file like {known}")
         return self._with_itself(self._compile([f"-r {file}"]))
 
+    def _of_fetched_lock(self, file: Path) -> list[Package]:
+        """Takes the environment of an earlier job as it was. Nothing is built, so no repository is needed."""
+        try:
+            fetched = msgspec.convert(table_at(self.watched.toml(file), "tool", "depalma"), FetchedSettings)
+        except msgspec.ValidationError as error:
+            raise unusable(file, f"it is damaged ({error})", "Fetch the code again") from None
+        if self.python and self.python.split(".")[:2] != fetched.python.split(".")[:2]:
+            raise unusable(file, f"it does not have Python {self.python}", "Delete it to resolve anew")
+        self.fetched, self.conda, self.is_locked = fetched, fetched.conda, True
+        self.python = self.python or fetched.python
+        self.watched.watch(file.with_name("requirements.txt"))  # It may have the login of an index.
+        packages = read_lock(self.watched.text(file), file.parent, self.python, file)
+        built = [one["name"] for one in packages if any("path" in entry for entry in file_entries(one))]
+        sources = f" or to the source of {', '.join(built)}" if built else ""
+        self.warnings.append(
+            f"the packages are those of job {fetched.job}. "
+            f"Changes to the dependencies{sources} take effect only after you delete {FETCHED_LOCK}"
+        )
+        return packages
+
     def _of_pyproject(self, file: Path) -> list[Package]:
         self._note_other_tool(file)
         default_groups = table_at(self._pyproject, "tool", "uv").get("default-groups", ["dev"])
@@ -212,7 +241,7 @@ class Resolver:
         extras = self._take_extras()
         if self._is_package or file.name == "setup.py":
             return self._compile([f"-e .[{','.join(extras)}]" if extras else "-e ."], *options)
-        return self._compile([], str(file), *options, *(f"--extra={extra}" for extra in extras))
+        return self._compile([], file.name, *options, *(f"--extra={extra}" for extra in extras))
 
     def _note_other_tool(self, file: Path) -> None:
         """Warns if a project without a lock has settings of Poetry or PDM, which uv does not read."""
@@ -261,7 +290,7 @@ class Resolver:
             script = self._scratch / "script.py"
             lines = ["/// script", *metadata.splitlines(), "///"]
             script.write_text("".join(f"# {line}\n" for line in lines), encoding="utf-8")
-        return self._export(lock if has_lock else None, document.get("requires-python"), "--script", str(script))
+        return self._export(lock if has_lock else None, document.get("requires-python"), script=script)
 
     def _of_installed(self) -> list[Package]:
         installed = installed_in(self._request.caller_prefix, self.watched)
@@ -341,30 +370,39 @@ class Resolver:
     # ------------------------------------------------------------ uv
 
     def _uv(
-        self, *words: str | Path, requirements: Sequence[str] = (), indexes: Mapping[str, str] | None = None
+        self,
+        directory: Path,
+        *words: str | Path,
+        requirements: Sequence[str] = (),
+        indexes: Mapping[str, str] | None = None,
     ) -> str:
         variables = {"UV_FROZEN": "0"}  # With UV_FROZEN set, uv would accept a stale lock.
         if "--locked" not in words:  # With another index, uv would take a lock for stale.
             variables |= indexes or pip_index_variables(
                 self.watched, [*requirements, self._request.script_metadata or ""]
             )
-        return run_tool(uv_program(), "--directory", self._directory, *words, variables=variables)
+        return run_tool(uv_program(), "--directory", directory, *words, variables=variables)
 
-    def _export(self, lock: Path | None, requires: object, *options: str) -> list[Package]:
+    def _export(self, lock: Path | None, requires: object, *options: str, script: Path | None = None) -> list[Package]:
         self.is_locked = lock is not None
         words = ["export", "--format=pylock.toml", *options, *(["--locked"] if lock else [])]
         # The result is the same with every Python that the project allows, so uv need not find or download another.
         if platform.python_version().rstrip("+") in SpecifierSet(str(requires or "")):
             words += ["--python", sys.executable]
+        mentions = [str(script), str(lock or ""), self.uv_settings] if script else ["."]
         try:
-            text = self._uv(*words)
+            with resolving_place(self._directory, mentions, self._request.root) as place:
+                directory = place.of(self._directory)
+                if script:
+                    place.redirect(place.of(script))
+                text = self._uv(directory, *words, *(["--script", str(place.of(script))] if script else []))
         except PackageProblem as error:
             if "needs to be updated" not in str(error):
                 raise
             causes = "".join(f" ({cause})" for cause in re.findall("cause: (.*)", str(error)))
-            command = shlex.join(["uv", "lock", *(options if "--script" in options else ())])
+            command = shlex.join(["uv", "lock", *(["--script", str(script)] if script else [])])
             raise ProjectError(f"{lock} is out of date{causes}. Run `{command}`, and submit again") from error
-        return read_lock(text, self._directory, self.python, "the lock that uv has made")
+        return place.with_original_paths(read_lock(text, directory, self.python, "the lock that uv has made"))
 
     def _compile(
         self,
@@ -378,6 +416,7 @@ class Resolver:
 
         `indexes` are variables of uv that replace the usual indexes.
         """
+        self._requirement_files = []
         requirements = self._plain_copy("\n".join(lines), base or self._directory, ())
         # uv keeps the versions that its output file has already, wherever they fit.
         versions = self._from_conda | {one["name"]: one["version"] for one in preferred if "version" in one}
@@ -389,11 +428,21 @@ class Resolver:
         settings = Path(tempfile.mkdtemp(dir=self._scratch), "pyproject.toml")
         settings.write_text(settings_for_hosts(self.uv_settings, self.python, self._requirements), encoding="utf-8")
         words += ["--project", str(settings.parent), "--output-file", str(output)]
+        mentions = [line for file in self._requirement_files for line in file.read_text("utf-8").splitlines()]
+        if "pyproject.toml" in options:
+            mentions.append(".")
         try:
-            self._uv("pip", "compile", *words, requirements, *options, requirements=lines, indexes=indexes)
+            with resolving_place(self._directory, mentions, self._request.root) as place:
+                for file in self._requirement_files:
+                    place.redirect(file)
+                directory = place.of(self._directory)
+                self._uv(
+                    directory, "pip", "compile", *words, requirements, *options, requirements=lines, indexes=indexes
+                )
         except PackageProblem as error:  # uv's hint names a flag, which users cannot pass through Depalma.
             raise PackageProblem(re.sub(r"--index-strategy\s+", "UV_INDEX_STRATEGY=", str(error))) from None
         packages = read_lock(output.read_text("utf-8"), self._scratch, self.python, "the lock that uv has made")
+        packages = place.with_original_paths(packages)
         return [one for one in packages if self._from_conda.get(one["name"], "") != one.get("version")]
 
     def _plain_copy(self, text: str, directory: Path, including: tuple[Path, ...]) -> Path:
@@ -418,6 +467,7 @@ class Resolver:
         # The copy has the name of the original, because uv's messages mention that name.
         target = Path(tempfile.mkdtemp(dir=self._scratch), including[-1].name if including else "packages.txt")
         target.write_text(re.sub(_INCLUDED_FILE, include, text.replace("\xa0", " ")) + "\n", encoding="utf-8")
+        self._requirement_files.append(target)
         return target
 
 

@@ -40,8 +40,10 @@ def resolve(request: ProjectRequest, entry: CacheEntry, platforms: Sequence[Plat
 
 def _resolve(request: ProjectRequest, entry: CacheEntry, resolver: Resolver) -> Resolution:
     locked = resolver.packages()
-    local = LocalPackages(entry, resolver.python, resolver.watched, resolver.credentials())
+    local = LocalPackages(entry, resolver.python, resolver.watched, resolver.credentials(), request.root)
     packages, builds = _for_hosts(locked, local, resolver.uv_settings)
+    if resolver.fetched:
+        builds |= resolver.fetched.builds
 
     private = _PrivateParts(resolver.watched)
     for index in resolver.indexes:
@@ -64,6 +66,9 @@ def _resolve(request: ProjectRequest, entry: CacheEntry, resolver: Resolver) -> 
         package_count=len({package["name"] for package in packages}) + max(map(len, conda.values()), default=0),
         python=resolver.python,
         own_packages=local.own,
+        built_sources=local.built_sources,
+        products=local.products,
+        fetched_import_paths=resolver.fetched.import_paths if resolver.fetched else None,
         local_files=private.files,
         private_urls=private.urls,
         platforms=[one.conda_name for one in resolver.platforms if one.libc != "musl"],

@@ -19,6 +19,7 @@ from depalma.client.http.transport import JSON, Request
 from depalma.client.old_masters import masters_lack
 from depalma.client.project.cache import CacheEntry, Delivery, OwnPackage, Resolution, cache_entry
 from depalma.client.project.credentials import holds_password
+from depalma.client.project.products import fetched_packages, fetched_products, list_of, products_at
 from depalma.client.project.request import ProjectError, ProjectRequest
 from depalma.client.project.snapshot import Snapshot, git_facts, left_out_line
 from depalma.client.transfer_bar import TransferBar
@@ -93,9 +94,9 @@ class SentProject:
                 resolution = self._resolution = entry.load()
                 if resolution is None or self._lacks_a_platform(resolution):
                     resolution = self._resolution = self._resolve(entry)
-                    files = self._files_of(root) if request.root else []  # A build may have written `_version.py`.
+                    files = self._files_of(root) if request.root else []  # That may have taken minutes.
                 self._send_environment(resolution, entry)
-                files += self._own_packages(resolution.own_packages, entry)
+                files = self._with_own_packages(files, resolution, entry)
             self._warn_of_passwords()
             if request.root or files:
                 source = self._upload("snapshot", root if request.root else entry.directory, files)
@@ -113,8 +114,26 @@ class SentProject:
         snapshot = self._snapshots[directory] = Snapshot(directory)
         return list(snapshot.files)
 
-    def _own_packages(self, packages: Sequence[OwnPackage], entry: CacheEntry) -> list[Found]:
-        """Makes the project's own packages importable. Returns the files that must be added to the snapshot."""
+    def _with_own_packages(self, files: list[Found], resolution: Resolution, entry: CacheEntry) -> list[Found]:
+        """Returns the files of the snapshot together with all that the project's own packages need."""
+        root = Path(self._request.root)
+        places = {root: ""} if self._request.root else {}
+        added = self._own_packages(resolution.own_packages, entry, places)
+        products = products_at(places, resolution.products)
+        if resolution.fetched_import_paths is not None:
+            top = root if self._request.root else Path(self._request.packages_from).parent
+            added, products = fetched_packages(top) + added, fetched_products(top) + products
+            import_paths = dict.fromkeys((*self.project.import_paths, *resolution.fetched_import_paths))
+            self.project = replace(self.project, import_paths=tuple(import_paths))
+        if products:
+            added += [*products, list_of(products, entry.directory / "products.json")]
+        return list({found.name: found for found in (*files, *added)}.values())
+
+    def _own_packages(self, packages: Sequence[OwnPackage], entry: CacheEntry, places: dict[Path, str]) -> list[Found]:
+        """Makes the project's own packages importable, and notes in `places` where the snapshot has each.
+
+        Returns the files that must be added to the snapshot.
+        """
         if not packages:
             return []
         root = Path(self._request.root)
@@ -129,6 +148,7 @@ class SentProject:
             if place is None or not is_sent:  # It lies outside of the project, or in a directory that Git ignores.
                 place = f"{OWN_PACKAGES}/source/{package.name}"
                 files += _moved(self._files_of(Path(package.directory)), place)
+            places[Path(package.directory)] = place
             import_paths += [posixpath.normpath(posixpath.join(place, path)) for path in package.import_paths]
         self.project = replace(self.project, import_paths=(*import_paths, f"{OWN_PACKAGES}/metadata"))
         return files

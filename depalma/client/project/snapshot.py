@@ -130,6 +130,17 @@ class Snapshot:
         return ProjectError("\n".join(lines))
 
 
+def files_of_package(directory: Path, root: str) -> list[Found]:
+    """Returns what is sent of a package: its part of the snapshot of `root`, or else a snapshot of its own."""
+    if root and Path(root) in directory.parents:
+        prefix = f"{directory.relative_to(root).as_posix()}/"
+        inside = [found for found in Snapshot(Path(root)).files if found.name.startswith(prefix)]
+        files = [found._replace(name=found.name.removeprefix(prefix)) for found in inside]
+        if any(found.name in ("pyproject.toml", "setup.py") for found in files):
+            return files
+    return Snapshot(directory).files
+
+
 def left_out_line(snapshots: Iterable[Snapshot]) -> str:
     """Returns a line that names what tasks will not find, and how to send it; empty if there is nothing."""
     names: list[str] = []
@@ -179,13 +190,14 @@ def _parsed(path: str, data: bytes) -> IgnoreFile:
     return IgnoreFile(lines)
 
 
-def _repository_of(root: Path) -> Path | None:
+def repository_of(root: Path) -> Path | None:
+    """Returns the top of the Git repository around a directory, if there is one."""
     return next((directory for directory in (root, *root.parents) if os.path.exists(directory / ".git")), None)
 
 
 def _git_rules_above(root: Path) -> list[_Rules]:
     """Returns the rules of the repository around a project. There are none if they leave out the project itself."""
-    repository = _repository_of(root)
+    repository = repository_of(root)
     if repository is None:
         return []
     files = [(parent, ".gitignore") for parent in root.parents if parent.is_relative_to(repository)]
@@ -219,7 +231,7 @@ def git_references(directory: Path) -> bytes:
 
 def _ask_git(directory: Path, *words: str) -> bytes:
     """Returns the output of a command; nothing outside of a repository, or if Git is not installed."""
-    if _repository_of(directory) is None:
+    if repository_of(directory) is None:
         return b""
     argv = ["git", "--no-optional-locks", *words]
     try:

@@ -39,6 +39,7 @@ def notebook(ctx: click.Context, /, job: str | None, **_options: Any) -> None:
     100 MiB of what cells write, is stored in the cluster and copied back into your directory.
 
     Ctrl-C ends the job. If the terminal closes, it goes on. With JOB you return to it, and Ctrl-C only leaves.
+    If that job has ended, its files are fetched, and `notebook` without JOB opens them again.
     """
     from depalma.ctl.notebook.connection import NotebookConnection
 

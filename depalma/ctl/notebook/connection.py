@@ -25,6 +25,7 @@ from depalma.ctl.follow_output import follow_task
 from depalma.ctl.forwarding import Narrator
 from depalma.ctl.notebook import earlier_files
 from depalma.ctl.notebook.on_host import TOKEN_VARIABLE
+from depalma.ctl.notebook.reopening import reopening_advice
 from depalma.ctl.notebook.write_back import WriteBack
 from depalma.ctl.render.job_ending import FINAL, ending
 from depalma.ctl.render.output import print_document
@@ -67,6 +68,8 @@ class NotebookConnection:
         if view["state"] == "failed":
             for line in ((view.get("failure") or {}).get("stderr") or "").splitlines():
                 click.echo(f"  {clean(line)}", err=True)
+        else:
+            self._tell_how_to_reopen(view)
         return int(view["state"] in ("failed", "lost"))
 
     def look_once_more(self) -> None:
@@ -76,6 +79,10 @@ class NotebookConnection:
             self._fetch(view)
             if view["state"] in FINAL:
                 self._name_left_out()
+                self._tell_how_to_reopen(view)
+
+    def _tell_how_to_reopen(self, view: dict[str, Any]) -> None:
+        self._session.narrate(clean(reopening_advice(view.get("asked") or {}, self._write_back.root)))
 
     def _name_left_out(self) -> None:
         session, left_out = self._session, sorted(self._write_back.left_out.items())

@@ -9,7 +9,7 @@ from typing import Any
 
 import click
 
-from depalma.client.project.request import default_options, layered, request_of
+from depalma.client.project.request import default_options, layered, nearest_project, request_of
 from depalma.ctl.failures import Failure
 from depalma.ctl.notebook import earlier_files, on_host
 from depalma.ctl.render.text_format import clean, listed
@@ -36,9 +36,9 @@ def local_root(ctx: click.Context) -> Path:
 
 def _project_options(ctx: click.Context) -> dict[str, Any]:
     """Unlike other jobs, a notebook gets the project unasked. But nobody means to send all of their home."""
-    found = request_of(project=True)
-    is_home = found is None or Path.home().resolve().is_relative_to(found.root)
-    return layered({"project": not is_home}, default_options(), given_options(ctx.params))
+    found = nearest_project()
+    is_home = Path.home().resolve().is_relative_to(found)
+    return layered({"project": False if is_home else found}, default_options(), given_options(ctx.params))
 
 
 def notebook_spec(ctx: click.Context) -> dict[str, Any]:
@@ -49,6 +49,10 @@ def notebook_spec(ctx: click.Context) -> dict[str, Any]:
     with project_errors():
         wanted = _project_options(ctx)
         request = request_of(**wanted)
+    if request is not None and request.root:
+        session.narrate(clean(f"the project is {request.root}; --project DIR takes another"))
+    elif not ctx.params["no_project"]:
+        session.narrate("the notebook gets no project; --project DIR sends a directory with its packages")
     if request is None or request.image or not request.interpreter:
         wanted["packages"] += _PACKAGES
     data = pinned_data(session, options, upload=True)

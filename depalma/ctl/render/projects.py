@@ -52,7 +52,8 @@ def missing_module_notes(session: CliSession, job: Mapping[str, Any]) -> list[st
     modules = re.findall(r"No module named '?([\w.]+)", f"{failure.get('cause')}\n{failure.get('stderr')}")
     if not modules or modules[-1].partition(".")[0] in sys.stdlib_module_names:
         return []
-    from depalma.model.missing_modules import advice
+    from depalma.client.project.workspace import members_with
+    from depalma.model.missing_modules import advice, member_advice
     from depalma.shipping.installed import requirement_for
 
     asked = job.get("asked") or session.get(f"/v1/jobs/{job['id']}").get("asked")
@@ -60,6 +61,10 @@ def missing_module_notes(session: CliSession, job: Mapping[str, Any]) -> list[st
         return []
     module, project = modules[-1], asked.get("project")
     top = module.partition(".")[0]
+    if members := members_with(module):
+        if asked.get("image") or (project or {}).get("interpreter"):  # Neither takes a directory as a package.
+            return [f"{module} is missing: it is in {', '.join(members)}; send it with --project, and set PYTHONPATH"]
+        return [f"{module} is missing on the host: {member_advice(members, in_python=job.get('kind') == 'function')}"]
     if any(os.path.exists(path) for path in (top, f"{top}.py", f"src/{top}")):
         if project and "source" in project:
             return [f"{module} is missing: {_why_not_imported(module)}"]

@@ -1,0 +1,118 @@
+"""/v1/jobs/{job}/code: the code that a job ran, as one archive."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Coroutine
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from operator import methodcaller
+from typing import Any, TypeVar
+
+from aiohttp import web
+
+from depalma.api.context import Api
+from depalma.api.permissions import refusal
+from depalma.api.problems import Problem
+from depalma.api.route import READ_QUERY, Mode, Permission, Route
+from depalma.api.routes.archived_jobs import or_archived
+from depalma.api.routes.jobs import find_job
+from depalma.archive import ArchiveError
+from depalma.blobs.errors import BadBlob, UnknownBlob
+from depalma.blobs.service import BlobService
+from depalma.files.code_archive import CodeArchive
+from depalma.http_server import abort
+from depalma.model.manifests import Chunk, Manifest
+from depalma.model.typed_commands import has_script
+from depalma.state.jobs import Job
+
+T = TypeVar("T")
+log = logging.getLogger(__name__)
+#: A thread waits no longer for a chunk, so that it cannot keep a stopped master from ending.
+_READ_S = 60.0
+
+
+async def code(api: Api, request: web.Request) -> web.StreamResponse:
+    """Sends a job's snapshot, script and lock as a .tar.gz."""
+    job = find_job(api, request.match_info["job"])
+    _check_has_code(api, job)
+    store, is_owner = _BlockingStore(api.services.blobs), api.caller.owns(job)
+    open_archive = partial(CodeArchive, job.id, job.spec, store, with_script=is_owner, made_at=job.submitted_at)
+    # The thread waits for reads that need the shared threads, so it must not be one of them.
+    thread = ThreadPoolExecutor(1, thread_name_prefix="code")
+    try:
+        archive = await asyncio.wrap_future(thread.submit(open_archive))
+        return await _send(request, f"code-{job.id}.tar.gz", archive, thread)
+    except ArchiveError as error:
+        raise Problem("no_result", f"the code of job {job.id} is damaged: {error}") from None
+    finally:
+        thread.shutdown(wait=False)
+
+
+def _check_has_code(api: Api, job: Job) -> None:
+    if job.removed:
+        raise Problem("output_gone", f"the code of job {job.id} was removed with its files")
+    if job.spec.project is not None and job.spec.project.source is not None:
+        return
+    if not has_script(job.spec):
+        why = "it was sent with neither a snapshot (--project) nor a script"
+        raise Problem("no_result", f"job {job.id} has no code to fetch: {why}")
+    if not api.caller.owns(job):  # A script is among the inputs, which only the job's user sees.
+        raise refusal(f"job {job.id} is not yours, so you may not read its script")
+
+
+async def _send(
+    request: web.Request, name: str, archive: CodeArchive, thread: ThreadPoolExecutor
+) -> web.StreamResponse:
+    headers = {"Content-Type": "application/octet-stream", "Content-Disposition": f'attachment; filename="{name}"'}
+    response, pieces = web.StreamResponse(headers=headers), archive.pieces()
+
+    async def next_piece() -> bytes:
+        return await asyncio.wrap_future(thread.submit(lambda: next(pieces, b"")))
+
+    piece = await next_piece()
+    try:
+        await response.prepare(request)
+        while piece:
+            await response.write(piece)
+            piece = await next_piece()
+    except (ArchiveError, UnknownBlob, BadBlob, OSError) as error:
+        log.info("%s was not sent to its end: %s", name, error)
+        abort(request.transport)  # It is too late for an error response.
+    return response
+
+
+async def _gone(_api: Api, _request: web.Request, job: Job) -> web.StreamResponse:
+    raise Problem("output_gone", f"the code of job {job.id} is no longer kept: the job is in the archive only")
+
+
+class _BlockingStore:
+    """Lets another thread read blobs from wherever they are."""
+
+    def __init__(self, blobs: BlobService) -> None:
+        self._blobs = blobs
+        self._loop = asyncio.get_running_loop()
+
+    def manifest(self, digest: str) -> Manifest:
+        manifest: Manifest = self._wait(self._blobs.read_chunked(digest, methodcaller("manifest", digest)))
+        return manifest
+
+    def chunk(self, manifest: Manifest, chunk: Chunk) -> bytes:
+        async def read() -> bytes:
+            pieces = self._blobs.stream(manifest, chunk.offset, chunk.offset + chunk.size_bytes)
+            return b"".join([bytes(piece) async for piece in pieces])
+
+        return self._wait(read())
+
+    def plain(self, digest: str) -> bytes:
+        return self._wait(self._blobs.read(digest))
+
+    def _wait(self, reading: Coroutine[Any, Any, T]) -> T:
+        return asyncio.run_coroutine_threadsafe(reading, self._loop).result(_READ_S)
+
+
+ROUTES = (
+    Route("GET", "/v1/jobs/{job}/code", Permission.OUTPUT, or_archived(code, _gone), Mode.READ,
+          "Fetch the snapshot, script and lock of a job", query=READ_QUERY),
+)  # fmt: skip

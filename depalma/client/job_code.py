@@ -1,0 +1,81 @@
+"""Fetches the code that a job ran (files/code_archive.py) into a directory."""
+
+from __future__ import annotations
+
+import gzip
+import io
+import os
+import shutil
+import tarfile
+import tempfile
+import zlib
+from functools import partial
+from pathlib import Path
+
+from depalma.archive import ArchiveError
+from depalma.client.api_call import ApiCall
+from depalma.client.http.transport import BYTES, Request
+from depalma.client.old_masters import masters_lack
+from depalma.errors import Rejected
+from depalma.files import merging, sparse
+from depalma.files.writer import Attributes, BadEntry, DirectoryWriter
+from depalma.model.features import Capability
+
+_PIECE_BYTES = 1 << 20
+_DOWNLOAD_S = 120.0
+
+
+def fetch_code(job: int, directory: str | os.PathLike[str] | None, *, force: bool = False) -> ApiCall[Path]:
+    """Fills a new or empty directory, by default a temporary one, and returns it. A failed download leaves no files.
+
+    With `force`, the directory may have files, and those of the same names are replaced.
+    Errors: Rejected (no_result, output_gone, old_masters), ArchiveError, FileExistsError, OSError.
+    """
+    if directory is not None:
+        _check_is_free(Path(directory), force=force)
+    try:
+        answer = yield Request("GET", f"/v1/jobs/{job}/code", accept=BYTES, wait_s=_DOWNLOAD_S)
+    except Rejected as error:
+        if error.code != "not_found":
+            raise
+        raise masters_lack(Capability.JOB_CODE, "fetching code") from None
+    target = Path(tempfile.mkdtemp(prefix="depalma-code-") if directory is None else directory)
+    _check_is_free(target, force=force)  # The download has taken a while.
+    fetched = merging.hidden_place_for(target, "code")
+    shutil.rmtree(fetched, ignore_errors=True)  # A program that was killed may have left it.
+    fetched.mkdir(parents=True)
+    try:
+        unpack(answer.body, fetched)
+        merging.replace_files(fetched, target.resolve())
+    finally:
+        shutil.rmtree(fetched, ignore_errors=True)
+    return target
+
+
+def _check_is_free(target: Path, *, force: bool) -> None:
+    if os.path.lexists(target) and not target.is_dir():
+        raise FileExistsError(f"{target} is there, and is not a directory; name a new one")
+    if not force and target.is_dir() and any(target.iterdir()):
+        raise FileExistsError(f"{target} is there, and not empty; name a new directory, or use --force (force=True)")
+
+
+def unpack(data: bytes, directory: Path) -> None:
+    """Unlike other archives, a snapshot may have links to anywhere. None is followed. Errors: ArchiveError, OSError."""
+    writer = DirectoryWriter(directory)
+    try:
+        with gzip.open(io.BytesIO(data)) as stream, tarfile.open(fileobj=stream, mode="r|") as archive:
+            for info in archive:
+                attributes = Attributes(info.mode, int(info.mtime * 1e9) or None)
+                if info.isdir():
+                    writer.add_directory(info.name, attributes)
+                elif info.issym():
+                    writer.add_link(info.name, info.linkname, attributes.modified_ns)
+                elif info.islnk():
+                    writer.add_hard_link(info.name, info.linkname)
+                elif file := archive.extractfile(info):
+                    pieces = iter(partial(file.read, _PIECE_BYTES), b"")
+                    writer.add_file(info.name, attributes, sparse.whole(info.size), pieces)
+            stream.read()  # The checksum comes last.
+        writer.finish()
+    except (BadEntry, tarfile.TarError, gzip.BadGzipFile, zlib.error, EOFError) as error:
+        raise ArchiveError(f"the code cannot be unpacked: {error}") from error

@@ -1,0 +1,210 @@
+"""The code of a job as a `.tar.gz`: its snapshot, its script, and a lock of its packages. Masters write it."""
+
+from __future__ import annotations
+
+import io
+import posixpath
+import tarfile
+import tomllib
+import zlib
+from collections.abc import Callable, Iterable, Iterator
+from functools import lru_cache, partial
+from typing import Any, Protocol
+
+import msgspec
+import tomli_w
+
+from depalma.archive import ArchiveError
+from depalma.files import names, sparse
+from depalma.files.trees import MAX_LAYERS, Kind, Member, Tree
+from depalma.model.digests import is_chunked
+from depalma.model.jobs import JobSpec, Payload, Project
+from depalma.model.manifests import Chunk, Manifest
+from depalma.model.path_claims import OWN_DIRECTORY
+from depalma.model.projects import FETCHED_FILES, FETCHED_LOCK, Environment, FetchedSettings
+from depalma.model.typed_commands import has_script
+
+_PIECE_BYTES = 1 << 20
+#: A script and a lock are held in memory.
+_MAX_TEXT_BYTES = 64 << 20
+_GZIP_FORMAT = 31
+_WITHHELD = b"The job was sent with a script. Unless the snapshot has it, only the job's user can fetch it.\n"
+
+
+class Store(Protocol):
+    """Reads verified blobs."""
+
+    def manifest(self, digest: str) -> Manifest: ...
+    def chunk(self, manifest: Manifest, chunk: Chunk) -> bytes: ...
+    def plain(self, digest: str) -> bytes: ...
+
+
+class CodeArchive:
+    """Opens all parts at once, so that a missing one is noticed before anything is sent.
+
+    Errors of all methods: ArchiveError, and those of the store.
+    """
+
+    def __init__(self, job: int, spec: JobSpec, store: Store, *, with_script: bool, made_at: float) -> None:
+        project = spec.project or Project()
+        self._store = store
+        self._made_at = made_at
+        self._source = _StoredTree(store, project.source) if project.source else None
+        self._package_files: set[str] = set()  #: those that the lock needs and that no server has
+        self._texts: dict[str, tuple[bytes, int]] = {}  #: contents and mode, by name
+        script = ""
+        try:
+            if has_script(spec) and not with_script:
+                self._texts["SCRIPT-NOT-INCLUDED.txt"] = (_WITHHELD, 0o644)
+            elif has_script(spec) and spec.inputs:
+                script = self._add_script(spec.inputs)
+            if project.environment:
+                self._add_lock(job, project, project.environment, script)
+        except (tarfile.TarError, msgspec.DecodeError, ValueError, TypeError, AttributeError) as error:
+            raise ArchiveError(f"its script or its lock cannot be read: {error}") from error
+        self._wheels = _StoredTree(store, project.wheels) if project.wheels and self._package_files else None
+
+    def pieces(self) -> Iterator[bytes]:
+        """Yields the archive in pieces, none of which is empty."""
+        packer, waiting = zlib.compressobj(zlib.Z_BEST_SPEED, wbits=_GZIP_FORMAT), bytearray()
+        for data in self._tar():
+            waiting += data
+            if len(waiting) >= _PIECE_BYTES:
+                yield packer.compress(waiting) + packer.flush(zlib.Z_SYNC_FLUSH)
+                waiting.clear()
+        yield packer.compress(waiting) + packer.flush()
+
+    def _tar(self) -> Iterator[bytes]:
+        if self._source:  # A job that ran fetched code has the earlier lock in its snapshot.
+            yield from self._source.as_tar("", lambda name: name not in self._texts)
+        if self._wheels:
+            yield from self._wheels.as_tar(f"{FETCHED_FILES}/", self._package_files.__contains__)
+        for name, (data, mode) in self._texts.items():
+            info = tarfile.TarInfo(name)
+            info.size, info.mode, info.mtime = len(data), mode, int(self._made_at)
+            yield from _tar_member(info, [data])
+        yield bytes(2 * tarfile.BLOCKSIZE)
+
+    def _open(self, payload: Payload) -> io.BufferedReader[_PieceReader]:
+        pieces: Iterable[bytes]
+        if is_chunked(payload.digest):
+            manifest = self._store.manifest(payload.digest)
+            pieces = (self._store.chunk(manifest, chunk) for chunk in manifest)
+        else:
+            pieces = [self._store.plain(payload.digest) if payload.digest else payload.inline]
+        return io.BufferedReader(_PieceReader(pieces))
+
+    def _add_script(self, inputs: Payload) -> str:
+        """Adds the script, unless the snapshot has it. Returns its name."""
+        name, text = self._script_among(inputs)
+        taken = set()
+        if self._source:
+            for member in self._source.tree.members():
+                path = member.entry.path
+                is_alike = posixpath.basename(path) == name and member.entry.size_bytes == len(text)
+                if is_alike and b"".join(self._source.stored_bytes(member)) == text:
+                    return name
+                taken.add(path.partition("/")[0])
+        place = name
+        while place.partition("/")[0] in taken:
+            place = f"submitted-{place}"
+        self._texts[place] = (text, 0o755)
+        return place
+
+    def _script_among(self, inputs: Payload) -> tuple[str, bytes]:
+        """Takes the script alone: the file that starts it may have values of the job's variables."""
+        with tarfile.open(fileobj=self._open(inputs), mode="r|*") as archive:
+            for info in archive:
+                directory, name = posixpath.split(info.name)
+                is_script = directory == f"{OWN_DIRECTORY}/script" and info.isfile() and not names.path_problem(name)
+                if is_script and info.size <= _MAX_TEXT_BYTES and (file := archive.extractfile(info)):
+                    return name, file.read()
+        raise ArchiveError("its script is not among its inputs")
+
+    def _add_lock(self, job: int, project: Project, stored: Payload, script: str) -> None:
+        environment = msgspec.json.decode(self._open(stored).read(_MAX_TEXT_BYTES), type=Environment)
+        lock: dict[str, Any] = {"lock-version": "1.0", "created-by": "depalma", "packages": []}
+        lock |= tomllib.loads(environment.pylock)
+        for package in lock["packages"]:
+            for file in (*package.get("wheels", ()), package.get("sdist", {}), package.get("archive", {})):
+                if "path" in file:
+                    self._package_files.add(file["path"])
+                    file["path"] = f"{FETCHED_FILES}/{file['path']}"
+        settings = FetchedSettings(
+            job=job,
+            python=environment.python,
+            conda=environment.conda,
+            builds=environment.builds,
+            import_paths=project.import_paths,
+            script=script,
+        )
+        lock["tool"] = {"depalma": msgspec.to_builtins(settings)}
+        heading = f"# The packages of job {job}. Depalma uses them for this directory until you delete this file.\n"
+        self._texts[FETCHED_LOCK] = ((heading + tomli_w.dumps(lock)).encode(), 0o644)
+
+
+class _StoredTree:
+    def __init__(self, store: Store, payload: Payload) -> None:
+        self._manifest = store.manifest(payload.digest)
+        # Neighbouring small files share a chunk, of which each layer has one in use.
+        self._read = lru_cache(MAX_LAYERS)(partial(store.chunk, self._manifest))
+        self.tree = Tree(self._manifest, self._read)
+
+    def as_tar(self, prefix: str, is_wanted: Callable[[str], bool]) -> Iterator[bytes]:
+        for member in self.tree.members():
+            entry = member.entry
+            if not is_wanted(entry.path):
+                continue
+            info = tarfile.TarInfo(prefix + entry.path)
+            info.mode, info.mtime = entry.attributes.mode & 0o777, (entry.modified_ns or 0) / 1e9
+            if entry.kind == Kind.DIRECTORY:
+                info.type = tarfile.DIRTYPE
+            elif entry.kind == Kind.LINK:
+                info.type, info.linkname = tarfile.SYMTYPE, entry.link_text
+            elif entry.same_file:
+                info.type, info.linkname = tarfile.LNKTYPE, prefix + names.unescaped(entry.same_file)
+            else:
+                info.size = sparse.end_of(entry.extents)
+            yield from _tar_member(info, self._contents(member) if info.size else ())
+
+    def stored_bytes(self, member: Member) -> Iterator[bytes]:
+        for number in member.chunks:
+            data = self._read(self._manifest[number])
+            yield data if member.entry.is_large else data[member.offset : member.offset + member.entry.size_bytes]
+
+    def _contents(self, member: Member) -> Iterator[bytes]:
+        """Yields the bytes of a file, with zeros for its holes."""
+        stored, position = io.BufferedReader(_PieceReader(self.stored_bytes(member))), 0
+        for offset, length in member.entry.extents:
+            yield from map(bytes, _piece_sizes(offset - position))
+            yield from map(stored.read, _piece_sizes(length))
+            position = offset + length
+
+
+class _PieceReader(io.RawIOBase):
+    """Reads a sequence of pieces as a file."""
+
+    name = ""
+
+    def __init__(self, pieces: Iterable[bytes]) -> None:
+        self._pieces = filter(None, pieces)
+        self._piece = io.BytesIO()
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Any) -> int:
+        if count := self._piece.readinto(buffer):
+            return count
+        self._piece = io.BytesIO(next(self._pieces, b""))
+        return self._piece.readinto(buffer)
+
+
+def _piece_sizes(size_bytes: int) -> Iterator[int]:
+    return (min(_PIECE_BYTES, size_bytes - done) for done in range(0, size_bytes, _PIECE_BYTES))
+
+
+def _tar_member(info: tarfile.TarInfo, contents: Iterable[bytes]) -> Iterator[bytes]:
+    yield info.tobuf(tarfile.PAX_FORMAT)
+    yield from contents
+    yield bytes(-info.size % tarfile.BLOCKSIZE)
