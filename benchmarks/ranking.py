@@ -95,7 +95,7 @@ def master_cpu_s(cluster: LocalCluster) -> float:
 
 
 def measure(cluster: LocalCluster, name: str, jobs: int, rank: Callable[[], int]) -> None:
-    """Ranks once, while another caller lists the newest archived job twenty times a second."""
+    """Ranks once, while another caller lists the newest archived job ten times a second."""
     begin_s, begin_cpu_s, waits_s, waits_cpu_s = time.monotonic(), master_cpu_s(cluster), [0.0], [0.0]
     with ThreadPoolExecutor(1) as pool:
         ranking = pool.submit(lambda: (rank(), time.monotonic()))
@@ -104,7 +104,7 @@ def measure(cluster: LocalCluster, name: str, jobs: int, rank: Callable[[], int]
             get(cluster, "/v1/jobs?all=1&limit=1")
             waits_s.append(time.monotonic() - asked_s)
             waits_cpu_s.append(master_cpu_s(cluster) - asked_cpu_s)
-            time.sleep(0.05)
+            time.sleep(0.1)
     ranked, end_s = ranking.result()
     figures = {
         "seconds": round(end_s - begin_s, 2),
@@ -120,6 +120,9 @@ def measure_shape(jobs: int, tasks: int) -> None:
     with tempfile.TemporaryDirectory() as directory:
         prepare(Path(directory), jobs, tasks)
         with LocalCluster(masters=1, agents=0, directory=directory) as cluster, cluster.client() as client:
+            # A master that has just started looks for gaps in its archive, and then counts it.
+            while not get(cluster, "/v1/archive")["jobs"]:
+                time.sleep(0.1)
             measure(cluster, "show", jobs, lambda: get(cluster, f"/v1/ranking?jobs=1-{jobs}&sort=loss")["total"])
             measure(cluster, "jobs", jobs, lambda: get(cluster, "/v1/search/jobs?archive=1&sort=loss")["total"])
             if jobs == 1:

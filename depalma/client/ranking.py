@@ -11,7 +11,15 @@ from depalma.client import calls
 from depalma.client.api_call import ApiCall
 from depalma.errors import Rejected
 from depalma.model.id_lists import ids_text
-from depalma.model.ranking import BY_INDEX, MAX_RANKED_ROWS, RankedTask, RankedTasks, caveat_of, standing
+from depalma.model.ranking import (
+    BY_INDEX,
+    MAX_RANKED_ROWS,
+    RANKING_WAIT_S,
+    RankedTask,
+    RankedTasks,
+    caveat_of,
+    standing,
+)
 
 Cell = str | int | float | None
 
@@ -33,7 +41,7 @@ def fetch_ranking(jobs: Iterable[int], sort: str, limit: int | None, *, with_all
     def page(order: str, offset: int) -> ApiCall[RankedTasks]:
         rows = min(limit or MAX_RANKED_ROWS, MAX_RANKED_ROWS)
         query = {"jobs": ids, "all": int(with_all), "sort": order or None, "offset": offset, "limit": rows}
-        return (yield from calls.typed("/v1/ranking", RankedTasks, query))
+        return (yield from calls.typed("/v1/ranking", RankedTasks, query, RANKING_WAIT_S))
 
     first = yield from page(sort, 0)
     if len(first.tasks) in (first.total, limit):

@@ -313,11 +313,20 @@ class Database(Connection):
 
     def submitted(self, since: float, until: float, user: str, tag: str, limit: int) -> Iterator[Record]:
         """Yields the newest jobs of a period, without details; of a user and with a tag, unless those are empty."""
+        rows = self._submitted(f"{_COLUMNS} FROM jobs JOIN records USING (id)", since, until, user, tag, limit)
+        return (_record(row, (), b"") for row in rows)
+
+    def submitted_briefly(
+        self, since: float, until: float, user: str, tag: str, limit: int
+    ) -> Iterator[tuple[int, str, float, float]]:
+        """Yields only id, state, submission and end of the same jobs, which is several times faster."""
+        return self._submitted("id, state, submitted, finished FROM jobs", since, until, user, tag, limit)
+
+    def _submitted(self, source: str, since: float, until: float, user: str, tag: str, limit: int) -> sqlite3.Cursor:
         where = "submitted >= :since AND submitted < :until" + " AND user = :user" * bool(user)
         where += " AND id IN (SELECT job FROM tags WHERE tag = :tag)" * bool(tag)
-        sql = f"SELECT {_COLUMNS} FROM jobs JOIN records USING (id) WHERE {where} ORDER BY jobs.id DESC LIMIT :limit"
         values = {"since": since, "until": until, "user": user, "tag": tag, "limit": limit}
-        return (_record(row, (), b"") for row in self._db.execute(sql, values))
+        return self._db.execute(f"SELECT {source} WHERE {where} ORDER BY jobs.id DESC LIMIT :limit", values)
 
     def heads(self, ids: Sequence[int]) -> list[Record]:
         """Returns those of the jobs that are here, without their details."""

@@ -32,6 +32,8 @@ class ArchivedMatches(Struct):
 
 def archived_matches(wanted: JobSearch, live: Container[int], database: Database) -> ArchivedMatches:
     """Returns the jobs that match and are not `live`. Errors: sqlite3.Error."""
+    if wanted.sort == "id" and not (wanted.words or wanted.group or wanted.name):
+        return _without_heads(wanted, live, database)
     found, value_of = ArchivedMatches(), _SORTS[wanted.sort]
     for read, job in enumerate(database.submitted(wanted.since, wanted.until, wanted.user, wanted.tag, MAX_JOBS), 1):
         if read == MAX_JOBS:
@@ -48,4 +50,17 @@ def archived_matches(wanted: JobSearch, live: Container[int], database: Database
             found.keys.setdefault(job.state, []).append((value_of(job, head), job.id))
     for keys in found.keys.values():
         keys.sort()
+    return found
+
+
+def _without_heads(wanted: JobSearch, live: Container[int], database: Database) -> ArchivedMatches:
+    found = ArchivedMatches()
+    rows = database.submitted_briefly(wanted.since, wanted.until, wanted.user, wanted.tag, MAX_JOBS)
+    for read, (job, state, submitted_at, finished_at) in enumerate(rows, 1):
+        if read == MAX_JOBS:
+            found.searched_to = submitted_at
+        if job not in live and finished_at >= wanted.ended_since:
+            found.keys.setdefault(state, []).append((0, job))
+    for keys in found.keys.values():
+        keys.reverse()
     return found

@@ -18,6 +18,8 @@ from depalma.state.queries.task_results import TaskResult
 #: A detail that has results ends with their length and this mark.
 _MARK = b"results1"
 _LENGTH_BYTES = 4
+_MARK_AT = -len(_MARK)
+_LENGTH_AT = _MARK_AT - _LENGTH_BYTES
 #: Shorter pieces are not compressed, which would save nothing and slow the ranking of many small jobs.
 _SHORT_BYTES = 200
 #: The first byte of zlib's output. No list in msgpack starts with it.
@@ -81,6 +83,5 @@ def results_in(detail: bytes) -> JobResults | None:
     """Returns the results behind a detail; None if a release before 0.6 has written it. Errors: DAMAGE."""
     if not detail.endswith(_MARK):
         return None
-    end = len(detail) - len(_MARK) - _LENGTH_BYTES
-    length = int.from_bytes(detail[end : end + _LENGTH_BYTES])
-    return _results.decode(detail[end - length : end])
+    length = int.from_bytes(detail[_LENGTH_AT:_MARK_AT])
+    return _results.decode(detail[_LENGTH_AT - length : _LENGTH_AT])

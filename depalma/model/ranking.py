@@ -10,6 +10,8 @@ from depalma.model.progress import TaskProgress
 
 #: Most rows of one answer.
 MAX_RANKED_ROWS = 10_000
+#: Clients wait so much longer for a ranking than for other answers. Asking again would only start the work anew.
+RANKING_WAIT_S = 15.0
 #: This name sorts by the index of a task instead of a reported value.
 BY_INDEX = "index"
 

@@ -61,3 +61,4 @@ def test_two_sweeps_are_compared_without_their_host_and_their_leader(
     assert list(sheet[0]) == list(rows[0])
     assert [(row["lr"], row["note"]) for row in sheet[:2]] == [("0,125", "'=1+1"), ("0,25", "'007")]
     assert ctl(cluster, "jobs", "--sort", "-loss").splitlines()[1].split()[:5] == ["1", "a", "1.0", "succeeded", "0.5"]
+    assert "leave out --sort" in ctl(cluster, "jobs", "--sort", "loss", "--do", "rm", code=2)

@@ -33,6 +33,7 @@ from depalma.state.steps import BATCH, Steps, batches
 _MAX_NAMES = 100
 #: How long one answer waits for arguments that only other masters have.
 _PATIENCE_S = 0.5
+_TASKS_IN_STEP = 200
 
 
 class _Entry(NamedTuple):
@@ -61,6 +62,7 @@ class Ranking:
         self._is_sorted, self._descending = sort not in ("", BY_INDEX), sort.startswith("-")
         self._page = page
         self._with_all, self._one_per_job = with_all, one_per_job
+        self._read_in_step = 0
         self._entries: list[_Entry] = []
         self._cutoff: tuple[int, float] | None = None  #: a task with a worse standing cannot reach the page
 
@@ -71,13 +73,14 @@ class Ranking:
 
     def _add_jobs(self, sources: dict[int, Job | JobResults | None]) -> Steps[None]:
         api, caller = self._api, self._api.caller
+        reads_all = caller.reads_all
         for job, source in sources.items():
             if isinstance(source, Job) and caller.may_read(source):
                 if self._with_all and not self._is_sorted:
                     yield from self._add_part_on_page(source)
                 elif self._with_all or source.done.has_values or job in api.state.samples:
                     yield from self._add_tasks(job, source, source.first, task_results(source, api.state))
-            elif isinstance(source, JobResults) and caller.is_reader(source.user, source.submitted_by):
+            elif isinstance(source, JobResults) and (reads_all or caller.is_owner(source.user, source.submitted_by)):
                 try:
                     if self._with_all or source.has_values:
                         yield from self._add_tasks(job, source, source.first_index, source.tasks())
@@ -114,7 +117,10 @@ class Ranking:
                 elif name in values and (best is None or place < best[0]):
                     best = place, job, index, result, source
             first += len(batch)
-            yield
+            self._read_in_step += len(batch)
+            if self._read_in_step >= _TASKS_IN_STEP:
+                self._read_in_step = 0
+                yield
         if best is not None:
             self._offer(*best)
 

@@ -133,7 +133,7 @@ def _filters(session: CliSession, given: Mapping[str, Any]) -> dict[str, Any]:
         if given["user"] is not None:
             raise click.UsageError("give either --me or --user")
         filters["user"] = _own_name(session)
-    is_ranking = given["sort"] and given["sort"].removeprefix("-") not in search.SORT_FIELDS
+    is_ranking = search.is_by_reported_number(given["sort"])
     filters["all"] = "1" if is_ranking or given["everything"] or given["failed"] or given["words"] else None
     return filters
 

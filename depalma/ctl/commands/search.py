@@ -29,8 +29,7 @@ _ACTIONS = {
     "retry": "retried",
     "rm": "removed",
 }
-#: Any other name is that of a reported number.
-SORT_FIELDS = ("id", "name", "user", "state", "priority", "tasks", "started", "finished")
+_SORT_FIELDS = ("id", "name", "user", "state", "priority", "tasks", "started", "finished")
 _PAGE = 1_000
 LIMIT = click.option("--limit", type=Whole(1), default=50, show_default=True, metavar="N", help="List at most N.")
 GROUP = click.option("--group", metavar="GROUP", help="List only jobs that asked for this group of hosts.")
@@ -92,11 +91,18 @@ def search(
         act_on_all(ctx, action, filters, yes=yes)
 
 
+def is_by_reported_number(sort: str | None) -> bool:
+    """Returns whether `--sort` names something else than a field of jobs."""
+    return bool(sort and sort.removeprefix("-") not in _SORT_FIELDS)
+
+
 def act_on_all(ctx: click.Context, action: str, filters: Mapping[str, Any], *, yes: bool) -> None:
     """Acts on all jobs of a search. Errors: click.UsageError, Failure if all of them belong to others."""
     session: CliSession = ctx.obj
     if ctx.get_parameter_source("limit") is click.core.ParameterSource.COMMANDLINE:
         raise click.UsageError("--do acts on all jobs that are found; leave out --limit")
+    if is_by_reported_number(filters.get("sort")):
+        raise click.UsageError("--do would also act on jobs that have not reported this number; leave out --sort")
     wanted = {name: str(value) for name, value in filters.items() if value is not None and name != "archive"}
     for name, value in wanted.items():
         if not value.strip():  # most likely a variable of the shell that is not set
@@ -157,6 +163,11 @@ def _show_best_tasks(session: CliSession, jobs: list[dict[str, Any]], name: str)
 
 def _page(session: CliSession, path: str, **query: Any) -> Any:
     try:
+        if is_by_reported_number(query.get("sort")):
+            from depalma.client.http.transport import Request, with_query
+            from depalma.model.ranking import RANKING_WAIT_S
+
+            return session.call(Request("GET", with_query(path, query), wait_s=RANKING_WAIT_S)).json()
         return session.get(path, **query)
     except Rejected as error:
         is_new_key = any(query.get(key) is not None and key in str(error) for key in ("ended_since", "name"))
