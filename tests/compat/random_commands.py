@@ -48,15 +48,17 @@ def commands_of(fuzzer: Fuzzer, seed: int) -> Iterator[bytes]:
 
 
 def can_be_in_a_log(command: bytes) -> bool:
-    """Returns False for the two things that no leader proposes, and that later releases apply differently."""
+    """Returns False for the things that no leader proposes, and that later releases apply differently."""
     kind, *fields = msgpack.decode(command)
     if kind == "cluster.raise_level":
         from depalma.model.features import CURRENT_LEVEL  # only releases with this command have the module
 
         return not isinstance(fields[0], int) or fields[0] <= CURRENT_LEVEL
-    if kind == "job.submit_graph":
-        # Before 0.4 the state repeated the API's search for cycles. An empty state gives the API's verdict.
-        return "a cycle" not in getattr(Bench().machine.apply(command, 1), "message", "")
+    if kind in ("job.submit", "job.submit_graph", "schedule.add"):
+        # An empty state gives the API's verdict. Before 0.4 the state repeated the API's search for cycles, and
+        # before 0.6 its refusal of files from a job that need not succeed.
+        message = getattr(Bench().machine.apply(command, 1), "message", "")
+        return "a cycle" not in message and "only where the whole job has to succeed" not in message
     return True
 
 
