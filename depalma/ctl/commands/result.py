@@ -14,6 +14,7 @@ import click
 from depalma.ctl import failures, ids
 from depalma.ctl.command import command
 from depalma.ctl.commands.checkpoint import fetch_checkpoints
+from depalma.ctl.commands.result_code import save_code
 from depalma.ctl.option_values import Whole
 from depalma.ctl.render.job_ending import FINAL
 from depalma.ctl.render.output import Column, is_read_at_terminal, print_document, print_json, show_rows
@@ -29,6 +30,7 @@ from depalma.errors import Rejected
     examples=(
         "depalmactl result 42 --output results/  # also while it runs, or if it failed",
         "depalmactl result 42 --checkpoint",
+        "depalmactl result 42 --code",
         "depalmactl result 42.7",
         "depalmactl result last -o json",
         "depalmactl result 42.7 --raw > value.pickle",
@@ -38,7 +40,8 @@ from depalma.errors import Rejected
 @click.option("--all", "everything", is_flag=True, help="With --output: also the checkpoint and unnamed files.")
 @click.option("--attempt", type=Whole(1), metavar="N", help="With --output: the files that an earlier attempt left.")
 @click.option("--checkpoint", is_flag=True, help="Get the newest checkpoint, into --output DIR or checkpoint-JOB.")
-@click.option("--force", is_flag=True, help="With --output or --checkpoint: replace files of the same names.")
+@click.option("--code", is_flag=True, help="Get the code that ran, with its lock, into --output DIR or code-JOB.")
+@click.option("--force", is_flag=True, help="Replace files of the same names in the directory.")
 @click.option("--raw", is_flag=True, help="Write the pickled value of one task as it is.")
 @click.argument("target", type=ids.TARGET, metavar="JOB[.TASK]")
 @click.pass_obj
@@ -50,6 +53,7 @@ def result(
     everything: bool,
     attempt: int | None,
     checkpoint: bool,
+    code: bool,
     force: bool,
 ) -> None:
     """Fetch the files of a job, or print what its function returned.
@@ -65,6 +69,9 @@ def result(
     """
     job, index = target
     number = ids.job_id(session, job)
+    if code:
+        save_code(session, number, folder, force=force)
+        return
     if (checkpoint or folder is not None) and session.get(f"/v1/jobs/{number}").get("removed"):
         raise failures.Failure(f"the files and checkpoints of job {number} were removed", code="output_gone")
     if checkpoint:
