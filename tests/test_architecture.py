@@ -48,7 +48,7 @@ HOMES = {
     "blake3": ("model/manifests.py",),
     "uv": ("files/package_files.py",),
     "packaging": ("files/package_files.py", "files/package_builds.py", "client/project/", "agent/images/"),
-    "tomli_w": ("client/project/", "files/package_builds.py"),
+    "tomli_w": ("files/code_archive.py", "client/project/", "files/package_builds.py"),
     **dict.fromkeys(("backports", "compression"), ("agent/images/layers.py",)),
     "urllib3": ("files/http_downloads.py",),
     "pyfastcdc": ("files/chunking.py",),

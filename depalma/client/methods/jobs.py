@@ -201,6 +201,17 @@ class JobHandleMethods:
         return (yield from self._latest_view())
 
     @file_method
+    def code(self, directory: str | os.PathLike[str] | None = None, *, force: bool = False) -> ApiCall[Path]:
+        """Returns a directory with the job's snapshot, script and lock, as `depalmactl result --code` does.
+
+        `directory` must be new or empty, unless `force` lets files be replaced. The default is a temporary one.
+        Errors: Rejected (no_result if the job has no code, output_gone), ArchiveError, FileExistsError.
+        """
+        from depalma.client.job_code import fetch_code  # loads tarfile
+
+        return (yield from fetch_code(self.id, directory, force=force))
+
+    @file_method
     def outputs(
         self,
         directory: str | os.PathLike[str] | None = None,

@@ -18,8 +18,10 @@ from depalma.client.ranking import flat_table
 from depalma.config import Settings
 from depalma.jobarchive import record as records
 from depalma.jobarchive.arguments import without_secrets
+from depalma.jobarchive.curve_collector import CurveCollector, CurveSource
 from depalma.model import Payload
 from depalma.model.map_template import Template
+from depalma.model.progress import AttemptCurves
 from depalma.model.ranking import RankedTasks
 from depalma.state.steps import at_once
 from tests.support.seeds import SEED
@@ -157,3 +159,23 @@ def test_named_secrets_are_not_archived(form: str) -> None:
     shown = without_secrets(harmless + form.replace("@@", "hunter2"))
     assert shown.startswith(harmless)
     assert "hunter2" not in shown
+
+
+async def test_curves_are_copied_once_when_their_host_is_back(bench: Bench) -> None:
+    job, archive = sweep(bench, good(*[0.5] * 250)), bench.master.archive.curves
+    answered: list[Any] = []
+    is_away = True
+
+    async def ask(host: str, refs: tuple[Any, ...], timeout_s: float) -> tuple[AttemptCurves, ...]:
+        if is_away and answered:
+            return ()
+        answered.extend(refs)
+        return tuple(AttemptCurves({"loss": [(1.0, float(task))]}) for _, task, _ in refs)
+
+    collector = CurveCollector(archive, lambda: bench.master.state, CurveSource(lambda: True, ask))
+    await collector.collect_new()
+    assert 0 < len(answered) < 250
+    is_away = False
+    await collector.collect_new()
+    assert answered == [(job, task, 1) for task in range(250)]
+    assert (await bench.get("/v1/jobs/1/curves?tasks=249"))["tasks"][0]["curves"]["loss"][0][1] == 249
