@@ -171,7 +171,7 @@ def test_one_task_feeds_the_next_step_while_others_fail_or_run(client: Client, c
 
     way_on = f"job:{sweep.id}.1 takes the files of one"
     assert way_on in ctl("data", "add", "best", "job:lr0.1", code=5).stderr
-    assert way_on in client.command(["true"], inputs="job:lr0.1").wait(60).view().reason
+    assert way_on in ctl("submit", "--input=job:lr0.1", "true").stderr
 
 
 def test_a_stated_condition_holds_beside_an_input(client: Client) -> None:

@@ -34,10 +34,11 @@ from depalma.scheduler.preemption import ending_lines
 from depalma.state.commands import AddTasks, CancelJobs, CloseJob, SubmitJob
 from depalma.state.jobs import Job
 from depalma.state.queries.explanation import why as explain_waiting
-from depalma.state.queries.never_starts import never_warning
+from depalma.state.queries.never_starts import never_warnings
 from depalma.state.queries.placement_reasons import explain
 from depalma.state.queries.views import job_view
 from depalma.state.queue.dependencies import jobs_after_problem
+from depalma.state.steps import at_once
 
 _SPEC = BodyDecoder(JobSpec)
 _ADD = BodyDecoder(TasksToAdd)
@@ -87,8 +88,8 @@ async def submit_spec(
     """Answers a request to create this job."""
     job_id, version = await create(api, spec, idempotency_key(request), request.headers.get(SESSION_HEADER, ""))
     headers = {"Location": f"/v1/jobs/{job_id}"}
-    never_starts = never_warning(api.state, api.state.jobs[job_id]) if job_id in api.state.jobs else ""
-    warning = "; ".join(filter(None, (never_starts, warning)))
+    never_starts = at_once(never_warnings(api.state, [job_id]))
+    warning = "; ".join(filter(None, (*never_starts, warning)))
     return api.reply(request, JobCreated(job_id, warning, note), status=201, version=version, headers=headers)
 
 
