@@ -11,6 +11,7 @@ import re
 import shlex
 import subprocess
 import sys
+import tarfile
 from collections.abc import Iterator
 from importlib.resources import files
 from pathlib import Path
@@ -506,6 +507,10 @@ def test_a_script_is_submitted_from_a_file_and_run_again_with_changes(page: Page
     page.keyboard.press("Control+Enter")
     expect(page.locator("[data-output]")).to_have_text("größe 1")
     first = shown_job(page, lab)["id"]
+    with page.expect_download() as download:
+        button(page, f"Download code-{first}.tar.gz").click()
+    with tarfile.open(download.value.path()) as code:
+        assert code.getnames() == ["my job.py"]
 
     assert act(page, button(page, "Run again"), cpus="0.5") == f"depalmactl submit --like {first} --cpus 0.5"
 

@@ -6,6 +6,7 @@ import { href } from "../core/router.js";
 import { ctl } from "../core/text.js";
 import { checkpointFact } from "./checkpoint.js";
 import { gpuUseText } from "./gpu-use.js";
+import { codeFact } from "./job-code.js";
 import { elapsed, runTime } from "./job-columns.js";
 import { CONDITIONS } from "./job-graph.js";
 import { Card, CopyButton, Facts, hostLink, momentLink, tags, when } from "./layout.js";
@@ -185,7 +186,7 @@ export function askedFacts({ id, asked, priority, finished_at }) {
 
 export function Asked({ job }) {
   const title = job.tasks.total > 1 ? "Each task asks for" : "Asked for";
-  return job.asked && html`<${Card} title=${title}><${Facts} facts=${askedFacts(job)} /><//>`;
+  return job.asked && html`<${Card} title=${title}><${Facts} facts=${{ ...askedFacts(job), Code: codeFact(job) }} /><//>`;
 }
 
 function dataText({ name, version, path: place, hub }) {

@@ -73,7 +73,7 @@ function Readout({ points, axis, format, pointer }) {
   const row = (point) => html`
     <tr class=${point === points[0] ? "nearest" : null}>
       <td><${Swatch} ...${point.line} />${point.line.name}</td>
-      <td class="about">${point.line.about}</td>
+      ${points.some(({ line }) => line.about) && html`<td class="about">${point.line.about}</td>`}
       <td class="figure">${format(point.value)}</td>
       <td class="figure muted">at ${axis.format(point.at)}</td>
     </tr>
