@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import json
+import random
 import re
 import shlex
+import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -18,12 +20,15 @@ from depalma import AsyncClient, Client, LocalCluster
 from depalma.client.project.cache import cache_entry
 from depalma.client.project.request import request_of
 from depalma.ctl.main import cli
-from depalma.errors import HostMismatch
+from depalma.errors import HostMismatch, Rejected
+from tests.support.built_packages import built_package
 from tests.support.user_projects import (
     PASSWORD,
     PYTHON,
     commit_all,
+    git,
     library,
+    make_wheel,
     package_index,
     pyproject,
     uv,
@@ -246,3 +251,72 @@ def test_an_array_picks_the_arguments_of_a_map_that_run_again():
 
 def test_a_job_that_no_host_can_take_gets_a_warning():
     assert "warning: No host can ever run" in call("submit -q --memory 900T -- true").stderr
+
+
+def test_fetched_code_runs_again_with_the_same_packages_and_without_its_repository(root, tmp_path, monkeypatch):
+    look = "import apple, core.version, lab.version\nprint(apple.VERSION, core.version.VERSION, lab.version.VERSION)"
+    write(root, built_package("lab", header="rate.txt") | {"look.py": look})
+    for directory, tag in ((root, "3"), (write(tmp_path / "core", built_package("core")), "4")):
+        commit_all(directory)
+        git(directory, "tag", tag)
+    assert run("--project . --with ../core --with apple==1.0 look.py") == "1.0 4 3"
+    environment = asked()["project"]["environment"]
+
+    call("result last --code --output ../again")
+    monkeypatch.chdir(tmp_path / "again")
+    shutil.rmtree(root)
+    shutil.rmtree(tmp_path / "core")
+    assert run("--project . look.py") == "1.0 4 3"
+    assert asked()["project"]["environment"] == environment
+    assert "the source of lab take effect only after" in call("submit --hold --project . look.py").stderr
+    call("result last --code --output ../third")
+
+
+def test_fetched_code_has_the_files_as_they_were_and_replaces_none_unasked(root, tmp_path, monkeypatch):
+    (root / "pyproject.toml").unlink()
+    make_wheel(tmp_path / "releases", "plum", "1.0")
+    large = random.Random(0).randbytes(3 << 20)
+    write(root, {"requirements.txt": f"-f {tmp_path}/releases\nplum", "größe/large": large, "empty": ""})
+    with (root / "holes").open("wb") as file:
+        file.seek(5 << 20)
+        file.write(b"end")
+    (root / "twin").hardlink_to(root / "größe/large")
+    (root / "data").symlink_to("/nfs/data")
+    job = call("submit --hold --project . -- true").stdout.strip()
+    monkeypatch.chdir(tmp_path)
+    fetched = tmp_path / call(f"result {job} --code").stdout.strip()
+    for name in ("größe/large", "twin", "holes", "empty", "train.py"):
+        assert (fetched / name).read_bytes() == (root / name).read_bytes()
+    assert (fetched / "data").readlink() == Path("/nfs/data")
+
+    write(fetched, {"rate.txt": "mine"})
+    assert "--force" in call(f"result {job} --code", code=1).stderr
+    assert (fetched / "rate.txt").read_text() == "mine"
+    call(f"result {job} --code --force")
+    assert (fetched / "rate.txt").read_text() == "old"
+    make_wheel(tmp_path / "releases", "plum", "2.0")
+    assert run(f"--project {fetched} -- python -c 'import plum; print(plum.VERSION)'") == "1.0"
+
+
+def test_the_code_of_a_script_is_that_script_and_only_its_user_gets_it(root, tmp_path):
+    write(root, {"app.py": '# /// script\n# dependencies = ["apple"]\n# ///\nimport apple; print(apple.VERSION)\n'})
+    job = int(call("submit --hold --with apple==1.0 --input rate.txt app.py").stdout)
+    with Client() as client:
+        fetched = client.job(job).code(tmp_path / "fetched")
+        token = client.add_user("stranger").token
+    assert {path.name for path in fetched.iterdir()} == {"app.py", "pylock.depalma.toml"}
+    assert run(f"{fetched}/app.py") == "1.0"
+    with Client(token=token) as stranger, pytest.raises(Rejected, match="not yours"):
+        stranger.job(job).code(tmp_path / "theirs")
+
+    call("submit --hold -- true")
+    assert "has no code" in call("result last --code", code=1).stderr
+    assert not list(root.glob("*code*"))
+    call("result last --code --checkpoint", code=2)
+
+
+def test_a_missing_module_of_the_workspace_names_its_member(root):
+    write(root, {"pyproject.toml": pyproject("lab") + "[tool.uv.workspace]\nmembers = ['libs/*']"})
+    write(root / "libs/one", library("ourlab"))
+    assert "submit with --with ./libs/one," in call("run --project . -- python -c 'import ourlab'", code=1).stderr
+    call("run --project . --with ./libs/one -- python -c 'import ourlab'")

@@ -254,7 +254,8 @@ def _with_files(package: Package, built: Path) -> Package:
     if wheel is None:
         subdirectory = package.get("vcs", {}).get("subdirectory", "")
         return result | {"archive": {"path": str(next(built.glob("*.tar.gz"))), "subdirectory": subdirectory}}
-    result |= {"version": wheel.name.split("-")[1], "wheels": [{"path": str(wheel)}]}
+    # The keys are in the order of `read_lock`, so that fetched code has the same environment as its job.
+    result = {"name": package["name"], "version": wheel.name.split("-")[1], **result, "wheels": [{"path": str(wheel)}]}
     if not wheel.name.endswith("-none-any.whl"):  # Hosts of other platforms build their own.
         result["sdist"] = {"path": str(next(built.glob("*.tar.gz")))}
     return result

@@ -28,6 +28,7 @@ PROJECT_KEYS = ("project", "with", "packages", "python", "image")
 _PROJECT_FILES = (
     "pyproject.toml",
     "pylock.toml",
+    "pylock.depalma.toml",
     "requirements.txt",
     "environment.yml",
     "environment.yaml",
