@@ -149,7 +149,7 @@ def test_watch_a_job_in_tensorboard(terminal, work, client, environment, wait_un
 
 
 def test_leave_a_shell_and_return(terminal):
-    started = terminal.run(f"run {option_for('shell in the background', terminal.run('run -h'))} -- sh")
+    started = terminal.run(f"run {option_for('in the background', terminal.run('run -h'))} -- sh")
     leave = found(r"press Enter and type\s+(~\w)", terminal.run("attach -h"))
     terminal.start(offered("attach", started))
     terminal.see(r"^[#$] *$")

@@ -24,15 +24,20 @@ from depalma.ctl.spec.similar_job import LIKE, Earlier, changes_of, find_earlier
 from depalma.ctl.standard_streams import has_unread_input, unbuffered
 from depalma.model.images import IMAGE_COMMAND
 
+_MAIN_OPTIONS = main_spec_options(
+    "--data", "--input", "--output", "--checkpoint", "--port", "--after", "--like", "--detach"
+)
+del _MAIN_OPTIONS["--cpus"]  # The screen is full, and the first example shows this one.
+
 
 @command(
     "run",
     context_settings=PASS_THROUGH,
     option_groups=OPTION_GROUPS,
-    main_options=main_spec_options("--data", "--input", "--output", "--port", "--after", "--like", "--detach"),
+    main_options=_MAIN_OPTIONS,
     examples=(
-        "depalmactl run -- echo hello",
-        "depalmactl run --project . --name fit --checkpoint ckpt -- python train.py",
+        "depalmactl run --cpus 2 --name hello -- echo hello",
+        "depalmactl run --project . -- python train.py",
         "depalmactl run --cwd . --cpus 2 --timeout 10m -- make -j2 test",
         "depalmactl run --gpus 1 -- bash",
         "depalmactl run --port web -- tensorboard --logdir runs --port {port}",
