@@ -83,7 +83,7 @@ def test_a_chart_of_too_many_tasks_says_so_and_has_both_extremes(page: Page, vie
     visit(page, view)
     chart = page.locator(".curve", has_text="loss")
 
-    expect(chart).to_contain_text(re.compile(r"shows 5\d of \d0 tasks.*lowest result \(4.56\).*highest \(4.57\)"))
+    expect(chart).to_contain_text(re.compile(r"shows 5\d of \d0 tasks.*lowest.*task 4.56.*highest.*task 4.57"))
     expect(chart.locator("[data-line='4.56'], [data-line='4.57']")).to_have_count(2)
 
 

@@ -510,7 +510,7 @@ def test_a_script_is_submitted_from_a_file_and_run_again_with_changes(page: Page
     with page.expect_download() as download:
         button(page, f"Download code-{first}.tar.gz").click()
     with tarfile.open(download.value.path()) as code:
-        assert code.getnames() == ["my job.py"]
+        assert code.getnames() == ["my_job.py"]
 
     assert act(page, button(page, "Run again"), cpus="0.5") == f"depalmactl submit --like {first} --cpus 0.5"
 

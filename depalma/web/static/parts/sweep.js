@@ -64,7 +64,7 @@ function omission(drawn, total, extremes) {
   const amount = `This shows ${number(drawn.size)} of ${count(total, "task")}`;
   if (total <= DRAWN_TASKS) return `${amount}. The others have no curve here.`;
   if (!extremes.every((task) => drawn.has(task))) return `${amount}. Sort by this number to find the best.`;
-  return `${amount}, with the lowest result (${extremes[0]}) and the highest (${extremes[1]}).`;
+  return `${amount}, with the lowest result (task ${extremes[0]}) and the highest (task ${extremes[1]}).`;
 }
 
 /** A leader before release 0.6 gives no names. */
