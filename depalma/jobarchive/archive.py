@@ -389,7 +389,7 @@ class JobArchive:
         if not self.enabled or self._is_empty():
             return ArchivedMatches()
         await self._settle()
-        return await self._file.read(partial(archived_matches, wanted, set(self._state().jobs)))
+        return await archived_matches(wanted, set(self._state().jobs), self._file)
 
     async def views_of(self, jobs: Sequence[int]) -> list[JobView]:
         """Returns those of the jobs that are here. Errors: ArchivePaused."""

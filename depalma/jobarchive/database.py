@@ -206,12 +206,7 @@ class Database(Connection):
 
     def ended(self, jobs: Sequence[int]) -> dict[int, float]:
         """Returns job → end time, for those of the jobs that are in the file."""
-        found: dict[int, float] = {}
-        for start in range(0, len(jobs), _VARIABLES):
-            some = jobs[start : start + _VARIABLES]
-            marks = ",".join("?" * len(some))
-            found.update(self._db.execute(f"SELECT id, finished FROM jobs WHERE id IN ({marks})", some).fetchall())
-        return found
+        return dict(self._with_ids("SELECT id, finished FROM jobs", jobs))
 
     def gaps(self, first: int, last: int) -> list[tuple[int, int]]:
         """Returns the ranges of ids from `first` to `last` that are missing."""
@@ -240,11 +235,7 @@ class Database(Connection):
 
     def details(self, jobs: Sequence[int]) -> Iterator[tuple[int, bytes]]:
         """Yields the id and the detail of those of the jobs that are here."""
-        for start in range(0, len(jobs), _VARIABLES):
-            some = jobs[start : start + _VARIABLES]
-            yield from self._db.execute(
-                f"SELECT id, detail FROM records WHERE id IN ({','.join('?' * len(some))})", some
-            )
+        return self._with_ids("SELECT id, detail FROM records", jobs)
 
     def records(self, first: int, last: int, limit: int, limit_bytes: int) -> list[Record]:
         """Returns complete records of these ids in ascending order: at least one if there is any, up to the limits."""
@@ -311,27 +302,29 @@ class Database(Connection):
         """
         return [job for (job,) in self._db.execute(sql, {"at": at, "limit": limit})]
 
-    def submitted(self, since: float, until: float, user: str, tag: str, limit: int) -> Iterator[Record]:
-        """Yields the newest jobs of a period, without details; of a user and with a tag, unless those are empty."""
-        rows = self._submitted(f"{_COLUMNS} FROM jobs JOIN records USING (id)", since, until, user, tag, limit)
-        return (_record(row, (), b"") for row in rows)
+    def submitted(
+        self, since: float, until: float, user: str, tag: str, *, before: int, limit: int
+    ) -> list[tuple[int, str, float, float]]:
+        """Returns id, state, submission and end of the newest jobs of a period, with ids below `before`.
 
-    def submitted_briefly(
-        self, since: float, until: float, user: str, tag: str, limit: int
-    ) -> Iterator[tuple[int, str, float, float]]:
-        """Yields only id, state, submission and end of the same jobs, which is several times faster."""
-        return self._submitted("id, state, submitted, finished FROM jobs", since, until, user, tag, limit)
-
-    def _submitted(self, source: str, since: float, until: float, user: str, tag: str, limit: int) -> sqlite3.Cursor:
-        where = "submitted >= :since AND submitted < :until" + " AND user = :user" * bool(user)
+        They are of a user and have a tag, unless those are empty.
+        """
+        where = "id < :before AND submitted >= :since AND submitted < :until" + " AND user = :user" * bool(user)
         where += " AND id IN (SELECT job FROM tags WHERE tag = :tag)" * bool(tag)
-        values = {"since": since, "until": until, "user": user, "tag": tag, "limit": limit}
-        return self._db.execute(f"SELECT {source} WHERE {where} ORDER BY jobs.id DESC LIMIT :limit", values)
+        sql = f"SELECT id, state, submitted, finished FROM jobs WHERE {where} ORDER BY id DESC LIMIT :limit"
+        values = {"since": since, "until": until, "user": user, "tag": tag, "before": before, "limit": limit}
+        return self._db.execute(sql, values).fetchall()
 
     def heads(self, ids: Sequence[int]) -> list[Record]:
         """Returns those of the jobs that are here, without their details."""
-        sql = f"SELECT {_COLUMNS} FROM jobs JOIN records USING (id) WHERE id = ?"
-        return [_record(row, (), b"") for job in ids for row in self._db.execute(sql, (job,))]
+        sql = f"SELECT {_COLUMNS} FROM jobs JOIN records USING (id)"
+        found = {row[0]: _record(row, (), b"") for row in self._with_ids(sql, ids)}
+        return [found[job] for job in ids if job in found]
+
+    def _with_ids(self, select: str, ids: Sequence[int]) -> Iterator[Any]:
+        for start in range(0, len(ids), _VARIABLES):
+            some = ids[start : start + _VARIABLES]
+            yield from self._db.execute(f"{select} WHERE id IN ({','.join('?' * len(some))})", some)
 
 
 def _record(row: tuple[Any, ...], tags: tuple[str, ...], detail: bytes) -> Record:

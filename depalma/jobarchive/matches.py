@@ -1,18 +1,22 @@
-"""The archived jobs that match a search, sorted like those of the state. Blocking: for the archive's thread."""
+"""The archived jobs that match a search, sorted like those of the state."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Container
+from functools import partial
 from typing import Any
 
 from msgspec import Struct
 
 from depalma.jobarchive.database import Database
+from depalma.jobarchive.files import ArchiveFile
 from depalma.jobarchive.record import BadRecord, Head, Record, read_head
 from depalma.state.queries.job_matches import NOT_YET, JobSearch, SortKey
 
 #: One search reads so many jobs, in about a second.
 MAX_JOBS = 200_000
+#: After so many, other requests get to use the archive's thread.
+_JOBS_AT_ONCE = 5_000
 _SORTS: dict[str, Callable[[Record, Head], Any]] = {
     "id": lambda record, head: 0,
     "name": lambda record, head: record.name,
@@ -30,37 +34,42 @@ class ArchivedMatches(Struct):
     searched_to: float | None = None  #: jobs that were submitted earlier were not read; None = all were
 
 
-def archived_matches(wanted: JobSearch, live: Container[int], database: Database) -> ArchivedMatches:
-    """Returns the jobs that match and are not `live`. Errors: sqlite3.Error."""
-    if wanted.sort == "id" and not (wanted.words or wanted.group or wanted.name):
-        return _without_heads(wanted, live, database)
-    found, value_of = ArchivedMatches(), _SORTS[wanted.sort]
-    for read, job in enumerate(database.submitted(wanted.since, wanted.until, wanted.user, wanted.tag, MAX_JOBS), 1):
-        if read == MAX_JOBS:
-            found.searched_to = job.submitted_at
-        try:
-            head = read_head(job.head)
-        except BadRecord:
-            continue  # replaced when it is listed or shown
-        if job.id in live or wanted.group not in ("", head.group):
-            continue
-        if job.finished_at < wanted.ended_since or not wanted.has_name(job.name):
-            continue
-        if not wanted.words or wanted.has_words(job.id, job.name, job.user, head.tags, head.command):
-            found.keys.setdefault(job.state, []).append((value_of(job, head), job.id))
+async def archived_matches(wanted: JobSearch, live: Container[int], file: ArchiveFile[Database]) -> ArchivedMatches:
+    """Returns the jobs that match and are not `live`. Errors: ArchivePaused."""
+    found = ArchivedMatches()
+
+    def read(before: int, limit: int, database: Database) -> int:
+        """Adds some jobs, and returns the id below which to go on; 0 if there are no more."""
+        rows = database.submitted(wanted.since, wanted.until, wanted.user, wanted.tag, before=before, limit=limit)
+        states = {job: state for job, state, _, ended in rows if job not in live and ended >= wanted.ended_since}
+        for key in _keys(wanted, list(states), database):
+            found.keys.setdefault(states[key[1]], []).append(key)
+        if len(rows) < limit:
+            found.searched_to = None
+            return 0
+        oldest, _, found.searched_to, _ = rows[-1]
+        return oldest
+
+    before, unread = 2**62, MAX_JOBS
+    while before and unread > 0:
+        before = await file.read(partial(read, before, min(unread, _JOBS_AT_ONCE)))
+        unread -= _JOBS_AT_ONCE
     for keys in found.keys.values():
         keys.sort()
     return found
 
 
-def _without_heads(wanted: JobSearch, live: Container[int], database: Database) -> ArchivedMatches:
-    found = ArchivedMatches()
-    rows = database.submitted_briefly(wanted.since, wanted.until, wanted.user, wanted.tag, MAX_JOBS)
-    for read, (job, state, submitted_at, finished_at) in enumerate(rows, 1):
-        if read == MAX_JOBS:
-            found.searched_to = submitted_at
-        if job not in live and finished_at >= wanted.ended_since:
-            found.keys.setdefault(state, []).append((0, job))
-    for keys in found.keys.values():
-        keys.reverse()
-    return found
+def _keys(wanted: JobSearch, jobs: list[int], database: Database) -> list[SortKey]:
+    if wanted.sort == "id" and not (wanted.words or wanted.group or wanted.name):
+        return [(0, job) for job in jobs]  # Reading their heads would take several times as long.
+    keys, value_of = [], _SORTS[wanted.sort]
+    for job in database.heads(jobs):
+        try:
+            head = read_head(job.head)
+        except BadRecord:
+            continue  # replaced when it is listed or shown
+        if wanted.group not in ("", head.group) or not wanted.has_name(job.name):
+            continue
+        if not wanted.words or wanted.has_words(job.id, job.name, job.user, head.tags, head.command):
+            keys.append((value_of(job, head), job.id))
+    return keys

@@ -76,9 +76,9 @@ class _Targets(ids.TargetType):
     "show",
     examples=(
         "depalmactl show 42",
+        "depalmactl show 42 --sort loss  # the best tasks of a sweep",
         "depalmactl show 42.7  # task 7, with its attempts",
         "depalmactl show 42 --tasks failed  # which tasks failed, and why",
-        "depalmactl show 42 --sort loss  # the best tasks of a sweep",
         "depalmactl show 42 57 --sort -val/acc -o csv  # compare two sweeps",
         "depalmactl show last --report usage",
     ),
@@ -87,7 +87,7 @@ class _Targets(ids.TargetType):
 @click.option(
     "--sort",
     metavar="[-]NAME",
-    help="Rank the tasks of these jobs by a number that they reported. A minus reverses it.",
+    help="Rank the tasks of these jobs by a reported number. A minus reverses it.",
 )
 @click.option("--limit", type=Whole(1), metavar="N", help="Print at most N rows (default: 20).")
 @click.option(

@@ -89,7 +89,8 @@ async def test_any_page_is_that_of_a_plain_sort(bench: Bench) -> None:
             assert await ranked(bench, f"jobs=1-4&all=1&sort={sort}&offset={offset}") == expected[offset : offset + 50]
 
 
-async def test_jobs_are_sorted_by_their_best_task(bench: Bench) -> None:
+async def test_jobs_are_sorted_by_their_best_task(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("depalma.jobarchive.matches._JOBS_AT_ONCE", 1)
     for ends in (good(0.2, 0.9), [("failed", {"loss": 0.0})], good(0.5, 0.1), [("succeeded", {})]):
         sweep(bench, ends)
     await forget(bench, 3, 4)
