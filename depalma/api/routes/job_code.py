@@ -31,6 +31,9 @@ T = TypeVar("T")
 log = logging.getLogger(__name__)
 #: A thread waits no longer for a chunk, so that it cannot keep a stopped master from ending.
 _READ_S = 60.0
+#: Chunks are read in blocks, since each read passes through the event loop and perhaps another machine.
+_BLOCK_BYTES = 2 << 20
+_KEPT_BLOCKS = 4
 
 
 async def code(api: Api, request: web.Request) -> web.StreamResponse:
@@ -92,6 +95,7 @@ class _BlockingStore:
 
     def __init__(self, blobs: BlobService) -> None:
         self._blobs = blobs
+        self._blocks: dict[tuple[str, int], bytes] = {}  #: by digest and offset; the last used comes last
         self._loop = asyncio.get_running_loop()
 
     def manifest(self, digest: str) -> Manifest:
@@ -99,11 +103,22 @@ class _BlockingStore:
         return manifest
 
     def chunk(self, manifest: Manifest, chunk: Chunk) -> bytes:
+        first = chunk.offset // _BLOCK_BYTES
+        parts, end = [], chunk.offset + chunk.size_bytes
+        for begin in range(first * _BLOCK_BYTES, end, _BLOCK_BYTES):
+            parts.append(self._block(manifest, begin)[max(0, chunk.offset - begin) : end - begin])
+        return b"".join(parts)
+
+    def _block(self, manifest: Manifest, begin: int) -> bytes:
         async def read() -> bytes:
-            pieces = self._blobs.stream(manifest, chunk.offset, chunk.offset + chunk.size_bytes)
+            pieces = self._blobs.stream(manifest, begin, min(begin + _BLOCK_BYTES, manifest.size_bytes))
             return b"".join([bytes(piece) async for piece in pieces])
 
-        return self._wait(read())
+        key = (manifest.digest, begin)
+        block = self._blocks[key] = self._blocks.pop(key, b"") or self._wait(read())
+        if len(self._blocks) > _KEPT_BLOCKS:
+            del self._blocks[next(iter(self._blocks))]
+        return block
 
     def plain(self, digest: str) -> bytes:
         return self._wait(self._blobs.read(digest))
