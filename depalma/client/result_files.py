@@ -53,12 +53,15 @@ def checkpoint_directory_of(job: Mapping[str, Any]) -> str:
     return str((job.get("asked") or {}).get("checkpoint", ""))
 
 
-def with_directories(tasks: Iterator[_Task], top: Path, *, is_alone: bool) -> Iterator[tuple[_Task, Path]]:
+def with_directories(
+    job: Mapping[str, Any], tasks: Iterator[_Task], top: Path, *, is_alone: bool
+) -> Iterator[tuple[_Task, Path]]:
     """Pairs the views of one task, or of all tasks of a job, with the directories for their files."""
     # An array that lists its indices has at most so many tasks. Other jobs may have too many to hold them all.
     first_tasks = list(islice(tasks, MAX_LISTED_INDICES))
     indices = tuple(task["array_index"] for task in first_tasks if task.get("array_index") is not None)
-    directory_of = task_directories(indices)
+    first = first_tasks[0]["index"] if first_tasks else 0
+    directory_of = task_directories(range(first, first + job["tasks"]["total"]), indices, tuple(job["tags"]))
     for task in chain(first_tasks, tasks):
         yield task, top if is_alone else top / directory_of(task["index"])
 

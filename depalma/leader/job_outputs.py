@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import posixpath
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 from msgspec import Struct
@@ -49,7 +49,7 @@ def files_of(job: Job, task: int | None = None, *, everything: bool = True) -> J
     if task is not None or job.total == 1:
         _add_task(files, job, job.first if task is None else task, ".", everything=everything)
     else:
-        directory_of = task_directories(job.spec.indices)
+        directory_of = _directories_of(job)
         for index in range(job.first, job.first + job.total):
             _add_task(files, job, index, directory_of(index), everything=everything)
     return files
@@ -64,6 +64,10 @@ def must_have_files(source: Job, dependency: Dependency) -> bool:
     """Returns whether an input without any file is a mistake. Patterns may match nothing, except in a chosen task."""
     is_chosen_task = dependency.task is not None and not dependency.each
     return dependency.when == "ok" and (is_chosen_task or not source.spec.outputs)
+
+
+def _directories_of(job: Job) -> Callable[[int], str]:
+    return task_directories(range(job.first, job.first + job.total), job.spec.indices, job.spec.tags)
 
 
 def _add_task(files: JobFiles, job: Job, index: int, directory: str, *, everything: bool) -> None:
@@ -125,7 +129,7 @@ def _outputs_for(state: ClusterState, dependencies: list[Dependency]) -> tuple[J
 def _taken_from(source: Job, dependency: Dependency) -> Iterator[JobOutput]:
     task, target = dependency.task, dependency.files
     if dependency.each and task is not None and source.total > 1:
-        target = _below(target, task_directories(source.spec.indices)(task))
+        target = _below(target, _directories_of(source)(task))
     # Two steps of a project find these files at the same place in it, in whichever subdirectory each has started.
     is_one_task = task is not None or source.total == 1
     at_top = target == "." and is_one_task and bool(source.spec.project and source.spec.project.source)

@@ -11,6 +11,8 @@ from collections.abc import Callable
 from enum import IntEnum
 from functools import lru_cache
 
+from depalma.model.slurm_arrays import tagged_indices, tagged_nodes
+
 
 class Part(IntEnum):
     """Some of the files of a task. A greater part is newer."""
@@ -33,9 +35,29 @@ def place_of(part: Part, checkpoint_directory: str) -> str:
     return checkpoint_directory if part is Part.CHECKPOINT else "."
 
 
-def task_directories(indices: tuple[int, ...]) -> Callable[[int], str]:
-    """Returns what names the directory of each task among the files of its job. `indices` is `JobSpec.indices`."""
-    return _listed_directories(indices).__getitem__ if indices else str
+def task_directories(tasks: range, indices: tuple[int, ...], tags: tuple[str, ...]) -> Callable[[int], str]:
+    """Returns what names the directory of each task among the files of a job with these fields of `JobSpec`."""
+    return _listed_directories(indices).__getitem__ if indices else _tagged_directories(tasks, tags)
+
+
+@lru_cache(maxsize=16)
+def _tagged_directories(tasks: range, tags: tuple[str, ...]) -> Callable[[int], str]:
+    """The array of a Slurm script has its gaps and its number of nodes only in the tags."""
+    nodes = tagged_nodes(tags, len(tasks))
+    count = len(tasks) // nodes
+    indices = tagged_indices(tags, count)
+    if count == 1 and not indices:  # It is no array.
+        return str
+    if tasks.start or not indices:  # With gaps, the tasks count from 0.
+        indices = tasks[:count]
+
+    def directory_of(task: int) -> str:
+        if task not in tasks:  # An open job may have grown.
+            return str(task)
+        position, rank = divmod(task - tasks.start, nodes)
+        return f"{indices[position]}/{rank}" if nodes > 1 else str(indices[position])
+
+    return directory_of
 
 
 @lru_cache(maxsize=4)

@@ -210,6 +210,23 @@ def test_each_rank_of_an_index_has_a_directory(client: Client, ctl: Call, tmp_pa
     assert tree_of(tmp_path / "got").keys() >= set(expected)
 
 
+@pytest.mark.parametrize(
+    ("options", "expected"),
+    [("--array=1,2,4", ["1/n1", "2/n2", "4/n4"]), ("--array=3-4 --nodes=2", ["3/0/n3", "4/0/n4"])],
+)
+def test_the_directories_of_a_slurm_array_carry_its_indices(
+    client: Client, ctl: Call, tmp_path: Path, options: str, expected: list[str]
+) -> None:
+    write(tmp_path, {"job.sh": f'#!/bin/sh\n#SBATCH {options}\ntouch "$DEPALMA_SCRATCH/n$SLURM_ARRAY_TASK_ID"\n'})
+    job = ctl("submit", "--output", "n*", "job.sh").stdout.strip()
+
+    taken = run(client, "find * -name 'n?' | sort", inputs=f"job:{job}")
+    ctl("result", job, "--output", "got")
+
+    assert taken.split() == expected
+    assert tree_of(tmp_path / "got").keys() >= set(expected)
+
+
 @pytest.mark.parametrize("outputs", [[], ["out"]])
 def test_what_the_cluster_keeps_outlives_the_files_on_the_host(
     cluster: LocalCluster, client: Client, ctl: Call, tmp_path: Path, outputs: list[str]

@@ -52,7 +52,7 @@ def fetch_checkpoints(
     view = session.get(f"/v1/jobs/{job}")
     is_single = index is not None or view["tasks"]["total"] == 1
     rows = []
-    for task, target in with_directories(ids.tasks(session, job, index), directory, is_alone=is_single):
+    for task, target in with_directories(view, ids.tasks(session, job, index), directory, is_alone=is_single):
         newest = task.get("checkpoint")
         if newest is None:
             continue

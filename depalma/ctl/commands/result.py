@@ -134,7 +134,7 @@ def _get_files(
         raise failures.Failure(f"the output files of job {job} are no longer kept: {why}", code="output_gone")
     alone = index is not None or view["tasks"]["total"] == 1
     rows, is_complete = [], True
-    for task, target in result_files.with_directories(ids.tasks(session, job, index), directory, is_alone=alone):
+    for task, target in result_files.with_directories(view, ids.tasks(session, job, index), directory, is_alone=alone):
         try:
             saving = result_files.save(
                 task,

@@ -10,6 +10,7 @@ from depalma.client.login import login_name
 from depalma.ctl.session import CliSession
 from depalma.ctl.slurm import notation
 from depalma.errors import Rejected
+from depalma.model import slurm_arrays
 from depalma.model.features import Capability, level_of_release
 
 #: The partition of all hosts, and of jobs that name none.
@@ -104,8 +105,8 @@ class Lab:
         return max((int(view["id"]) for view in self.session.get("/v1/jobs", limit=1, since=1)["jobs"]), default=0)
 
     def _has_index(self, view: View, index: int) -> bool:
-        count = view["tasks"]["total"] // notation.tagged_nodes(view["tags"], view["tasks"]["total"])
-        tagged = notation.tagged_indices(view["tags"], count)
+        count = view["tasks"]["total"] // slurm_arrays.tagged_nodes(view["tags"], view["tasks"]["total"])
+        tagged = slurm_arrays.tagged_indices(view["tags"], count)
         if tagged or count == 1:
             return index in tagged
         if count < view["tasks"]["total"]:

@@ -10,9 +10,7 @@ from typing import NamedTuple
 from depalma.ctl.slurm import task_ids
 from depalma.model import MAX_TASKS
 from depalma.model.quantities import Ambiguous, parse_duration, parse_size
-
-NODES_TAG = "slurm-nodes:"
-_ARRAY_TAG = "slurm-array:"
+from depalma.model.slurm_arrays import ARRAY_TAG, NOT_AN_ARRAY, parse_indices
 
 
 class Array(NamedTuple):
@@ -35,47 +33,21 @@ class Array(NamedTuple):
         first, last = self.indices[0], self.indices[-1]
         limit = f"%{self.max_running}" if self.max_running else ""
         if not self.has_gaps:  # one task alone would look like a job that is no array
-            return ["--array", f"{first}-{last}{limit}", *([f"--tag={_ARRAY_TAG}{first}"] if first == last else [])]
+            return ["--array", f"{first}-{last}{limit}", *([f"--tag={ARRAY_TAG}{first}"] if first == last else [])]
         text = f"{first}-{last}:{self.step}" if self.step > 1 else ranges(self.indices)
         parts = textwrap.wrap(text.replace(",", " "), 180, break_on_hyphens=False)
         if len(parts) > 90:
             raise ValueError("the list is too long: submit it as several arrays")
-        tags = [f"--tag={_ARRAY_TAG}{part.replace(' ', ',')}" for part in parts]
+        tags = [f"--tag={ARRAY_TAG}{part.replace(' ', ',')}" for part in parts]
         return ["--array", f"0-{len(self.indices) - 1}{limit}", *tags]
 
 
 def parse_array(text: str) -> Array:
     """Returns the array of `5`, `1,3,5`, `0-15:4` or `1-9,20%2`. Errors: ValueError."""
     listed, percent, limit = text.replace("[", "").replace("]", "").partition("%")
-    spans = []
-    for part in listed.split(","):
-        match = re.fullmatch(r"([0-9]{1,9})(?:-([0-9]{1,9})(?::([1-9][0-9]{0,8}))?)?", part.strip())
-        if not match or int(match[2] or match[1]) < int(match[1]) or (percent and not limit.isdecimal()):
-            raise ValueError("not an array (such as 0-15, 1,3,5, 0-15:4 or 0-99%10)")
-        spans.append(range(int(match[1]), int(match[2] or match[1]) + 1, int(match[3] or 1)))
-    if sum(map(len, spans)) > MAX_TASKS:
-        raise ValueError(f"an array has at most {MAX_TASKS} tasks")
-    indices = spans[0] if len(spans) == 1 else sorted({index for span in spans for index in span})
-    even = range(indices[0], indices[-1] + 1, indices[1] - indices[0] if len(indices) > 1 else 1)
-    if len(spans) > 1 and len(even) == len(indices) and list(even) == indices:
-        indices = even
-    return Array(indices, int(limit or 0))
-
-
-def tagged_indices(tags: Iterable[str], count: int) -> Sequence[int]:
-    """Returns the indices that `Array.arguments` has put into the tags of a job with so many tasks, if any."""
-    text = ",".join(tag.removeprefix(_ARRAY_TAG) for tag in tags if tag.startswith(_ARRAY_TAG))
-    try:
-        indices = parse_array(text).indices
-    except ValueError:  # none, or somebody's own tag
-        return ()
-    return indices if len(indices) == count else ()
-
-
-def tagged_nodes(tags: Iterable[str], count: int) -> int:
-    """Returns how many of the `count` tasks of a job make one job of Slurm, with one task on each node."""
-    numbers = (int(match[1]) for tag in tags if (match := re.fullmatch(f"{NODES_TAG}([1-9][0-9]{{0,5}})", tag)))
-    return next((nodes for nodes in numbers if count % nodes == 0), 1)
+    if percent and not limit.isdecimal():
+        raise ValueError(NOT_AN_ARRAY)
+    return Array(parse_indices(listed, MAX_TASKS), int(limit or 0))
 
 
 def ranges(numbers: Iterable[int]) -> str:

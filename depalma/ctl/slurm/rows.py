@@ -13,6 +13,7 @@ from depalma.ctl.slurm import notation, task_ids
 from depalma.ctl.slurm.host_lists import entries, parse_hosts
 from depalma.ctl.slurm.lab import DEFAULT_PARTITION, UNFINISHED, Lab, View
 from depalma.ctl.slurm.notation import clock_text, size_text
+from depalma.model import slurm_arrays
 
 CODES = {
     "PENDING": "PD", "RUNNING": "R", "SUSPENDED": "S", "COMPLETED": "CD", "FAILED": "F", "CANCELLED": "CA",
@@ -41,7 +42,7 @@ class Job:
     def __init__(self, lab: Lab, view: View) -> None:
         self.lab, self.view = lab, view
         self.id: int = view["id"]
-        self.nodes = notation.tagged_nodes(view["tags"], view["tasks"]["total"])
+        self.nodes = slurm_arrays.tagged_nodes(view["tags"], view["tasks"]["total"])
 
     @cached_property
     def request(self) -> View:
@@ -61,7 +62,7 @@ class Job:
     def rows(self, *, unfinished: bool) -> Iterator[Row]:
         """Yields its rows; `unfinished`: the others may be left out."""
         total = self.view["tasks"]["total"]
-        indices = notation.tagged_indices(self.view["tags"], total // self.nodes)
+        indices = slurm_arrays.tagged_indices(self.view["tags"], total // self.nodes)
         if self.nodes > 1:
             yield from self._rows_of_gangs(indices)
             return

@@ -15,7 +15,7 @@ from depalma.ctl.slurm.host_lists import parse_hosts
 from depalma.ctl.slurm.lab import DEFAULT_PARTITION, UNFINISHED, Lab, View
 from depalma.ctl.slurm.options import INSTEAD
 from depalma.files import whole_files
-from depalma.model import saved_text
+from depalma.model import saved_text, slurm_arrays
 from depalma.model.quantities import parse_size
 from depalma.model.signals import WARNING_SIGNALS, signal_named
 from depalma.model.times import parse_moment
@@ -120,7 +120,7 @@ class Translation:
             "gang": self.nodes,
             "count": spec.get("count", 1) * self.nodes,
             "max_running": spec.get("max_running", 0) * self.nodes,
-            "tags": [*spec["tags"], f"{notation.NODES_TAG}{self.nodes}"],
+            "tags": [*spec["tags"], f"{slurm_arrays.NODES_TAG}{self.nodes}"],
         }
 
     def warning_fields(self, limit_s: float) -> dict[str, str | int]:
@@ -402,8 +402,8 @@ class Translation:
             self._note("dependency", f"the job waits for the end of job {job}, not for its start")
         if kind == "aftercorr" and self.array:
             other = self._lab.job(job)
-            theirs = notation.tagged_indices(other["tags"], other["tasks"]["total"])
-            if self.nodes > 1 or notation.tagged_nodes(other["tags"], other["tasks"]["total"]) > 1:
+            theirs = slurm_arrays.tagged_indices(other["tags"], other["tasks"]["total"])
+            if self.nodes > 1 or slurm_arrays.tagged_nodes(other["tags"], other["tasks"]["total"]) > 1:
                 self._note("dependency", f"an array has several nodes, so each task waits for all of job {job}")
             elif (self.array.has_gaps or len(theirs) > 1) and list(theirs) != list(self.array.indices):
                 self._note("dependency", f"the arrays have different gaps, so each task waits for all of job {job}")

@@ -21,6 +21,7 @@ from depalma.ctl.slurm.options import SBATCH
 from depalma.ctl.slurm.prologue import exported, prologue
 from depalma.ctl.spec.script import Directive, Script, ScriptError
 from depalma.ctl.spec.script_job import interpreter_of, merged, write_files
+from depalma.model import slurm_arrays
 from depalma.model.jobs import SCRIPT_START
 from tests.command_line import root_context
 
@@ -135,7 +136,7 @@ def test_the_tags_of_an_array_keep_its_indices() -> None:
         indices = rng.sample(range(5000), count)
         _, _, *tags = notation.parse_array(",".join(map(str, indices))).arguments()
         assert max(map(len, tags)) <= 200
-        assert list(notation.tagged_indices([tag.removeprefix("--tag=") for tag in tags], count)) == sorted(indices)
+        assert list(slurm_arrays.tagged_indices([tag.removeprefix("--tag=") for tag in tags], count)) == sorted(indices)
 
 
 def test_export() -> None:
