@@ -8,7 +8,14 @@ from depalma.config import Settings
 from depalma.model.features import Capability
 from depalma.model.storage import Lifetime
 from depalma.state.jobs import Job
-from depalma.state.queries.lasting_jobs import DAY_S, has_checkpoint, has_outputs, has_results
+from depalma.state.queries.lasting_jobs import (
+    DAY_S,
+    MAX_KEPT_TASKS,
+    MAX_OLD_TASKS,
+    has_checkpoint,
+    has_outputs,
+    has_results,
+)
 
 
 def lifetimes_of(job: Job, settings: Settings, feature_level: int, now: float) -> tuple[Lifetime, ...]:
@@ -30,7 +37,7 @@ def lifetimes_of(job: Job, settings: Settings, feature_level: int, now: float) -
     if job.started_at is not None:
         of_tags = [days for tag, days in settings.output_keep_tag_days.items() if tag in job.spec.tags]
         until = job.finished_at + max(of_tags, default=settings.output_keep_days) * DAY_S
-        outlasts_history = (job.spec.keep and not job.removed) or (settings.results_last and has_results(job))
+        outlasts_history = (job.spec.keep and not job.removed) or _stays_while_room(job, settings)
         if not outlasts_history and now < old_at:
             until = min(until, old_at)  # Nothing of an archived job can be fetched from its hosts.
         has_left_files = not job.removed and job.done.has_left_files()
@@ -41,15 +48,21 @@ def lifetimes_of(job: Job, settings: Settings, feature_level: int, now: float) -
     return tuple(lifetimes)
 
 
+def _stays_while_room(job: Job, settings: Settings) -> bool:
+    return settings.results_last and has_results(job) and job.total <= MAX_OLD_TASKS
+
+
 def _in_store(job: Job, settings: Settings, feature_level: int, old_at: float, now: float) -> str:
     if job.spec.keep:
         return "until you remove the job (--keep)"
     if feature_level < Capability.LASTING_RESULTS:  # A master of an older release may lead at any time.
         return f"until {_day(old_at)}"
-    if settings.results_last and has_results(job):
+    if _stays_while_room(job, settings):
         how_long = "while the store has room" if old_at < now else f"until {_day(old_at)}, then while there is room"
     else:
         how_long = "only while another job needs them" if old_at < now else f"until {_day(old_at)}"
+    if job.total > MAX_KEPT_TASKS:
+        return f"{how_long}; it has too many tasks to be kept for good"
     return f"{how_long}; for good with: depalmactl set {job.id} --keep"
 
 

@@ -113,3 +113,12 @@ def test_a_job_promises_only_what_every_leader_will_hold(bench, stated, level, l
     outputs, logs = lifetimes_of(bench.state.jobs[run(bench, model=True)], spelt_out, level, bench.now)
     assert (outputs.things, logs.things) == ("outputs", "logs")
     assert ("while there is room" in outputs.how_long) == lasts
+
+
+def test_a_job_with_too_many_tasks_is_not_promised_room(bench, monkeypatch):
+    monkeypatch.setattr("depalma.api.views.lifetimes.MAX_OLD_TASKS", 3)
+    monkeypatch.setattr("depalma.api.views.lifetimes.MAX_KEPT_TASKS", 2)
+    for tasks, lasts, can_be_kept in [(2, True, True), (3, True, False), (4, False, False)]:
+        job = bench.state.jobs[run(bench, model=True, tasks=tasks)]
+        how_long = lifetimes_of(job, config.Settings(), CURRENT_LEVEL, bench.now)[0].how_long
+        assert ("while there is room" in how_long, "--keep" in how_long) == (lasts, can_be_kept)
