@@ -95,9 +95,10 @@ class StorageView(Struct, frozen=True, kw_only=True):
     next_to_go: tuple[OldJob, ...] = ()  #: the first of them that take room in a budget
 
 
-class JobsRemoved(Struct, frozen=True):
+class JobsRemoved(Struct, frozen=True, omit_defaults=True):
     """What removing jobs has freed, or would free."""
 
     removed: tuple[int, ...]  #: without those that were removed or archived before
     freed_bytes: int  #: each blob once, however many copies it had, and the files that were left on hosts
     shared_bytes: int  #: what stays, because other jobs, schedules or data sets have it too
+    kept: tuple[int, ...] = ()  #: those of `removed` that have `--keep`

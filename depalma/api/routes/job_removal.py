@@ -43,7 +43,8 @@ async def remove(api: Api, request: web.Request) -> web.StreamResponse:
         removed = tuple(applied.value)
         await blobs.freeing.free_now()
         await blobs.copies.remove_left_files(blobs.referenced.removed_jobs())
-    return api.reply(request, JobsRemoved(removed, freed_bytes, shared_bytes))
+    kept = tuple(job.id for job in map(api.state.jobs.get, removed) if job and job.spec.keep)
+    return api.reply(request, JobsRemoved(removed, freed_bytes, shared_bytes, kept))
 
 
 async def _removable_jobs(api: Api, named: tuple[int, ...]) -> tuple[int, ...]:

@@ -11,14 +11,14 @@ from depalma.client.login import login_name
 from depalma.ctl.commands.rm import rm
 from depalma.ctl.failures import REFUSED, Failure
 from depalma.ctl.render.output import show_value
-from depalma.ctl.render.text_format import clean, count
+from depalma.ctl.render.text_format import clean, count, listed
 from depalma.ctl.session import CliSession
 
 _PAGE = 1000
 
 
 def remove_found(ctx: click.Context, filters: Mapping[str, Any], *, yes: bool) -> None:
-    """Removes the caller's jobs among those found, or those of `--user`. Errors: Failure if all belong to others.
+    """Removes the caller's jobs among those found, or those of `--user`. Errors: Failure if all are skipped.
 
     The shared token may remove anybody's results, and a forgotten `--me` could not be undone.
     """
@@ -29,6 +29,13 @@ def remove_found(ctx: click.Context, filters: Mapping[str, Any], *, yes: bool) -
     jobs = [job for job, owner in owners.items() if filters["user"] or owner == own_name]
     if others := len(owners) - len(jobs):
         skipped = f"skipped {count(others, 'job')} of other users; to remove those, name their user with --user"
+        if not jobs:
+            raise Failure(skipped, exit_code=REFUSED, code="forbidden")
+        session.warn(skipped)
+    if jobs and (kept := set(session.post("/v1/jobs/remove", {"jobs": jobs, "dry_run": True}).get("kept", ()))):
+        named = f"{count(len(kept), 'kept job')} ({listed(sorted(kept), limit=10)})"
+        skipped = f"skipped {named}; to remove one, name it: depalmactl rm JOB"
+        jobs = [job for job in jobs if job not in kept]
         if not jobs:
             raise Failure(skipped, exit_code=REFUSED, code="forbidden")
         session.warn(skipped)

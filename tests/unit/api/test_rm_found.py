@@ -16,8 +16,8 @@ async def test_only_the_own_failed_jobs_go(lab: Lab, bench, monkeypatch) -> None
         await asyncio.to_thread(lab.ctl, "jobs", "--failed", "--do", "rm", *words, code=code)
         return [job.id for job in lab.master.state.jobs.values() if job.removed]
 
-    def ended(user: str, outcome: str) -> int:
-        job = bench.submit(user=user, name=f"of-{user}")
+    def ended(user: str, outcome: str, **options) -> int:
+        job = bench.submit(user=user, name=f"of-{user}", **options)
         bench.assign(job, 0)
         bench.finish(job, 0, outcome=outcome)
         return job
@@ -28,6 +28,7 @@ async def test_only_the_own_failed_jobs_go(lab: Lab, bench, monkeypatch) -> None
     assert await removed_by("-o", "json") == []
     own = [ended(login_name(), "failed") for _ in range(4)]
     ended(login_name(), "succeeded")
+    ended(login_name(), "failed", keep=True)
     of_colleague = ended("colleague", "failed")
 
     assert await removed_by("--name", "", code=2) == []
