@@ -35,7 +35,7 @@ async def admit_work(api: Api, command: AnyCommand) -> None:
     holders: set[Holder] = set()
     sources: set[int] = set()
     for spec in specs:
-        sources |= jobs_read_by(spec)
+        sources |= jobs_read_by(spec) | {one.job for one in spec.after}
         user = spec.user if caller.claims_names or spec.user in caller.submits_for else caller.name
         holders.update([("user", user), ("group", spec.group), *(("tag", tag) for tag in spec.tags)])
     try:

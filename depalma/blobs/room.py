@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from typing import TYPE_CHECKING, Protocol
 
 from depalma.blobs.room_choice import Shortage, jobs_to_delete
@@ -26,6 +26,9 @@ class OldJobs(Protocol):
 
     async def next_to_go(self) -> list[Job]:
         """Returns the jobs that stay only while there is room, in the order in which they go."""
+
+    def spare(self, jobs: Iterable[int]) -> None:
+        """Leaves these jobs out of `next_to_go` for a while."""
 
     async def expire(self, jobs: list[Job], reason: str) -> bool:
         """Archives and forgets jobs. Returns whether any of them went."""

@@ -18,7 +18,7 @@ from depalma.client.display import Rows, log_warnings
 from depalma.client.freed_blobs import send_with_blobs
 from depalma.client.http.transport import BYTES, JSON, MSGPACK, Request, Response, refusal, segment, with_query
 from depalma.client.login import login_name
-from depalma.client.named_jobs import with_ids
+from depalma.client.named_jobs import spare_sources, with_ids
 from depalma.client.sources import SentTogether, futures_in, source_groups
 from depalma.client.specs import PreparedJob
 from depalma.client.uploads import Confirmed, Uploaded, upload_attachments
@@ -155,6 +155,7 @@ def post_jobs(
     headers = ((SESSION_HEADER, session),) if session else ()
 
     def upload_all(is_repeat: bool) -> ApiCall[Request]:
+        yield from spare_sources(one for prepared in prepared_jobs for one in prepared.spec.after)
         jobs = (yield from _with_projects_sent_again(prepared_jobs)) if is_repeat else prepared_jobs
         pickles = (one for prepared in jobs for one in prepared.pickles)
         uploaded = yield from upload_attachments(pickles, None if is_repeat else confirmed)

@@ -14,7 +14,7 @@ from depalma.client.freed_blobs import send_with_blobs
 from depalma.client.http.transport import MSGPACK, Request
 from depalma.client.job_fields import as_changes, fields_of
 from depalma.client.login import login_name
-from depalma.client.named_jobs import find_task, with_ids
+from depalma.client.named_jobs import find_task, spare, spare_sources, with_ids
 from depalma.client.old_masters import masters_lack, unknown_field
 from depalma.client.options import ChangeOptions
 from depalma.client.project.request import paths_from_top
@@ -65,8 +65,10 @@ def submit_like(earlier: int | str, options: Mapping[str, Any]) -> ApiCall[int]:
     job, task = (yield from find_task(earlier)) if isinstance(earlier, str) else (earlier, None)
     options = specs.rereadable(options)
     changes = as_changes(specs.fields(options))
+    yield from spare([job])
     if "after" in changes:
         changes["after"] = yield from with_ids(changes["after"])
+        yield from spare_sources(changes["after"])
     files = {name: options[name] for name in ("inputs", "stdin") if options.get(name) is not None}
     with_files = specs.command_job(["true"], options=files)
     if "outputs" in changes or "checkpoint" in changes:

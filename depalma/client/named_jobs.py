@@ -6,15 +6,17 @@ token is shared and the master may be older than 0.6, because such a master answ
 
 from __future__ import annotations
 
+import contextlib
 import os
 import re
 from collections.abc import Iterable
 from urllib.parse import urlencode
 
+import msgspec
 from msgspec.structs import asdict, replace
 
 from depalma.client.api_call import ApiCall
-from depalma.client.http.transport import Request, segment
+from depalma.client.http.transport import JSON, Request, segment
 from depalma.client.job_fields import NamedDependency
 from depalma.client.login import login_name
 from depalma.errors import Rejected
@@ -88,6 +90,22 @@ def find_task(text: str) -> ApiCall[tuple[int, int | None]]:
         if job := (yield from newest_named(name)):
             return job, task
     raise _unknown(text)
+
+
+def spare(jobs: list[int]) -> ApiCall[None]:
+    """Tells the leader not to delete these jobs to make room for the uploads that follow."""
+    if jobs:  # Masters before 0.6 lack the route, and never make room.
+        yield Request("POST", "/v1/storage/spare", msgspec.json.encode({"jobs": jobs}), JSON, raw=True)
+
+
+def spare_sources(after: Iterable[Dependency]) -> ApiCall[None]:
+    """Does the same for the jobs whose files or checkpoint a new job takes."""
+    jobs = []
+    for one in after:
+        if one.files or one.checkpoint:
+            with contextlib.suppress(Rejected):  # The submission reports an unknown name.
+                jobs.append((yield from _with_id(one)).job if isinstance(one, NamedDependency) else one.job)
+    yield from spare([job for job in jobs if job > 0])
 
 
 def with_ids(after: Iterable[Dependency]) -> ApiCall[tuple[Dependency, ...]]:

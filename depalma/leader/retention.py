@@ -8,6 +8,7 @@ same: memory comes first.
 from __future__ import annotations
 
 import logging
+from collections.abc import Iterable, Mapping
 from math import inf
 
 from depalma.consensus import NotLeader, OutcomeUnknown
@@ -19,6 +20,7 @@ from depalma.model.features import Capability
 from depalma.state.commands import ForgetJobs
 from depalma.state.jobs import Job
 from depalma.state.queries.lasting_jobs import (
+    DAY_S,
     MAX_OLD_TASKS,
     HistoryRule,
     beyond_count,
@@ -52,6 +54,7 @@ class JobRetention:
         settings = context.config.settings
         self._rule = HistoryRule(settings.history_days, settings.history_jobs, settings.results_last)
         self._none_old_until_s = -inf
+        self._spared_until_s: dict[int, float] = {}  #: by job
         self._kept = settings.history_jobs  #: finished jobs after the last trim, at most
         self._ended = 0  #: jobs that have ended since
         self._told = False  #: whether it was logged that jobs wait to be archived
@@ -78,9 +81,9 @@ class JobRetention:
         ended = await in_slices(ended_jobs(context.state, rule))
         self._kept = min(len(ended.jobs), rule.most_jobs)
         due = await in_slices(due_jobs(ended, rule, context.wall()))
-        waiting = await self._archive_and_forget(due.plain)
-        waiting += await self._archive_and_forget(due.too_large, _TOO_LARGE)
-        waiting += await self._archive_and_forget(due.too_many, _TOO_MANY)
+        waiting = await self._archive_and_forget(due.plain, ended.since)
+        waiting += await self._archive_and_forget(due.too_large, ended.since, _TOO_LARGE)
+        waiting += await self._archive_and_forget(due.too_many, ended.since, _TOO_MANY)
         self._log_waiting(waiting)
         if waiting:
             await self._forget_unarchived()
@@ -93,20 +96,34 @@ class JobRetention:
         old = old_results(await in_slices(ended_jobs(context.state, self._rule)), self._rule, context.wall())
         if not old and len(context.state.jobs) > BATCH:  # Each task that waits for room asks every few seconds.
             self._none_old_until_s = context.clock() + _ASK_AGAIN_S
-        return old
+        return [job for job in old if not self._is_spared(job.id)]
+
+    def spare(self, jobs: Iterable[int]) -> None:
+        """Makes no room by deleting these jobs for as long as an upload would wait for its job."""
+        until_s = self._context.clock() + self._context.config.settings.blob_grace_s
+        others = {job: at_s for job, at_s in self._spared_until_s.items() if self._is_spared(job)}
+        self._spared_until_s = others | dict.fromkeys(jobs, until_s)
+
+    def _is_spared(self, job: int) -> bool:
+        return job in self._spared_until_s and self._context.clock() < self._spared_until_s[job]
 
     async def expire(self, jobs: list[Job], reason: str) -> bool:
         """Archives and forgets jobs whose room is needed. Returns whether any of them went."""
-        self._log_waiting(await self._archive_and_forget(jobs, reason))
+        old_before = self._context.wall() - self._rule.days * DAY_S
+        self._log_waiting(await self._archive_and_forget(jobs, {job.id: old_before for job in jobs}, reason))
         return any(job.id not in self._context.state.jobs for job in jobs)
 
-    async def _archive_and_forget(self, due: list[Job], reason: str = "") -> int:
-        """Returns how many of the jobs have to wait, because no majority has archived them."""
+    async def _archive_and_forget(self, due: list[Job], ended_by: Mapping[int, float], reason: str = "") -> int:
+        """Returns how many of the jobs have to wait, because no majority has archived them.
+
+        The archives may take seconds to answer. A job that was retried meanwhile ends after `ended_by`, and stays.
+        """
         waiting = asked = 0
         for part in parts(due, _AT_ONCE):
             some = [job.id for job in part]
             archived = await self._context.archive.keep_on_majority(some)
-            await self._forget([job for job in some if job in archived], reason)
+            still_due = [job.id for job in part if job.finished_at is not None and job.finished_at <= ended_by[job.id]]
+            await self._forget([job for job in still_due if job in archived], reason)
             waiting += len(some) - len(archived)
             asked += len(some)
             if waiting > _AT_ONCE:  # the archives accept nothing, so the rest waits too

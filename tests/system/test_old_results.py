@@ -88,6 +88,8 @@ def test_a_user_at_the_quota_loses_only_own_old_results(
         with pytest.raises(DepalmaError, match="kept jobs of ann would take 8"):
             ann.set_jobs(*jobs[1:], keep=True)
         ann.set_jobs(kept, keep=True)
+        with pytest.raises(DepalmaError, match="no data set"):
+            ann.command(["true"], data=["mistyped"])
         assert gone(client, jobs) == []
 
         assert ann.command(["test", "-s", "model"], inputs=[f"job:{source}"]).wait(60).view().state == "succeeded"
@@ -95,10 +97,28 @@ def test_a_user_at_the_quota_loses_only_own_old_results(
         with pytest.raises(DepalmaError, match="cannot be uploaded"):
             ann.add_data("large", noise(tmp_path, 6))
         assert gone(client, jobs) == [third]
-        ann.add_data("small", noise(tmp_path, 2))
-        assert gone(client, jobs) == [source, third]
         assert f"room is needed: job {fourth} " in ctl("usage", "--users").stderr
+        ann.add_data("small", noise(tmp_path, 2))
+        assert gone(client, jobs) == [third, fourth]
         ann.remove_data("small")
+
+
+def test_the_upload_for_a_job_spares_the_old_job_that_it_needs(
+    client: Client, ctl: Ctl, clock: Path, tmp_path: Path
+) -> None:
+    def new_file() -> str:
+        return f"{noise(tmp_path, 2)}/file=file"
+
+    with long_ago(clock):
+        jobs = [train(client) for _ in range(5)]
+        client.add_data("filler", noise(tmp_path, 2))
+    assert client.command(["test", "-s", "model"], inputs=[f"job:{jobs[0]}", new_file()]).wait(60).state == "succeeded"
+    assert gone(client, jobs) == [jobs[1]]
+    ctl("run", "--input", f"job:{jobs[2]}", "--input", new_file(), "--", "test", "-s", "model")
+    assert gone(client, jobs) == [jobs[1], jobs[3]]
+    assert "store is full" in ctl("submit", "--like", str(jobs[4]), "--input", new_file(), code=None).stderr
+    assert gone(client, jobs) == [jobs[1], jobs[3]]
+    client.remove_data("filler")
 
 
 def test_too_many_tasks_cannot_be_kept(client: Client) -> None:

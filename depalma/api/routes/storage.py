@@ -6,21 +6,45 @@ import heapq
 from itertools import islice
 
 from aiohttp import web
+from msgspec import Struct
 
 from depalma.api.context import Api
+from depalma.api.problems import bad_field
+from depalma.api.request_parsing import BodyDecoder
 from depalma.api.route import READ_QUERY, Mode, Permission, Route
+from depalma.api.routes.job_listing import MAX_PAGE
+from depalma.api.schemas import Empty
 from depalma.event_loop import in_slices
 from depalma.model.blob_protocol import FileSizes
 from depalma.model.digests import is_chunked
 from depalma.model.lost_data import where_it_may_be
 from depalma.model.storage import HostedBlob, HostStorage, OldJob, StorageView, UserStorage
 from depalma.state.jobs import Job
+from depalma.state.queries.lasting_jobs import with_sources
 from depalma.state.steps import Steps
 
 _MOST_LISTED = 100
 _MOST_NEXT = 5
 _MOST_JOBS = 10
 _MOST_ONLY_ON_HOSTS = 10
+
+
+class JobsToSpare(Struct, frozen=True, forbid_unknown_fields=True):
+    jobs: tuple[int, ...]
+
+
+_SPARE = BodyDecoder(JobsToSpare)
+
+
+async def spare(api: Api, request: web.Request) -> web.StreamResponse:
+    """Keeps the uploads for a new job from deleting the old jobs that it is going to read or copy."""
+    wanted: JobsToSpare = await api.parsed(request, _SPARE)
+    if len(wanted.jobs) > MAX_PAGE:
+        raise bad_field("jobs", f"{len(wanted.jobs)} ids", f"up to {MAX_PAGE} in one request")
+    readable = [job for job in map(api.state.jobs.get, wanted.jobs) if job and api.caller.may_read(job)]
+    if old_jobs := api.services.blobs.room.old_jobs:
+        old_jobs.spare(await in_slices(with_sources(readable)))
+    return api.reply(request, Empty())
 
 
 async def show(api: Api, request: web.Request) -> web.StreamResponse:
@@ -133,4 +157,6 @@ def _hosted(api: Api, digest: str) -> HostedBlob:
 ROUTES = (
     Route("GET", "/v1/storage", Permission.VIEW, show, Mode.READ, "Show budgets, bytes by user, and missing copies",
           query=READ_QUERY, returns=StorageView),
+    Route("POST", "/v1/storage/spare", Permission.SUBMIT, spare, Mode.WRITE,
+          "Spare the old jobs that a submission is going to need", body=_SPARE, returns=Empty),
 )  # fmt: skip

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from depalma.client import functions
 from depalma.client.api_call import ApiCall
 from depalma.client.image_directory import host_cwd_variables
+from depalma.client.named_jobs import spare_sources
 from depalma.client.project.request import (
     ProjectRequest,
     default_options,
@@ -96,6 +97,8 @@ class ClientProjects:
         """
         if not self.has_project(prepared):
             return prepared
+        if prepared.spec.after:
+            run(spare_sources(prepared.spec.after))
         if prepared.project_options:
             request = self._request_for(prepared.project_options)
         else:

@@ -15,7 +15,7 @@ from depalma.ctl.notebook import earlier_files, on_host
 from depalma.ctl.render.text_format import clean, listed
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.hub_data import pinned_data
-from depalma.ctl.spec.job_options import build_spec, stage_files
+from depalma.ctl.spec.job_options import build_spec, spare_input_jobs, stage_files
 from depalma.ctl.spec.option_layers import combined, defaults_of
 from depalma.ctl.spec.project_options import given_options, image_of, project_errors, project_of
 from depalma.model.ports import NOTEBOOK_PORT, NOTEBOOK_TAG
@@ -55,6 +55,7 @@ def notebook_spec(ctx: click.Context) -> dict[str, Any]:
         session.narrate("the notebook gets no project; --project DIR sends a directory with its packages")
     if request is None or request.image or not request.interpreter:
         wanted["packages"] += _PACKAGES
+    spare_input_jobs(session, options)
     data = pinned_data(session, options, upload=True)
     image = image_of(session, wanted, None, upload=True, defaults=False)
     project = project_of(session, wanted, None, upload=True, defaults=False)

@@ -14,7 +14,7 @@ from depalma.ctl.command import ARGUMENTS
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.hub_data import pinned_data
 from depalma.ctl.spec.interpreters import BY_SUFFIX
-from depalma.ctl.spec.job_options import build_spec, stage_files
+from depalma.ctl.spec.job_options import build_spec, spare_input_jobs, stage_files
 from depalma.ctl.spec.option_layers import combined, defaults_of
 from depalma.ctl.spec.project_options import image_of, project_of
 from depalma.model import saved_text
@@ -107,6 +107,7 @@ def job_spec(
             raise click.UsageError(f"{command.words[0]}: {error}", ctx) from error
     else:
         options = combined(ctx, defaults_of(ctx) if defaults else {})
+        spare_input_jobs(session, options)
         data = pinned_data(session, options, upload=upload)
         image = image_of(session, options, None, upload=upload, defaults=defaults)
         project = project_of(session, options, None, upload=upload, defaults=defaults)

@@ -13,6 +13,7 @@ from depalma.client import submit_directory
 from depalma.client.calls import stored
 from depalma.client.graphs import GraphError, GraphFile, specs_of
 from depalma.client.job_fields import UPLOADED
+from depalma.client.named_jobs import spare_sources
 from depalma.client.project.client_projects import ClientProjects
 from depalma.client.specs import PreparedJob
 from depalma.ctl.render.output import show_ids, show_value
@@ -58,6 +59,7 @@ def _specs(ctx: click.Context, session: CliSession, path: Path) -> dict[str, dic
     options = combined(ctx, defaults_of(ctx))
     defaults = {name: value for name, value in keywords_of(session, options).items() if name not in UPLOADED}
     document, prepared_jobs = _read(ctx, path, defaults)
+    session.run(spare_sources(one for job in prepared_jobs.values() for one in job.spec.after))
     files: dict[str, Any] = {}  # The default files are uploaded once for all jobs.
     stage_files(session, options, files)
 

@@ -61,6 +61,19 @@ def keywords_of(session: CliSession, options: Mapping[str, Any]) -> dict[str, An
     return {name: value for name, value in given.items() if value or name not in ("name", "user", "cwd", "env")}
 
 
+def spare_input_jobs(session: CliSession, options: Mapping[str, Any]) -> None:
+    """Keeps the uploads that follow from deleting the old jobs whose files or checkpoint the options name."""
+    naming_jobs = {name: options[name] for name in ("inputs", "checkpoint") if options.get(name)}
+    try:
+        after = new_job_fields(naming_jobs).get("after")
+    except ValueError:
+        return  # `build_spec` reports it.
+    if after:
+        from depalma.client.named_jobs import spare_sources
+
+        session.run(spare_sources(after))
+
+
 def build_spec(
     session: CliSession,
     argv: Sequence[str],

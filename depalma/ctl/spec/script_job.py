@@ -30,7 +30,7 @@ from depalma.ctl.slurm.translation import at_line
 from depalma.ctl.spec.bash_functions import exported_functions
 from depalma.ctl.spec.hub_data import pinned_data
 from depalma.ctl.spec.interpreters import BY_SUFFIX
-from depalma.ctl.spec.job_options import build_spec, stage_files
+from depalma.ctl.spec.job_options import build_spec, spare_input_jobs, stage_files
 from depalma.ctl.spec.option_layers import combined, defaults_of, parse_options
 from depalma.ctl.spec.project_options import EARLIER_IMAGE, image_of, project_of
 from depalma.ctl.spec.script import Directive, Script, ScriptError, listed
@@ -54,6 +54,7 @@ def script_spec(
         if options.get(name) and name not in ctx.params:
             raise ScriptError(f"it asks for --{name}, which {ctx.command.name} does not have; use submit")
     python_script = script if _is_python(script) or _is_for_uv(script) else None
+    spare_input_jobs(session, options)
     data = pinned_data(session, options, upload=upload)
     image = image_of(session, options, python_script, upload=upload, defaults=defaults)
     is_new_image = options.get("image") is not None or EARLIER_IMAGE not in options

@@ -94,6 +94,10 @@ def changes_of(ctx: click.Context, job: Mapping[str, Any], command: Command | No
     elif project and (options["packages"] or options["python"]) and not (options["project"] or options["no_project"]):
         raise click.UsageError(f"to change the packages or the Python of job {job['id']}, give --project too", ctx)
 
+    if upload:
+        from depalma.client.named_jobs import spare
+
+        ctx.obj.run(spare([job["id"]]))
     changes = as_changes(job_spec(ctx, command or Command(["unused"]), upload=upload, defaults=False))
     if command is None:
         del changes["kind"], changes["argv"]

@@ -14,7 +14,7 @@ from depalma.config import ClusterConfig, MasterConfig, Settings
 from depalma.leader.retention import JobRetention
 from depalma.model import JobSpec
 from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import AnyCommand, Applied, CancelJobs, ForgetJobs, SubmitJob
+from depalma.state.commands import AnyCommand, Applied, CancelJobs, ForgetJobs, RetryJobs, SubmitJob
 from depalma.state.machine import apply
 
 NOW = 1_795_000_000.0
@@ -129,3 +129,15 @@ async def test_what_ended_first_goes_first() -> None:
     leader.ended(5, NOW - 100)
     apply(leader.state, CancelJobs("", (1,), NOW), 1)
     assert await trimmed(leader) == [2, 3]
+
+
+async def test_a_job_that_runs_again_while_the_archives_answer_is_young_again() -> None:
+    class SlowLeader(Leader):
+        async def keep_on_majority(self, jobs: Sequence[int]) -> set[int]:
+            await self.execute(RetryJobs("", (1,), NOW, cancelled=True))
+            await self.execute(CancelJobs("", (1,), NOW))
+            return set(jobs)
+
+    leader = SlowLeader(history_days=1.0)
+    leader.ended(2, NOW - 86_401)
+    assert await trimmed(leader) == [2]
