@@ -16,6 +16,7 @@ from depalma.leader.job_outputs import NO_FILES, files_of, has_too_many_tasks, m
 from depalma.model.data_sets import DataSet
 from depalma.model.features import Capability
 from depalma.model.jobs import DataVersion, Dependency, JobSpec, checkpoint_dependency, takes_job_outputs
+from depalma.model.slurm_arrays import tagged_indices
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AddSchedule, AnyCommand, SubmitGraph, SubmitJob
 from depalma.state.handlers.validation import spec_problem
@@ -24,6 +25,9 @@ from depalma.state.queue.inherited_checkpoints import NoCheckpoint, versions_for
 
 if TYPE_CHECKING:
     from depalma.api.context import Api
+
+#: Warnings about the first few tasks make the point, and each check searches a whole array.
+_CHECKED_TASKS = 5
 
 
 def find_data_set(state: ClusterState, name: str) -> DataSet:
@@ -64,6 +68,20 @@ async def spec_with_data_versions(api: Api, spec: JobSpec, graph: Sequence[JobSp
     if graph and api.state.feature_level >= Capability.TASK_FILES:
         spec = replace(spec, after=tuple(_with_job_name(one, graph) for one in spec.after))
     return replace(spec, data=tuple([await _version_of(api, wanted) for wanted in spec.data]))
+
+
+def warnings_of_task_numbers(state: ClusterState, spec: JobSpec) -> list[str]:
+    """Points out that `job:42.2` of `--array 1,2,4` is not the task whose files are in the directory `2`."""
+    chosen = [(state.jobs.get(one.job), one.task) for one in spec.after if one.task is not None]
+    warnings = []
+    for source, task in chosen[:_CHECKED_TASKS]:
+        if source is None or source.spec.hosts or has_too_many_tasks(source, None):
+            continue
+        indices = source.spec.indices or tagged_indices(source.spec.tags, source.total)
+        if task < len(indices) and indices[task] != task and task in indices:
+            other = f"the task with the index {task} is {source.id}.{indices.index(task)}"
+            warnings.append(f"task {source.id}.{task} has the array index {indices[task]}; {other}")
+    return warnings
 
 
 def _with_job_name(one: Dependency, graph: Sequence[JobSpec]) -> Dependency:

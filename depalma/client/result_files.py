@@ -6,7 +6,7 @@ import os
 import shutil
 import tempfile
 import warnings
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from itertools import chain, islice
 from pathlib import Path
 from typing import Any
@@ -64,6 +64,17 @@ def with_directories(
     directory_of = task_directories(range(first, first + job["tasks"]["total"]), indices, tuple(job["tags"]))
     for task in chain(first_tasks, tasks):
         yield task, top if is_alone else top / directory_of(task["index"])
+
+
+def without_helping_ranks(placed: Iterable[tuple[_Task, Path]]) -> list[tuple[_Task, Path]]:
+    """Leaves out the members of a gang that have succeeded without outputs, if another member has written them."""
+    members = list(placed)
+    gangs_with_outputs = {directory.parent for task, directory in members if task.get("outputs")}
+    return [
+        (task, directory)
+        for task, directory in members
+        if task.get("outputs") or task["state"] != "succeeded" or directory.parent not in gangs_with_outputs
+    ]
 
 
 def save(

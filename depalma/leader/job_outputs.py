@@ -52,6 +52,9 @@ def files_of(job: Job, task: int | None = None, *, everything: bool = True) -> J
         directory_of = _directories_of(job)
         for index in range(job.first, job.first + job.total):
             _add_task(files, job, index, directory_of(index), everything=everything)
+    outputs = [stored for stored in files.stored if stored.part is Part.OUTPUTS]
+    if outputs and not everything:  # They also stand for the tasks that have written none.
+        return replace(files, stored=outputs, left={})
     return files
 
 

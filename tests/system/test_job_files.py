@@ -227,6 +227,36 @@ def test_the_directories_of_a_slurm_array_carry_its_indices(
     assert tree_of(tmp_path / "got").keys() >= set(expected)
 
 
+def test_a_task_without_outputs_adds_nothing_to_a_data_set_of_outputs(client: Client, ctl: Call) -> None:
+    line = "touch download ckpt/w; [ $DEPALMA_TASK_INDEX = 1 ] || touch a.tokens"
+    job = finished(client, line, array=2, outputs=["*.tokens"], checkpoint="ckpt")
+
+    ctl("data", "add", "some", f"job:{job}")
+
+    assert run(client, "find some/ -type f", data="some") == "some/0/a.tokens"
+
+
+def test_the_output_of_one_rank_does_not_need_the_files_of_the_others(
+    cluster: LocalCluster, client: Client, ctl: Call, tmp_path: Path
+) -> None:
+    job = finished(client, "if [ $RANK = 1 ]; then touch model; else touch download; fi", hosts=2, outputs=["model"])
+
+    ctl("result", str(job), "--all", "--output", "all")
+    shutil.rmtree(left_by(cluster, job))
+    ctl("result", str(job), "--output", "got")
+
+    assert tree_of(tmp_path / "all").keys() >= {"0/download", "1/model"}
+    assert os.listdir(tmp_path / "got") == ["1"]
+
+
+def test_a_task_whose_number_is_the_index_of_another_is_pointed_out(client: Client, ctl: Call) -> None:
+    job = finished(client, "touch n", array="1,2,4")
+    warning = f"task {job}.2 has the array index 4; the task with the index 2 is {job}.1"
+
+    assert warning in ctl("run", f"--input=job:{job}.2", "true").stderr
+    assert "array index" not in ctl("run", f"--input=job:{job}.0", "true").stderr
+
+
 @pytest.mark.parametrize("outputs", [[], ["out"]])
 def test_what_the_cluster_keeps_outlives_the_files_on_the_host(
     cluster: LocalCluster, client: Client, ctl: Call, tmp_path: Path, outputs: list[str]

@@ -98,7 +98,7 @@ async def add_from_job(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 def _files_to_add(api: Api, job_id: int, task: int | None) -> JobFiles:
-    """Returns the files that `result` gives without `--all`. Errors: Problem."""
+    """Returns the named outputs of a job or task, or else all its files. Errors: Problem."""
     job = api.state.jobs.get(job_id)
     if job is None:
         raise Problem("unknown_job", f"there is no job {job_id}, or its files are no longer kept")

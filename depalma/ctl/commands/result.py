@@ -134,7 +134,11 @@ def _get_files(
         raise failures.Failure(f"the output files of job {job} are no longer kept: {why}", code="output_gone")
     alone = index is not None or view["tasks"]["total"] == 1
     rows, is_complete = [], True
-    for task, target in result_files.with_directories(view, ids.tasks(session, job, index), directory, is_alone=alone):
+    placed = result_files.with_directories(view, ids.tasks(session, job, index), directory, is_alone=alone)
+    has_ranks = (view.get("asked") or {}).get("hosts", 0) > 1
+    if has_ranks and not everything and attempt is None:
+        placed = iter(result_files.without_helping_ranks(placed))
+    for task, target in placed:
         try:
             saving = result_files.save(
                 task,
