@@ -17,6 +17,7 @@ from depalma.model.images import Image, Layer, PlatformImage
 from depalma.model.job_views import HostObstacle, JobUsage, Measured, Obstacle, TaskMap, Timeline, WhyWaiting
 from depalma.model.jobs import Alternative, DataVersion, Dependency, JobSpec, Payload, Project
 from depalma.model.progress import CurrentGpuUse, CurrentUse, Progress
+from depalma.model.ranking import RankedTask
 from depalma.model.sources import Source, SourceGroup
 from depalma.model.storage import HostedBlob, Lifetime, StoredItem
 from depalma.model.views import (
@@ -121,6 +122,10 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
         "reason attempts error_code gpus gpu_share alternative cpu_s peak_memory_bytes disk_bytes outage memory_bytes "
         "progress array_index gpu_models gpu_use gpu_busy_s peak_gpu_memory_bytes",
         readers="error outputs failure folder left_files checkpoint warnings",
+    ),
+    RankedTask: _seen_by(
+        everybody="job name archived task index array_index state host attempt started_at finished_at progress",
+        readers="argument parameters caveat",
     ),
     AttemptView: _seen_by(everybody="number host state started_at finished_at", readers="reason"),
     TaskFailure: _seen_by(
