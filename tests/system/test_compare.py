@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import csv
 import io
+import os
 from collections.abc import Callable
+from contextlib import closing
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -12,6 +15,7 @@ import pytest
 from depalma import LocalCluster
 from depalma.client import ranking
 from tests.system.test_jobs_archived import ask, ctl
+from tests.system.tmux import Terminal
 
 TRAIN = (
     ": --lr {1} --note {2}; for s in $(seq 200); do echo step=$s loss=$((300 - s)); done >&3; "
@@ -20,7 +24,10 @@ TRAIN = (
 
 
 def test_two_sweeps_are_compared_without_their_host_and_their_leader(
-    fresh_cluster: Callable[..., LocalCluster], wait_until: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
+    fresh_cluster: Callable[..., LocalCluster],
+    wait_until: Callable[..., Any],
+    monkeypatch: pytest.MonkeyPatch,
+    tmp_path: Path,
 ) -> None:
     cluster = fresh_cluster(masters=3, agents=1, settings={"history_jobs": 2, "api_tls": "on"})
     with cluster.client() as client:
@@ -28,7 +35,16 @@ def test_two_sweeps_are_compared_without_their_host_and_their_leader(
         ctl(cluster, "map", "--name", "b", TRAIN, ":::", "0.25", ":::", "007")
         for job in (1, 2):
             client.job(job).wait(60)
-        shown = ctl(cluster, "show", "a")
+        # Scripts find the table of one job at the end, and read its columns by their place.
+        for options, headings in (
+            ((), "TASK STATE HOST TIME PROGRESS STEP LOSS REASON"),
+            (("--report", "progress", "-o", "wide"), "TASK STATE HOST ARGUMENT PROGRESS STEP LOSS"),
+            (("--sort", "loss"), "TASK STATE ARGUMENT PROGRESS LOSS STEP"),
+        ):
+            assert ctl(cluster, "show", "a", *options).splitlines()[-4].split() == headings.split()
+        access = {"DEPALMA_MASTERS": ",".join(cluster.masters), "DEPALMA_TOKEN_FILE": cluster.token_file}
+        with closing(Terminal({**os.environ, **access, "DEPALMA_CA": cluster.ca}, tmp_path, wait_until)) as terminal:
+            shown = terminal.run("show a")
         assert shown.index(" LR ") < shown.rindex("task 1.1"), "the results come before the failures"
         rows = client.compare("a", "b", sort="loss")
         assert [(row["task"], row["lr"], row["caveat"]) for row in rows] == [

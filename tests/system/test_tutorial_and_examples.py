@@ -2,6 +2,7 @@
 
 import os
 import re
+import shlex
 import shutil
 import subprocess
 import sys
@@ -56,7 +57,9 @@ def test_the_tutorial_prints_what_it_says(examples, tmp_path):
             if command.startswith("cd "):
                 directory /= command.removeprefix("cd ")
                 continue
-            done = shell(command, directory, environment)
+            # A ranking has columns for parameters only at a terminal.
+            at_terminal = f"NO_COLOR=1 script -qec {shlex.quote(command)} /dev/null"
+            done = shell(at_terminal if "--sort" in command else command, directory, environment)
             is_meant_to_fail = "--timeout 1s" in command
             assert bool(done.returncode) == is_meant_to_fail, done
             for line in lines:

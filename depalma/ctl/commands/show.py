@@ -179,7 +179,8 @@ def _show_job(session: CliSession, view: Row, state: str | None, limit: int | No
     if session.structured:
         _show_tasks(session, view, tasks, state, limit)
         return
-    is_sweep = view["tasks"]["total"] > 1 and state is None
+    # Only a terminal gets the layout for sweeps: scripts find the table at the end, and read its columns by place.
+    is_sweep = view["tasks"]["total"] > 1 and state is None and is_read_at_terminal(session)
     has_results = is_sweep and bool(view["tasks"]["succeeded"] and view.get("progress"))
     _print_job(session, view, with_failures=not has_results)
     if tasks:
@@ -194,8 +195,6 @@ def _show_job(session: CliSession, view: Row, state: str | None, limit: int | No
 
 def _with_arguments(session: CliSession, job: Row, tasks: list[Row]) -> list[Row]:
     """Adds the arguments to the first tasks of a job, unless the masters are too old or refuse the caller."""
-    if not is_read_at_terminal(session) and not job.get("progress"):
-        return tasks  # Scripts read the columns of such a job by their place.
     rows: list[Row] = []
     for offset in range(0, len(tasks), _PAGE):
         page = {"offset": offset, "limit": min(len(tasks) - offset, _PAGE)}
@@ -208,7 +207,7 @@ def _with_arguments(session: CliSession, job: Row, tasks: list[Row]) -> list[Row
 
 def _show_tasks(session: CliSession, view: Row, tasks: list[Row], state: str | None, limit: int) -> None:
     *columns, reason = _TASK_COLUMNS if state is None else _FILTERED_TASK_COLUMNS
-    reported = reported_columns(tasks) if view["tasks"]["total"] > 1 else []
+    reported = reported_columns(tasks, step_last=is_read_at_terminal(session)) if view["tasks"]["total"] > 1 else []
     if reported and state is None:  # the numbers say more than why a task was placed where it is
         reason = reason._replace(optional=True)
         columns[3:5] = [column._replace(wide=True) for column in columns[3:5]]
@@ -234,7 +233,7 @@ def _print_job(session: CliSession, job: Row, only_task: Row | None = None, *, w
         )
         lines.append(("Result files", _outputs(only_task)))
         notes += advice_on_limit(session, job)
-    if not with_failures and job["state"] == "failed" and is_read_at_terminal(session):
+    if not with_failures and job["state"] == "failed":
         summary = (
             f"{job['tasks']['succeeded']:,} of {job['tasks']['total']:,} tasks succeeded; the job counts as failed"
         )

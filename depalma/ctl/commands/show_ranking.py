@@ -10,8 +10,8 @@ import msgspec
 
 from depalma.client.ranking import fetch_ranking, flat_table
 from depalma.ctl.render.csv_output import CSV_FORMATS, write_csv
-from depalma.ctl.render.output import show_rows
-from depalma.ctl.render.ranking import doubt_about, ranking_columns
+from depalma.ctl.render.output import is_read_at_terminal, show_rows
+from depalma.ctl.render.ranking import doubt_about, piped_ranking_columns, ranking_columns
 from depalma.ctl.render.text_format import clean
 from depalma.ctl.session import CliSession
 from depalma.errors import Rejected
@@ -35,6 +35,8 @@ def show_ranking(session: CliSession, jobs: Sequence[int], sort: str, limit: int
     if is_csv:
         table = flat_table(ranked.tasks)
         write_csv(session.output, list(table), [zip(*table.values(), strict=True)])
+    elif len(jobs) == 1 and not is_read_at_terminal(session):
+        show_rows(session, tasks, piped_ranking_columns(tasks, name), key="task")
     else:
         show_rows(session, tasks, ranking_columns(tasks, name, of_several_jobs=len(jobs) > 1), key="task")
     if not answer["names"]:

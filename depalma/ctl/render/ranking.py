@@ -24,6 +24,17 @@ def ranking_columns(tasks: Sequence[Row], name: str, *, of_several_jobs: bool) -
     ]
 
 
+def piped_ranking_columns(tasks: Sequence[Row], name: str) -> list[Column]:
+    """Returns the columns for the tasks of one job in a pipe, where scripts read them by their place."""
+    return [
+        Column("TASK", lambda task: task["task"], right=True),
+        Column("STATE", lambda task: task["state"]),
+        Column("HOST", lambda task: task["host"], wide=True),
+        Column("ARGUMENT", lambda task: task["argument"], wide=not any(task["argument"] for task in tasks)),
+        *reported_columns(tasks, first=name, step_last=False),
+    ]
+
+
 def best_task_columns(tasks: Sequence[Row], name: str) -> list[Column]:
     """Returns the columns for the best task of each job. A row also has the `user` and `submitted_at` of its job."""
     return [
@@ -54,10 +65,10 @@ def with_parameters(tasks: Sequence[Row], values: list[Column]) -> list[Column]:
     return [*map(column, leading), *values, *(column(name) for name in names if name not in leading)]
 
 
-def reported_columns(tasks: Sequence[Row], first: str = "") -> list[Column]:
+def reported_columns(tasks: Sequence[Row], first: str = "", *, step_last: bool = True) -> list[Column]:
     """Returns a column for the progress, and one for each number that any of the tasks has reported."""
     names = list(dict.fromkeys(name for task in tasks for name in reported_values(task)))
-    names.sort(key=lambda name: (name != first, name == "step"))
+    names.sort(key=lambda name: (name != first, step_last and name == "step"))
     columns = [_value_column(name)._replace(optional=name != names[0]) for name in names]
     has_fraction = any((task.get("progress") or {}).get("fraction") is not None for task in tasks)
     return [Column("PROGRESS", progress_bar, optional=bool(names)), *columns] if has_fraction else columns
