@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import io
 import pickletools
+import struct
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import Any
@@ -15,6 +17,12 @@ _MAX_OPERATIONS = 2_000
 _MAX_DEPTH = 6
 _GLOBAL = b"c"
 _CONSTANTS = {"NONE": None, "NEWTRUE": True, "NEWFALSE": False}
+#: The types of NumPy's numbers, with their formats in `struct`.
+_NUMPY_FORMATS = {
+    "b1": "?", "f2": "e", "f4": "f", "f8": "d",
+    "i1": "b", "i2": "h", "i4": "i", "i8": "q", "u1": "B", "u2": "H", "u4": "I", "u8": "Q",
+}  # fmt: skip
+_MAX_FLOAT_DIGITS = 17
 _EMPTY = {"EMPTY_LIST": "[]", "EMPTY_SET": "{}", "EMPTY_DICT": "{}"}
 
 
@@ -91,6 +99,9 @@ def _made(name: str, value: Any, operands: list[Any]) -> Any:
         return _Node("{", "}", operands)
     if name.startswith(("APPEND", "ADDITEMS", "SETITEM", "BUILD")):
         target, *items = operands
+        match name, items:
+            case "BUILD", [_Node("(", ")", [None, _Node(between=": ") as slots])]:
+                items = [slots]  # the attributes of an object with `__slots__`
         if name.startswith("SETITEM") and not target.items:
             target.between = ": "
         elif name == "BUILD" and not target.items and isinstance(items[0], _Node) and items[0].between:
@@ -103,6 +114,8 @@ def _made(name: str, value: Any, operands: list[Any]) -> Any:
         return _Node(operands[1] if isinstance(operands[1], str) else "…")
     if name in ("REDUCE", "NEWOBJ", "NEWOBJ_EX"):
         maker, arguments = operands[:2]
+        if maker.opening == "scalar" and (scalar := _numpy_scalar(arguments.items)) is not None:
+            return scalar
         if maker.opening == "getattr(" and maker.items[1:2] == ["choose"]:
             return arguments.items[1]  # a step of shipping/rebuilding.py stands for that of cloudpickle
         if maker.opening == "_make_skeleton_class(":  # how cloudpickle sends a class of the user's script
@@ -111,6 +124,29 @@ def _made(name: str, value: Any, operands: list[Any]) -> Any:
             return arguments.items[0]
         return _Node(maker.opening[:MAX_CHARACTERS] + "(", ")", arguments.items[:MAX_CHARACTERS])
     return _CONSTANTS.get(name, _Node("…") if value is None else value)
+
+
+def _numpy_scalar(arguments: list[Any]) -> Any:
+    """Returns the number or string that NumPy has pickled as a type and bytes; None for anything else."""
+    match arguments:
+        case [_Node("dtype(", ")", [str(kind), _, _, _Node(items=[_, "<" | "|", *_])]), bytes(data)]:
+            if kind.startswith("U"):
+                return data[: 4 * MAX_CHARACTERS].decode("utf-32-le", errors="replace").rstrip("\0")
+            with suppress(KeyError, struct.error):
+                return _shortest_number("<" + _NUMPY_FORMATS[kind], data)
+    return None
+
+
+def _shortest_number(layout: str, data: bytes) -> Any:
+    """Returns 0.1 for the float32 that is nearest to it, and not 0.10000000149011612. Errors: struct.error."""
+    (number,) = struct.unpack(layout, data)
+    if isinstance(number, float):
+        for digits in range(1, _MAX_FLOAT_DIGITS):
+            rounded = float(f"{number:.{digits}g}")
+            with suppress(OverflowError):
+                if struct.pack(layout, rounded) == data:
+                    return rounded
+    return number
 
 
 def _text(node: _Node) -> str:
