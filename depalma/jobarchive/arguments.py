@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import re
+from collections.abc import Iterable
 
 from depalma import items
 from depalma.blobs.service import BlobService, UnknownBlob
@@ -12,6 +13,7 @@ from depalma.blobs.store import BadBlob
 from depalma.event_loop import Slices
 from depalma.jobarchive.results import JobResults, packed, results_of
 from depalma.model.call_text import call_text, shortened
+from depalma.model.task_parameters import edited_argument
 from depalma.model.users import HIDDEN
 from depalma.state.jobs import Job
 from depalma.state.queries.task_results import task_results
@@ -27,6 +29,7 @@ _NAMED_SECRET = re.compile(
     rf"""({_SECRET_NAME}(?:=|['"]: ?)|--{_SECRET_NAME} )(?:b?'(?:\\.|[^'])*'?|b?"(?:\\.|[^"])*"?|[^\s,)}}]+)""",
     re.IGNORECASE,
 )
+_HINT_OF_SECRET = re.compile(f"{_SECRET_NAME}|://", re.IGNORECASE)
 _PASSWORD_IN_URL = re.compile(r"(://[^\s/:]*:)[^\s/@]+@")
 
 
@@ -81,11 +84,14 @@ class ArgumentReader:
 async def results_to_archive(job: Job, reader: ArgumentReader) -> JobResults:
     """Returns the last values and the arguments of a finished job's tasks. Works in slices."""
     batches, slices, position = [], Slices(), 0
+    command_has_hint = any(map(_HINT_OF_SECRET.search, job.spec.argv))
     for tasks in task_results(job):
         for task in tasks:
             if task.argument is None and (task.values or job.spec.kind == "command" or position < SILENT_CALLS):
                 text = await reader.text(job, job.first + position)
-                task.argument = text and without_secrets(text)
+                if text and (command_has_hint or _HINT_OF_SECRET.search(text)):
+                    text = edited_argument(job.spec.argv, text, without_secrets)
+                task.argument = text
                 await slices.pause_if_due()
             position += 1
         batches.append(packed(tasks))
@@ -93,6 +99,11 @@ async def results_to_archive(job: Job, reader: ArgumentReader) -> JobResults:
     return results_of(job, batches)
 
 
-def without_secrets(argument: str) -> str:
-    """Hides values that are named like credentials, and passwords in URLs, since the archive never forgets."""
+def without_secrets(argument: str, names: Iterable[str] = ()) -> str:
+    """Hides values that are named like credentials, and passwords in URLs, since the archive never forgets.
+
+    `names` are those that the command gives to the whole text, as in `--token {}`.
+    """
+    if any(_NAMED_SECRET.search(f"{name}=value") for name in names):
+        return HIDDEN
     return _PASSWORD_IN_URL.sub(rf"\1{HIDDEN}@", _NAMED_SECRET.sub(rf"\1'{HIDDEN}'", argument))

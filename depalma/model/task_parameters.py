@@ -8,7 +8,7 @@ from __future__ import annotations
 import posixpath
 import re
 import shlex
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import lru_cache
 from itertools import takewhile
 from typing import NamedTuple
@@ -34,9 +34,13 @@ _OPTION = re.compile(rf"(--?)({_NAME})")
 #: `--lr=1`, `lr=1`, and Hydra's `+lr=1`.
 _SETTING = re.compile(rf"(?:--?|\+\+?)?({_NAME})=(?!=)(.*)", re.DOTALL)
 _NUMBER = re.compile(r"[-+]?(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][-+]?[0-9]+)?")
+#: A word with a dash that is no negative value, such as `-1,1`, `-inf` or `-{1}`.
+_NEXT_OPTION = re.compile(r"-(?![0-9.\0]|inf$)")
 #: One assignment in the argument of a map, as `shlex.quote` writes it. It may be cut anywhere.
 _ASSIGNMENT = re.compile(r"""(?<!\S)(_\w+)=((?:'[^']*'?|"'?"?|[^\s'"]+)*)""")
 _COLUMN = re.compile(r"_[0-9]+")
+#: How the name of a variable with a column, or with a part of it, begins: `_2_stem`, `_last1`.
+_FROM_COLUMN = re.compile(r"_(last)?([0-9]{1,6})")
 _CALL_TOKEN = re.compile(r"""'(?:\\.|[^\\'])*'?|"(?:\\.|[^\\"])*"?|, |[\w.]+|.""", re.DOTALL)
 #: `lr=0.1` in a call, or `'lr': 0.1` in a dictionary.
 _KEYWORD = re.compile(r"(?:(\w+)=|'([^'\\]+)': )(.*)", re.DOTALL)
@@ -44,7 +48,14 @@ _KEYWORD = re.compile(r"(?:(\w+)=|'([^'\\]+)': )(.*)", re.DOTALL)
 _RECORD = re.compile(r"(?:\{|[\w.<>]+\()(.*?)[)}]?", re.DOTALL)
 
 
+class _Parameter(NamedTuple):
+    place: int  #: among the words of the command; 0 if no option names it
+    name: str
+    value: str
+
+
 class _Option(NamedTuple):
+    place: int
     name: str
     value: str  #: may contain references to the task's variables
     needs_number: bool = False  #: after one dash, only a number is surely a value: see `python -u train.py`
@@ -57,7 +68,7 @@ def parameters_of(kind: str, argv: Sequence[str], argument: str) -> dict[str, st
     of the call. It may be empty, or shortened with `…`. No input is an error.
     """
     if kind == "function":
-        return _by_name(_of_call(argument))
+        return _by_name([_Parameter(0, name, value) for name, value in _of_call(argument)])
     return _by_name(_of_command(tuple(argv), argument))
 
 
@@ -70,12 +81,42 @@ def named_argument(argv: Sequence[str], argument: str) -> str:
     return f"{text} {_CUT}" if argument.endswith(_CUT) and _CUT not in text else text
 
 
-def _by_name(pairs: Iterable[tuple[str, str]]) -> dict[str, str]:
-    """A name that is given several values gets them all, since only the program knows which of them count."""
-    values: dict[str, dict[str, None]] = {}
-    for name, value in pairs:
-        values.setdefault(name, {})[value] = None
-    return {name: " ".join(distinct) for name, distinct in values.items()}
+def edited_argument(argv: tuple[str, ...], argument: str, edit: Callable[[str, Iterable[str]], str]) -> str:
+    """Returns the argument of a command's task with `edit(value, names)` in place of each value.
+
+    The names are the heading of the value's column, and those of all options that take the column or a part of it.
+    """
+    variables = _variables(argv, argument)
+    options = _options(argv)[0]
+    if not _has_assignments(argv):
+        return edit(argument, [option.name for option, _ in options])
+    columns = sum(bool(_COLUMN.fullmatch(variable)) for variable in variables)
+
+    def column_of(variable: str) -> str:
+        match = _FROM_COLUMN.match(variable)
+        if match is None or variable.endswith(HEADING):
+            return variable
+        return f"_{columns + 1 - int(match[2])}" if match[1] else match[0]
+
+    names = {name.removesuffix(HEADING): [value] for name, value in variables.items() if name.endswith(HEADING)}
+    for option, used in options:
+        for variable in used:
+            names.setdefault(column_of(variable), []).append(option.name)
+
+    def assignment(match: re.Match[str]) -> str:
+        value = variables[match[1]]
+        edited = edit(value, names.get(column_of(match[1]), ()))
+        return match[0] if edited == value else f"{match[1]}={shlex.quote(edited)}"
+
+    return _ASSIGNMENT.sub(assignment, argument)
+
+
+def _by_name(parameters: Sequence[_Parameter]) -> dict[str, str]:
+    """A name that is given different values gets all, in their order, since only the program knows which count."""
+    values: dict[str, list[str]] = {parameter.name: [] for parameter in parameters}
+    for _, name, value in sorted(parameters, key=lambda parameter: parameter.place):
+        values[name].append(value)
+    return {name: " ".join(given) if len(set(given)) > 1 else given[0] for name, given in values.items()}
 
 
 def _has_assignments(argv: Sequence[str]) -> bool:
@@ -91,12 +132,12 @@ def _variables(argv: Sequence[str], argument: str) -> dict[str, str]:
     }
 
 
-def _of_command(argv: tuple[str, ...], argument: str, *, with_constants: bool = True) -> list[tuple[str, str]]:
+def _of_command(argv: tuple[str, ...], argument: str, *, with_constants: bool = True) -> list[_Parameter]:
     """Returns the task's own parameters, followed by those that are the same in the whole job."""
     variables = _variables(argv, argument)
     columns = list(filter(_COLUMN.fullmatch, variables))
     headed = [column for column in columns if column + HEADING in variables]
-    own = [(variables[column + HEADING], variables[column]) for column in headed]
+    own = [_Parameter(0, variables[column + HEADING], variables[column]) for column in headed]
     options, constants = _options(argv)
     named = set(headed)
     for option, used in options:
@@ -106,14 +147,18 @@ def _of_command(argv: tuple[str, ...], argument: str, *, with_constants: bool = 
             continue
         value = _REFERENCE.sub(lambda match: variables[match[1]], option.value)
         if not option.needs_number or _NUMBER.fullmatch(value):
-            own.append((option.name, value))
+            own.append(_Parameter(option.place, option.name, value))
             named |= used
-    own += [(column if len(columns) > 1 else UNNAMED, variables[column]) for column in columns if column not in named]
+    own += [
+        _Parameter(0, column if len(columns) > 1 else UNNAMED, variables[column])
+        for column in columns
+        if column not in named
+    ]
     return [*own, *constants] if with_constants else own
 
 
 @lru_cache(maxsize=256)
-def _options(argv: tuple[str, ...]) -> tuple[list[tuple[_Option, set[str]]], list[tuple[str, str]]]:
+def _options(argv: tuple[str, ...]) -> tuple[list[tuple[_Option, set[str]]], list[_Parameter]]:
     """Returns the options that vary, each with the variables that it uses, and the names and values of the others."""
     words, is_shell_line = _words(argv)
     varying, constants = [], []
@@ -123,7 +168,7 @@ def _options(argv: tuple[str, ...]) -> tuple[list[tuple[_Option, set[str]]], lis
         if used := set(_REFERENCE.findall(option.value)):
             varying.append((option, used))
         elif not option.needs_number or _NUMBER.fullmatch(option.value):
-            constants.append((option.name, option.value))
+            constants.append(_Parameter(option.place, option.name, option.value))
     # An option that takes a value as it is has the first claim to name it.
     varying.sort(key=lambda pair: not _REFERENCE.fullmatch(pair[0].value))
     return varying, constants
@@ -153,15 +198,15 @@ def _words(argv: tuple[str, ...]) -> tuple[list[str], bool]:
 def _options_among(words: Sequence[str]) -> Iterator[_Option]:
     for place, word in enumerate(words):
         if setting := _SETTING.fullmatch(word):
-            yield _Option(_normal_name(setting[1]), setting[2])
+            yield _Option(place, _normal_name(setting[1]), setting[2])
         elif option := _OPTION.fullmatch(word):
             following = (words[later] for later in range(place + 1, len(words)))
             value = next(following, ";")
             if _NUMBER.fullmatch(value):
                 value = " ".join([value, *takewhile(_NUMBER.fullmatch, following)])  # `--layers 64 32`
-            elif value.startswith("-") or (value and not value.strip(_OPERATORS)) or _SETTING.fullmatch(value):
+            elif _NEXT_OPTION.match(value) or (value and not value.strip(_OPERATORS)) or _SETTING.fullmatch(value):
                 value = SWITCHED_ON
-            yield _Option(_normal_name(option[2]), value, needs_number=option[1] == "-")
+            yield _Option(place, _normal_name(option[2]), value, needs_number=option[1] == "-")
 
 
 def _normal_name(name: str) -> str:

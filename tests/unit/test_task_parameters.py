@@ -40,6 +40,8 @@ def test_each_form_gives_the_same_name_in_every_kind_of_command(form):
         ("t --out runs/{1} --lr {1} --config c/{2}.yaml", {"lr": "a", "config": "c/b.yaml"}),
         ("LR={1}; t --lr $LR --amp --layers 64 32", {"lr": "a", "_2": "b", "amp": "true", "layers": "64 32"}),
         ("t --x {1} --x {2}", {"x": "a b"}),
+        ("t --x 1 --x {1} --x 1 --y {2} && u --y {2}", {"x": "1 a 1", "y": "b"}),
+        ("t --x -{1} --clip -inf --range -1,1 {2}", {"x": "-a", "clip": "-inf", "range": "-1,1", "_2": "b"}),
         ("# it's --no option\nt --x \\\n {1} --fast\nu {2}", {"x": "a", "fast": "true", "_2": "b"}),
         ("t $'\\'' --x {1} {2}", {"_1": "a", "_2": "b"}),
     ],

@@ -158,6 +158,8 @@ class Ranking:
             await slices.pause_if_due()
         if unknown:
             self.notes.append(f"some arguments were not kept or cannot be read now, such as that of task {unknown[0]}")
+        if cut := next((row for row in rows if row.argument.endswith("…")), None):
+            self.notes.append(f"long arguments are cut, so parameters may be missing, such as those of task {cut.task}")
         return rows
 
     def _row(self, entry: _Entry, argument: str | None) -> RankedTask:

@@ -162,6 +162,31 @@ def test_named_secrets_are_not_archived(form: str) -> None:
     assert "hunter2" not in shown
 
 
+@pytest.mark.parametrize(
+    ("line", "headings", "row"),
+    [
+        ("t --token {} --lr 1", (), ("hunter2",)),
+        ("API_KEY={1.} t --lr {2}", (), ("hunter2.x", "1")),
+        ("t {1} {2}", ("password", "lr"), ("it's hunter2", "1")),
+        ("t {1} --lr {2}", (), ("a token=hunter2", "1")),
+    ],
+)
+async def test_secrets_of_a_map_are_hidden_and_its_other_values_stay(
+    bench: Bench, line: str, headings: tuple[str, ...], row: tuple[str, ...]
+) -> None:
+    template = Template([line], len(row), len(row), headings=headings)
+    arguments = inline([template.argument(row, 1).encode()])
+    await forget(bench, sweep(bench, good(1.0), argv=tuple(template.argv()), arguments=arguments))
+    (task,) = (await bench.get("/v1/ranking?jobs=1"))["tasks"]
+    assert "hunter2" not in str(task)
+    assert task["parameters"]["lr"] == "1"
+
+
+async def test_a_ranking_tells_of_parameters_that_were_cut_off(bench: Bench) -> None:
+    sweep(bench, good(1.0), arguments=inline([TEMPLATE.argument(("1" * 2_000, "x"), 1).encode()]))
+    assert "task 1.0" in str((await bench.get("/v1/ranking?jobs=1"))["notes"])
+
+
 async def test_curves_are_copied_once_when_their_host_is_back(bench: Bench) -> None:
     job, archive = sweep(bench, good(*[0.5] * 250)), bench.master.archive.curves
     answered: list[Any] = []
