@@ -35,7 +35,7 @@ def build_editable(target, *_):
 
 def build_sdist(target, *_):
     name = f"{NAME}-{prepare()}"
-    with tarfile.open(f"{target}/{name}.tar.gz", "w:gz") as archive:
+    with tarfile.open(f"{target}/{name}.tar.gz", "w:gz", dereference=True) as archive:
         archive.add(NAME, f"{name}/{NAME}")
     return f"{name}.tar.gz"
 """

@@ -266,10 +266,17 @@ def test_fetched_code_runs_again_with_the_same_packages_and_without_its_reposito
     monkeypatch.chdir(tmp_path / "again")
     shutil.rmtree(root)
     shutil.rmtree(tmp_path / "core")
-    assert run("--project . look.py") == "1.0 4 3"
+    again = call("run --project . look.py")
+    assert again.stdout.strip() == "1.0 4 3"
+    assert "left out" not in again.stderr
     assert asked()["project"]["environment"] == environment
     assert "the source of lab take effect only after" in call("submit --hold --project . look.py").stderr
     call("result last --code --output ../third")
+
+
+def test_what_a_compiled_package_from_elsewhere_lacks_is_named(root, tmp_path):
+    write(tmp_path / "core", built_package("core", header="a.h") | {"a.h": "", "core/vendor.so": ""})
+    assert "core/vendor.so" in call("submit --hold --project . --with ../core -- true").stderr
 
 
 def test_fetched_code_has_the_files_as_they_were_and_replaces_none_unasked(root, tmp_path, monkeypatch):

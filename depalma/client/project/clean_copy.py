@@ -19,8 +19,8 @@ from pathlib import Path
 from depalma.client.project.snapshot import Snapshot, files_of_package, left_out_line, repository_of
 from depalma.files.package_files import PackageProblem
 
-#: Builds would write through links to these neighbours.
-_NOT_LINKED = frozenset({".git", "build", "target"})
+#: Git and Cargo would write through links to these neighbours. `../build` is linked: bindings find their library there.
+_NOT_LINKED = frozenset({".git", "target"})
 #: The parts of a repository that hold its history.
 _HISTORY = ("objects", "refs", "packed-refs", "reftable", "shallow")
 

@@ -80,6 +80,7 @@ class LocalPackages:
         if was_compiled and not _has_compiled_wheel(built) and self._add_as_source(name, directory):
             return None
         self.built_sources.append(source)
+        self._watch_linked_source(next(built.glob("*.tar.gz")), directory)
         self._keep_products_of_wheel(next(built.glob("*.whl")), directory)
         return _with_files(package, built)
 
@@ -116,6 +117,15 @@ class LocalPackages:
                 self._generate(f"bin/{point.name}", "\n".join(lines)).chmod(0o755)
         self.own.append(OwnPackage(name, str(directory), import_paths))
         return True
+
+    def _watch_linked_source(self, sdist: Path, directory: Path) -> None:
+        """Watches the directories behind links from which a build took files. Other links may lead to large data."""
+        with tarfile.open(sdist) as archive:
+            used = {(directory / member.name.partition("/")[2]).parent for member in archive if member.isfile()}
+        for parent in used:
+            if parent.is_dir() and not parent.resolve().is_relative_to(directory):
+                for path in {parent, *parent.iterdir()} - {parent / "__pycache__"}:
+                    self._watched.watch(path)
 
     def _keep_products_of_copy(self, copy: Path, times_before: dict[str, int], directory: Path) -> None:
         """Keeps what an editable installation has written beside the source. Modules count even if they are ignored."""

@@ -21,7 +21,7 @@ from depalma.client.project.resolver import Resolver
 from depalma.client.project.uv_settings import build_settings
 from depalma.files.package_files import PackageProblem
 from depalma.model.environments import Platform
-from depalma.model.projects import BuildSettings, CondaPackage, Environment
+from depalma.model.projects import FETCHED_LOCK, OWN_PACKAGES, BuildSettings, CondaPackage, Environment
 
 #: Without a lock, new releases are looked for after this time.
 _UNLOCKED_S = 86400.0
@@ -35,7 +35,20 @@ def resolve(request: ProjectRequest, entry: CacheEntry, platforms: Sequence[Plat
             return _resolve(request, entry, Resolver(request, scratch, platforms))
         except (PackageProblem, OSError) as error:
             words = re.sub(rf"[./]*{re.escape(str(scratch)[1:])}/(\w+/)?", "", without_credentials(str(error)))
+            words += _advice_for_fetched_code(Path(request.root)) if request.root else ""
             raise ProjectError(f"the packages of the project cannot be resolved:\n{words}") from None
+
+
+def _advice_for_fetched_code(root: Path) -> str:
+    """Returns a line about what a job's code lacks to be built anew; empty for other projects."""
+    if not (root / OWN_PACKAGES).is_dir() or (root / FETCHED_LOCK).exists():
+        return ""
+    advice = "\nThis code was fetched from a job. If its version comes from Git, set SETUPTOOLS_SCM_PRETEND_VERSION"
+    kept = sorted([*root.glob(f"{OWN_PACKAGES}/source/*"), *root.glob(f"{OWN_PACKAGES}/files/*.whl")])
+    if kept:
+        paths = ", ".join(f"./{path.relative_to(root).as_posix()}" for path in kept)
+        advice += f". If a dependency's path leads out of the project, change it to its copy among: {paths}"
+    return advice
 
 
 def _resolve(request: ProjectRequest, entry: CacheEntry, resolver: Resolver) -> Resolution:

@@ -127,6 +127,9 @@ class SentProject:
             self.project = replace(self.project, import_paths=tuple(import_paths))
         if products:
             added += [*products, list_of(products, entry.directory / "products.json")]
+        if snapshot := self._snapshots.get(root):  # Products are sent although they are ignored.
+            names = {found.name for found in products}
+            snapshot.ignored = [name for name in snapshot.ignored if name not in names]
         return list({found.name: found for found in (*files, *added)}.values())
 
     def _own_packages(self, packages: Sequence[OwnPackage], entry: CacheEntry, places: dict[Path, str]) -> list[Found]:
@@ -167,7 +170,13 @@ class SentProject:
         for snapshot in self._snapshots.values():
             if snapshot.special:
                 self._cluster.tell(left_out_text("the snapshot", snapshot.special))
-        line, told = _printable(left_out_line(self._snapshots.values())), entry.directory / "left-out-told"
+        # A compiled package from elsewhere is in no snapshot, but its build lacked the ignored files too.
+        built = [Path(source.directory) for source in self._resolution.built_sources] if self._resolution else []
+        elsewhere = [Snapshot(one) for one in built if not any(map(one.is_relative_to, self._snapshots))]
+        line, told = (
+            _printable(left_out_line([*self._snapshots.values(), *elsewhere])),
+            entry.directory / "left-out-told",
+        )
         if line and not self._cluster.is_quiet and not (told.exists() and told.read_bytes() == line.encode()):
             self._cluster.tell(line)
             told.write_bytes(line.encode())

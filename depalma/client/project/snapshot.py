@@ -81,10 +81,14 @@ class Snapshot:
     def _leaves_out(self, name: str, is_directory: bool) -> bool:
         parent = name.rpartition("/")[0]
         left_out = _decide(self._own_rules[parent], name, is_directory)
+        # Within a `node_modules` that was asked for, names such as `dist` and `credentials.js` are parts of packages.
+        is_installed = "/node_modules/" in f"/{name}"
+        if left_out is None and is_installed and name.endswith(("/node_modules", ".js", ".cjs", ".mjs")):
+            left_out = False
         if left_out is None:
             left_out = _JUNK.leaves_out(name, is_directory)
         if left_out is None:
-            left_out = _decide(self._git_rules[parent], name, is_directory)
+            left_out = not is_installed and _decide(self._git_rules[parent], name, is_directory)
             if not left_out and self._is_private(name, is_directory):
                 return True
         if left_out and not self._is_cache(name, is_directory):
@@ -227,6 +231,13 @@ def git_facts(root: Path) -> GitFacts:
 def git_references(directory: Path) -> bytes:
     """Returns the commit and the tags of the repository around a directory, from which tools derive a version."""
     return _ask_git(directory, "show-ref", "--head", "--tags")
+
+
+def tracked_files(directory: Path) -> list[str]:
+    """Returns the paths of all files that the repository around a directory tracks, also in its submodules."""
+    top = repository_of(directory) or directory
+    names = os.fsdecode(_ask_git(top, "ls-files", "-z", "--recurse-submodules")).split("\0")[:-1]
+    return [f"{top}/{name}" for name in names]
 
 
 def _ask_git(directory: Path, *words: str) -> bytes:

@@ -84,6 +84,39 @@ def test_a_header_elsewhere_in_the_project_counts(root):
     assert resolution.is_current()
 
 
+@pytest.mark.parametrize("header", ["include/size.h", "build/size.inl"])
+def test_a_header_elsewhere_in_the_repository_counts(header, root):
+    write(root, built_package("lab", header=f"../{header}"))
+    commit_all(write(root.parent, {header: "1", "notes.md": ""}))
+    resolution = resolved()
+    assert wheel_of(resolution)["lab/fast.so"] == "1"
+    write(root.parent, {"notes.md": "new"})
+    assert resolution.is_current()
+    write(root.parent, {header: "2"})
+    assert not resolution.is_current()
+
+
+def test_source_behind_a_link_counts(root):
+    write(root, built_package("lab", header="size.h") | {"size.h": "1"})
+    shared = (root / "lab").rename(root.parent / "shared")
+    (root / "lab").symlink_to("../shared")
+    resolution = resolved()
+    assert resolution.is_current()
+    write(shared, {"__init__.py": "edited"})
+    assert not resolution.is_current()
+    write(shared, {"__init__.py": "", "new.py": ""})
+    assert not resolution.is_current()
+
+
+def test_fetched_code_without_its_lock_is_told_where_its_packages_are(root):
+    write(root / ".depalma-packages/source/core", library("core"))
+    write(root, {"requirements.txt": "-e ../core"})
+    with pytest.raises(ProjectError, match=r"fetched from a job.*\./\.depalma-packages/source/core"):
+        resolved()
+    write(root, {"requirements.txt": "-e ./.depalma-packages/source/core"})
+    assert [package.name for package in resolved().own_packages] == ["core"]
+
+
 def test_an_ignored_file_that_a_build_needs_is_named_and_can_be_sent(root):
     write(root / "core", built_package("core", header="made.h") | {"made.h": "3", ".gitignore": "made.h"})
     with pytest.raises(ProjectError, match=r"left out: core/made\.h.*!PATH") as refusal:

@@ -18,6 +18,14 @@ def sent(root: Path) -> set[str]:
     return {found.name for found in Snapshot(root).files if not stat.S_ISDIR(found.status.st_mode)}
 
 
+def test_node_modules_that_are_asked_for_come_whole_but_without_secrets(tmp_path):
+    names = ["dist/index.js", "credentials.js", "node_modules/b/index.js", "build/a.node"]
+    needed = {f"web/node_modules/a/{name}": "" for name in names}
+    rules = {".gitignore": "dist", ".depalmaignore": "!web/node_modules/", "web/node_modules/a/.gitignore": "build"}
+    write(tmp_path, needed | rules | {"web/node_modules/a/.env": "", "web/dist/a.js": "", "web/credentials.js": ""})
+    assert sent(tmp_path) == {*needed, *rules}
+
+
 def test_gitignore_files_leave_out_what_git_does(tmp_path):
     chance = random.Random(1)
     directories = ["", "a/", "b/", "a/a/", "a/b/", "a/b/a/", "b/c d/"]
