@@ -84,6 +84,13 @@ class CleanCopy:
                 shutil.copy2(found.path, place / found.name)
         self.bring(directory / ".hg")
 
+    def lead_to_copy(self, directory: Path) -> None:
+        """Makes a path that goes through a link end at the copy of its target. `open` at or below it undoes that."""
+        if directory != directory.resolve():
+            self.open(directory)
+            shutil.rmtree(self.place_of(directory))
+            _link(self.place_of(directory.resolve()), self.place_of(directory), is_needed=True)
+
     def add_repository(self, repository: Path) -> None:
         """Lets Git describe the copy as it describes the original. Errors also: CalledProcessError.
 

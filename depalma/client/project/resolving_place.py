@@ -73,15 +73,20 @@ def resolving_place(directory: Path, mentions: object, root: str) -> Iterator[Re
     if not computed:
         yield ResolvingPlace()
         return
-    with clean_copy(computed, root) as copy:
+    # A package behind a link is copied where it really is, since its neighbours and its repository are there.
+    real = {package.resolve() for package in computed}
+    with clean_copy(real, root) as copy:
         place = ResolvingPlace(copy, packages)
-        for package in sorted({directory, *packages}):
+        for package in sorted({directory, *packages, *real}):
             copy.open(package)
             for name in _READ_BY_UV:
                 copy.bring(package / name)
                 place.redirect(place.of(package / name))
         for path in paths - set(packages):
             copy.bring(path)
+            copy.bring(path.resolve())
+        for package in reversed(computed):
+            copy.lead_to_copy(package)
         yield place
 
 

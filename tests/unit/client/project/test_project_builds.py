@@ -108,6 +108,19 @@ def test_source_behind_a_link_counts(root):
     assert not resolution.is_current()
 
 
+@pytest.mark.parametrize(("target", "path"), [("../far/core", "./link"), ("../far", "./link/core")])
+def test_a_package_behind_a_link_has_its_own_neighbours_and_repository(target, path, root):
+    far = write(root.parent / "far", {"size.h": "7"})
+    write(far / "core", built_package("core", header="../size.h"))
+    commit_all(far)
+    git(far, "tag", "3.1")
+    (root / "link").symlink_to(target)
+    before = state_of(root.parent)
+    wheel = wheel_of(resolved(path, "core>=3"))
+    assert (wheel["core/fast.so"], wheel["core/version.py"]) == ("7", "VERSION = '3.1'")
+    assert state_of(root.parent) == before
+
+
 def test_fetched_code_without_its_lock_is_told_where_its_packages_are(root):
     write(root / ".depalma-packages/source/core", library("core"))
     write(root, {"requirements.txt": "-e ../core"})
