@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from http import HTTPStatus
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
@@ -142,6 +143,16 @@ def resolve(session: CliSession, arguments: tuple[list[str], ...]) -> list[int]:
 def job_id(session: CliSession, name: str) -> int:
     """Returns the number of a job given as `42`, as `last` or by its name."""
     return int(JOB.with_ids(session, JOB.convert(name, None, None)))
+
+
+def warn_of_other_index(session: CliSession, job: int, task: int | None) -> None:
+    """In an array with gaps, tasks count from 0, while their directories carry the indices."""
+    if task is None:
+        return
+    answer = session.ask(f"/v1/tasks/{job}.{task}", raw=True)
+    index = answer.json().get("array_index") if answer.status == HTTPStatus.OK else None
+    if index not in (None, task):
+        session.warn(f"task {job}.{task} has the array index {index}, not {task}; see: depalmactl show {job}")
 
 
 def tasks(

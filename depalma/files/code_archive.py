@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import io
 import posixpath
 import tarfile
@@ -20,6 +21,7 @@ from depalma.files.trees import MAX_LAYERS, Kind, Member, Tree
 from depalma.model.digests import is_chunked
 from depalma.model.jobs import JobSpec, Payload, Project
 from depalma.model.manifests import Chunk, Manifest
+from depalma.model.package_sources import decides_packages, inline_metadata
 from depalma.model.path_claims import OWN_DIRECTORY
 from depalma.model.projects import FETCHED_FILES, FETCHED_LOCK, Environment, FetchedSettings
 from depalma.model.typed_commands import has_script
@@ -52,6 +54,7 @@ class CodeArchive:
         self._source = _StoredTree(store, project.source) if project.source else None
         self._package_files: set[str] = set()  #: those that the lock needs and that no server has
         self._texts: dict[str, tuple[bytes, int]] = {}  #: contents and mode, by name
+        self._script_metadata = b""
         script = ""
         try:
             if has_script(spec) and not with_script:
@@ -97,6 +100,7 @@ class CodeArchive:
     def _add_script(self, inputs: Payload) -> str:
         """Adds the script, unless the snapshot has it. Returns its name."""
         name, text = self._script_among(inputs)
+        self._script_metadata = inline_metadata(text)
         taken = set()
         if self._source:
             for member in self._source.tree.members():
@@ -121,6 +125,23 @@ class CodeArchive:
                     return name, file.read()
         raise ArchiveError("its script is not among its inputs")
 
+    def _made_from(self, script: str) -> dict[str, str]:
+        """Returns `FetchedSettings.made_from`."""
+        digests = {}
+        if self._source:
+            built = {name.partition("-")[0] for name in self._package_files}
+            digests["requirements.txt"] = hashlib.sha256().hexdigest()  # To add this file is an edit too.
+            for member in self._source.tree.members():
+                entry = member.entry
+                digests.pop(entry.path, None)
+                has_contents = entry.kind not in (Kind.DIRECTORY, Kind.LINK) and not entry.same_file
+                if has_contents and entry.path.isprintable() and decides_packages(entry.path, built):
+                    digests[entry.path] = self._source.sha256(member)
+        digests.pop(script, None)
+        if self._script_metadata:
+            digests[script] = hashlib.sha256(self._script_metadata).hexdigest()
+        return digests
+
     def _add_lock(self, job: int, project: Project, stored: Payload, script: str) -> None:
         environment = msgspec.json.decode(self._open(stored).read(_MAX_TEXT_BYTES), type=Environment)
         lock: dict[str, Any] = {"lock-version": "1.0", "created-by": "depalma", "packages": []}
@@ -137,6 +158,7 @@ class CodeArchive:
             builds=environment.builds,
             import_paths=project.import_paths,
             script=script,
+            made_from=self._made_from(script),
         )
         lock["tool"] = {"depalma": msgspec.to_builtins(settings)}
         heading = f"# The packages of job {job}. Depalma uses them for this directory until you delete this file.\n"
@@ -166,6 +188,12 @@ class _StoredTree:
             else:
                 info.size = sparse.end_of(entry.extents)
             yield from _tar_member(info, self._contents(member) if info.size else ())
+
+    def sha256(self, member: Member) -> str:
+        digest = hashlib.sha256()
+        for data in self._contents(member):
+            digest.update(data)
+        return digest.hexdigest()
 
     def stored_bytes(self, member: Member) -> Iterator[bytes]:
         for number in member.chunks:

@@ -59,6 +59,7 @@ class _Option(NamedTuple):
     name: str
     value: str  #: may contain references to the task's variables
     needs_number: bool = False  #: after one dash, only a number is surely a value: see `python -u train.py`
+    further: tuple[str, ...] = ()  #: the next words, which belong to the value if the task makes numbers of them
 
 
 def parameters_of(kind: str, argv: Sequence[str], argument: str) -> dict[str, str]:
@@ -140,10 +141,15 @@ def _of_command(argv: tuple[str, ...], argument: str, *, with_constants: bool = 
     own = [_Parameter(0, variables[column + HEADING], variables[column]) for column in headed]
     options, constants = _options(argv)
     named = set(headed)
-    for option, used in options:
+    for written, _ in options:
+        option = _with_further_numbers(written, variables)
+        used = set(_REFERENCE.findall(option.value))
+        if not used:
+            constants = [*constants, _Parameter(option.place, option.name, option.value)]
+            continue
         is_derived = not _REFERENCE.fullmatch(option.value)
         # `--out runs/{1}` says nothing new beside `--lr {1}`, and a heading wins over the name of an option.
-        if not used <= variables.keys() or used <= (named if is_derived else set(headed)):
+        if not used <= variables.keys() or used <= (named if is_derived and option == written else set(headed)):
             continue
         value = _REFERENCE.sub(lambda match: variables[match[1]], option.value)
         if not option.needs_number or _NUMBER.fullmatch(value):
@@ -157,6 +163,22 @@ def _of_command(argv: tuple[str, ...], argument: str, *, with_constants: bool = 
     return [*own, *constants] if with_constants else own
 
 
+def _with_further_numbers(option: _Option, variables: dict[str, str]) -> _Option:
+    """Makes one value of `--layers 64 {1}`, if the task's value is a number."""
+
+    def is_number(word: str) -> bool:
+        # A variable that was cut off counts as a number, so that half of a list is never shown as the whole.
+        filled = _REFERENCE.sub(lambda match: variables.get(match[1], "0").removesuffix(_CUT), word)
+        return all(map(_NUMBER.fullmatch, filled.split(" ")))
+
+    numbers = list(takewhile(is_number, (option.value, *option.further))) if option.further else []
+    return option._replace(value=" ".join(numbers), needs_number=False) if len(numbers) > 1 else option
+
+
+def _may_be_number(word: str) -> bool:
+    return bool(_NUMBER.fullmatch(_REFERENCE.sub("0", word)))
+
+
 @lru_cache(maxsize=256)
 def _options(argv: tuple[str, ...]) -> tuple[list[tuple[_Option, set[str]]], list[_Parameter]]:
     """Returns the options that vary, each with the variables that it uses, and the names and values of the others."""
@@ -165,7 +187,7 @@ def _options(argv: tuple[str, ...]) -> tuple[list[tuple[_Option, set[str]]], lis
     for option in _options_among(words):
         if is_shell_line and re.search("[$`]", option.value):  # Only the task's shell knew this value.
             continue
-        if used := set(_REFERENCE.findall(option.value)):
+        if (used := set(_REFERENCE.findall(option.value))) or option.further:
             varying.append((option, used))
         elif not option.needs_number or _NUMBER.fullmatch(option.value):
             constants.append(_Parameter(option.place, option.name, option.value))
@@ -202,11 +224,14 @@ def _options_among(words: Sequence[str]) -> Iterator[_Option]:
         elif option := _OPTION.fullmatch(word):
             following = (words[later] for later in range(place + 1, len(words)))
             value = next(following, ";")
-            if _NUMBER.fullmatch(value):
-                value = " ".join([value, *takewhile(_NUMBER.fullmatch, following)])  # `--layers 64 32`
+            further: tuple[str, ...] = ()
+            if _may_be_number(value):
+                further = tuple(takewhile(_may_be_number, following))
+                if all(map(_NUMBER.fullmatch, (value, *further))):
+                    value, further = " ".join([value, *further]), ()  # `--layers 64 32`
             elif _NEXT_OPTION.match(value) or (value and not value.strip(_OPERATORS)) or _SETTING.fullmatch(value):
                 value = SWITCHED_ON
-            yield _Option(place, _normal_name(option[2]), value, needs_number=option[1] == "-")
+            yield _Option(place, _normal_name(option[2]), value, needs_number=option[1] == "-", further=further)
 
 
 def _normal_name(name: str) -> str:
@@ -222,10 +247,13 @@ def _of_call(text: str) -> Iterator[tuple[str, str]]:
         if len(fields) > 1 and fields[-1].endswith(_CUT) and not _KEYWORD.fullmatch(fields[-1]):
             fields.pop()
         keywords = [match for field in fields if (match := _KEYWORD.fullmatch(field))]
+        name = f"_{place}" if len(items) > 1 else UNNAMED
         if fields and len(keywords) == len(fields):
+            if record and not item.startswith("{"):  # Only the class tells `Adam(lr=0.1)` from `SGD(lr=0.1)`.
+                yield name, item.partition("(")[0]
             yield from ((match[1] or match[2], _unquoted(match[3])) for match in keywords)
         else:
-            yield (f"_{place}" if len(items) > 1 else UNNAMED), _unquoted(item)
+            yield name, _unquoted(item)
 
 
 def _items(text: str) -> list[str]:

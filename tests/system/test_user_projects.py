@@ -255,7 +255,7 @@ def test_a_job_that_no_host_can_take_gets_a_warning():
 
 def test_fetched_code_runs_again_with_the_same_packages_and_without_its_repository(root, tmp_path, monkeypatch):
     look = "import apple, core.version, lab.version\nprint(apple.VERSION, core.version.VERSION, lab.version.VERSION)"
-    write(root, built_package("lab", header="rate.txt") | {"look.py": look})
+    write(root, built_package("lab", header="rate.txt") | {"look.py": look, "fast.c": ""})
     for directory, tag in ((root, "3"), (write(tmp_path / "core", built_package("core")), "4")):
         commit_all(directory)
         git(directory, "tag", tag)
@@ -272,6 +272,15 @@ def test_fetched_code_runs_again_with_the_same_packages_and_without_its_reposito
     assert asked()["project"]["environment"] == environment
     assert "the source of lab take effect only after" in call("submit --hold --project . look.py").stderr
     call("result last --code --output ../third")
+    for name in ("fast.c", "requirements.txt"):
+        Path(name).write_text("edited")
+        assert name in call("submit -q --project . look.py", code=2).stderr
+
+
+def test_a_task_whose_number_is_not_its_index_is_not_taken_in_silence(root):
+    job = call("submit --array 1,2,4 --output f -- touch f").stdout.strip()
+    for line in (f"data add gaps job:{job}.2", f"result {job}.2 --output got", f"submit --hold --like {job}.2"):
+        assert f"task {job}.2 has the array index 4" in call(f"-q {line}").stderr
 
 
 def test_what_a_compiled_package_from_elsewhere_lacks_is_named(root, tmp_path):

@@ -50,6 +50,13 @@ def test_no_value_of_a_map_is_left_out(line, expected):
     assert parameters_of("command", *task_of_map([line], ("a", "b"))) == expected
 
 
+@pytest.mark.parametrize("line", ["t --betas {1} {2}", "t --layers 64 {1} --x {2} 8", "t --x {1} 1e-{2} 3 file"])
+@pytest.mark.parametrize("row", [("64", "64"), ("0.9", "5")])
+def test_a_list_of_numbers_is_the_same_as_in_a_plain_command(line, row):
+    plain = parameters_of("command", line.format("", *row).split(), "")
+    assert parameters_of("command", *task_of_map([line], row)) == plain
+
+
 def test_headings_win_over_options():
     task = task_of_map(["t --rate {1} {2} --epochs 3"], ("0.1", "a b"), headings=("lr", "net"))
     assert parameters_of("command", *task) == {"lr": "0.1", "net": "a b", "epochs": "3"}
@@ -63,7 +70,8 @@ def test_headings_win_over_options():
         ("0.1", {"argument": "0.1"}),
         ("[1, 2], net='a, b=)', wd=3", {"_1": "[1, 2]", "net": "a, b=)", "wd": "3"}),
         ("{'lr': 0.1, 'sizes': (1, 2)}", {"lr": "0.1", "sizes": "(1, 2)"}),
-        ("Config(lr=0.1, we…", {"lr": "0.1"}),
+        ("Config(lr=0.1, we…", {"argument": "Config", "lr": "0.1"}),
+        ("SGD(lr=0.1), 3", {"_1": "SGD", "lr": "0.1", "_2": "3"}),
         ("Path('a'), {}", {"_1": "Path('a')", "_2": "{}"}),
     ],
 )

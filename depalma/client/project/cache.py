@@ -21,6 +21,7 @@ from depalma.client.project.snapshot import Snapshot, files_of_package, git_refe
 from depalma.files.durable import replace_file
 from depalma.model import saved_text
 from depalma.model.environments import ClusterNeeds
+from depalma.model.package_sources import COMPILED_SUFFIXES
 from depalma.model.projects import Environment
 
 _FORMAT = 3  #: Raise it when the same files would be resolved differently, so that old entries are not used.
@@ -28,11 +29,6 @@ _FORMAT = 3  #: Raise it when the same files would be resolved differently, so t
 _VARIABLES = ("UV_", "PIP_", "CONDA_OVERRIDE_", "POETRY_", "PDM_", "PIXI_ENVIRONMENT_NAME", "PIXI_PROJECT_ROOT")
 _UNUSED_S = 30 * 86400
 _HASHED_BYTES = 4 << 20  #: Larger files are told apart by their size and times.
-#: A compiler may read such files from anywhere in the project or the repository, as with `-I../include`.
-_COMPILED_SUFFIXES = (
-    ".h", ".hh", ".hpp", ".hxx", ".h.in", ".inc", ".inl", ".ipp", ".tpp", ".c", ".cc", ".cpp", ".cxx", ".cu", ".cuh",
-    ".pxd", ".pxi", ".pyx", ".f", ".F", ".f90", ".F90", ".rs", "CMakeLists.txt", ".cmake", "Cargo.toml", "Cargo.lock",
-)  # fmt: skip
 
 
 class OwnPackage(Struct, frozen=True):
@@ -55,9 +51,9 @@ class BuiltSource(Struct, frozen=True):
         """Reads the source. Errors: ConfigError, OSError."""
         files = files_of_package(directory, root)
         if root and Path(root) != directory:
-            files += [found for found in Snapshot(Path(root)).files if found.name.endswith(_COMPILED_SUFFIXES)]
+            files += [found for found in Snapshot(Path(root)).files if found.name.endswith(COMPILED_SUFFIXES)]
         contents = [(one.name, one.status.st_mode, fingerprint(one.path)) for one in files if not one.is_directory]
-        tracked = {path for path in tracked_files(directory) if path.endswith(_COMPILED_SUFFIXES)}
+        tracked = {path for path in tracked_files(directory) if path.endswith(COMPILED_SUFFIXES)}
         elsewhere = [(path, fingerprint(path)) for path in tracked - {one.path for one in files}]
         return cls(str(directory), root, short_hash((sorted(contents), sorted(elsewhere))))
 

@@ -5,6 +5,7 @@ Nothing here writes into the user's directory.
 
 from __future__ import annotations
 
+import hashlib
 import html
 import os
 import platform
@@ -42,6 +43,7 @@ from depalma.client.project.workspace import members_of
 from depalma.errors import ConfigError
 from depalma.files.package_files import PackageProblem, is_needed, run_tool, uv_program
 from depalma.model.environments import Platform
+from depalma.model.package_sources import inline_metadata
 from depalma.model.projects import FETCHED_LOCK, CondaPackage, FetchedSettings
 
 _INCLUDED_FILE = (
@@ -219,6 +221,7 @@ class Resolver:
             raise unusable(file, f"it is damaged ({error})", "Fetch the code again") from None
         if self.python and self.python.split(".")[:2] != fetched.python.split(".")[:2]:
             raise unusable(file, f"it does not have Python {self.python}", "Delete it to resolve anew")
+        self._refuse_edits(file, fetched)
         self.fetched, self.conda, self.is_locked = fetched, fetched.conda, True
         self.python = self.python or fetched.python
         self.watched.watch(file.with_name("requirements.txt"))  # It may have the login of an index.
@@ -230,6 +233,21 @@ class Resolver:
             f"Changes to the dependencies{sources} take effect only after you delete {FETCHED_LOCK}"
         )
         return packages
+
+    def _refuse_edits(self, lock: Path, fetched: FetchedSettings) -> None:
+        """Refuses edits of fetched code that its lock would keep from taking effect."""
+        edited = []
+        for name, digest in fetched.made_from.items():
+            path = lock.parent / name
+            if self.watched.watch(path) and path.is_file():
+                data = inline_metadata(path.read_bytes()) if name == fetched.script else path.read_bytes()
+                if hashlib.sha256(data).hexdigest() != digest:
+                    edited.append(name)
+        if edited:
+            raise ProjectError(
+                f"your edits of {', '.join(edited)} would have no effect, because the packages are those of job "
+                f"{fetched.job}. To resolve and build them anew, delete {lock}"
+            )
 
     def _of_pyproject(self, file: Path) -> list[Package]:
         self._note_other_tool(file)

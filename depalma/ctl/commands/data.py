@@ -57,6 +57,7 @@ def data_add(session: CliSession, name: str, directory: str) -> None:
 
     if names_job(directory):
         job, task = ids.TARGET.with_ids(session, ids.TARGET.convert(directory.partition(":")[2], None, None))
+        ids.warn_of_other_index(session, int(job), task)
         kind, number = ("job", job) if task is None else ("task", f"{job}.{task}")
         if session.get(f"/v1/{kind}s/{number}")["state"] not in FINAL:
             session.narrate(f"waiting for {kind} {number} to end")

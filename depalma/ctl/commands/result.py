@@ -72,6 +72,7 @@ def result(
     if code:
         save_code(session, number, folder, force=force)
         return
+    ids.warn_of_other_index(session, number, index)
     if (checkpoint or folder is not None) and session.get(f"/v1/jobs/{number}").get("removed"):
         raise failures.Failure(f"the files and checkpoints of job {number} were removed", code="output_gone")
     if checkpoint:

@@ -40,7 +40,7 @@ def failure_report(session: CliSession, job: Row) -> list[str]:
             lines += _told(failure)
             untold -= group["count"]
             if others:
-                examples = listed(f"{one['task']} {clean(one['argument'] or '')[:60]}".strip() for one in others)
+                examples = listed(_example(session, one) for one in others)
                 more = ", …" if group["count"] > len(group["examples"]) else ""
                 lines.append(
                     f"  same in   {count(group['count'], 'task')} on {listed(group['hosts'])}; also {examples}{more}"
@@ -50,6 +50,14 @@ def failure_report(session: CliSession, job: Row) -> list[str]:
     if untold > 0:
         lines.append(f"and {count(untold, 'other failure')}; see: depalmactl show {job['id']} --tasks failed")
     return [*lines, *advice_on_limit(session, job)]
+
+
+def _example(session: CliSession, example: Row) -> str:
+    """Returns a task of a group with its argument. Only the task's own failure has the names of the values."""
+    argument = example["argument"] or ""
+    if argument.startswith("_") and (failure := session.get(f"/v1/tasks/{example['task']}").get("failure")):
+        argument = failure.get("named_argument") or argument
+    return f"{example['task']} {clean(argument)[:60]}".strip()
 
 
 def advice_on_limit(session: CliSession, job: Row) -> list[str]:
