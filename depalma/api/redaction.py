@@ -134,8 +134,10 @@ class Redaction:
         return replace(view, reason=HIDDEN) if view.state in ("lagging", "kicked") else view
 
 
+#: These come from many jobs, also archived ones, and are made only of those that the caller may read.
+_OF_READABLE_JOBS = (RankedTask,)
 _RULES: dict[type, Callable[[Redaction, Any], object]] = {
-    **dict.fromkeys(AUDIENCES, Redaction._of_job_in_path),
+    **dict.fromkeys(AUDIENCES.keys() - _OF_READABLE_JOBS, Redaction._of_job_in_path),
     JobSpec: Redaction._spec,
     ScheduleView: Redaction._schedule,
     EventView: Redaction._event,
@@ -152,8 +154,6 @@ _RULES: dict[type, Callable[[Redaction, Any], object]] = {
 }
 #: These answers use the structs of a specification for something that is not a job.
 _NOT_OF_JOBS = (DataSetView, ImageAnswer)
-#: These come from many jobs, also archived ones, and are made only of those that the caller may read.
-_OF_READABLE_JOBS = (RankedTask,)
 
 
 @cache
