@@ -113,7 +113,9 @@ def test_it_feels_like_a_local_command(
     assert (done.stdout, done.stderr) == ("out\n", "err\n")
     assert ctl("exec", f"{job.id}.0", stdin="echo $0; exit 9\n", code=9).stdout == "/bin/sh\n"
     assert ctl("exec", "last", "sh", "-c", "kill $$", code=143).stdout == ""
-    assert ctl("exec", str(job.id), "nosuch", code=127).stderr == "error: nosuch: command not found\n"
+    error, advice = ctl("exec", str(job.id), "nosuch", code=127).stderr.splitlines()
+    assert error == "error: nosuch: command not found"
+    assert advice.endswith(f"depalmactl exec {job.id} -- pip install PACKAGE")
     told = value("exec", str(job.id), "--", "sh", "-c", "cat file; echo bad >&2; exit 3", code=3)
     assert told == {
         "task": f"{job.id}.0", "attempt": 1, "host": "h1", "exit_code": 3, "stdout": "mine\n", "stderr": "bad\n",
