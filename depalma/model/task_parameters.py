@@ -198,7 +198,10 @@ def _options(argv: tuple[str, ...]) -> tuple[list[tuple[_Option, set[str]]], lis
 
 def _words(argv: tuple[str, ...]) -> tuple[list[str], bool]:
     """Returns the words of a command with references in place of a task's values, and whether a shell reads them."""
-    is_shell_line = len(argv) > 2 and posixpath.basename(argv[0]) in _SHELLS and argv[1] in ("-c", "-lc", "-ec")
+    is_shell = len(argv) > 2 and posixpath.basename(argv[0]) in _SHELLS
+    if is_shell and argv[1] == "-s":  # The script comes from stdin, and the next word is its first argument.
+        return [word.replace("{}", _FIRST_COLUMN) for word in argv[2:]], False
+    is_shell_line = is_shell and argv[1] in ("-c", "-lc", "-ec")
     if not is_shell_line or argv[:3] == SCRIPT_START:
         return [word.replace("{}", _FIRST_COLUMN) for word in argv], False
     line, further = argv[2], argv[4:]

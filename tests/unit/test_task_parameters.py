@@ -57,6 +57,10 @@ def test_a_list_of_numbers_is_the_same_as_in_a_plain_command(line, row):
     assert parameters_of("command", *task_of_map([line], row)) == plain
 
 
+def test_the_option_by_which_a_shell_reads_its_script_is_no_parameter():
+    assert parameters_of("command", ["sh", "-s", "{}", "5"], "0.1") == {"argument": "0.1"}
+
+
 def test_headings_win_over_options():
     task = task_of_map(["t --rate {1} {2} --epochs 3"], ("0.1", "a b"), headings=("lr", "net"))
     assert parameters_of("command", *task) == {"lr": "0.1", "net": "a b", "epochs": "3"}
