@@ -6,7 +6,7 @@ import os
 import shutil
 import tempfile
 import warnings
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from itertools import chain, islice
 from pathlib import Path
 from typing import Any
@@ -66,15 +66,14 @@ def with_directories(
         yield task, top if is_alone else top / directory_of(task["index"])
 
 
-def without_helping_ranks(placed: Iterable[tuple[_Task, Path]]) -> list[tuple[_Task, Path]]:
-    """Leaves out the members of a gang that have succeeded without outputs, if another member has written them."""
-    members = list(placed)
+def helping_ranks(members: Sequence[tuple[_Task, Path]]) -> set[str]:
+    """Returns the ids of the members of a gang that have succeeded, and have left the outputs to another member."""
     gangs_with_outputs = {directory.parent for task, directory in members if task.get("outputs")}
-    return [
-        (task, directory)
+    return {
+        task["id"]
         for task, directory in members
-        if task.get("outputs") or task["state"] != "succeeded" or directory.parent not in gangs_with_outputs
-    ]
+        if not task.get("outputs") and task["state"] == "succeeded" and directory.parent in gangs_with_outputs
+    }
 
 
 def save(

@@ -241,12 +241,13 @@ def test_the_output_of_one_rank_does_not_need_the_files_of_the_others(
 ) -> None:
     job = finished(client, "if [ $RANK = 1 ]; then touch model; else touch download; fi", hosts=2, outputs=["model"])
 
-    ctl("result", str(job), "--all", "--output", "all")
+    ctl("result", str(job), "--output", "all")
     shutil.rmtree(left_by(cluster, job))
-    ctl("result", str(job), "--output", "got")
+    warning = ctl("result", str(job), "--output", "got").stderr
 
     assert tree_of(tmp_path / "all").keys() >= {"0/download", "1/model"}
     assert os.listdir(tmp_path / "got") == ["1"]
+    assert f"{job}.0" in warning
 
 
 def test_a_task_whose_number_is_the_index_of_another_is_pointed_out(client: Client, ctl: Call) -> None:

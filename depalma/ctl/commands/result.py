@@ -137,8 +137,10 @@ def _get_files(
     rows, is_complete = [], True
     placed = result_files.with_directories(view, ids.tasks(session, job, index), directory, is_alone=alone)
     has_ranks = (view.get("asked") or {}).get("hosts", 0) > 1
+    dispensable: set[str] = set()
     if has_ranks and not everything and attempt is None:
-        placed = iter(result_files.without_helping_ranks(placed))
+        members = list(placed)
+        placed, dispensable = iter(members), result_files.helping_ranks(members)
     for task, target in placed:
         try:
             saving = result_files.save(
@@ -159,7 +161,7 @@ def _get_files(
             if alone or error.code != "log_unavailable":
                 raise
             warn(str(error))  # The hosts of other tasks may be there.
-            is_complete = False
+            is_complete = is_complete and task["id"] in dispensable
     if not rows and is_complete:
         where = f"job {job}" if index is None else f"task {job}.{index}"
         why = "it has left none in a scratch directory" if view["state"] in FINAL else f"the job is {view['state']}"
