@@ -4,6 +4,8 @@
 
 The tasks are made up, and put into the archive of a stopped master: as one job, as sweeps of 100, and as single jobs.
 Prints one JSON line a measure. `master_cpu_s` is the figure to read on a busy machine.
+
+Run it with the Python of the `.venv` that bin/quickstart makes.
 """
 
 from __future__ import annotations
