@@ -46,7 +46,8 @@ async def admit_keeping(api: Api, command: AnyCommand) -> None:
     try:
         await _check_memory(api, kept, new_specs, added_tasks)
         for user in sorted({job.spec.user for job in newly_kept}):
-            await _check_quota(api, user, {job.id for job in kept if job.spec.user == user})
+            held = await in_slices(with_sources(job for job in kept if job.spec.user == user))
+            await _check_quota(api, user, held)
     except OverQuota:
         await api.services.barrier()
         if api.state.dedup.peek(kind, command.request) is None:  # A repeat of an accepted request gets its answer.
@@ -78,7 +79,7 @@ async def _check_quota(api: Api, user: str, kept: set[int]) -> None:
         return
     counted, kept_bytes = set(blobs_of_data_sets(api.state)), 0
     for job, digests in blobs.referenced.charged_by_job():
-        if job.id in kept:
+        if job.id in kept and job.spec.user == user:
             kept_bytes += sum(map(blobs.ledger.size, digests - counted))
             counted |= digests
         await slices.pause_if_due()

@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING
 
 from depalma.api.kept_jobs import admit_keeping
 from depalma.blobs.errors import OverQuota
-from depalma.model.sources import jobs_read_by
 from depalma.state.commands import AddSchedule, AddTasks, AnyCommand, SubmitGraph, SubmitJob
 from depalma.state.queue.quotas import Holder
 
@@ -33,15 +32,11 @@ async def admit_work(api: Api, command: AnyCommand) -> None:
         case _:
             return
     holders: set[Holder] = set()
-    sources: set[int] = set()
     for spec in specs:
-        sources |= jobs_read_by(spec) | {one.job for one in spec.after}
         user = spec.user if caller.claims_names or spec.user in caller.submits_for else caller.name
         holders.update([("user", user), ("group", spec.group), *(("tag", tag) for tag in spec.tags)])
     try:
-        await blobs.admission.admit_submission(
-            holders & blobs.ledger.accounts.keys(), has_token=caller.proven, sources=sources
-        )
+        await blobs.admission.admit_submission(holders & blobs.ledger.accounts.keys(), has_token=caller.proven)
     except OverQuota:
         await api.services.barrier()
         if api.state.dedup.peek(kind, command.request) is None:  # A repeat of an accepted request gets its answer.

@@ -7,15 +7,13 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Collection
-from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 from weakref import WeakKeyDictionary
 
 from depalma.blobs.errors import OverQuota
 from depalma.blobs.ledger import Account
-from depalma.blobs.room_choice import Shortage
 from depalma.model.amounts import counted, size_text
 from depalma.model.manifests import CHUNKED_FROM_BYTES, is_chunked
 from depalma.model.storage import STORAGE
@@ -27,8 +25,6 @@ if TYPE_CHECKING:
 
 #: An admitted upload counts for this long even if no machine shows a sign of it yet.
 _BEGINS_WITHIN_S = 60.0
-#: The two parts of an account.
-_MASTERS, _HOSTS = "masters", "hosts"
 _DEFAULT_RULE = "while others have data, a user may take half of the masters' budget and half of the hosts'"
 
 
@@ -112,19 +108,11 @@ class Admission:
 
     # ------------------------------------------------------------ submissions
 
-    async def admit_submission(
-        self, holders: Collection[Holder], *, has_token: bool, sources: Collection[int] = ()
-    ) -> None:
-        """Deletes old jobs of those who are over their quota, except for the `sources` of the new work.
+    async def admit_submission(self, holders: Collection[Holder], *, has_token: bool) -> None:
+        """Errors: OverQuota if one of these users, tags or groups stores more than it may."""
 
-        Errors: OverQuota if one of these users, tags or groups still stores more than it may.
-        """
-
-        def is_within(holder: Holder, freed: Counter[str]) -> bool:
-            return not is_over(holder, freed.total())
-
-        def is_over(holder: Holder, freed_bytes: int = 0) -> bool:
-            stored_bytes = self._ledger.of(holder).stored_bytes - freed_bytes
+        def is_over(holder: Holder) -> bool:
+            stored_bytes = self._ledger.of(holder).stored_bytes
             if stored_bytes <= self._blobs.budget_bytes // 2 and self._set_quota(holder) is None:
                 return False  # This spares most submissions a look at every host.
             quota_bytes = self.quota_bytes(holder, has_token=has_token)
@@ -133,12 +121,7 @@ class Admission:
         if any(map(is_over, holders)):
             await self._ledger.refresh()
             for holder in filter(is_over, holders):
-                await self._blobs.room.make_in_quota(holder, Shortage(self._takes, partial(is_within, holder)), sources)
-                if is_over(holder):
-                    raise self._refusal(holder, "no more work can be submitted")
-
-    def _takes(self, digest: str) -> dict[str, int]:
-        return {_HOSTS if self._ledger.is_on_hosts(digest) else _MASTERS: self._ledger.size(digest)}
+                raise self._refusal(holder, "no more work can be submitted")
 
     # ------------------------------------------------------------ uploads
 
@@ -165,17 +148,7 @@ class Admission:
         except OverQuota:
             await self._ledger.refresh()
             self.expire()
-            await self._make_room(caller, digest, size_bytes)
             return self._admit(caller, digest, size_bytes)
-
-    async def _make_room(self, caller: Caller, digest: str, size_bytes: int) -> None:
-        blobs, holder = self._blobs, ("user", caller.name)
-        can_be_stored = (
-            blobs.copies.fits_if_empty(size_bytes) if is_chunked(digest) else size_bytes <= blobs.limit_bytes
-        )
-        if can_be_stored and digest not in self._ledger.of(holder).digests:
-            shortage = Shortage(self._takes, lambda freed: self._place(caller, digest, size_bytes, freed) is not None)
-            await blobs.room.make_in_quota(holder, shortage)
 
     async def renew_upload(self, caller: Caller, digest: str, size_bytes: int) -> None:
         """Keeps an upload counted, or admits it again if it has expired during a pause. Errors: OverQuota."""
@@ -186,24 +159,13 @@ class Admission:
             await self.admit_upload(caller, digest, size_bytes)
 
     def _admit(self, caller: Caller, digest: str, size_bytes: int) -> bool:
-        holder, uploads = ("user", caller.name), self._admitted[caller.name]
-        if digest in self._ledger.of(holder).digests:
-            return True
-        place = self._place(caller, digest, size_bytes, freed=Counter())
-        if place is None:
-            unnamed_bytes = sum(uploads.bytes_beside(digest))
-            beside = f" beside {size_text(unnamed_bytes)} that no job or data set names yet" if unnamed_bytes else ""
-            raise self._refusal(holder, f"{size_text(size_bytes)} cannot be uploaded{beside}", unnamed_bytes)
-        uploads.add(digest, _Admitted(size_bytes, place == _MASTERS, time.monotonic()))
-        return place == _MASTERS
-
-    def _place(self, caller: Caller, digest: str, size_bytes: int, freed: Counter[str]) -> str | None:
-        """Returns where the caller's quota allows an upload, once so many bytes are freed; None if nowhere."""
         blobs, holder = self._blobs, ("user", caller.name)
-        account = self._ledger.of(holder)
-        unnamed_master_bytes, unnamed_host_bytes = self._admitted[caller.name].bytes_beside(digest)
-        master_bytes = account.master_bytes + unnamed_master_bytes - freed[_MASTERS]
-        host_bytes = account.host_bytes + unnamed_host_bytes - freed[_HOSTS]
+        account, uploads = self._ledger.of(holder), self._admitted[caller.name]
+        if digest in account.digests:
+            return True
+        unnamed_master_bytes, unnamed_host_bytes = uploads.bytes_beside(digest)
+        master_bytes = account.master_bytes + unnamed_master_bytes
+        host_bytes = account.host_bytes + unnamed_host_bytes
         quota_bytes = self.quota_bytes(holder, has_token=caller.proven)
         fits = quota_bytes is None or master_bytes + host_bytes + size_bytes <= quota_bytes
         on_masters = True
@@ -211,7 +173,7 @@ class Admission:
             if is_chunked(digest):
                 is_within_half = master_bytes + size_bytes <= halves.master_bytes
                 files = blobs.store.chunked
-                room_bytes = min(blobs.limit_bytes, blobs.budget_bytes - sum(files.sizes.values()) + freed[_MASTERS])
+                room_bytes = min(blobs.limit_bytes, blobs.budget_bytes - sum(files.sizes.values()))
                 has_room = size_bytes <= room_bytes or files.has_any_of(digest)
                 on_masters = is_within_half and (
                     has_room or not halves.host_bytes or self._are_hosts_full(digest, size_bytes)
@@ -222,8 +184,11 @@ class Admission:
                 # whose half of the masters is full must still be able to submit, so only unnamed uploads count here.
                 fits = fits and unnamed_master_bytes + size_bytes <= halves.master_bytes
         if not fits:
-            return None
-        return _MASTERS if on_masters else _HOSTS
+            unnamed_bytes = unnamed_master_bytes + unnamed_host_bytes
+            beside = f" beside {size_text(unnamed_bytes)} that no job or data set names yet" if unnamed_bytes else ""
+            raise self._refusal(holder, f"{size_text(size_bytes)} cannot be uploaded{beside}", unnamed_bytes)
+        uploads.add(digest, _Admitted(size_bytes, on_masters, time.monotonic()))
+        return on_masters
 
     def _are_hosts_full(self, digest: str, size_bytes: int) -> bool:
         """If they are, the masters must stay a choice: old jobs may have to make room there."""

@@ -126,8 +126,7 @@ class HostCopies:
         # However large the largest machines are, each holds only one copy, and the other copies must fit on the rest.
         return min(sum(budgets[largest:]) // (self.wanted - largest) for largest in range(self.wanted))
 
-    def fits_if_empty(self, size_bytes: int) -> bool:
-        """Returns whether the budgets are large enough for a blob."""
+    def _fits_if_empty(self, size_bytes: int) -> bool:
         large_enough = [budget_bytes for budget_bytes in self._machine_budgets() or () if budget_bytes >= size_bytes]
         return size_bytes <= self._master_limit_bytes or len(large_enough) >= self.wanted
 
@@ -147,7 +146,7 @@ class HostCopies:
             message += "; hosts on one machine count as one"
         failed_for_now = [error for error in errors if not isinstance(error, NoRoom)]
         if min(len(machines), found + len(absent) + len(failed_for_now)) < self.wanted:
-            if self.fits_if_empty(size_bytes):
+            if self._fits_if_empty(size_bytes):
                 return StoreFull(f"the store is full: {message}; to see what fills it: depalmactl usage --users")
             return NoRoom(message)
         if absent:

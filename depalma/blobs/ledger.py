@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Literal
 
 from depalma.event_loop import Slices
+from depalma.model.digests import is_chunked
 from depalma.model.storage import StoredItem
 from depalma.state.jobs import Job
 from depalma.state.queue.quotas import Holder, holders_of
@@ -55,12 +56,19 @@ class Ledger:
     def __init__(self, blobs: BlobService) -> None:
         self._blobs = blobs
         self.accounts: dict[Holder, Account] = {}
+        #: By user, what only old jobs have. These give way to anybody who needs room, so no quota counts them.
+        self.old_accounts: dict[str, Account] = {}
+        self.old_small_bytes = 0  #: of the blobs outside the budgets that only old jobs have
         self._sizes: dict[str, int] = {}  #: spares a system call for each blob, and outlasts the hosts that are down
         self._good_until_s = 0.0
 
     def of(self, holder: Holder) -> Account:
         """Returns an account as of the last refresh."""
         return self.accounts.get(holder) or Account()
+
+    def old_of(self, user: str) -> Account:
+        """Returns what only the old jobs of a user have, as of the last refresh."""
+        return self.old_accounts.get(user) or Account()
 
     def size(self, digest: str) -> int:
         """Returns the size of a blob; 0 if this master has never seen it."""
@@ -91,7 +99,7 @@ class Ledger:
                 size_bytes = sizes[digest] = self.size(digest)
                 total_bytes += size_bytes
                 if digest not in account.digests:
-                    account.add(digest, size_bytes, on_hosts=self.is_on_hosts(digest))
+                    account.add(digest, size_bytes, on_hosts=self._is_on_hosts(digest))
                 await slices.pause_if_due()
             return total_bytes
 
@@ -103,16 +111,29 @@ class Ledger:
         for schedule in list(state.schedules.values()):
             account = accounts["user", schedule.spec.user]
             account.schedules[schedule.name] = await charge(account, await referenced.of_spec(schedule.spec) - listed)
+        old_ids = await self._blobs.room.old_ids()
+        old_jobs = []
         for job, digests in referenced.charged_by_job():
+            if job.id in old_ids:
+                old_jobs.append((job, digests))
+                await slices.pause_if_due()
+                continue
             for holder in holders_of(job):
                 if holder[0] == "user" or holder in state.quotas.most:
                     accounts[holder].jobs[job.id] = await charge(accounts[holder], digests - listed)
+        old_accounts: defaultdict[str, Account] = defaultdict(Account)
+        old_small_bytes = 0
+        for job, digests in old_jobs:
+            small = [digest for digest in digests if digest not in sizes and not is_chunked(digest)]
+            account, counted = old_accounts[job.spec.user], accounts["user", job.spec.user].digests
+            account.jobs[job.id] = await charge(account, digests - listed - counted)
+            old_small_bytes += sum(sizes[digest] for digest in small)
         self.accounts, self._sizes = dict(accounts), sizes
+        self.old_accounts, self.old_small_bytes = dict(old_accounts), old_small_bytes
         spent_s = time.thread_time() - began_s
         self._good_until_s = time.monotonic() + (spent_s / _SHARE if spent_s > _NEGLIGIBLE_S else 0.0)
 
-    def is_on_hosts(self, digest: str) -> bool:
-        """Returns whether a blob is durable on hosts instead of the masters."""
+    def _is_on_hosts(self, digest: str) -> bool:
         return digest in self._blobs.copies.required or bool(self._blobs.copies.durable_holders(digest))
 
     def largest(self, account: Account, left_bytes: Mapping[int, int]) -> tuple[StoredItem, ...]:

@@ -1,4 +1,4 @@
-"""Makes room in the store, or within a quota, by having the leader forget old jobs (ADR 0064)."""
+"""Makes room in the store by having the leader forget old jobs (ADR 0064)."""
 
 from __future__ import annotations
 
@@ -12,7 +12,6 @@ from depalma.blobs.room_choice import Shortage, jobs_to_delete
 from depalma.event_loop import Slices, in_slices
 from depalma.model.digests import is_chunked
 from depalma.state.jobs import Job
-from depalma.state.queue.quotas import Holder, holders_of
 
 if TYPE_CHECKING:
     from depalma.blobs.service import BlobService
@@ -22,15 +21,18 @@ _BUDGET, _DISK = "the budget", "the disk"
 
 
 class OldJobs(Protocol):
-    """The leader's retention of jobs."""
+    """A master's retention of jobs."""
+
+    async def old(self) -> list[Job]:
+        """Returns the jobs that stay only while there is room, in the order in which they go."""
 
     async def next_to_go(self) -> list[Job]:
-        """Returns the jobs that stay only while there is room, in the order in which they go."""
+        """Returns the old jobs without those that are spared."""
 
     def spare(self, jobs: Iterable[int]) -> None:
         """Leaves these jobs out of `next_to_go` for a while."""
 
-    async def expire(self, jobs: list[Job], reason: str) -> bool:
+    async def expire(self, jobs: list[Job]) -> bool:
         """Archives and forgets jobs. Returns whether any of them went."""
 
 
@@ -46,6 +48,10 @@ class Room:
         """Returns the jobs that stay only while there is room; none on a follower."""
         return await self.old_jobs.next_to_go() if self.old_jobs and self._blobs.leads else []
 
+    async def old_ids(self) -> set[int]:
+        """Returns the ids of all old jobs, also on a follower and while they are spared."""
+        return {job.id for job in await self.old_jobs.old()} if self.old_jobs else set()
+
     async def _candidates(self) -> list[Job]:
         # A host that is yet to connect to this leader may have room, or the data of the oldest jobs.
         return [] if self._blobs.hosts.awaited() else await self.next_to_go()
@@ -58,20 +64,27 @@ class Room:
                 return False
             referenced = await self._blobs.referenced.scan()
             shortage = self._shortage(digest, size_bytes, referenced, may_use_masters=may_use_masters)
-            return await self._end(shortage, candidates, None, "the store needed room")
+            return await self._end(shortage, candidates)
 
-    async def make_in_quota(self, holder: Holder, shortage: Shortage, spared: Collection[int] = ()) -> None:
-        """Deletes old jobs of a user, a tag or a group, if that ends the shortage. The ledger must be fresh."""
+    async def limit_small_blobs(self) -> None:
+        """Deletes old jobs while their small blobs alone take more than the masters' budget.
+
+        Small blobs are stored outside the budget, so no upload makes room by deleting them, and they would fill the
+        masters' disks over the years.
+        """
+        ledger, budget_bytes = self._blobs.ledger, self._blobs.budget_bytes
+        if ledger.old_small_bytes <= budget_bytes:
+            return
+
+        def takes(digest: str) -> dict[str, int]:
+            return {} if is_chunked(digest) else {_DISK: ledger.size(digest)}
+
         async with self._turn:
-            old = await self._candidates()
-            candidates = [job for job in old if holder in holders_of(job) and job.id not in spared]
-            if candidates:
-                try:
-                    await self._end(shortage, candidates, holder, f"the quota of {' '.join(holder)} needed room")
-                finally:
-                    await self._blobs.ledger.refresh()  # The next in turn must not judge by the former sums.
+            await ledger.refresh()
+            excess_bytes = ledger.old_small_bytes - budget_bytes
+            await self._end(Shortage(takes, lambda freed: freed[_DISK] >= excess_bytes), await self.next_to_go())
 
-    async def _end(self, shortage: Shortage, candidates: list[Job], holder: Holder | None, reason: str) -> bool:
+    async def _end(self, shortage: Shortage, candidates: list[Job]) -> bool:
         referenced, slices = self._blobs.referenced, Slices()
         by_id = {job.id: job for job in candidates}
         staying = await referenced.outside_jobs()
@@ -79,14 +92,14 @@ class Room:
         for job, digests in referenced.charged_by_job():
             if job.id in by_id:
                 blobs_of[job.id] = digests
-            elif holder is None or holder in holders_of(job):
+            else:
                 staying |= digests
             await slices.pause_if_due()
         chosen = await in_slices(jobs_to_delete(blobs_of, staying, shortage))
         if chosen is None or self.old_jobs is None:
             return False
         referenced.short_lived.update(digest for job in chosen for digest in blobs_of[job] if is_chunked(digest))
-        if chosen and not await self.old_jobs.expire([by_id[job] for job in chosen], reason):
+        if chosen and not await self.old_jobs.expire([by_id[job] for job in chosen]):
             return False
         await self._blobs.freeing.free_now()
         return True

@@ -10,7 +10,7 @@ from depalma.state.steps import Steps
 
 
 class Shortage(NamedTuple):
-    """A lack of room. A place is anything with a limit of its own, such as a budget, a disk or a quota."""
+    """A lack of room. A place is anything with a limit of its own, such as a budget or a disk."""
 
     takes: Callable[[str], Mapping[str, int]]  #: given a digest, the bytes that its deletion frees in each place
     is_over_with: Callable[[Counter[str]], bool]  #: given the freed bytes by place

@@ -80,6 +80,7 @@ class BlobUpkeep:
         self._scan_s = time.monotonic() - scan_begin_s
         if self._blobs.leads:
             await self._blobs.ledger.refresh_if_cheap()
+            await self._blobs.room.limit_small_blobs()
         self._blobs.freeing.free_soon()  # A reader that was in the way may have finished.
         grace_s = self._grace_s + self._longest_outage_s() + self._blobs.uploads.longest_s()
         deleted = await self._collect(here - referenced, begin_s, grace_s)

@@ -63,7 +63,7 @@ class OldJob(Struct, frozen=True, kw_only=True):
     name: str
     user: str
     finished_at: float
-    size_bytes: int  #: includes what it shares with others
+    size_bytes: int  #: without what it shares with its user's newer jobs
 
 
 class UserStorage(Struct, frozen=True, kw_only=True):
@@ -76,6 +76,7 @@ class UserStorage(Struct, frozen=True, kw_only=True):
     left_bytes: int  #: the files that the user's tasks have left on the connected hosts
     home_bytes: int  #: the user's home directories on the connected hosts
     largest: tuple[StoredItem, ...]
+    old_bytes: int = 0  #: what only the user's old jobs have; it counts towards no quota
     next_to_go: tuple[OldJob, ...] = ()  #: the first of this user's old jobs
 
 

@@ -1,9 +1,10 @@
-"""Old results stay until a real store or quota is full, and then the oldest make room, also under a new leader."""
+"""Old results stay until a real store is full, and then the oldest make room, also under a new leader."""
 
 from __future__ import annotations
 
 import contextlib
 import os
+import re
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -61,8 +62,8 @@ def _empty_store(client: Client, wait_until: Call, tmp_path: Path, monkeypatch: 
     wait_until(client.storage, lambda store: not store.master_bytes and not any(one.kept_bytes for one in store.hosts))
 
 
-def train(client: Client, **options: Any) -> int:
-    job = client.command(["sh", "-c", f"head -c {2 * MIB} /dev/urandom >model"], outputs=["model"], **options)
+def train(client: Client, size_bytes: int = 2 * MIB, **options: Any) -> int:
+    job = client.command(["sh", "-c", f"head -c {size_bytes} /dev/urandom >model"], outputs=["model"], **options)
     assert job.wait(60).view().state == "succeeded"
     return job.id
 
@@ -75,32 +76,52 @@ def noise(directory: Path, mebibytes: int) -> Path:
     return write_files(directory / str(mebibytes), {"file": os.urandom(mebibytes * MIB)})
 
 
-def test_a_user_at_the_quota_loses_only_own_old_results(
+def test_old_results_count_towards_a_quota_only_if_they_are_kept(
     cluster: LocalCluster, client: Client, ctl: Ctl, clock: Path, tmp_path: Path
 ) -> None:
     with long_ago(clock):
-        jobs = [train(client, user=user) for user in ("bob", "ann", "ann", "ann", "ann")]
-    _, kept, source, third, fourth = jobs
-    ctl("order", "quota", "user", "ann", "storage=7M")
+        jobs = [train(client, user=user) for user in ("bob", "ann", "ann", "ann")]
+        jobs.append(train(client, user="ann", inputs=[f"job:{jobs[3]}=before"]))
+    of_bob, first, second, _, with_source = jobs
+    ctl("order", "quota", "user", "ann", "storage=3M")
     with cluster.client(token=client.add_user("ann").token) as ann:
-        with pytest.raises(DepalmaError, match="not yours"):
-            ann.set_jobs(jobs[0], keep=True)
-        with pytest.raises(DepalmaError, match="kept jobs of ann would take 8"):
-            ann.set_jobs(*jobs[1:], keep=True)
-        ann.set_jobs(kept, keep=True)
-        with pytest.raises(DepalmaError, match="no data set"):
-            ann.command(["true"], data=["mistyped"])
+        assert ann.command(["true"]).wait(60).state == "succeeded"
         assert gone(client, jobs) == []
+        usage = ctl("usage", "--users").stderr
+        assert "MiB of old results that count towards no quota" in usage
+        assert f"room is needed: job {first} " in usage
+        with pytest.raises(DepalmaError, match="not yours"):
+            ann.set_jobs(of_bob, keep=True)
+        for too_much in ([first, second], [with_source]):
+            with pytest.raises(DepalmaError, match="kept jobs of ann would take 4"):
+                ann.set_jobs(*too_much, keep=True)
 
-        assert ann.command(["test", "-s", "model"], inputs=[f"job:{source}"]).wait(60).view().state == "succeeded"
-        assert gone(client, jobs) == [third]
-        with pytest.raises(DepalmaError, match="cannot be uploaded"):
-            ann.add_data("large", noise(tmp_path, 6))
-        assert gone(client, jobs) == [third]
-        assert f"room is needed: job {fourth} " in ctl("usage", "--users").stderr
-        ann.add_data("small", noise(tmp_path, 2))
-        assert gone(client, jobs) == [third, fourth]
-        ann.remove_data("small")
+        ann.set_jobs(first, keep=True)
+        with pytest.raises(DepalmaError, match="cannot be uploaded") as refusal:
+            ann.add_data("more", noise(tmp_path, 2))
+        assert re.findall(r"depalmactl rm (\d+)", str(refusal.value)) == [str(first)]
+
+        ann.set_jobs(first, keep=False)
+        ann.add_data("more", noise(tmp_path, 2))
+        assert gone(client, jobs) == []
+        ann.remove_data("more")
+
+
+def test_small_old_results_cannot_fill_the_disks_of_the_masters(
+    client: Client, ctl: Ctl, clock: Path, wait_until: Call
+) -> None:
+    def small_models() -> int:
+        return train(client, size_bytes=MIB // 2, array=4)
+
+    with long_ago(clock):
+        jobs = [small_models() for _ in range(3)]
+    jobs.append(small_models())
+    wait_until(lambda: f"room is needed: job {jobs[0]} " in ctl("usage").stderr)
+    assert gone(client, jobs) == []
+
+    with long_ago(clock):
+        jobs.append(small_models())
+    assert wait_until(lambda: gone(client, jobs)) == jobs[:1]
 
 
 def test_the_upload_for_a_job_spares_the_old_job_that_it_needs(

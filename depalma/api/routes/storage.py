@@ -60,7 +60,7 @@ def _with_sizes(api: Api, jobs: list[Job]) -> Steps[list[OldJob]]:
     old = []
     for job in jobs:
         name, user = job.spec.name, job.spec.user
-        size_bytes = api.services.blobs.ledger.of(("user", user)).jobs.get(job.id)
+        size_bytes = api.services.blobs.ledger.old_of(user).jobs.get(job.id)
         if size_bytes and job.finished_at is not None:
             old.append(OldJob(id=job.id, name=name, user=user, finished_at=job.finished_at, size_bytes=size_bytes))
         yield
@@ -84,7 +84,8 @@ def _storage_view(api: Api, files: FileSizes, old: list[OldJob]) -> StorageView:
     short = sorted((digest for digest in copies.required if copies.count(digest) < copies.wanted), key=copies.count)
     master_bytes = sum(blobs.store.chunked.sizes.values())
     largest = heapq.nlargest(_MOST_ONLY_ON_HOSTS, copies.required, key=blobs.ledger.size)
-    in_budgets = (job for job in old if any(map(is_chunked, blobs.referenced.of_job(job.id))))
+    small_ones_go_soon = blobs.ledger.old_small_bytes > blobs.budget_bytes // 2
+    in_budgets = (job for job in old if small_ones_go_soon or any(map(is_chunked, blobs.referenced.of_job(job.id))))
     return StorageView(
         copies=copies.wanted,
         master_bytes=master_bytes,
@@ -119,9 +120,10 @@ def _users(api: Api, files: FileSizes, old: list[OldJob]) -> tuple[UserStorage, 
             left_bytes=sum(left_by_job.values()),
             home_bytes=files.home_bytes.get(name, 0),
             largest=blobs.ledger.largest(account, left_by_job),
+            old_bytes=blobs.ledger.old_of(name).stored_bytes,
             next_to_go=tuple(islice((job for job in old if job.user == name), _MOST_NEXT)),
         )
-        if user.stored_bytes or user.left_bytes or user.home_bytes:
+        if user.stored_bytes or user.old_bytes or user.left_bytes or user.home_bytes:
             users.append(user)
     return tuple(sorted(users, key=lambda user: -user.stored_bytes))
 

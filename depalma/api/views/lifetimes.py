@@ -34,6 +34,8 @@ def lifetimes_of(job: Job, settings: Settings, feature_level: int, now: float) -
     if not job.removed and (any(in_store.values()) or job.spec.keep):
         things = ", ".join(name for name, is_there in in_store.items() if is_there) or "the job"
         lifetimes.append(Lifetime(things, _in_store(job, settings, feature_level, old_at, now)))
+    if job.spec.kind == "function" and not job.removed and (job.spec.keep or has_results(job)):
+        lifetimes.append(Lifetime("large arguments", "only until their calls have succeeded; a data set would stay"))
     if job.started_at is not None:
         of_tags = [days for tag, days in settings.output_keep_tag_days.items() if tag in job.spec.tags]
         until = job.finished_at + max(of_tags, default=settings.output_keep_days) * DAY_S

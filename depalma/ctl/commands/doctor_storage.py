@@ -41,9 +41,7 @@ def room_findings(storage: dict[str, Any]) -> Iterator[Finding]:
     for user in storage.get("users", ()):
         if user["quota_bytes"] is not None and user["stored_bytes"] > (1 - _NEARLY_FULL) * user["quota_bytes"]:
             used = f"{user['user']} stores {size(user['stored_bytes'])} of {size(user['quota_bytes'])}"
-            old = user.get("next_to_go")
-            outlook = next_to_go_text(old) if old else "past that, uploads and submissions are refused"
-            yield Finding("warn", "quota", f"{used}; {outlook}")
+            yield Finding("warn", "quota", f"{used}; past that, uploads and submissions are refused")
     if storage["blobs_on_hosts"]:
         largest = storage.get("only_on_hosts", ())
         names = [f"data set {name}" for blob in largest for name in blob["data_sets"]]

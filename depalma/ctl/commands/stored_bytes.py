@@ -34,6 +34,8 @@ def tell_largest(session: CliSession, rows: Sequence[Row]) -> None:
         return
     for row in sorted((row for row in rows if "largest" in row), key=lambda row: -row["stored_bytes"]):
         parts = [f"{size(row['stored_bytes'])} in the store"]
+        if row.get("old_bytes"):
+            parts.append(f"{size(row['old_bytes'])} of old results that count towards no quota")
         if row["left_bytes"]:
             parts.append(f"{size(row['left_bytes'])} that tasks have left on hosts")
         if row["home_bytes"]:
