@@ -153,8 +153,8 @@ class Api:
         """
         await self.features.require(command.needed_level())
         command = await as_stored(command, self.state)
+        await admit_work(self, command)
         command = await with_data_versions(self, command)
-        await admit_work(self, command)  # This may delete old jobs, so it comes after the checks.
         lock = self._locks.get(type(command))
         if lock is None:
             return await self._propose(command)

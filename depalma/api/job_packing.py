@@ -33,11 +33,11 @@ _PENDING = Packed(pending=True)
 _NEW_ENOUGH = f"Depalma {release_of_level(Capability.JOB_FILES)}"
 
 
-class _GoneFromHost(BadBlob):
-    """A host will never hand out the files that attempts have left there."""
+class _NotFromHost(BadBlob):
+    """A host does not hand out the files that attempts have left there; with the code FILES_GONE, it never will."""
 
-    def __init__(self, host: str, message: str) -> None:
-        super().__init__(message, code=FILES_GONE)
+    def __init__(self, host: str, message: str, code: str = FILES_GONE) -> None:
+        super().__init__(message, code=code)
         self.host = host
 
 
@@ -59,11 +59,14 @@ async def store_data_set(blobs: BlobService, files: JobFiles, caller: Caller) ->
     while True:
         try:
             tree = await _store_tree(blobs, files, caller)
-        except _GoneFromHost as error:
-            if not files.stored or error.host not in files.left:
+        except _NotFromHost as error:
+            is_needed = error.host in files.needed_hosts
+            is_outlived = error.code == FILES_GONE and files.stored
+            if error.host not in files.left or (is_needed and not is_outlived):
                 raise
             files = replace(files, left={host: left for host, left in files.left.items() if host != error.host})
-            warning = f"the data set lacks unnamed files: {error}"
+            if is_needed or not warning:
+                warning = f"the data set lacks {'unnamed files' if is_needed else 'empty directories'}: {error}"
         else:
             return replace(tree, warning="; ".join(filter(None, (warning, tree.warning))))
 
@@ -114,9 +117,9 @@ def _packing_host(links: HostLinks, files: JobFiles) -> str:
 async def _ask(links: HostLinks, name: str, order: Order) -> Packed:
     host = links.state().hosts.get(name)
     if host is None:
-        raise _GoneFromHost(name, f"host {name}, which had them, has left the cluster")
+        raise _NotFromHost(name, f"host {name}, which had them, has left the cluster")
     if host.state in ("lost", "down") or host.is_silent:
-        raise BadBlob(f"host {name}, which has them, does not answer; try again when it is back", code=NOT_PACKED)
+        raise _NotFromHost(name, f"host {name}, which has them, does not answer; try again when it is back", NOT_PACKED)
     if host.feature_level < Capability.JOB_FILES:
         raise BadBlob(f"host {name} needs {_NEW_ENOUGH} to pass them on", code=FILES_GONE)
     if link := links.of(name):
@@ -125,7 +128,7 @@ async def _ask(links: HostLinks, name: str, order: Order) -> Packed:
                 return (await link.call(order, POLL_S)).packed or _PENDING
         except BadBlob as error:
             if error.code == FILES_GONE:
-                raise _GoneFromHost(name, str(error)) from error
+                raise _NotFromHost(name, str(error)) from error
             raise
     await links.wait_for_hosts()  # The host connects again in a moment, or else is noticed to be silent.
     return _PENDING

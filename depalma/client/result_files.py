@@ -111,7 +111,9 @@ def save(
         for part in parts:
             next_part.mkdir()
             if part is Part.LEFT:
-                yield from _fetch_left(task["id"], number, next_part, warn, may_be_gone=bool(archives))
+                is_there = yield from _fetch_left(task, number, next_part, warn, may_be_gone=bool(archives))
+                if not (is_there or archives):
+                    return False
             else:
                 place = next_part / place_of(part, checkpoint_directory)
                 partial = workplace.with_name(f"{workplace.name}.{part.name.lower()}.partial")
@@ -150,14 +152,24 @@ def _archives_of(task: Mapping[str, Any], attempt: int | None) -> dict[Part, Pay
     return archives
 
 
-def _fetch_left(task: str, attempt: int, directory: Path, warn: Warn, *, may_be_gone: bool) -> ApiCall[None]:
+def _fetch_left(
+    task: Mapping[str, Any], attempt: int, directory: Path, warn: Warn, *, may_be_gone: bool
+) -> ApiCall[bool]:
+    """Returns False, after a warning, if the host does not hand out files that the caller can do without."""
+    name, left = task["id"], task.get("left_files")
+    has_only_directories = attempt == task["attempt"] and left and not (left["names"] or left["size_bytes"])
     try:
-        yield from host_files.fetch_left(task, attempt, directory, warn)
+        yield from host_files.fetch_left(name, attempt, directory, warn)
     except Rejected as error:
         has_begun = any(directory.iterdir())
-        if not may_be_gone or has_begun or ALL_REMOVED not in str(error):
+        if has_only_directories and error.code == "log_unavailable":
+            warn(f"the empty directories that task {name} has left cannot be fetched from its host")
+        elif may_be_gone and not has_begun and ALL_REMOVED in str(error):
+            warn(f"the unnamed files of task {name} are gone from its host: you get only those that the cluster keeps")
+        else:
             raise
-        warn(f"the unnamed files of task {task} are gone from its host: these are only those that the cluster keeps")
+        return False
+    return True
 
 
 def _has_left_files(task: Mapping[str, Any], number: int, asked_for: int | None) -> ApiCall[bool]:

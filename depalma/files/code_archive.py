@@ -98,7 +98,7 @@ class CodeArchive:
         return io.BufferedReader(_PieceReader(pieces))
 
     def _add_script(self, inputs: Payload) -> str:
-        """Adds the script, unless the snapshot has it. Returns its name."""
+        """Adds the script, unless the snapshot has it. Returns its path."""
         name, text = self._script_among(inputs)
         self._script_metadata = inline_metadata(text)
         taken = set()
@@ -107,7 +107,7 @@ class CodeArchive:
                 path = member.entry.path
                 is_alike = posixpath.basename(path) == name and member.entry.size_bytes == len(text)
                 if is_alike and b"".join(self._source.stored_bytes(member)) == text:
-                    return name
+                    return path
                 taken.add(path.partition("/")[0])
         place = name
         while place.partition("/")[0] in taken:

@@ -24,9 +24,10 @@ log = logging.getLogger(__name__)
 #: some milliseconds, and a map may have millions.
 SILENT_CALLS = 10_000
 _READ_BYTES = 256 * 1024
-_SECRET_NAME = r"(?:password|passwd|secret|(?:api|access|secret)[_-]?key|(?:\b|hf_|api_|auth_|access_)token)"
+_SECRET_NAME = r"(?:password|passwd|secret|(?:api|access|secret)[_-]?key|(?:\b|(?:hf|hub|api|auth|access)_)token)"
 _NAMED_SECRET = re.compile(
-    rf"""({_SECRET_NAME}(?:=|['"]: ?)|--{_SECRET_NAME} )(?:b?'(?:\\.|[^'])*'?|b?"(?:\\.|[^"])*"?|[^\s,)}}]+)""",
+    rf"""({_SECRET_NAME}(?:=|['"]: ?)|--[\w-]{{0,40}}{_SECRET_NAME} )"""
+    r"""(?:b?'(?:\\.|[^'])*'?|b?"(?:\\.|[^"])*"?|[^\s,)}]+)""",
     re.IGNORECASE,
 )
 _HINT_OF_SECRET = re.compile(f"{_SECRET_NAME}|://", re.IGNORECASE)

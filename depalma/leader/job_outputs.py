@@ -38,9 +38,11 @@ class JobFiles(Struct):
     stored: list[StoredPart] = []  #: of each task, the oldest first
     left: dict[str, list[LeftBy]] = {}  #: by host
     hosts: set[str] = set()  #: where the tasks ran
+    #: The hosts that have more than empty directories. Nothing fails for the lack of what the others have.
+    needed_hosts: set[str] = set()
 
     def __bool__(self) -> bool:
-        return bool(self.stored or self.left)
+        return bool(self.stored or self.needed_hosts)
 
 
 def files_of(job: Job, task: int | None = None, *, everything: bool = True) -> JobFiles:
@@ -54,7 +56,7 @@ def files_of(job: Job, task: int | None = None, *, everything: bool = True) -> J
             _add_task(files, job, index, directory_of(index), everything=everything)
     outputs = [stored for stored in files.stored if stored.part is Part.OUTPUTS]
     if outputs and not everything:  # They also stand for the tasks that have written none.
-        return replace(files, stored=outputs, left={})
+        return replace(files, stored=outputs, left={}, needed_hosts=set())
     return files
 
 
@@ -90,6 +92,8 @@ def _add_task(files: JobFiles, job: Job, index: int, directory: str, *, everythi
             files.stored.append(StoredPart(part, archive, _below(directory, place_of(part, job.spec.checkpoint))))
         else:
             files.left.setdefault(outcome.host, []).append(LeftBy((job.id, index, outcome.attempt), directory))
+            if outcome.directory and (outcome.directory.names or outcome.directory.files_bytes):
+                files.needed_hosts.add(outcome.host)
 
 
 def _newest_checkpoint(job: Job, index: int) -> Payload | None:
@@ -158,7 +162,7 @@ def _taken_from(source: Job, dependency: Dependency) -> Iterator[JobOutput]:
             part=Part.LEFT,
             left_on=host,
             attempts_hash=hashlib.sha256(repr(left).encode()).hexdigest(),
-            is_optional=are_left_extra,
+            is_optional=are_left_extra or host not in files.needed_hosts,
             may_be_gone=dependency.when != "ok",
         )
 

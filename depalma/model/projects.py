@@ -66,6 +66,6 @@ class FetchedSettings(Struct, frozen=True, omit_defaults=True, kw_only=True):
     conda: dict[str, tuple[CondaPackage, ...]] = {}
     builds: dict[str, BuildSettings] = {}
     import_paths: tuple[str, ...] = ()
-    script: str = ""  #: the name of the job's script, whose inline metadata the lock replaces
+    script: str = ""  #: the path of the job's script, whose inline metadata the lock replaces
     #: The SHA-256 of the files from which the packages were made, by path. Of the script, only its metadata counts.
     made_from: dict[str, str] = {}

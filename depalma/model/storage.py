@@ -92,8 +92,7 @@ class StorageView(Struct, frozen=True, kw_only=True):
     master_room_bytes: int | None = None  #: left in the budget and on the leader's disk; None from masters before 0.5
     only_on_hosts: tuple[HostedBlob, ...] = ()  #: the largest of the `blobs_on_hosts`
     users: tuple[UserStorage, ...] = ()  #: who takes the most comes first
-    old_jobs: int = 0  #: how many jobs with stored bytes stay only while there is room
-    next_to_go: tuple[OldJob, ...] = ()  #: the first of them that take room in a budget
+    next_to_go: tuple[OldJob, ...] = ()  #: the first old jobs that take room in a budget
 
 
 class JobsRemoved(Struct, frozen=True, omit_defaults=True):
@@ -102,4 +101,4 @@ class JobsRemoved(Struct, frozen=True, omit_defaults=True):
     removed: tuple[int, ...]  #: without those that were removed or archived before
     freed_bytes: int  #: each blob once, however many copies it had, and the files that were left on hosts
     shared_bytes: int  #: what stays, because other jobs, schedules or data sets have it too
-    kept: tuple[int, ...] = ()  #: those of `removed` that have `--keep`
+    kept: tuple[int, ...] = ()  #: those of `removed` that have `--keep`, or that such a job has read

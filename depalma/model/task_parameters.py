@@ -26,6 +26,7 @@ _CUT = "…"
 _MAX_LINE_CHARACTERS = 20_000
 _SHELLS = ("sh", "bash", "dash", "zsh")
 _OPERATORS = "();<>|&\n"
+_QUOTED_OR_COMMENT = re.compile(r"""(?P<quoted>\\.|'[^']*'?|"(?:\\.|[^\\"])*"?)|(?<!\S)#[^\n]*""", re.DOTALL)
 #: While a command is split, the name of a task's variable stands between two NULs, which no command can contain.
 _REFERENCE = re.compile(r"\0(\w+)\0")
 _FIRST_COLUMN = "\0_1\0"
@@ -82,6 +83,12 @@ def named_argument(argv: Sequence[str], argument: str) -> str:
     return f"{text} {_CUT}" if argument.endswith(_CUT) and _CUT not in text else text
 
 
+def headings_in(argument: str) -> list[str]:
+    """Returns the names that `map --header` has given to the columns of a task's argument; empty ones among them."""
+    variables = _assigned(argument)
+    return [variables.get(column + HEADING, "") for column in filter(_COLUMN.fullmatch, variables)]
+
+
 def edited_argument(argv: tuple[str, ...], argument: str, edit: Callable[[str, Iterable[str]], str]) -> str:
     """Returns the argument of a command's task with `edit(value, names)` in place of each value.
 
@@ -127,6 +134,10 @@ def _has_assignments(argv: Sequence[str]) -> bool:
 def _variables(argv: Sequence[str], argument: str) -> dict[str, str]:
     if not _has_assignments(argv):
         return {"_1": argument} if argument else {}
+    return _assigned(argument)
+
+
+def _assigned(argument: str) -> dict[str, str]:
     return {
         name: value.removeprefix("'").removesuffix("'").replace("'\"'\"'", "'")
         for name, value in _ASSIGNMENT.findall(argument)
@@ -211,7 +222,8 @@ def _words(argv: tuple[str, ...]) -> tuple[list[str], bool]:
         line = re.sub(VARIABLE, lambda match: f"\0{match[1]}\0", line.removeprefix(ASSIGN))
     elif further == ("{}",):
         line = line.replace("$1", _FIRST_COLUMN)
-    line = re.sub(r"(?m)^[ \t]*#.*|\\\n|(?<= )[0-9](?=>)", "", line)  # comments, continuations, and the 2 of `2>`
+    line = _QUOTED_OR_COMMENT.sub(lambda match: match["quoted"] or "", line)
+    line = re.sub(r"\\\n|(?<= )[0-9](?=>)", "", line)  # continuations, and the 2 of `2>`
     lexer = shlex.shlex(line, posix=True, punctuation_chars=_OPERATORS)
     lexer.whitespace, lexer.whitespace_split, lexer.commenters = " \t", True, ""
     try:

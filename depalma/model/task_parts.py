@@ -11,7 +11,7 @@ from collections.abc import Callable
 from enum import IntEnum
 from functools import lru_cache
 
-from depalma.model.slurm_arrays import tagged_indices, tagged_nodes
+from depalma.model.slurm_arrays import ARRAY_TAG, NODES_TAG, tagged_indices, tagged_nodes
 
 
 class Part(IntEnum):
@@ -38,6 +38,16 @@ def place_of(part: Part, checkpoint_directory: str) -> str:
 def task_directories(tasks: range, indices: tuple[int, ...], tags: tuple[str, ...]) -> Callable[[int], str]:
     """Returns what names the directory of each task among the files of a job with these fields of `JobSpec`."""
     return _listed_directories(indices).__getitem__ if indices else _tagged_directories(tasks, tags)
+
+
+def slurm_index(tasks: range, tags: tuple[str, ...], task: int) -> int | None:
+    """Returns the index of a task in a Slurm array; None if there is none, or if each task's number is its index."""
+    if not any(tag.startswith((ARRAY_TAG, NODES_TAG)) for tag in tags):
+        return None
+    directory_of = _tagged_directories(tasks, tags)
+    if directory_of(tasks[-1]) == str(tasks[-1]):
+        return None
+    return int(directory_of(task).partition("/")[0])
 
 
 @lru_cache(maxsize=16)

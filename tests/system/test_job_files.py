@@ -225,6 +225,9 @@ def test_the_directories_of_a_slurm_array_carry_its_indices(
 
     assert taken.split() == expected
     assert tree_of(tmp_path / "got").keys() >= set(expected)
+    rows = client.compare(int(job))
+    assert {str(row["array_index"]) for row in rows} == {path.partition("/")[0] for path in expected}
+    assert "has the array index 4" in ctl("result", rows[2]["task"], "--output", "one").stderr
 
 
 def test_a_task_without_outputs_adds_nothing_to_a_data_set_of_outputs(client: Client, ctl: Call) -> None:
@@ -275,7 +278,7 @@ def test_what_the_cluster_keeps_outlives_the_files_on_the_host(
 
 
 def test_caches_are_kept_but_not_announced(client: Client, ctl: Call) -> None:
-    caches = "mkdir -p a/__pycache__ target empty; touch a/__pycache__/m target/A target/CACHEDIR.TAG"
+    caches = "mkdir -p a/__pycache__ target empty; touch a/__pycache__/m target/CACHEDIR.TAG; echo >target/A"
     quiet, sweep = finished(client, caches), finished(client, f"{caches}; echo >targets", array=5)
 
     assert "left" not in ctl("wait", str(quiet)).stderr
@@ -457,6 +460,45 @@ def test_sqlite_gets_advice_that_works(cluster: LocalCluster, client: Client, ct
 
     assert "immutable=1" in str(caught.value.__cause__.__notes__)
     assert "immutable=1" in ctl("wait", str(job.id), code=1).stderr
+
+
+def test_empty_directories_alone_are_no_files(client: Client) -> None:
+    job = finished(client, "mkdir out")
+
+    with pytest.raises(Rejected, match="keeps no output files"):
+        client.add_data("nothing", f"job:{job}")
+    with pytest.raises(Rejected, match="keeps no output files"):
+        client.command(["true"], inputs=f"job:{job}")
+
+
+def test_an_empty_directory_gives_way_to_anything_else(client: Client) -> None:
+    other = finished(client, "echo 2 >file")
+    client.add_data("data", f"job:{other}")
+    job = finished(client, "mkdir -p data/raw file; echo 1 >model")
+
+    for order in ([job, other], [other, job]):
+        assert run(client, "cat model file data/file", inputs=[f"job:{one}" for one in order], data="data") == "1\n2\n2"
+
+
+def test_an_empty_directory_does_not_tie_results_to_their_host(
+    cluster: LocalCluster, client: Client, ctl: Call, tmp_path: Path
+) -> None:
+    job = finished(client, "mkdir logs; echo 1 >ckpt/w", checkpoint="ckpt", on_host="h1")
+    cluster.kill("h1", signal.SIGTERM)
+    try:
+        ways = [ctl("data", "add", "weights", f"job:{job}"), ctl("result", str(job), "--output", "got")]
+    finally:
+        cluster.restart("h1")
+
+    assert all("empty directories" in way.stderr for way in ways)
+    assert (tmp_path / "got/ckpt/w").read_text().strip() == run(client, "cat weights/ckpt/w", data="weights") == "1"
+
+
+def test_files_that_only_a_host_has_are_not_passed_over_in_silence(client: Client, ctl: Call) -> None:
+    job = finished(client, "echo 1 >model")
+
+    assert "model (2 B)" in ctl("show", f"{job}.0", "--report", "files").stderr
+    assert f"data add NAME job:{job}" in ctl("set", str(job), "--keep").stderr
 
 
 def test_a_task_gets_its_files_when_their_host_is_back(cluster: LocalCluster, client: Client, wait_until: Call) -> None:

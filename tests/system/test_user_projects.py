@@ -331,6 +331,18 @@ def test_the_code_of_a_script_is_that_script_and_only_its_user_gets_it(root, tmp
     call("result last --code --checkpoint", code=2)
 
 
+def test_an_edit_of_the_metadata_of_a_fetched_script_in_a_subdirectory_is_refused(root, tmp_path, monkeypatch):
+    script = '# /// script\n# dependencies = ["apple==1.0"]\n# ///\n'
+    write(root, {"scripts/app.py": script})
+    call("submit --hold --project . scripts/app.py")
+    call("result last --code --output ../again")
+    monkeypatch.chdir(tmp_path / "again")
+    assert "the packages are those of job" in call("submit --hold --project . scripts/app.py").stderr
+
+    Path("scripts/app.py").write_text(script.replace("==1.0", ""))
+    assert "your edits of scripts/app.py" in call("submit --project . scripts/app.py", code=2).stderr
+
+
 def test_a_missing_module_of_the_workspace_names_its_member(root):
     write(root, {"pyproject.toml": pyproject("lab") + "[tool.uv.workspace]\nmembers = ['libs/*']"})
     write(root / "libs/one", library("ourlab"))

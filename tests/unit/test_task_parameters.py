@@ -61,6 +61,12 @@ def test_the_option_by_which_a_shell_reads_its_script_is_no_parameter():
     assert parameters_of("command", ["sh", "-s", "{}", "5"], "0.1") == {"argument": "0.1"}
 
 
+@pytest.mark.parametrize("comment", ["# was --lr 0.5", "# don't", "# one\n# two"])
+def test_a_comment_has_no_parameters(comment):
+    line = f"t --note 'a #b' --at c#d --lr 0.1 {comment}"
+    assert parameters_of("command", ["sh", "-c", line], "") == {"note": "a #b", "at": "c#d", "lr": "0.1"}
+
+
 def test_headings_win_over_options():
     task = task_of_map(["t --rate {1} {2} --epochs 3"], ("0.1", "a b"), headings=("lr", "net"))
     assert parameters_of("command", *task) == {"lr": "0.1", "net": "a b", "epochs": "3"}

@@ -169,7 +169,9 @@ class ScratchLayout:
             name = str(path.relative_to(self._top))
             owner = self._owners.get(name, SNAPSHOT_CLAIM)
             meaning = meaning_of(claim, owner)
-            if meaning is Meaning.REPLACES:
+            if _is_left_without_files(claim, self._spare / name):
+                remove_entry(self._spare / name)
+            elif meaning is Meaning.REPLACES or _is_left_without_files(owner, path):
                 self._owners.pop(name, None)
             elif meaning is Meaning.YIELDS:
                 self._left_out[name] = f"an unnamed file of {claim.label} that the project or an input has too"
@@ -249,6 +251,12 @@ def remove_entry(path: Path) -> None:
     remove_recursively(path)
     with contextlib.suppress(OSError):
         path.unlink()
+
+
+def _is_left_without_files(claim: Claim, path: Path) -> bool:
+    """Programs make directories such as `data` just in case. If another job has left one empty, it claims nothing."""
+    is_left_directory = claim.part is Part.LEFT and path.is_dir() and not path.is_symlink()
+    return is_left_directory and all(found.is_directory for found in walker.walk(str(path)))
 
 
 def _leads_out(found: walker.Found) -> bool:

@@ -15,6 +15,7 @@ from depalma.event_loop import in_slices
 from depalma.model.storage import JobsRemoved
 from depalma.state.commands import RemoveJobs
 from depalma.state.handlers.job_removal import removal_problem
+from depalma.state.queries.lasting_jobs import kept_with_sources
 from depalma.state.steps import listed
 
 
@@ -35,6 +36,7 @@ async def remove(api: Api, request: web.Request) -> web.StreamResponse:
     own, shared = await blobs.referenced.split_by_sharing(set(jobs))
     freed_bytes = sum(await in_slices(listed(map(blobs.ledger.size, own)))) + sum(left.get(job, 0) for job in jobs)
     shared_bytes = sum(await in_slices(listed(map(blobs.ledger.size, shared))))
+    kept = await in_slices(kept_with_sources(api.state))
     if wanted.dry_run or not jobs:
         removed = tuple(job.id for job in map(api.state.jobs.get, jobs) if job and not job.removed)
     else:
@@ -43,8 +45,9 @@ async def remove(api: Api, request: web.Request) -> web.StreamResponse:
         removed = tuple(applied.value)
         await blobs.freeing.free_now()
         await blobs.copies.remove_left_files(blobs.referenced.removed_jobs())
-    kept = tuple(job.id for job in map(api.state.jobs.get, removed) if job and job.spec.keep)
-    return api.reply(request, JobsRemoved(removed, freed_bytes, shared_bytes, kept))
+    return api.reply(
+        request, JobsRemoved(removed, freed_bytes, shared_bytes, tuple(sorted(kept.intersection(removed))))
+    )
 
 
 async def _removable_jobs(api: Api, named: tuple[int, ...]) -> tuple[int, ...]:

@@ -101,8 +101,20 @@ async def _copy_and_note(api: Api, request: web.Request) -> tuple[JobSpec, str]:
         spec = replace(spec, user=api.caller.name)
     if wanted.task is not None or not job.reruns().in_this_job:
         await _require_data(api, job, earlier, spec)
+    spec, note_on_partners = _without_lost_partners(earlier, spec)
     check_spec(spec)  # The notes and warnings rely on sound numbers.
-    return spec, _note_on_checkpoint(job, wanted.task, earlier, spec)
+    return spec, "; ".join(filter(None, (note_on_partners, _note_on_checkpoint(job, wanted.task, earlier, spec))))
+
+
+def _without_lost_partners(earlier: JobSpec, copy: JobSpec) -> tuple[JobSpec, str]:
+    """`--after-each` pairs only arrays with the same gaps, so a copy with others waits for the whole job."""
+    paired = [one for one in copy.after if one.each and one.files and one in earlier.after]
+    if not paired or copy.indices == earlier.indices:
+        return copy, ""
+    after = tuple(replace(one, each=False) if one in paired else one for one in copy.after)
+    sources = " and ".join(f"job {one.job}" for one in paired)
+    note = f"with these indices, each task gets the files of all tasks of {sources}; --like JOB.TASK keeps the partner"
+    return replace(copy, after=after), note
 
 
 def _name_for(spec: JobSpec) -> str:

@@ -96,7 +96,6 @@ def _storage_view(api: Api, files: FileSizes, old: list[OldJob]) -> StorageView:
         master_room_bytes=max(0, min(blobs.budget_bytes - master_bytes, blobs.store.chunked.spare_bytes())),
         only_on_hosts=tuple(_hosted(api, digest) for digest in largest),
         users=_users(api, files, old),
-        old_jobs=len(old),
         next_to_go=tuple(islice(in_budgets, _MOST_NEXT)),
     )
 

@@ -175,7 +175,8 @@ class Resolver:
         file = Path(self.source)
         if self._request.script_metadata is not None:
             lock = Path(self._request.root or file.parent, FETCHED_LOCK)
-            if table_at(self.watched.toml(lock), "tool", "depalma").get("script") == file.name:
+            script = table_at(self.watched.toml(lock), "tool", "depalma").get("script")
+            if script and Path(str(script)).name == file.name:
                 return self._of_fetched_lock(lock)
             return self._of_script(file, self._request.script_metadata)
         if file.name == FETCHED_LOCK:

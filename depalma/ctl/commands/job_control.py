@@ -152,7 +152,14 @@ def set_command(
     resources = "cpus", "memory_bytes", "gpus", "gpu_memory_bytes", "gpu_model"
     only_new_tasks = changes is not None and not changes.keys().isdisjoint(resources)
     done = "changed (tasks that already run keep their resources)" if only_new_tasks else "changed"
-    _control(session, "set", jobs, done, "already finished; use `retry` or `submit --like`", fields)
+    changed = _control(session, "set", jobs, done, "already finished; use `retry` or `submit --like`", fields)
+    for job in changed if options["keep"] else ():
+        files = session.get(f"/v1/jobs/{job}/folders")
+        if files["tasks_with_files"] and not files["has_outputs"]:
+            session.warn(
+                f"the files that job {job} has left on hosts expire even with --keep; "
+                f"store them with: depalmactl data add NAME job:{job}"
+            )
 
 
 def _control(

@@ -12,6 +12,7 @@ from depalma.ctl.command import SubGroup
 from depalma.ctl.option_values import Whole
 from depalma.ctl.render.output import Column, Row, print_document, show_rows, show_value
 from depalma.ctl.render.text_format import count, duration, listed, moment, size
+from depalma.ctl.render.working_directories import offer_of
 from depalma.ctl.session import CliSession
 
 _JOB = click.argument("job", type=ids.JOB, metavar="JOB")
@@ -127,6 +128,8 @@ def files(session: CliSession, target: ids.Target) -> None:
         )
         if found["more"]:
             session.warn(f"these are only the first {len(found['files']):,} files")
+        if offer := offer_of(session, session.get(f"/v1/tasks/{job}.{index}")):
+            session.warn(f"this list lacks what the task has left on its host: {offer}")
         return
     tasks: list[Row] = []
     found = {"more": True}

@@ -33,7 +33,7 @@ def remove_found(ctx: click.Context, filters: Mapping[str, Any], *, yes: bool) -
             raise Failure(skipped, exit_code=REFUSED, code="forbidden")
         session.warn(skipped)
     if jobs and (kept := set(session.post("/v1/jobs/remove", {"jobs": jobs, "dry_run": True}).get("kept", ()))):
-        named = f"{count(len(kept), 'kept job')} ({listed(sorted(kept), limit=10)})"
+        named = f"{count(len(kept), 'job')} that --keep protects ({listed(sorted(kept), limit=10)})"
         skipped = f"skipped {named}; to remove one, name it: depalmactl rm JOB"
         jobs = [job for job in jobs if job not in kept]
         if not jobs:

@@ -68,6 +68,8 @@ _FILTERED_TASK_COLUMNS = (
 class _Targets(ids.TargetType):
     """A job, a task, or a list of jobs such as `40-45`."""
 
+    is_list = True
+
     def parse(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         return [ids.TARGET.parse(entry, param, ctx) for entry in ids.entries(value)]
 

@@ -113,7 +113,7 @@ def _submit_like(ctx: click.Context, like: str, given: Command | None, *, dry_ru
     earlier = find_earlier(session, like)
     changes = changes_of(ctx, earlier.job, given, upload=not dry_run)
     if dry_run:
-        show_trial(session, earlier.request(changes, given), f"/v1/jobs/{earlier.job['id']}/like/trial")
+        show_trial(session, earlier.request(session, changes, given), f"/v1/jobs/{earlier.job['id']}/like/trial")
         return None
     job = post_copy(session, earlier, changes, given)
     tasks = changes.get("count", earlier.task_count)

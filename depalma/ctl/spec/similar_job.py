@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 from collections.abc import Mapping
 from typing import Any, NamedTuple
@@ -23,6 +24,7 @@ from depalma.model.images import Image
 LIKE = click.option(
     "--like", metavar="JOB[.TASK]", help="Submit this job or task again. Other options, or a command, change the copy."
 )
+_NAME_IN_BRACES = re.compile(r"(?<!\$)\{[^\W\d][\w./-]*\}")
 
 
 class Earlier(NamedTuple):
@@ -37,13 +39,29 @@ class Earlier(NamedTuple):
         gang = (self.job.get("asked") or {}).get("gang", 0)
         return int(self.job["tasks"]["total"] if self.task is None or gang < 0 else gang or 1)
 
-    def request(self, changes: dict[str, Any], command: Command | None) -> dict[str, Any]:
+    def request(self, session: CliSession, changes: dict[str, Any], command: Command | None) -> dict[str, Any]:
         """Returns the body that asks for a copy."""
         body: dict[str, Any] = {"changes": changes}
         takes_lines = "advice" in self.job and self.job["kind"] == "command"  # Masters have both since 0.5.
-        if command and takes_lines and (line := _line_of_map(command)):
+        if command and takes_lines and (line := _line_of_map(self._without_headings(session, command))):
             body = {"changes": {name: value for name, value in changes.items() if name != "argv"}, "command_line": line}
         return body if self.task is None else body | {"task": self.task}
+
+    def _without_headings(self, session: CliSession, command: Command) -> Command:
+        """Puts `{1}` in place of `{lr}`, if the job is a map whose first column has that name."""
+        from depalma.model.map_template import with_positions
+        from depalma.model.task_parameters import headings_in
+
+        if not (self.task_count and any("{" in word for word in command.words)):
+            return command
+        task = next(ids.tasks(session, self.job["id"], self.task, page_size=1))
+        argument = session.get(f"/v1/tasks/{task['id']}/argument")["argument"]
+        headings = headings_in(argument)
+        words = [with_positions(word, headings) for word in command.words]
+        may_lack_headings = any(headings) and argument.endswith("…")
+        if may_lack_headings and (unknown := _NAME_IN_BRACES.search(" ".join(words))):
+            raise click.UsageError(f"{unknown[0]}: the rows of this map are long, so name its columns {{1}}, {{2}}, …")
+        return command._replace(words=words)
 
 
 def find_earlier(session: CliSession, like: str) -> Earlier:
@@ -59,7 +77,7 @@ def post_copy(session: CliSession, earlier: Earlier, changes: dict[str, Any], co
 
     warn_of_unknown_places(session, [changes])
     job = earlier.job["id"]
-    copy = post_to(session, f"/v1/jobs/{job}/like", earlier.request(changes, command))
+    copy = post_to(session, f"/v1/jobs/{job}/like", earlier.request(session, changes, command))
     if "project" not in changes:
         for note in session.run(notes_on_edits([job], earlier.task)):
             session.warn(clean(note))

@@ -84,10 +84,15 @@ def with_sources(jobs: Iterable[Job]) -> Steps[set[int]]:
     return found
 
 
+def kept_with_sources(state: ClusterState) -> Steps[set[int]]:
+    """Returns the ids of all jobs that `--keep` protects."""
+    kept = yield from kept_jobs(state)
+    return (yield from with_sources(kept))
+
+
 def exempt_jobs(state: ClusterState) -> Steps[set[int]]:
     """Returns the ids of the jobs that must not be forgotten although they may have ended."""
-    kept = yield from kept_jobs(state)
-    exempt = yield from with_sources(kept)
+    exempt = yield from kept_with_sources(state)
     exempt.update((yield from needed_jobs(state)))
     return exempt
 

@@ -153,7 +153,17 @@ async def test_records_of_older_releases_are_ranked_and_those_can_read_ours(benc
 
 @pytest.mark.parametrize(
     "form",
-    ["api_key='@@', n=1", "{'password': 'a, @@'}", "HF_TOKEN=@@ x", "--token @@", "db://ann:@@@h/", "secret='@@…"],
+    [
+        "api_key='@@', n=1",
+        "{'password': 'a, @@'}",
+        "HF_TOKEN=@@ x",
+        "--token @@",
+        "db://ann:@@@h/",
+        "secret='@@…",
+        "--hf-token @@",
+        "--db-password @@",
+        "github_token='@@'",
+    ],
 )
 def test_named_secrets_are_not_archived(form: str) -> None:
     harmless = "max_tokens=5, pad_token='x', http://h:80/a "

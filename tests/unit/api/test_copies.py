@@ -131,3 +131,24 @@ async def test_a_task_of_an_array_with_gaps_keeps_the_files_of_its_partner(lab: 
     await ctl("submit --array 1,2,4 --input job:2 --after-each 2 -- true")
     await ctl("submit --like 3.2")
     assert lab.newest().after == (Dependency(2, files="4", task=2),)
+
+
+async def test_a_copy_whose_indices_have_other_gaps_says_that_it_takes_all_files(lab: Lab, ctl: Ctl) -> None:
+    await ctl("submit --array 0-3 --output o -- true")
+    await ctl("submit --array 0-3 --input job:2 --after-each 2 -- true")
+    assert "gets the files of all tasks of job 2" in await ctl("submit --like 3 --array 1,3")
+    assert lab.newest().after == (Dependency(2, files="."),)
+
+
+@pytest.mark.parametrize("like", ["2", "2.1"])
+async def test_a_new_command_may_use_the_headings_of_a_map(lab: Lab, ctl: Ctl, like: str) -> None:
+    await ctl("map --header : echo {lr} {wd} ::: lr 1 2 ::: wd 3")
+    await ctl(f"submit --like {like} -- train {{2}} {{other}}")
+    by_position = lab.newest().argv
+    await ctl(f"submit --like {like} -- train {{wd}} {{other}}")
+    assert lab.newest().argv == by_position
+
+
+async def test_a_heading_that_cannot_be_looked_up_is_refused(ctl: Ctl) -> None:
+    await ctl(f"map --header : echo {{path}} {{wd}} ::: path {'x' * 300} ::: wd 3")
+    assert "name its columns {1}" in await ctl("submit --like 2 -- train {wd}", 2)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from depalma.client.login import login_name
+from depalma.model import Dependency
 from depalma.model.features import CURRENT_LEVEL
 from tests.unit.api.test_option_paths import Lab, lab
 
@@ -28,7 +29,8 @@ async def test_only_the_own_failed_jobs_go(lab: Lab, bench, monkeypatch) -> None
     assert await removed_by("-o", "json") == []
     own = [ended(login_name(), "failed") for _ in range(4)]
     ended(login_name(), "succeeded")
-    ended(login_name(), "failed", keep=True)
+    source = Dependency(ended(login_name(), "failed"), when="any", files=".")
+    ended(login_name(), "failed", keep=True, after=(source,))
     of_colleague = ended("colleague", "failed")
 
     assert await removed_by("--name", "", code=2) == []
