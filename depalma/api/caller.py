@@ -49,6 +49,10 @@ class Caller(Struct, frozen=True, gc=False):
         """Whether the token can lose its permissions while the master runs."""
         return self.kind not in ("shared", "machine")
 
+    def submits_as(self, wanted_user: str) -> str:
+        """Returns whose a job becomes that this caller submits under a name."""
+        return wanted_user if self.claims_names or wanted_user in self.submits_for else self.name
+
     def is_owner(self, user: str, submitted_by: str = "") -> bool:
         """Returns whether a job or a schedule with these names is the caller's, as all are an administrator's."""
         if self.role != "user":

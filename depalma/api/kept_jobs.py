@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
@@ -43,11 +44,15 @@ async def admit_keeping(api: Api, command: AnyCommand) -> None:
     if not (new_specs or newly_kept or added_tasks):
         return
     kept = await in_slices(kept_jobs(api.state)) + newly_kept
+    # A new job stores little so far, but keeps the jobs that it reads. No quota refuses what a task submits.
+    added: defaultdict[str, set[int]] = defaultdict(set)  # by user
+    for spec in filter(jobs_read_by, new_specs) if api.caller.kind != "task" else ():
+        added[api.caller.submits_as(spec.user)] |= jobs_read_by(spec)
     try:
         await _check_memory(api, kept, new_specs, added_tasks)
-        for user in sorted({job.spec.user for job in newly_kept}):
+        for user in sorted({job.spec.user for job in newly_kept} | added.keys()):
             held = await in_slices(with_sources(job for job in kept if job.spec.user == user))
-            await _check_quota(api, user, held)
+            await _check_quota(api, user, held | added[user])
     except OverQuota:
         await api.services.barrier()
         if api.state.dedup.peek(kind, command.request) is None:  # A repeat of an accepted request gets its answer.
@@ -79,10 +84,13 @@ async def _check_quota(api: Api, user: str, kept: set[int]) -> None:
         return
     counted, kept_bytes = set(blobs_of_data_sets(api.state)), 0
     for job, digests in blobs.referenced.charged_by_job():
-        if job.id in kept and job.spec.user == user:
+        if job.id in kept:
             kept_bytes += sum(map(blobs.ledger.size, digests - counted))
             counted |= digests
         await slices.pause_if_due()
     if kept_bytes > quota_bytes:
-        taken = f"the kept jobs of {user} would take {size_text(kept_bytes)}"
-        raise OverQuota(f"{taken}, and the quota is {size_text(quota_bytes)}; {_ADVICE}")
+        raise OverQuota(
+            f"the kept jobs of {user} would take {size_text(kept_bytes)}, with the jobs and the former versions of "
+            f"data sets that they have read, and the quota is {size_text(quota_bytes)}; {_ADVICE}, or store only a "
+            "job's own files with: depalmactl data add NAME job:JOB"
+        )

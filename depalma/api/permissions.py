@@ -115,7 +115,7 @@ def permitted_spec(spec: JobSpec, caller: Caller, request: web.Request) -> JobSp
     if spec.priority > 0:
         _check_priority(caller, spec.priority, 0)
     user = spec.user
-    if user == caller.name or caller.claims_names or user in caller.submits_for:
+    if caller.submits_as(user) == user:
         return spec
     # Clients fill in their login name. Only of one that says which that is can it be told that another was asked for.
     if user and (logins := logins_of(request)) and normalised(user) not in logins:

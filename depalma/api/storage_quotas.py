@@ -33,7 +33,7 @@ async def admit_work(api: Api, command: AnyCommand) -> None:
             return
     holders: set[Holder] = set()
     for spec in specs:
-        user = spec.user if caller.claims_names or spec.user in caller.submits_for else caller.name
+        user = caller.submits_as(spec.user)
         holders.update([("user", user), ("group", spec.group), *(("tag", tag) for tag in spec.tags)])
     try:
         await blobs.admission.admit_submission(holders & blobs.ledger.accounts.keys(), has_token=caller.proven)

@@ -100,8 +100,9 @@ class Admission:
         """Returns the default quota of a user with a personal token, if it applies."""
         if holder[0] != "user" or self._set_quota(holder) is not None:
             return None
-        accounts = self._ledger.accounts.items()
-        if not any(account.stored_bytes for other, account in accounts if other[0] == "user" and other != holder):
+        ledger = self._ledger
+        others = (name for kind, name in ledger.accounts if kind == "user" and name != holder[1])
+        if not any(ledger.of(("user", name)).stored_bytes or ledger.old_of(name).stored_bytes for name in others):
             return None
         on_hosts_bytes = self._blobs.copies.capacity_bytes()
         return None if on_hosts_bytes is None else _Halves(self._blobs.budget_bytes // 2, on_hosts_bytes // 2)

@@ -9,10 +9,11 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Literal
 
-from depalma.event_loop import Slices
+from depalma.event_loop import Slices, in_slices
 from depalma.model.digests import is_chunked
 from depalma.model.storage import StoredItem
 from depalma.state.jobs import Job
+from depalma.state.queries.lasting_jobs import kept_readers
 from depalma.state.queue.quotas import Holder, holders_of
 from depalma.state.snapshot.new_cluster import blobs_of_data_sets
 
@@ -111,16 +112,21 @@ class Ledger:
         for schedule in list(state.schedules.values()):
             account = accounts["user", schedule.spec.user]
             account.schedules[schedule.name] = await charge(account, await referenced.of_spec(schedule.spec) - listed)
-        old_ids = await self._blobs.room.old_ids()
+        old_before, keepers = self._blobs.room.old_before(), await in_slices(kept_readers(state))
         old_jobs = []
         for job, digests in referenced.charged_by_job():
-            if job.id in old_ids:
+            is_old = job.finished_at is not None and job.finished_at < old_before and not job.spec.keep
+            # An old job counts as a part of the kept jobs that have read it, which may be another user's.
+            payers = keepers.get(job.id, []) if is_old else [job]
+            if not payers:
                 old_jobs.append((job, digests))
-                await slices.pause_if_due()
-                continue
-            for holder in holders_of(job):
-                if holder[0] == "user" or holder in state.quotas.most:
-                    accounts[holder].jobs[job.id] = await charge(accounts[holder], digests - listed)
+            for payer in payers:
+                for holder in holders_of(payer):
+                    if holder[0] == "user" or holder in state.quotas.most:
+                        account = accounts[holder]
+                        size_bytes = await charge(account, digests - listed)
+                        account.jobs[payer.id] = account.jobs.get(payer.id, 0) + size_bytes
+            await slices.pause_if_due()
         old_accounts: defaultdict[str, Account] = defaultdict(Account)
         old_small_bytes = 0
         for job, digests in old_jobs:

@@ -6,8 +6,10 @@ import asyncio
 import contextlib
 from collections import Counter
 from collections.abc import Collection, Iterable
+from math import inf
 from typing import TYPE_CHECKING, Protocol
 
+from depalma.blobs.chunked_files import budget_of
 from depalma.blobs.room_choice import Shortage, jobs_to_delete
 from depalma.event_loop import Slices, in_slices
 from depalma.model.digests import is_chunked
@@ -23,16 +25,16 @@ _BUDGET, _DISK = "the budget", "the disk"
 class OldJobs(Protocol):
     """A master's retention of jobs."""
 
-    async def old(self) -> list[Job]:
-        """Returns the jobs that stay only while there is room, in the order in which they go."""
+    def old_before(self) -> float:
+        """Returns the time before which a job must have ended to be old."""
 
     async def next_to_go(self) -> list[Job]:
-        """Returns the old jobs without those that are spared."""
+        """Returns the jobs that stay only while there is room, in the order in which they go."""
 
     def spare(self, jobs: Iterable[int]) -> None:
         """Leaves these jobs out of `next_to_go` for a while."""
 
-    async def expire(self, jobs: list[Job]) -> bool:
+    async def expire(self, jobs: list[Job], reason: str) -> bool:
         """Archives and forgets jobs. Returns whether any of them went."""
 
 
@@ -42,15 +44,17 @@ class Room:
     def __init__(self, blobs: BlobService) -> None:
         self._blobs = blobs
         self.old_jobs: OldJobs | None = None  #: set by the master
+        #: For the small blobs of old jobs. It ignores the setting, which may be tiny to send all large data to hosts.
+        self.small_budget_bytes = budget_of(blobs.store.directory, configured_bytes=0)
         self._turn = asyncio.Lock()
 
     async def next_to_go(self) -> list[Job]:
         """Returns the jobs that stay only while there is room; none on a follower."""
         return await self.old_jobs.next_to_go() if self.old_jobs and self._blobs.leads else []
 
-    async def old_ids(self) -> set[int]:
-        """Returns the ids of all old jobs, also on a follower and while they are spared."""
-        return {job.id for job in await self.old_jobs.old()} if self.old_jobs else set()
+    def old_before(self) -> float:
+        """Returns the time before which a job must have ended to be old, also on a follower."""
+        return self.old_jobs.old_before() if self.old_jobs else -inf
 
     async def _candidates(self) -> list[Job]:
         # A host that is yet to connect to this leader may have room, or the data of the oldest jobs.
@@ -64,15 +68,15 @@ class Room:
                 return False
             referenced = await self._blobs.referenced.scan()
             shortage = self._shortage(digest, size_bytes, referenced, may_use_masters=may_use_masters)
-            return await self._end(shortage, candidates)
+            return await self._end(shortage, candidates, "the store needed room")
 
     async def limit_small_blobs(self) -> None:
-        """Deletes old jobs while their small blobs alone take more than the masters' budget.
+        """Deletes old jobs while their small blobs alone take more than a quarter of the disk.
 
         Small blobs are stored outside the budget, so no upload makes room by deleting them, and they would fill the
         masters' disks over the years.
         """
-        ledger, budget_bytes = self._blobs.ledger, self._blobs.budget_bytes
+        ledger, budget_bytes = self._blobs.ledger, self.small_budget_bytes
         if ledger.old_small_bytes <= budget_bytes:
             return
 
@@ -82,9 +86,10 @@ class Room:
         async with self._turn:
             await ledger.refresh()
             excess_bytes = ledger.old_small_bytes - budget_bytes
-            await self._end(Shortage(takes, lambda freed: freed[_DISK] >= excess_bytes), await self.next_to_go())
+            shortage = Shortage(takes, lambda freed: freed[_DISK] >= excess_bytes)
+            await self._end(shortage, await self.next_to_go(), "small old results took a quarter of the leader's disk")
 
-    async def _end(self, shortage: Shortage, candidates: list[Job]) -> bool:
+    async def _end(self, shortage: Shortage, candidates: list[Job], reason: str) -> bool:
         referenced, slices = self._blobs.referenced, Slices()
         by_id = {job.id: job for job in candidates}
         staying = await referenced.outside_jobs()
@@ -99,7 +104,7 @@ class Room:
         if chosen is None or self.old_jobs is None:
             return False
         referenced.short_lived.update(digest for job in chosen for digest in blobs_of[job] if is_chunked(digest))
-        if chosen and not await self.old_jobs.expire([by_id[job] for job in chosen]):
+        if chosen and not await self.old_jobs.expire([by_id[job] for job in chosen], reason):
             return False
         await self._blobs.freeing.free_now()
         return True

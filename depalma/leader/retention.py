@@ -42,7 +42,6 @@ _SPARE = 5
 _AT_ONCE = 500
 #: A long search that has found no old results is not repeated for this long.
 _ASK_AGAIN_S = 5.0
-_NO_ROOM = "the store needed room"
 _TOO_MANY = "there were more finished jobs than history_jobs"
 _TOO_LARGE = f"the jobs past history_days had more than {MAX_OLD_TASKS:,} tasks"
 
@@ -89,7 +88,11 @@ class JobRetention:
         if waiting:
             await self._forget_unarchived()
 
-    async def old(self) -> list[Job]:
+    def old_before(self) -> float:
+        """Returns the time before which a job must have ended to be old; -inf if age alone deletes results."""
+        return self._context.wall() - self._rule.days * DAY_S if self._rule.results_last else -inf
+
+    async def next_to_go(self) -> list[Job]:
         """Returns the jobs that stay only while there is room, in the order in which they go."""
         context = self._context
         if not self._rule.results_last or context.clock() < self._none_old_until_s:
@@ -97,11 +100,7 @@ class JobRetention:
         old = old_results(await in_slices(ended_jobs(context.state, self._rule)), self._rule, context.wall())
         if not old and len(context.state.jobs) > BATCH:  # Each task that waits for room asks every few seconds.
             self._none_old_until_s = context.clock() + _ASK_AGAIN_S
-        return old
-
-    async def next_to_go(self) -> list[Job]:
-        """Returns the old jobs without those that are spared."""
-        return [job for job in await self.old() if not self._is_spared(job.id)]
+        return [job for job in old if not self._is_spared(job.id)]
 
     def spare(self, jobs: Iterable[int]) -> None:
         """Makes no room by deleting these jobs for as long as an upload would wait for its job."""
@@ -112,10 +111,10 @@ class JobRetention:
     def _is_spared(self, job: int) -> bool:
         return job in self._spared_until_s and self._context.clock() < self._spared_until_s[job]
 
-    async def expire(self, jobs: list[Job]) -> bool:
+    async def expire(self, jobs: list[Job], reason: str) -> bool:
         """Archives and forgets jobs whose room is needed. Returns whether any of them went."""
-        old_before = self._context.wall() - self._rule.days * DAY_S
-        self._log_waiting(await self._archive_and_forget(jobs, {job.id: old_before for job in jobs}, _NO_ROOM))
+        old_before = self.old_before()
+        self._log_waiting(await self._archive_and_forget(jobs, {job.id: old_before for job in jobs}, reason))
         return any(job.id not in self._context.state.jobs for job in jobs)
 
     async def _archive_and_forget(self, due: list[Job], ended_by: Mapping[int, float], reason: str = "") -> int:

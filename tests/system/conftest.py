@@ -130,3 +130,14 @@ def ctl(environment: dict[str, str], tmp_path: Path) -> Ctl:
 def value(ctl: Ctl) -> Callable[..., Any]:
     """`value("jobs")`: the one JSON value that the command prints."""
     return lambda *arguments, **options: json.loads(ctl("-o", "json", *arguments, **options).stdout)
+
+
+@pytest.fixture
+def small_disk(tmp_path: Path) -> Iterator[Path]:
+    if os.geteuid() != 0:
+        pytest.skip("mounting needs root")
+    disk = tmp_path / "disk"
+    disk.mkdir()
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=40m,mode=700", "tmpfs", disk], check=True)
+    yield disk
+    subprocess.run(["umount", "-l", disk], check=True)

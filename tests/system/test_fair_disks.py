@@ -299,17 +299,6 @@ def test_a_host_that_was_down_during_rm_deletes_the_left_files_when_it_is_back(
     wait_until(lambda: not left.exists())
 
 
-@pytest.fixture
-def small_disk(tmp_path: Path) -> Iterator[Path]:
-    if os.geteuid() != 0:
-        pytest.skip("mounting needs root")
-    disk = tmp_path / "disk"
-    disk.mkdir()
-    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=40m,mode=700", "tmpfs", disk], check=True)
-    yield disk
-    subprocess.run(["umount", "-l", disk], check=True)
-
-
 def test_blobs_of_any_size_leave_a_master_room_for_its_log(
     small_disk: Path, fresh_cluster: Call, wait_until: Call
 ) -> None:

@@ -6,6 +6,7 @@ import contextlib
 import os
 import re
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -107,21 +108,49 @@ def test_old_results_count_towards_a_quota_only_if_they_are_kept(
         ann.remove_data("more")
 
 
-def test_small_old_results_cannot_fill_the_disks_of_the_masters(
-    client: Client, ctl: Ctl, clock: Path, wait_until: Call
+def test_an_old_source_counts_only_for_the_user_who_keeps_it(
+    cluster: LocalCluster, client: Client, ctl: Ctl, clock: Path
 ) -> None:
-    def small_models() -> int:
-        return train(client, size_bytes=MIB // 2, array=4)
-
     with long_ago(clock):
-        jobs = [small_models() for _ in range(3)]
-    jobs.append(small_models())
-    wait_until(lambda: f"room is needed: job {jobs[0]} " in ctl("usage").stderr)
-    assert gone(client, jobs) == []
+        source = f"job:{train(client, user='cy')}"
+    ctl("order", "quota", "user", "cy", "storage=1M")
+    with cluster.client(token=client.add_user("cy").token) as cy:
+        with pytest.raises(DepalmaError, match="kept jobs of cy would take 2"):
+            cy.command(["true"], inputs=source, keep=True)
+        keeper = client.command(["true"], inputs=source, keep=True, user="dan").wait(60)
+        ctl("order", "quota", "user", "dan", "storage=1M")
 
+        assert cy.command(["true"]).wait(60).state == "succeeded"
+        with pytest.raises(DepalmaError, match=f"depalmactl rm {keeper.id}"):
+            client.command(["true"], user="dan")
+
+
+def test_nobody_may_fill_the_store_because_the_others_have_only_old_results(
+    cluster: LocalCluster, client: Client, clock: Path, tmp_path: Path, wait_until: Call
+) -> None:
     with long_ago(clock):
-        jobs.append(small_models())
-    assert wait_until(lambda: gone(client, jobs)) == jobs[:1]
+        train(client, user="bob")
+    with cluster.client(token=client.add_user("eve").token) as eve:
+        wait_until(client.storage, lambda store: any(user.old_bytes for user in store.users))
+        with pytest.raises(DepalmaError, match="may take half"):
+            eve.add_data("greedy", noise(tmp_path, 6))
+
+
+def test_small_old_results_take_at_most_a_quarter_of_the_disk(
+    small_disk: Path, fresh_cluster: Call, clock: Path, wait_until: Call
+) -> None:
+    no_archive = {"archive_days": 0}  # It would pause on so small a disk.
+    settings = {**STEADY, **no_archive, "master_data_bytes": 1, "host_data_bytes": 1}
+    own = fresh_cluster(masters=1, agents=1, directory=small_disk / "cluster", settings=settings)
+    with own.client() as client:
+        three_mib = partial(train, client, size_bytes=MIB * 3 // 4, array=4)
+        with long_ago(clock):
+            jobs = [three_mib() for _ in range(3)]
+        wait_until(client.storage, lambda store: [job.id for job in store.next_to_go] == jobs)
+
+        with long_ago(clock):
+            jobs.append(three_mib())
+        assert wait_until(lambda: set(jobs) - {job.id for job in client.jobs(all=True)}) == {jobs[0]}
 
 
 def test_the_upload_for_a_job_spares_the_old_job_that_it_needs(
@@ -168,6 +197,7 @@ def test_the_oldest_results_make_room_in_a_full_store(
     jobs.append(train(client))
     assert gone(client, jobs) == jobs[2:4], "on the hosts"
     assert "the store needed room" in ctl("events", "--kind", "job.expired").stdout
+    assert "--kind job.expired" in ctl("result", str(jobs[3]), "--output", "no", code=None).stderr
     assert "cannot be kept any more" in ctl("set", str(jobs[3]), "--keep", code=None).stderr
     with pytest.raises(DepalmaError, match="the store is full"):
         client.add_data("more-than-is-old", noise(tmp_path, 6))

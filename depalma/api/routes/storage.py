@@ -84,7 +84,7 @@ def _storage_view(api: Api, files: FileSizes, old: list[OldJob]) -> StorageView:
     short = sorted((digest for digest in copies.required if copies.count(digest) < copies.wanted), key=copies.count)
     master_bytes = sum(blobs.store.chunked.sizes.values())
     largest = heapq.nlargest(_MOST_ONLY_ON_HOSTS, copies.required, key=blobs.ledger.size)
-    small_ones_go_soon = blobs.ledger.old_small_bytes > blobs.budget_bytes // 2
+    small_ones_go_soon = blobs.ledger.old_small_bytes > blobs.room.small_budget_bytes // 2
     in_budgets = (job for job in old if small_ones_go_soon or any(map(is_chunked, blobs.referenced.of_job(job.id))))
     return StorageView(
         copies=copies.wanted,
@@ -124,7 +124,7 @@ def _users(api: Api, files: FileSizes, old: list[OldJob]) -> tuple[UserStorage, 
         )
         if user.stored_bytes or user.old_bytes or user.left_bytes or user.home_bytes:
             users.append(user)
-    return tuple(sorted(users, key=lambda user: -user.stored_bytes))
+    return tuple(sorted(users, key=lambda user: -(user.stored_bytes + user.old_bytes)))
 
 
 async def hosted_blobs_of(api: Api, job: int) -> tuple[HostedBlob, ...]:

@@ -71,8 +71,9 @@ def _of_budgets(storage: dict[str, Any]) -> Finding:
         return Finding("ok", "data", detail)
     if short:
         detail += f"; little room is left on {listed(short, limit=_MOST_NAMED)}"
-    if users := [user for user in storage.get("users", ())[:_MOST_USERS] if user["stored_bytes"]]:
-        named = (f"{user['user'] or 'the shared token'} ({size(user['stored_bytes'])})" for user in users)
+    largest = storage.get("users", ())[:_MOST_USERS]
+    totals = {user["user"] or "the shared token": user["stored_bytes"] + user.get("old_bytes", 0) for user in largest}
+    if named := [f"{name} ({size(total_bytes)})" for name, total_bytes in totals.items() if total_bytes]:
         detail += f"; the most is stored by {listed(named)}; see: depalmactl usage --users"
     if room_bytes < _FULL * budget_bytes and sum(part >= _FULL for part in free.values()) < storage["copies"]:
         if storage.get("next_to_go"):

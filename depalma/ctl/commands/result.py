@@ -132,6 +132,7 @@ def _get_files(
     view = session.get(f"/v1/jobs/{job}")
     if view.get("archived"):
         why = f"the job finished at {moment(view['finished_at'])} and is in the archive only"
+        why += "; if it had to make room, this says so: depalmactl events --kind job.expired"
         raise failures.Failure(f"the output files of job {job} are no longer kept: {why}", code="output_gone")
     alone = index is not None or view["tasks"]["total"] == 1
     rows, is_complete = [], True

@@ -90,6 +90,16 @@ def kept_with_sources(state: ClusterState) -> Steps[set[int]]:
     return (yield from with_sources(kept))
 
 
+def kept_readers(state: ClusterState) -> Steps[dict[int, list[Job]]]:
+    """Returns the kept jobs, by the ids of the jobs that they have read."""
+    readers: dict[int, list[Job]] = {}
+    for job in (yield from kept_jobs(state)):
+        for source in jobs_read_by(job.spec):
+            readers.setdefault(source, []).append(job)
+        yield
+    return readers
+
+
 def exempt_jobs(state: ClusterState) -> Steps[set[int]]:
     """Returns the ids of the jobs that must not be forgotten although they may have ended."""
     exempt = yield from kept_with_sources(state)
