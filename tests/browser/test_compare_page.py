@@ -20,6 +20,7 @@ from tests.system.calm import START_S, STEADY
 pytestmark = pytest.mark.timeout(400)
 #: The loss is lowest for the rate 56 and highest for 57, which are in the middle of their sweep's last page.
 _TRAIN = """#!/bin/sh
+[ "$2 $4" != "10 0" ] || printf 'step=1 val/acc=0.2\\nstep=2 val/acc=-1e30\\n' >&3
 case $2 in 10) echo diverged >&2; exit 1;; 56) pace=900;; 57) pace=0;; *) pace=$(($2 + $4));; esac
 for step in 1 2 3 4 5 6 7 8; do
   loss=$((9000 / (10 + step * pace)))
@@ -75,6 +76,15 @@ def test_a_sweep_with_a_few_failures_leads_with_all_its_curves_and_names_their_p
     chart.locator(".plot").hover(position={"x": 100, "y": 1})
     expect(chart.locator(".nearest")).to_contain_text("2.0lr=1 wd=0")
     expect(page.get_by_role("table", name="Tasks with this failure")).to_contain_text("lr=10 wd=2")
+
+
+def test_a_task_that_has_diverged_and_failed_does_not_flatten_the_others(page: Page) -> None:
+    visit(page, "/jobs/2")
+    chart = page.locator(".curve", has_text="val/acc")
+
+    expect(chart.locator("g")).to_have_count(28)
+    expect(chart).to_contain_text("Failed tasks go beyond this scale")
+    expect(chart.locator(".scale span")).to_contain_text(["0.4", "0.8"])
 
 
 @pytest.mark.parametrize("view", ["/jobs/4", "/jobs/4?sort=loss", "/jobs/4?sort=-loss", "/jobs/compare?jobs=2,4"])

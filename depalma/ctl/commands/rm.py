@@ -38,6 +38,8 @@ def rm(session: CliSession, jobs: tuple[list[ids.Target], ...], yes: bool) -> No
         if planned["removed"]:
             owned = _with_owners(session, planned["removed"])
             question = f"Delete {_CONTENTS} of {owned}, to free {size(planned['freed_bytes'])}?"
+            if kept := planned.get("kept"):
+                session.warn(f"--keep was meant to protect {_listed_jobs(kept)}")
             click.confirm(question, abort=True, err=True)
     done = session.post(_PATH, {"jobs": numbers, "by": login_name()})
     if session.structured:

@@ -65,7 +65,7 @@ function linesOf(task, style, pointsOf) {
   }));
 }
 
-/** A chart for each reported name, followed by the `children`. `styleOf` gives `look` and `about` of a task's lines. */
+/** A chart for each reported name, followed by the `children`. `styleOf` gives the style of a task's lines. */
 export function Charts({ tasks, styleOf, noteOf, lit, children }) {
   const names = [...new Set(tasks.flatMap(({ curves }) => Object.keys(curves)))];
   const linesFor = (name) => tasks.flatMap((task) => linesOf(task, styleOf(task.task), ({ curves }) => named(curves, name)));

@@ -20,7 +20,8 @@ function Forecast({ id }) {
   if (error) return html`<${Problem} error=${error} />`;
   if (!planned) return html`<p>Measuring…</p>`;
   const shared = planned.shared_bytes ? ` ${size(planned.shared_bytes)} stay for other jobs or data sets.` : "";
-  return html`<p>This frees ${size(planned.freed_bytes)}.${shared}</p>`;
+  const kept = planned.kept?.length ? " This job is kept, or a kept job has read it." : "";
+  return html`<p>This frees ${size(planned.freed_bytes)}.${shared}${kept}</p>`;
 }
 
 export const removeJob = ({ id, user }) => ({

@@ -92,7 +92,8 @@ function Canvas({ lines, x, y, axis, format, tick, limit, lit, isLarge }) {
   const pointed = pointer ? pointsUnder(pointer, lines, x, y).slice(0, isLarge ? LARGE_READOUT_ROWS : READOUT_ROWS) : [];
   const litTask = pointed[0]?.line.task ?? lit;
   const left = (at) => (100 * x.share(at)).toFixed(2);
-  const top = (value) => (100 - 100 * y.share(value)).toFixed(2);
+  // Browsers drop a path with a huge coordinate, so a value far beyond the scale is drawn closer to it.
+  const top = (value) => (100 - 100 * Math.max(-100, Math.min(100, y.share(value)))).toFixed(2);
   const place = ({ at, value }) => `${left(at)} ${top(value)}`;
   const dot = (point, look) => html`<path class="line end look-${look}" d="M${place(point)}h.001" />`;
   // Where a task counts its steps from the beginning again, no stroke leads back.
@@ -126,9 +127,25 @@ function Canvas({ lines, x, y, axis, format, tick, limit, lit, isLarge }) {
   `;
 }
 
+/** The other lines keep at least this share of a chart's height beside those of failed tasks. */
+const LEAST_SHARE = 0.1;
+
+/** Returns the lines that set the scale. A task that has diverged would squeeze all good ones into a single stroke. */
+function linesInScale(lines) {
+  const heightOf = (some) => {
+    const [low, high] = extent(valuesOf(some));
+    return high - low;
+  };
+  const good = lines.filter(({ hasFailed }) => !hasFailed);
+  const goodHeight = good.length ? heightOf(good) : 0;
+  return goodHeight > 0 && goodHeight < LEAST_SHARE * heightOf(lines) ? good : lines;
+}
+
+const valuesOf = (lines) => lines.flatMap(({ points }) => points.map(({ value }) => value));
+
 /**
- * `lines` are `{name, about, task, look, dashed, points}`. They are drawn against `axis`, or against the time if they
- * lack that axis. The lines of the task `lit` stand out. `use` is given for a resource: `{format, stepFor, limit}`.
+ * `lines` are `{name, about, task, look, dashed, hasFailed, points}`. They are drawn against `axis`, or else against the
+ * time. The lines of the task `lit` stand out. `use` is given for a resource: `{format, stepFor, limit}`.
  * `noteOf` gets the title and the set of tasks that are drawn, and returns a sentence to stand below the chart.
  */
 export function Plot({ title, lines: given, axis: wanted = AXES.time, use, lit, noteOf }) {
@@ -141,10 +158,11 @@ export function Plot({ title, lines: given, axis: wanted = AXES.time, use, lit, 
   const lines = given.map((line) => ({ ...line, points: placed(line.points).filter(fits) })).filter((line) => line.points.length);
   const [all, shown] = [given, lines].map((some) => some.flatMap(({ points }) => points));
   if (!all.length) return null;
+  const inScale = isLog ? lines : linesInScale(lines);
 
   const canvas = () => {
     const [first, last] = extent(shown.map(({ at }) => at));
-    const [low, high] = extent([...shown.map(({ value }) => value), ...(limit ? [limit] : [])]);
+    const [low, high] = extent([...valuesOf(inScale), ...(limit ? [limit] : [])]);
     const intervals = isLarge ? 10 : 5;
     // A training that goes on from the checkpoint of another job should fill its chart too.
     const beginsLate = axis !== AXES.time && first > last / 10;
@@ -167,6 +185,7 @@ export function Plot({ title, lines: given, axis: wanted = AXES.time, use, lit, 
       </figcaption>
       ${shown.length > 0 && canvas()}
       ${note && html`<small>${note}</small>`}
+      ${inScale !== lines && html`<small>Failed tasks go beyond this scale.</small>`}
       ${isLog && all.some(([, value]) => value <= 0) && html`<small>Values of zero or less are left out.</small>`}
       ${all.some((point) => point[axis.place] == null) &&
       html`<small>Values without a ${axis.title.toLowerCase()} are left out.</small>`}

@@ -133,6 +133,10 @@ function Tasks({ jobs, sort, page: { names: reported, total, tasks, notes = [] }
     if (jobs.length > 1) return lookOfJob(jobs, jobOf(task));
     return byIndex.includes(task) ? byIndex.indexOf(task) : GREY;
   };
+  const styleOf = (task) => {
+    const row = drawn.get(task);
+    return { look: lookOf(task), about: parameterText(row, parameters), hasFailed: row.state === "failed" };
+  };
   const onPhone = names.includes(sortedBy) ? sortedBy : names[0];
   const columns = [
     { title: "Task", sort: "index", cell: (row) => html`<${Swatch} look=${lookOf(row.id)} />${TASK.name.cell(row)}` },
@@ -147,7 +151,7 @@ function Tasks({ jobs, sort, page: { names: reported, total, tasks, notes = [] }
   return html`
     <${Charts}
       tasks=${curves.tasks}
-      styleOf=${(task) => ({ look: lookOf(task), about: parameterText(drawn.get(task), parameters) })}
+      styleOf=${styleOf}
       noteOf=${(name, shown) => omission(shown, total, others.extremes(name))}
       lit=${byIndex.includes(lit) ? lit : null}
     />
