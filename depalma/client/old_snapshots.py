@@ -47,7 +47,8 @@ def _note(job: Mapping[str, Any], task: int | None, name: str, digest: str) -> A
         return ""
     files = ", ".join(changed[:_NAMED_FILES]) + (", …" if changed[_NAMED_FILES:] else "")
     submitted = time.strftime("%Y-%m-%d %H:%M", time.localtime(job["submitted_at"]))
-    how = command_with_edits(job, os.path.relpath(root), task) if job["kind"] == "command" else "run your program again"
+    start = os.path.relpath(root / job["asked"]["project"].get("directory", ""))
+    how = command_with_edits(job, start, task) if job["kind"] == "command" else "run your program again"
     return (
         f"this runs the snapshot of job {job['id']} ({submitted}), and the project has changed since ({files}); "
         f"for your edits: {how}"

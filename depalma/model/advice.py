@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import posixpath
 import shlex
 from collections.abc import Mapping
 from math import ceil
@@ -20,7 +21,7 @@ def advice_for(job: Mapping[str, Any]) -> tuple[Advice, ...]:
     advice = [Advice("to see all its output", f"depalmactl logs {failure['task']}")] if failure["host"] else []
     if not job.get("removed"):
         if job["kind"] == "command" and (asked.get("project") or {}).get("name"):
-            advice.append(Advice("to run it with your edits", command_with_edits(job, ".")))
+            advice.append(Advice("to run it with your edits", command_with_edits(job)))
         advice.append(Advice("to try again", f"depalmactl retry {job['id']}"))
     return tuple(advice)
 
@@ -42,9 +43,14 @@ def retry_with_higher_limit(job: Mapping[str, Any]) -> Advice | None:
     return None
 
 
-def command_with_edits(job: Mapping[str, Any], root: str, task: int | None = None) -> str:
-    """Returns the command that submits a job or a task again with a new snapshot of the directory `root`."""
+def command_with_edits(job: Mapping[str, Any], start: str = "", task: int | None = None) -> str:
+    """Returns the command that submits a job or a task again with a new snapshot.
+
+    A copy starts where it is submitted. `start` leads the user there, by default from the top of the project.
+    """
     asked, project = job["asked"], job["asked"]["project"]
+    directory = project.get("directory") or "."
+    root, start = posixpath.relpath("/", f"/{directory}"), start or directory
     packages_from = project.get("packages_from", "")
     like = str(job["id"]) if task is None else f"{job['id']}.{task}"
     words = ["--like", like, "--project", "installed" if packages_from.startswith("installed") else root]
@@ -54,4 +60,5 @@ def command_with_edits(job: Mapping[str, Any], root: str, task: int | None = Non
         words += ["--with", "..."]
     # A script was sent apart from the snapshot, so its edits are taken only if it is named again.
     script = f" {job['command_line']}" if asked.get("has_script") else ""
-    return f"depalmactl submit {shlex.join(words)}{script}"
+    way_there = "" if start == "." else f"cd {shlex.quote(start)} && "
+    return f"{way_there}depalmactl submit {shlex.join(words)}{script}"

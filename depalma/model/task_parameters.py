@@ -149,8 +149,14 @@ def _of_command(argv: tuple[str, ...], argument: str, *, with_constants: bool = 
     variables = _variables(argv, argument)
     columns = list(filter(_COLUMN.fullmatch, variables))
     headed = [column for column in columns if column + HEADING in variables]
-    own = [_Parameter(0, variables[column + HEADING], variables[column]) for column in headed]
     options, constants = _options(argv)
+    # A copy may have `--lr 0.5` in place of `--lr {lr}`. The column is then still in its argument, but did not run.
+    stated = {constant.name for constant in constants}
+    own = [
+        _Parameter(0, variables[column + HEADING], variables[column])
+        for column in headed
+        if variables[column + HEADING] not in stated or f"${{{column}" in argv[2]
+    ]
     named = set(headed)
     for written, _ in options:
         option = _with_further_numbers(written, variables)

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from functools import lru_cache
 
 from depalma.model.jobs import SCRIPT_START, JobSpec, shown_argv
-from depalma.model.map_template import REPLACEMENT, edited_line, original_line
+from depalma.model.map_template import ASSIGN, REPLACEMENT, edited_line, original_line
 from depalma.model.shell_lines import shell_for
 
 _SHELLS = (("/bin/sh", "-c"), ("bash", "-c"))
@@ -66,6 +66,18 @@ def edited_argv(spec: JobSpec, text: str) -> tuple[str, ...]:
         text = f"exec {text}"
     line = edited_line(spec.argv[2] if spec.argv[3:] == _MAP_ARGUMENTS else "", text)
     return shell_for(line), "-c", line, *_MAP_ARGUMENTS
+
+
+def with_columns(earlier: tuple[str, ...], argv: tuple[str, ...]) -> tuple[str, ...]:
+    """Returns the `argv` that gives a program the columns of an earlier map, and not their assignments as a text.
+
+    Errors: ValueError.
+    """
+    has_assignments = earlier[3:] == _MAP_ARGUMENTS and earlier[2].startswith(ASSIGN)
+    is_shell_line = argv[:2] in _SHELLS and argv[:3] != SCRIPT_START
+    if is_shell_line or not has_assignments:
+        return argv
+    return "/bin/sh", "-c", edited_line(earlier[2], f"exec {_joined(argv)}"), *_MAP_ARGUMENTS
 
 
 def _plain_words(text: str, *, is_map: bool) -> tuple[str, ...]:

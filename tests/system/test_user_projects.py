@@ -343,6 +343,30 @@ def test_an_edit_of_the_metadata_of_a_fetched_script_in_a_subdirectory_is_refuse
     assert "your edits of scripts/app.py" in call("submit --project . scripts/app.py", code=2).stderr
 
 
+def test_a_new_command_for_a_task_of_a_map_gets_only_the_values_that_it_asks_for(root):
+    write(root, {"train.sh": '#!/bin/sh\necho "$@"\n'})
+    job = call("map --wait --header : train.sh --lr {lr} --wd {wd} ::: lr 1 2 ::: wd 3").stdout.strip()
+
+    assert "lr=2 wd=3" in call(f"show {job}.1").stdout
+    assert run(f"--like {job}.1 -- echo --lr 5") == "--lr 5"
+    assert run(f"--like {job}.1 train.sh --lr 5 --wd {{wd}}") == "--lr 5 --wd 3"
+    with Client() as client:
+        assert [(row["lr"], row["wd"]) for row in client.compare("last")] == [(5, 3)]
+    call(f"submit --wait --like {job} -- echo")
+    assert call("logs last.1").stdout == "2 3\n"
+
+
+def test_the_advice_for_edits_leads_to_the_directory_in_which_the_job_started(root, monkeypatch):
+    monkeypatch.chdir(write(root / "exp", {"rate": "old"}))
+    job = call("submit --hold --project .. -- cat rate").stdout.strip()
+    Path("rate").write_text("new")
+    advice = f"depalmactl submit --like {job} --project .."
+
+    assert f"edits: {advice}" in call(f"submit --hold --like {job}").stderr
+    monkeypatch.chdir(root)
+    assert f"edits: cd exp && {advice}" in call(f"submit --hold --like {job}").stderr
+
+
 def test_a_missing_module_of_the_workspace_names_its_member(root):
     write(root, {"pyproject.toml": pyproject("lab") + "[tool.uv.workspace]\nmembers = ['libs/*']"})
     write(root / "libs/one", library("ourlab"))

@@ -14,7 +14,7 @@ from aiohttp import web
 from msgspec.structs import asdict, replace
 
 from depalma.api.context import Api
-from depalma.api.newer_inputs import checkpoint_option, warning_of_newer_inputs
+from depalma.api.newer_inputs import checkpoint_option, warning_of_newer_code, warning_of_newer_inputs
 from depalma.api.permissions import refusal
 from depalma.api.problems import Problem
 from depalma.api.request_parsing import BodyDecoder
@@ -30,11 +30,12 @@ from depalma.model import JobSpec
 from depalma.model.job_changes import changed_spec
 from depalma.model.job_names import default_name
 from depalma.model.jobs import OPTIONS, Dependency, checkpoint_dependency, merged_dependencies, shown_argv
+from depalma.model.map_template import REPLACEMENT
 from depalma.model.names import with_normalised_names
 from depalma.model.nesting import PARENT
 from depalma.model.policy_views import TrialView
 from depalma.model.submit_directory import SUBMIT_DIR, SUBMIT_DIR_ID
-from depalma.model.typed_commands import edited_argv, shell_line
+from depalma.model.typed_commands import edited_argv, shell_line, with_columns
 from depalma.state.jobs import Job
 from depalma.state.queue.gangs import checkpoint_owner
 
@@ -53,23 +54,29 @@ class SimilarJob(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     task: int | None = None  #: since 0.6: copy only this task, with the rest of its gang
 
 
+class _Copy(msgspec.Struct):
+    spec: JobSpec
+    note: str
+    warning: str
+
+
 _SIMILAR = BodyDecoder(SimilarJob)
 _NOT_COPIED = {option.field: option.default for option in OPTIONS.values() if not option.copied}
 
 
 async def submit(api: Api, request: web.Request) -> web.StreamResponse:
     """Creates a job like another one."""
-    spec, note = await _copy_and_note(api, request)
-    return await submit_spec(api, request, spec, note, warning_of_newer_inputs(api, spec))
+    copy = await _copy(api, request)
+    return await submit_spec(api, request, copy.spec, copy.note, copy.warning)
 
 
 async def dry_run(api: Api, request: web.Request) -> web.StreamResponse:
     """Predicts where and when a job like another one would start."""
-    spec, _ = await _copy_and_note(api, request)
-    return await try_spec(api, request, spec, warning_of_newer_inputs(api, spec))
+    copy = await _copy(api, request)
+    return await try_spec(api, request, copy.spec, copy.warning)
 
 
-async def _copy_and_note(api: Api, request: web.Request) -> tuple[JobSpec, str]:
+async def _copy(api: Api, request: web.Request) -> _Copy:
     wanted: SimilarJob = await api.parsed(request, _SIMILAR)
     await api.state_at_rest()
     try:
@@ -81,13 +88,12 @@ async def _copy_and_note(api: Api, request: web.Request) -> tuple[JobSpec, str]:
     if not api.caller.owns(job) or is_of_another_user:
         raise refusal(f"job {job.id} is not yours, so you may not submit a copy of it")
     changes = {name: value for name, value in asdict(wanted.changes).items() if value is not msgspec.UNSET}
-    if wanted.command_line is not None:
-        if "argv" in changes or job.spec.kind != "command":
-            raise Problem("bad_field", "command_line: allowed only for a job of commands, and not beside changes.argv")
-        try:
-            changes["argv"] = await api.in_thread(partial(edited_argv, job.spec, wanted.command_line))
-        except ValueError as error:
-            raise Problem("bad_field", f"command_line: {error}") from None
+    if wanted.command_line is not None and ("argv" in changes or job.spec.kind != "command"):
+        raise Problem("bad_field", "command_line: allowed only for a job of commands, and not beside changes.argv")
+    try:
+        changes |= await api.in_thread(partial(_new_command, job.spec, wanted))
+    except ValueError as error:
+        raise Problem("bad_field", f"command_line: {error}") from None
     if changes.get("argv") and job.spec.argv and job.spec.name in (_name_for(job.spec), job.spec.argv[0]):
         name = _name_for(replace(job.spec, argv=changes["argv"]))
         if name != job.spec.name:
@@ -101,9 +107,26 @@ async def _copy_and_note(api: Api, request: web.Request) -> tuple[JobSpec, str]:
         spec = replace(spec, user=api.caller.name)
     if wanted.task is not None or not job.reruns().in_this_job:
         await _require_data(api, job, earlier, spec)
-    spec, note_on_partners = _without_lost_partners(earlier, spec)
+    spec, of_partners = _without_lost_partners(earlier, spec)
     check_spec(spec)  # The notes and warnings rely on sound numbers.
-    return spec, "; ".join(filter(None, (note_on_partners, _note_on_checkpoint(job, wanted.task, earlier, spec))))
+    warnings = of_partners, warning_of_newer_code(api.state, job, spec), warning_of_newer_inputs(api, spec)
+    return _Copy(spec, _note_on_checkpoint(job, wanted.task, earlier, spec), "; ".join(filter(None, warnings)))
+
+
+def _new_command(spec: JobSpec, wanted: SimilarJob) -> dict[str, Any]:
+    """Returns the changes that fit a new command to the arguments of the earlier job. Errors: ValueError."""
+    line, argv = wanted.command_line, wanted.changes.argv
+    if line is None and not argv:
+        return {}
+    keeps_arguments = wanted.changes.arguments is msgspec.UNSET
+    # Whoever writes a value in place of the `{}` of a single task does not want the former value appended.
+    lost_its_places = REPLACEMENT.search(" ".join(spec.argv)) and not REPLACEMENT.search(line or " ".join(argv or ()))
+    if keeps_arguments and wanted.task is not None and lost_its_places:
+        plain = replace(spec, arguments=None, open=False)
+        return {"argv": argv if line is None else edited_argv(plain, line), "arguments": None}
+    if line is not None:
+        return {"argv": edited_argv(spec, line)}
+    return {"argv": with_columns(spec.argv, argv)} if keeps_arguments else {}
 
 
 def _without_lost_partners(earlier: JobSpec, copy: JobSpec) -> tuple[JobSpec, str]:

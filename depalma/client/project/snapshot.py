@@ -19,6 +19,7 @@ from depalma.files.walker import Found
 from depalma.model import saved_text
 from depalma.model.amounts import size_text
 from depalma.model.ignore_rules import IgnoreFile, checked_patterns
+from depalma.model.projects import FETCHED_LOCK
 
 #: Each task of a command gets a copy, so more than this is a data set.
 MAX_BYTES = 256 << 20
@@ -87,6 +88,8 @@ class Snapshot:
             left_out = False
         if left_out is None:
             left_out = _JUNK.leaves_out(name, is_directory)
+        if left_out is None and is_directory and os.path.exists(f"{self._root}/{name}/{FETCHED_LOCK}"):
+            left_out = True  # `result --code` has put the code of an earlier job there.
         if left_out is None:
             left_out = not is_installed and _decide(self._git_rules[parent], name, is_directory)
             if not left_out and self._is_private(name, is_directory):
@@ -223,7 +226,8 @@ def git_facts(root: Path) -> GitFacts:
     """Returns the commit of a directory, and whether it has changed or new files."""
     status = _ask_git(root, "status", "--porcelain=v2", "--branch", "--untracked-files=normal", ".")
     commit = re.search(rb"# branch\.oid ([0-9a-f]+)", status)
-    if commit is None:
+    # A directory of which Git tracks nothing, such as fetched code, is not part of the commit around it.
+    if commit is None or not _ask_git(root, "ls-files"):
         return GitFacts()
     return GitFacts(commit[1].decode(), any(not line.startswith(b"#") for line in status.splitlines()))
 

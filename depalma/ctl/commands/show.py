@@ -303,10 +303,17 @@ def _most_used(session: CliSession, job: Row) -> Lines:
     return [(title, text(one["max"]) + of.format(**one)) for title, name, text in _USED if (one := found.get(name))]
 
 
+def _argument(session: CliSession, task: str) -> str | None:
+    answer = session.ask(f"/v1/tasks/{task}/argument", raw=True)  # It is refused for archived and foreign tasks.
+    found = answer.json() if answer.status == 200 else {}
+    return found.get("named_argument") or found.get("argument")
+
+
 def _show_task(session: CliSession, task: dict[str, Any]) -> None:
     lines: Lines = [
         ("Task", task["id"]),
         ("Array index", task.get("array_index")),
+        ("Argument", None if session.structured or task.get("failure") else _argument(session, task["id"])),
         ("State", task["state"]),
         ("Reason", _reason(task)),
         *(("Warning", text) for text in task.get("warnings", ())),

@@ -152,3 +152,16 @@ async def test_a_new_command_may_use_the_headings_of_a_map(lab: Lab, ctl: Ctl, l
 async def test_a_heading_that_cannot_be_looked_up_is_refused(ctl: Ctl) -> None:
     await ctl(f"map --header : echo {{path}} {{wd}} ::: path {'x' * 300} ::: wd 3")
     assert "name its columns {1}" in await ctl("submit --like 2 -- train {wd}", 2)
+
+
+async def test_a_copy_says_that_it_runs_newer_code_of_the_code_log(ctl: Ctl) -> None:
+    async def add_code(text: str) -> None:
+        await asyncio.to_thread(Path("model.py").write_text, text)
+        await ctl("code add model.py")
+
+    await add_code("RATE = 1")
+    await ctl("submit --name fit -- true")
+    assert "code index" not in await ctl("submit --like 2")
+    await add_code("RATE = 2")
+    advice = (await ctl("submit -q --like 2")).partition("for that code, add: ")[2].splitlines()[0]
+    assert "code index" not in await ctl(f"submit --like 2 {advice}")

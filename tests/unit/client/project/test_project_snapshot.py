@@ -81,6 +81,15 @@ def test_git_tells_the_commit_and_whether_there_are_changes(tmp_path):
     assert git_facts(write(tmp_path, {"new.py": ""})) == GitFacts(commit, is_dirty=True)
 
 
+def test_fetched_code_is_no_part_of_the_project_or_the_commit_around_it(tmp_path):
+    commit_all(write(tmp_path, {"a": ""}))
+    fetched = write(tmp_path / "code-7", {"a": "old", "pylock.depalma.toml": ""})
+
+    assert git_facts(fetched) == GitFacts()
+    assert sent(tmp_path) == {"a"}
+    assert "code-7/" in left_out_line([Snapshot(tmp_path)])
+
+
 def test_one_line_names_what_is_left_out_apart_from_caches(tmp_path):
     caches = ["venv/pyvenv.cfg", "a/__pycache__/b.pyc", ".mypy_cache/a", ".cache/a"]
     write(tmp_path, {".gitignore": "venv\n.cache\n/data/\n.env\n*.log\nlocal.*"} | dict.fromkeys(caches, ""))
