@@ -120,12 +120,13 @@ class Ledger:
             payers = keepers.get(job.id, []) if is_old else [job]
             if not payers:
                 old_jobs.append((job, digests))
-            for payer in payers:
-                for holder in holders_of(payer):
-                    if holder[0] == "user" or holder in state.quotas.most:
-                        account = accounts[holder]
-                        size_bytes = await charge(account, digests - listed)
-                        account.jobs[payer.id] = account.jobs.get(payer.id, 0) + size_bytes
+            # Each holder is charged once, though a thousand of its jobs may have read one sweep.
+            payer_by_holder = {holder: payer.id for payer in payers for holder in holders_of(payer)}
+            for holder, payer in payer_by_holder.items():
+                if holder[0] == "user" or holder in state.quotas.most:
+                    account = accounts[holder]
+                    size_bytes = await charge(account, digests - listed)
+                    account.jobs[payer] = account.jobs.get(payer, 0) + size_bytes
             await slices.pause_if_due()
         old_accounts: defaultdict[str, Account] = defaultdict(Account)
         old_small_bytes = 0

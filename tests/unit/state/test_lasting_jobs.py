@@ -115,6 +115,13 @@ def test_a_job_promises_only_what_every_leader_will_hold(bench, stated, level, l
     assert ("while there is room" in outputs.how_long) == lasts
 
 
+def test_a_kept_job_of_calls_does_not_promise_its_large_arguments(bench):
+    job = bench.state.jobs[run(bench, model=True)]
+    job.spec = msgspec.structs.replace(job.spec, kind="function", keep=True)
+    stays = {one.things: one.how_long for one in lifetimes_of(job, config.Settings(), CURRENT_LEVEL, bench.now)}
+    assert "until their calls have succeeded" in stays["large arguments"]
+
+
 def test_a_job_with_too_many_tasks_is_not_promised_room(bench, monkeypatch):
     monkeypatch.setattr("depalma.api.views.lifetimes.MAX_OLD_TASKS", 3)
     monkeypatch.setattr("depalma.api.views.lifetimes.MAX_KEPT_TASKS", 2)
