@@ -36,7 +36,7 @@ _NEW_ENOUGH = f"Depalma {release_of_level(Capability.JOB_FILES)}"
 class _NotFromHost(BadBlob):
     """A host does not hand out the files that attempts have left there; with the code FILES_GONE, it never will."""
 
-    def __init__(self, host: str, message: str, code: str = FILES_GONE) -> None:
+    def __init__(self, host: str, message: str, code: str) -> None:
         super().__init__(message, code=code)
         self.host = host
 
@@ -117,7 +117,7 @@ def _packing_host(links: HostLinks, files: JobFiles) -> str:
 async def _ask(links: HostLinks, name: str, order: Order) -> Packed:
     host = links.state().hosts.get(name)
     if host is None:
-        raise _NotFromHost(name, f"host {name}, which had them, has left the cluster")
+        raise _NotFromHost(name, f"host {name}, which had them, has left the cluster", FILES_GONE)
     if host.state in ("lost", "down") or host.is_silent:
         raise _NotFromHost(name, f"host {name}, which has them, does not answer; try again when it is back", NOT_PACKED)
     if host.feature_level < Capability.JOB_FILES:
@@ -128,7 +128,7 @@ async def _ask(links: HostLinks, name: str, order: Order) -> Packed:
                 return (await link.call(order, POLL_S)).packed or _PENDING
         except BadBlob as error:
             if error.code == FILES_GONE:
-                raise _NotFromHost(name, str(error)) from error
+                raise _NotFromHost(name, str(error), FILES_GONE) from error
             raise
     await links.wait_for_hosts()  # The host connects again in a moment, or else is noticed to be silent.
     return _PENDING

@@ -116,8 +116,7 @@ def test_a_job_promises_only_what_every_leader_will_hold(bench, stated, level, l
 
 
 def test_a_kept_job_of_calls_does_not_promise_its_large_arguments(bench):
-    job = bench.state.jobs[run(bench, model=True)]
-    job.spec = msgspec.structs.replace(job.spec, kind="function", keep=True)
+    job = bench.state.jobs[run(bench, kind="function", argv=(), function="math:sqrt", keep=True)]
     stays = {one.things: one.how_long for one in lifetimes_of(job, config.Settings(), CURRENT_LEVEL, bench.now)}
     assert "until their calls have succeeded" in stays["large arguments"]
 
