@@ -51,6 +51,8 @@ os.environ.pop("PYTHONUNBUFFERED", None)
 gc.set_threshold(20_000)
 _mark = uuid4().hex
 os.environ[MARK] = _mark
+#: A fixture of the session may first be needed while a module has changed the environment.
+_ENVIRONMENT_AT_START = dict(os.environ)
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -138,7 +140,7 @@ class _SharedForkServer(DaemonForkServer):
 @pytest.fixture(scope="session")
 def fork_server() -> Iterator[DaemonForkServer]:
     """One process from which tests fork masters and agents: imports are most of a daemon's start."""
-    server = _SharedForkServer(os.environ)
+    server = _SharedForkServer(_ENVIRONMENT_AT_START)
     yield server
     DaemonForkServer.close(server)
 
