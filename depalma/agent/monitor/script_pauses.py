@@ -25,7 +25,9 @@ class ScriptPauses:
         self._before_sigterm: dict[TaskProcess, list[TaskProcess]] = {}  #: each with the processes that it waits for
         self._sigterm_at = 0.0
         self._while_idle: dict[TaskProcess, list[TaskProcess]] = {}  #: each with its savers
-        self._idle: set[TaskProcess] = set()  #: those of `_while_idle` that are stopped now
+        #: Those of `_while_idle` that are stopped now, each with the children that it had when it was seen idle.
+        self._idle: dict[TaskProcess, set[int]] = {}
+        self._with_trap_to_run: set[TaskProcess] = set()
 
     def __bool__(self) -> bool:
         """Returns whether any script still needs `due` and `advance` to be called."""
@@ -42,7 +44,7 @@ class ScriptPauses:
                 self._before_sigterm |= {one: _awaited_by(one, processes) for one in scripts if not one.handles_signal}
         for script in self._before_sigterm:
             self._while_idle.pop(script, None)
-            self._idle.discard(script)
+            self._idle.pop(script, None)
             script.send(signal.SIGSTOP)
         return list(self._before_sigterm)
 
@@ -53,6 +55,8 @@ class ScriptPauses:
             if script and script not in self._before_sigterm and _can_pause(script) and not process_tree.tells_exits():
                 self._while_idle.setdefault(script, []).append(saver)
         self.advance([])
+        # These get their signal next. If they take it before SIGSTOP, nothing in /proc shows that a trap waits to run.
+        self._with_trap_to_run = {script for script in self._idle if script.handles_signal}
 
     def is_paused(self, process: TaskProcess) -> bool:
         """Returns whether a process has been stopped here."""
@@ -60,21 +64,27 @@ class ScriptPauses:
 
     def due(self, now: float) -> list[TaskProcess]:
         """Returns the paused scripts that have to go on."""
-        due = [script for script in self._idle if _has_work(script) or _have_ended(self._while_idle[script])]
+        due = [
+            script
+            for script, children in self._idle.items()
+            if script in self._with_trap_to_run or _has_work(script, children) or _have_ended(self._while_idle[script])
+        ]
         is_late = now >= self._sigterm_at
         return due + [script for script, awaited in self._before_sigterm.items() if is_late or _have_ended(awaited)]
 
     def advance(self, due: list[TaskProcess]) -> None:
         """Pauses the scripts that have become idle, and lets the `due` ones go on."""
-        for script in self._while_idle.keys() - self._idle:
+        for script in self._while_idle.keys() - self._idle.keys():
+            children = set(process_tree.children(script.pid))
             if _have_ended(self._while_idle[script]) or _have_ended([script]):
                 del self._while_idle[script]
             elif any(name in process_tree.read(f"/proc/{script.pid}/wchan") for name in _IDLE_WAITS):
-                self._idle.add(script)
+                self._idle[script] = children
         for script in due:
             if self._before_sigterm.pop(script, None) is not None:
                 script.send(signal.SIGTERM)
-            self._idle.discard(script)
+            self._idle.pop(script, None)
+            self._with_trap_to_run.discard(script)
             script.send(signal.SIGCONT)
         for script in (*self._before_sigterm, *self._idle):
             script.send(signal.SIGSTOP)  # This is repeated, since the end of a suspension continues all processes.
@@ -95,13 +105,15 @@ def _awaited_by(script: TaskProcess, processes: list[TaskProcess]) -> list[TaskP
     return [one for one in below if one not in own_readers]
 
 
-def _has_work(script: TaskProcess) -> bool:
-    """Returns whether a stopped shell has a signal to handle, or a child to reap."""
+def _has_work(script: TaskProcess, former_children: set[int]) -> bool:
+    """Returns whether a stopped shell has a signal to handle, a child to reap, or a next line to run."""
     # Bash blocks SIGCHLD while it waits, so an old one may stay pending.
     if process_tree.signals_in(script.pid, b"ShdPnd") - {signal.SIGSTOP, signal.SIGCHLD}:
         return True
-    children = map(process_tree.stat, process_tree.children(script.pid))
-    return any(child is not None and child.state == "Z" for child in children)
+    children = set(process_tree.children(script.pid))
+    if children != former_children:  # It has reaped a child after it was seen idle, and before SIGSTOP arrived.
+        return True
+    return any(child is not None and child.state == "Z" for child in map(process_tree.stat, children))
 
 
 def _have_ended(processes: list[TaskProcess]) -> bool:
