@@ -88,60 +88,16 @@ class Ledger:
         await self._blobs.tasks.run("ledger", self._count)
 
     async def _count(self) -> None:
-        began_s, referenced, slices = time.thread_time(), self._blobs.referenced, Slices()
-        await referenced.refresh_owners()
-        state = self._blobs.state()
-        accounts: defaultdict[Holder, Account] = defaultdict(Account)
-        sizes: dict[str, int] = {}
-
-        async def charge(account: Account, digests: Collection[str]) -> int:
-            total_bytes = 0
-            for digest in digests:
-                size_bytes = sizes[digest] = self.size(digest)
-                total_bytes += size_bytes
-                if digest not in account.digests:
-                    account.add(digest, size_bytes, on_hosts=self._is_on_hosts(digest))
-                await slices.pause_if_due()
-            return total_bytes
-
-        # A listed data set counts only for the user who has added it, and not for the jobs that read it.
-        listed = set(blobs_of_data_sets(state))
-        for data_set in list(state.data_sets.values()):
-            account = accounts["user", data_set.user]
-            account.data_sets[data_set.name] = await charge(account, [data_set.tree.digest])
-        for schedule in list(state.schedules.values()):
-            account = accounts["user", schedule.spec.user]
-            account.schedules[schedule.name] = await charge(account, await referenced.of_spec(schedule.spec) - listed)
-        old_before, keepers = self._blobs.room.old_before(), await in_slices(kept_readers(state))
-        old_jobs = []
-        for job, digests in referenced.charged_by_job():
-            is_old = job.finished_at is not None and job.finished_at < old_before and not job.spec.keep
-            # An old job counts as a part of the kept jobs that have read it, which may be another user's.
-            payers = keepers.get(job.id, []) if is_old else [job]
-            if not payers:
-                old_jobs.append((job, digests))
-            # Each holder is charged once, though a thousand of its jobs may have read one sweep.
-            payer_by_holder = {holder: payer.id for payer in payers for holder in holders_of(payer)}
-            for holder, payer in payer_by_holder.items():
-                if holder[0] == "user" or holder in state.quotas.most:
-                    account = accounts[holder]
-                    size_bytes = await charge(account, digests - listed)
-                    account.jobs[payer] = account.jobs.get(payer, 0) + size_bytes
-            await slices.pause_if_due()
-        old_accounts: defaultdict[str, Account] = defaultdict(Account)
-        old_small_bytes = 0
-        for job, digests in old_jobs:
-            small = [digest for digest in digests if digest not in sizes and not is_chunked(digest)]
-            account, counted = old_accounts[job.spec.user], accounts["user", job.spec.user].digests
-            account.jobs[job.id] = await charge(account, digests - listed - counted)
-            old_small_bytes += sum(sizes[digest] for digest in small)
-        self.accounts, self._sizes = dict(accounts), sizes
-        self.old_accounts, self.old_small_bytes = dict(old_accounts), old_small_bytes
+        began_s = time.thread_time()
+        await self._blobs.referenced.refresh_owners()
+        count = _Count(self._blobs)
+        await count.charge_named_things()
+        old_jobs = await count.charge_jobs()
+        await count.charge_old_jobs(old_jobs)
+        self.accounts, self._sizes = dict(count.accounts), count.sizes
+        self.old_accounts, self.old_small_bytes = dict(count.old_accounts), count.old_small_bytes
         spent_s = time.thread_time() - began_s
         self._good_until_s = time.monotonic() + (spent_s / _SHARE if spent_s > _NEGLIGIBLE_S else 0.0)
-
-    def _is_on_hosts(self, digest: str) -> bool:
-        return digest in self._blobs.copies.required or bool(self._blobs.copies.durable_holders(digest))
 
     def largest(self, account: Account, left_bytes: Mapping[int, int]) -> tuple[StoredItem, ...]:
         """Returns the largest things in an account. `left_bytes` adds, by job, the files that were left on hosts."""
@@ -155,6 +111,72 @@ class Ledger:
         ]
         largest = heapq.nlargest(MOST_LISTED, items, key=lambda item: item.size_bytes)
         return tuple(item for item in largest if item.size_bytes)
+
+
+class _Count:
+    """New accounts while they are being added up, which takes many turns of the event loop."""
+
+    def __init__(self, blobs: BlobService) -> None:
+        self._blobs = blobs
+        self._state = blobs.state()
+        self._slices = Slices()
+        #: A listed data set counts only for the user who has added it, and not for the jobs that read it.
+        self._listed = set(blobs_of_data_sets(self._state))
+        self.accounts: defaultdict[Holder, Account] = defaultdict(Account)
+        self.old_accounts: defaultdict[str, Account] = defaultdict(Account)
+        self.old_small_bytes = 0
+        self.sizes: dict[str, int] = {}
+
+    async def charge_named_things(self) -> None:
+        for data_set in list(self._state.data_sets.values()):
+            account = self.accounts["user", data_set.user]
+            account.data_sets[data_set.name] = await self._charge(account, [data_set.tree.digest])
+        for schedule in list(self._state.schedules.values()):
+            account = self.accounts["user", schedule.spec.user]
+            digests = await self._blobs.referenced.of_spec(schedule.spec)
+            account.schedules[schedule.name] = await self._charge(account, digests - self._listed)
+
+    async def charge_jobs(self) -> list[tuple[Job, set[str]]]:
+        """Returns the old jobs that count for nobody, each with its blobs."""
+        old_before, keepers = self._blobs.room.old_before(), await in_slices(kept_readers(self._state))
+        old_jobs = []
+        for job, digests in self._blobs.referenced.charged_by_job():
+            is_old = job.finished_at is not None and job.finished_at < old_before and not job.spec.keep
+            # An old job counts as a part of the kept jobs that have read it, which may be another user's.
+            payers = keepers.get(job.id, []) if is_old else [job]
+            if not payers:
+                old_jobs.append((job, digests))
+            # Each holder is charged once, though a thousand of its jobs may have read one sweep.
+            payer_by_holder = {holder: payer.id for payer in payers for holder in holders_of(payer)}
+            for holder, payer in payer_by_holder.items():
+                if holder[0] == "user" or holder in self._state.quotas.most:
+                    account = self.accounts[holder]
+                    size_bytes = await self._charge(account, digests - self._listed)
+                    account.jobs[payer] = account.jobs.get(payer, 0) + size_bytes
+            await self._slices.pause_if_due()
+        return old_jobs
+
+    async def charge_old_jobs(self, old_jobs: list[tuple[Job, set[str]]]) -> None:
+        """Comes last, since it counts only the blobs that nothing else has been charged for."""
+        for job, digests in old_jobs:
+            small = [digest for digest in digests if digest not in self.sizes and not is_chunked(digest)]
+            account, counted = self.old_accounts[job.spec.user], self.accounts["user", job.spec.user].digests
+            account.jobs[job.id] = await self._charge(account, digests - self._listed - counted)
+            self.old_small_bytes += sum(self.sizes[digest] for digest in small)
+
+    async def _charge(self, account: Account, digests: Collection[str]) -> int:
+        """Returns the bytes of all these blobs, including those that the account had before."""
+        total_bytes = 0
+        for digest in digests:
+            size_bytes = self.sizes[digest] = self._blobs.ledger.size(digest)
+            total_bytes += size_bytes
+            if digest not in account.digests:
+                account.add(digest, size_bytes, on_hosts=self._is_on_hosts(digest))
+            await self._slices.pause_if_due()
+        return total_bytes
+
+    def _is_on_hosts(self, digest: str) -> bool:
+        return digest in self._blobs.copies.required or bool(self._blobs.copies.durable_holders(digest))
 
 
 def _job_item(job: Job, size_bytes: int) -> StoredItem:

@@ -42,29 +42,36 @@ class Earlier(NamedTuple):
     def request(self, session: CliSession, changes: dict[str, Any], command: Command | None) -> dict[str, Any]:
         """Returns the body that asks for a copy."""
         takes_lines = "advice" in self.job and self.job["kind"] == "command"  # Masters have both since 0.5.
-        if command and takes_lines:
-            command = command._replace(words=self._without_headings(session, command.words))
-            changes = changes | {"argv": self._without_headings(session, changes["argv"])}
+        if (
+            command
+            and takes_lines
+            and self.task_count
+            and any("{" in word for word in (*command.words, *changes["argv"]))
+        ):
+            argument = self._first_argument(session)
+            command = command._replace(words=_without_headings(command.words, argument))
+            changes = changes | {"argv": _without_headings(changes["argv"], argument)}
         body: dict[str, Any] = {"changes": changes}
         if command and takes_lines and (line := _line_of_map(command)):
             body = {"changes": {name: value for name, value in changes.items() if name != "argv"}, "command_line": line}
         return body if self.task is None else body | {"task": self.task}
 
-    def _without_headings(self, session: CliSession, words: Sequence[str]) -> Sequence[str]:
-        """Puts `{1}` in place of `{lr}`, if the job is a map whose first column has that name."""
-        from depalma.model.map_template import with_positions
-        from depalma.model.task_parameters import headings_in
-
-        if not (self.task_count and any("{" in word for word in words)):
-            return words
+    def _first_argument(self, session: CliSession) -> str:
         task = next(ids.tasks(session, self.job["id"], self.task, page_size=1))
-        argument = session.get(f"/v1/tasks/{task['id']}/argument")["argument"]
-        headings = headings_in(argument)
-        words = [with_positions(word, headings) for word in words]
-        may_lack_headings = any(headings) and argument.endswith("…")
-        if may_lack_headings and (unknown := _NAME_IN_BRACES.search(" ".join(words))):
-            raise click.UsageError(f"{unknown[0]}: the rows of this map are long, so name its columns {{1}}, {{2}}, …")
-        return words
+        return str(session.get(f"/v1/tasks/{task['id']}/argument")["argument"])
+
+
+def _without_headings(words: Sequence[str], argument: str) -> Sequence[str]:
+    """Puts `{1}` in place of `{lr}`, if the argument is a row of a map whose first column has that name."""
+    from depalma.model.map_template import with_positions
+    from depalma.model.task_parameters import headings_in
+
+    headings = headings_in(argument)
+    words = [with_positions(word, headings) for word in words]
+    may_lack_headings = any(headings) and argument.endswith("…")
+    if may_lack_headings and (unknown := _NAME_IN_BRACES.search(" ".join(words))):
+        raise click.UsageError(f"{unknown[0]}: the rows of this map are long, so name its columns {{1}}, {{2}}, …")
+    return words
 
 
 def find_earlier(session: CliSession, like: str) -> Earlier:
