@@ -22,9 +22,10 @@ class LabWithDisks(LabCluster):
         for name in (*self.masters, *self.agents):
             self._mount(name)
 
-    def cut_power(self) -> None:
-        """Switches off all machines at the same moment. They stay off until `start`."""
-        masters, hosts = list(filter(self.running, self.masters)), list(filter(self.running, self.agents))
+    def cut_power(self, *names: str) -> None:
+        """Switches off these machines, or else all, at the same moment. They stay off until `start`."""
+        doomed = list(filter(self.running, names or (*self.masters, *self.agents)))
+        masters, hosts = ([name for name in doomed if name in kind] for kind in (self.masters, self.agents))
         self.signal(signal.SIGSTOP, *masters)  # They must not record that their hosts go.
         self.power_off(*hosts)
         self.kill(*masters)

@@ -449,13 +449,14 @@ class Agent:
             await asyncio.sleep(0.02)
 
     async def _exit_when_reported(self) -> None:
-        """Ends the agent when the leader gives it no more work and knows all reports, or after a second."""
+        """Waits up to a second until the leader gives no more work and knows all reports, hands over, and ends."""
         core = self._core
         farewell = self._session.send_heartbeat() if core.connected else 0
         for _ in range(50):
             if not (core.connected and (core.is_unanswered(farewell) or core.pending or core.provisional)):
                 break
             await asyncio.sleep(0.02)
+        await self._blob_link.hand_over()
         self._exit.set()
 
     async def _end_monitor(self) -> None:

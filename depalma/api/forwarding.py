@@ -17,6 +17,7 @@ from depalma.api.request_parsing import query_wait_s, read_body
 from depalma.api.route import PUBLIC_BODY_BYTES
 from depalma.api.services import Services
 from depalma.leader.known_masters import urls
+from depalma.model.blob_protocol import FOR_MASTERS_HEADER
 from depalma.model.credential_headers import LOGIN_HEADER
 from depalma.model.manifests import MAX_MANIFEST_BYTES
 from depalma.model.protocol import HOST_HEADER
@@ -33,6 +34,7 @@ _PASSED_ON = (
     "Accept",
     "Authorization",
     "Content-Type",
+    FOR_MASTERS_HEADER,
     HOST_HEADER,
     LOGIN_HEADER,
     "Depalma-Seen",

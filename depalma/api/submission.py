@@ -16,6 +16,7 @@ from depalma.api.problems import Problem, bad_field
 from depalma.blobs.service import BlobService, UnknownBlob, is_digest
 from depalma.model import INLINE_LIMIT_BYTES, MAX_TASKS, JobSpec, Payload
 from depalma.model.attachments import digests_in, table_of
+from depalma.model.digests import is_chunked
 from depalma.model.path_claims import claims_problem
 from depalma.state.handlers.validation import spec_problem
 
@@ -38,6 +39,8 @@ async def prepare_spec(spec: JobSpec, blobs: BlobService) -> JobSpec:
             spec = msgspec.structs.replace(spec, **{field: payload})
     if spec.function_pickle is not None:
         await _require_attachments(spec.function_pickle, "function_pickle", blobs)
+        if is_chunked(spec.function_pickle.digest):  # It was opened just now, and so has to be on the masters.
+            await blobs.ensure_majority(spec.function_pickle.digest)
     for field in ("source", "environment", "wheels"):
         part: Payload | None = getattr(spec.project, field, None)
         if part is not None:

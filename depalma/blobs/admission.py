@@ -9,6 +9,7 @@ import asyncio
 import time
 from collections import defaultdict
 from collections.abc import Collection
+from math import inf
 from typing import TYPE_CHECKING, NamedTuple
 from weakref import WeakKeyDictionary
 
@@ -92,6 +93,11 @@ class Admission:
         halves = self._halves(holder) if has_token else None
         return self._set_quota(holder) if halves is None else sum(halves)
 
+    def share_of_masters_left(self, user: str) -> float:
+        """Returns how many more bytes of a user's uploads the masters take under the default quota."""
+        halves = self._halves(("user", user)) if user in self._blobs.state().users.by_name else None
+        return inf if halves is None else halves.master_bytes - self._ledger.of(("user", user)).master_bytes
+
     def _set_quota(self, holder: Holder) -> int | None:
         most = self._blobs.state().quotas.of(holder).get(STORAGE)
         return None if most is None else int(most)
@@ -170,7 +176,7 @@ class Admission:
         quota_bytes = self.quota_bytes(holder, has_token=caller.proven)
         fits = quota_bytes is None or master_bytes + host_bytes + size_bytes <= quota_bytes
         on_masters = True
-        if caller.proven and (halves := self._halves(holder)):
+        if caller.proven and size_bytes >= CHUNKED_FROM_BYTES and (halves := self._halves(holder)):
             if is_chunked(digest):
                 is_within_half = master_bytes + size_bytes <= halves.master_bytes
                 files = blobs.store.chunked
@@ -180,7 +186,7 @@ class Admission:
                     has_room or not halves.host_bytes or self._are_hosts_full(digest, size_bytes)
                 )
                 fits = fits and (on_masters or host_bytes + size_bytes <= halves.host_bytes)
-            elif size_bytes >= CHUNKED_FROM_BYTES:
+            else:
                 # Hosts take no plain blobs, and depalmactl sends stdin and the arguments of a map as such. A user
                 # whose half of the masters is full must still be able to submit, so only unnamed uploads count here.
                 fits = fits and unnamed_master_bytes + size_bytes <= halves.master_bytes

@@ -179,17 +179,35 @@ class ChunkedFiles:
             await asyncio.wait(self._freeing)
         if digest not in self.part_sizes and size_bytes > self.spare_bytes() - self._promised_bytes():
             raise NoRoom(f"the disk of {self._directory} has no room for {size_bytes:,} bytes")
-        newest_first = reversed(self.sizes) if len(manifest) > 1 else ()
-        others = (other for other in newest_first if reusable is None or other in reusable)
-        similar = heapq.nsmallest(_SIMILAR_BLOBS, others, key=lambda other: abs(self.sizes[other] - size_bytes))
+        bases = self._similar(manifest, reusable)
         self.part_sizes[digest] = size_bytes
         with self._writing(digest):
-            bases = [self.path(other) for other in similar]
             missing = await asyncio.to_thread(_prepare_part, self._part(digest), manifest, bases, reuse)
         self._incoming[digest] = _Incoming(manifest, missing)
         if digest in self.sizes:  # a task here has made the same bytes meanwhile
             self._discard_part(digest)
         self._wake_readers()
+
+    def _similar(self, manifest: Manifest, reusable: Container[str] | None) -> list[Path]:
+        newest_first = reversed(self.sizes) if len(manifest) > 1 else ()
+        others = (other for other in newest_first if reusable is None or other in reusable)
+        similar = heapq.nsmallest(
+            _SIMILAR_BLOBS, others, key=lambda other: abs(self.sizes[other] - manifest.size_bytes)
+        )
+        return list(map(self.path, similar))
+
+    async def has_most_chunks(self, manifest: Manifest, reusable: Container[str] | None) -> bool:
+        """Returns whether `begin` would find at least half of a blob's chunks in other blobs."""
+        bases = self._similar(manifest, reusable)
+
+        def search() -> bool:
+            wanted, found = {chunk.hash for chunk in manifest}, set[bytes]()
+            for base in bases:
+                with contextlib.suppress(BadBlob, OSError):  # It has just been deleted, or is damaged.
+                    found.update(read_manifest(base).offsets_of(wanted))
+            return 2 * len(found) >= len(wanted)
+
+        return bool(bases) and await asyncio.to_thread(search)
 
     def _promised_bytes(self) -> int:
         """Returns the space for blobs that have just been begun, as far as their files do not take it yet."""

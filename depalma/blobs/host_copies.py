@@ -1,15 +1,19 @@
-"""Makes blobs that the masters cannot take durable on `copies` hosts, and deletes blobs on hosts. Run by the leader."""
+"""Makes durable copies on hosts, and deletes blobs there. Run by the leader.
+
+*Peers* hold a new blob until the masters have fetched it (ADR 0065). What the masters cannot take *stays* on hosts.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import hashlib
 import logging
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection
 from functools import partial
 
-from depalma.blobs.errors import BadBlob, NoRoom, StoreFull, UnknownBlob
+from depalma.blobs.errors import BadBlob, NoRoom, StoreFull, UnknownBlob, Unreachable
 from depalma.blobs.host_links import HostLink, HostLinks
 from depalma.blobs.shared_tasks import SharedTasks
 from depalma.model.blob_protocol import Drop, FileSizes, Keep, MeasureFiles, Release, RemoveLeftFiles
@@ -21,6 +25,13 @@ log = logging.getLogger(__name__)
 _REPAIRS_AT_ONCE = 4
 _DROP_S = 5.0
 _MEASURE_S = 3.0
+#: A peer has this long, and the time for all that is on its way to it at this rate. Then the masters step in.
+_PEER_S, _SLOWEST_PEER_BYTES_PER_S = 15.0, 2_000_000
+
+
+def _place_in_ring(name: str) -> bytes:
+    """Hosts with neighbouring names tend to share a room and a fuse, so the ring does not follow the names."""
+    return hashlib.sha256(name.encode()).digest()
 
 
 def _is_on_loopback(host: Host) -> bool:
@@ -39,12 +50,25 @@ class HostCopies:
         self._budgets: dict[str, int] = {}  #: by host, also of those that have disconnected since
         self._links = links
         self.wanted = wanted
-        self.required: Collection[str] = ()  #: the referenced blobs whose durability rests on hosts
+        self.majority = 1  #: of the masters
+        self.required: set[str] = set()  #: the referenced blobs whose durability rests on hosts
+        self.staying: Collection[str] = ()  #: those of them that the masters are not going to fetch
         self.problems: dict[str, str] = {}  #: by digest, why the last repair failed
         self._ensuring = SharedTasks()
+        self._copying_to_peers = SharedTasks()
         self._repairs = SharedTasks()
         self._repair_turn = asyncio.Semaphore(_REPAIRS_AT_ONCE)
         self._unreferenced_since: dict[str, float] = {}
+
+    @property
+    def safe(self) -> int:
+        """On how many machines a blob outlives as many losses as it would on the masters."""
+        return max(self.wanted, self.majority)
+
+    @property
+    def is_local_cluster(self) -> bool:
+        """Whether all agents connect over loopback. Each of them then plays a machine."""
+        return all(map(_is_on_loopback, self._links.state().hosts.values()))
 
     def durable_holders(self, digest: str) -> list[HostLink]:
         """Returns the connected hosts that have a durable copy."""
@@ -58,17 +82,19 @@ class HostCopies:
     def _machine(self, name: str) -> str:
         """Returns a name for the machine of a host. Copies on one machine would be lost together."""
         hosts = self._links.state().hosts
-        if name not in hosts or all(map(_is_on_loopback, hosts.values())):
-            return name  # in a local cluster each agent plays a machine
+        if name not in hosts or self.is_local_cluster:
+            return name
         return hosts[name].identity.machine or name
 
     def needed_from(self, host: str) -> list[str]:
-        """Returns the blobs that would have too few copies without a host."""
+        """Returns the blobs of a host that the masters have yet to fetch, or that would lack a copy without it."""
         link = self._links.of(host)
         if link is None:
             return []
         durable = (digest for digest in filter(link.is_durable, link.blobs) if digest not in self._unreferenced_since)
-        return [digest for digest in durable if self.count(digest, without=host) < self.wanted]
+        return [
+            digest for digest in durable if digest not in self.staying or self.count(digest, without=host) < self.wanted
+        ]
 
     def drain_obstacle(self, host: str) -> str:
         """Returns why a host cannot be switched off yet; empty if no blob depends on it."""
@@ -80,11 +106,11 @@ class HostCopies:
         if not needed:
             return ""
         problem = next((f": {self.problems[digest]}" for digest in needed if digest in self.problems), "")
-        return f"waiting for other hosts to copy its data ({len(needed)} left){problem}"
+        return f"waiting for other machines to copy its data ({len(needed)} left){problem}"
 
     def _stays(self, name: str) -> bool:
-        host = self._links.state().hosts.get(name)
-        return host is not None and host.drain is None and not host.removing
+        host, link = self._links.state().hosts.get(name), self._links.of(name)
+        return host is not None and host.drain is None and not host.removing and not (link and link.is_leaving)
 
     def usable_machines(self) -> dict[str, str]:
         """Returns the connected hosts that may get new copies, each with its machine."""
@@ -98,10 +124,35 @@ class HostCopies:
             is_owner_there = hosts[link.host].presence is not None
             return not link.is_durable(digest), digest not in link.blobs, is_owner_there, -link.room_bytes
 
-        staying = (link for link in self._links.connected() if self._stays(link.host) and link.host not in failed)
+        usable = (link for link in self._links.connected() if link.host not in failed)
+        return self._one_for_each_machine(sorted(usable, key=rank), digest, size_bytes)
+
+    def peers(self, digest: str, size_bytes: int) -> list[HostLink]:
+        """Returns the hosts that could hold a blob until the masters have it, the best first; none if too few."""
+        state, holders = self._links.state(), self._links.holders(digest)
+        if state.feature_level < Capability.MASTERS_CATCH_UP:
+            return []
+        if self.count(digest) < self.safe and holders and all(link.is_shunned for link in holders):
+            return []
+        start = _place_in_ring(holders[0].host if holders else digest)
+
+        def is_usable(link: HostLink) -> bool:
+            is_idle = digest in link.blobs or state.hosts[link.host].presence is None
+            return link.is_durable(digest) or (is_idle and not link.is_shunned)
+
+        def rank(link: HostLink) -> tuple[object, ...]:
+            place = _place_in_ring(link.host)
+            work = not link.is_durable(digest), digest not in link.blobs
+            return work, link.is_beside_leader, link.incoming_bytes, place < start, place
+
+        ranked = sorted(filter(is_usable, self._links.connected()), key=rank)
+        found = self._one_for_each_machine(ranked, digest, size_bytes)
+        return found if len(found) >= self.safe else []
+
+    def _one_for_each_machine(self, ranked: list[HostLink], digest: str, size_bytes: int) -> list[HostLink]:
         by_machine: dict[str, HostLink] = {}
-        for link in sorted(staying, key=rank):
-            if link.is_durable(digest) or link.room_bytes >= size_bytes:
+        for link in ranked:
+            if self._stays(link.host) and (link.is_durable(digest) or link.room_bytes >= size_bytes):
                 by_machine.setdefault(self._machine(link.host), link)
         return list(by_machine.values())
 
@@ -155,6 +206,47 @@ class HostCopies:
 
     # ------------------------------------------------------------ making copies
 
+    @property
+    def is_copying_to_peers(self) -> bool:
+        """Whether a call of `copy_to_peers` is under way."""
+        return len(self._copying_to_peers) > 0
+
+    async def copy_to_peers(self, digest: str, size_bytes: int) -> bool:
+        """Tries once to have `safe` hosts confirm a durable copy, which renews its grace period."""
+        return await self._copying_to_peers.run(digest, partial(self._copy_to_peers, digest, size_bytes))
+
+    async def _copy_to_peers(self, digest: str, size_bytes: int) -> bool:
+        chosen = self.peers(digest, size_bytes)[: self.safe]
+        receivers = [link for link in chosen if digest not in link.blobs]
+
+        async def copy_to(link: HostLink) -> bool:
+            timeout_s = _PEER_S + max(size_bytes, link.incoming_bytes) / _SLOWEST_PEER_BYTES_PER_S
+            try:
+                self._links.locations.allow(link.host, digest)
+                await asyncio.wait_for(link.call(Keep(digest, size_bytes)), timeout_s)
+            except TimeoutError:
+                log.warning("host %s has not stored blob %s within %.0f s", link.host, digest[:12], timeout_s)
+                for either_end in chosen:
+                    either_end.shun()
+                return False
+            except (UnknownBlob, BadBlob) as error:
+                log.info("blob %s has no copy on a peer: %s", digest[:12], error)
+                if self._links.holders(digest):  # Otherwise the producer is gone, which is no fault of its peer.
+                    link.shun()
+                return False
+            return True
+
+        for link in receivers:
+            link.incoming_bytes += size_bytes
+        try:
+            confirmed = await asyncio.gather(*map(copy_to, chosen))
+        finally:
+            for link in receivers:
+                link.incoming_bytes -= size_bytes
+        self._unreferenced_since.pop(digest, None)
+        # One of them may have died while another was still copying.
+        return bool(chosen) and all(confirmed) and all(link.is_open for link in chosen)
+
     async def ensure(self, digest: str, size_bytes: int) -> None:
         """Returns when enough hosts have confirmed a durable copy, and renews its grace period. Errors: BadBlob."""
         await self._ensuring.run(digest, lambda: self._ensure(digest, size_bytes))
@@ -174,27 +266,41 @@ class HostCopies:
         if len(self.candidates(digest, size_bytes)) < self.wanted:
             await self._links.wait_for_hosts()
         # Hosts that are known to be holders are asked too: an order to drop the blob may be on its way to them.
-        while len(confirmed) < self.wanted:
+        target = max(self.wanted, min(self.count(digest), self.safe))  # Copies on peers were promised, and stay.
+        while len(confirmed) < target:
+            if errors and not self._links.holders(digest) and self._links.awaited(digest):
+                raise Unreachable(f"the host that has blob {digest[:12]} is not connected")
             covered = {self._machine(link.host) for link in confirmed}
             candidates = self.candidates(digest, size_bytes, failed=errors)
             untried = [link for link in candidates if self._machine(link.host) not in covered]
+            if not untried and len(confirmed) >= self.wanted:
+                break
             if not untried:
                 raise self.shortage(size_bytes, len(confirmed), errors.values())
-            await asyncio.gather(*map(copy_to, untried[: self.wanted - len(confirmed)]))
+            await asyncio.gather(*map(copy_to, untried[: target - len(confirmed)]))
             # One of them may have died while another was still copying.
             confirmed[:] = [link for link in confirmed if link.is_open]
         self._unreferenced_since.pop(digest, None)
-        for link in self.durable_holders(digest):
-            if link not in confirmed:
-                with contextlib.suppress(BadBlob):
-                    await link.call(Release(digest), _DROP_S)
+        await self._release_on([link for link in self.durable_holders(digest) if link not in confirmed], digest)
+
+    async def release(self, digest: str) -> None:
+        """Lets all hosts evict a blob that a majority of masters has."""
+        await self._release_on(self.durable_holders(digest), digest)
+        self.required.discard(digest)
+
+    async def _release_on(self, links: list[HostLink], digest: str) -> None:
+        for link in links:
+            with contextlib.suppress(BadBlob):
+                await link.call(Release(digest), _DROP_S)
 
     def repair(self, digests: Collection[str]) -> None:
-        """Starts to bring these blobs to the wanted number of copies."""
-        self.required = digests
-        uneven = [
-            digest for digest in digests if not self.count(digest) == len(self.durable_holders(digest)) == self.wanted
-        ]
+        """Starts to bring the blobs that stay on hosts to the wanted number of copies."""
+        self.staying = digests
+
+        def is_even(digest: str) -> bool:
+            return self.wanted <= self.count(digest) == len(self.durable_holders(digest)) <= self.safe
+
+        uneven = [digest for digest in digests if not is_even(digest)]
         self.problems = {digest: self.problems[digest] for digest in uneven if digest in self.problems}
         for digest in sorted(uneven, key=lambda digest: (self.count(digest), digest)):
             self._repairs.start(digest, partial(self._repair, digest))
@@ -203,10 +309,10 @@ class HostCopies:
         async with self._repair_turn:
             if self.count(digest) < self.wanted:
                 await self._links.wait_for_hosts()
-            holders = self._links.holders(digest)
+            size_bytes = self._links.size_bytes(digest)
             try:
-                if holders:
-                    await self.ensure(digest, holders[0].blobs[digest].size_bytes)
+                if size_bytes is not None and digest in self.staying:
+                    await self.ensure(digest, size_bytes)
             except BadBlob as error:
                 if digest not in self.problems:
                     log.warning("blob %s has too few copies: %s", digest, error)
@@ -234,11 +340,14 @@ class HostCopies:
         async def drop_from(link: HostLink) -> None:
             # This is decided in the same step in which the order is sent, so the order cannot pass a later `Keep`.
             unused = filter(is_still_unused, unreferenced & link.blobs.keys())
-            digests = sorted(digest for digest in unused if digest not in self._ensuring)
+            digests = sorted(
+                digest for digest in unused if digest not in self._ensuring and digest not in self._copying_to_peers
+            )
             if digests:
                 with contextlib.suppress(BadBlob):
                     await link.call(Drop(digests), _DROP_S)
 
+        self.required -= unreferenced
         await asyncio.gather(*map(drop_from, self._links.connected()))
 
     async def file_sizes(self) -> FileSizes:

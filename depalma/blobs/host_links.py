@@ -8,12 +8,15 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import secrets
-from collections.abc import Awaitable, Callable, Collection
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 from itertools import count
+from math import inf
 
 from depalma.blobs.errors import BadBlob, UnknownBlob, Unreachable, error_of
 from depalma.leader.data_locations import DataLocations
 from depalma.model.blob_protocol import (
+    LEG_S,
     Admit,
     Allow,
     Call,
@@ -36,6 +39,8 @@ from depalma.state.cluster_state import ClusterState
 PEERS_AT_ONCE = 3
 #: How long an order that needs no disk may take.
 _ANSWER_S = 5.0
+#: A host that was out of reach or slow takes no part in the first copies of new blobs for this long.
+_SHUNNED_S = 300.0
 
 
 class HostLink:
@@ -46,7 +51,12 @@ class HostLink:
         self.blobs: dict[str, Holding] = {}
         self.room_bytes = self.budget_bytes = 0
         self.cleaned_jobs: set[int] = set()  #: the removed jobs whose left files the host has deleted
+        self.parts: Collection[str] = ()  #: the blobs that it has begun to receive
+        self.incoming_bytes = 0  #: of the blobs that it is copying as a peer
         self.is_open = True
+        self.is_leaving = False  #: its agent is shutting down
+        self.is_beside_leader = False  #: it is on the leader's machine, and so uses the same cable
+        self._shunned_until_s = -inf
         self.last_served = 0  #: the turn in which this host was last named as a holder; the lowest is named next
         self._send = send
         self._disconnect = disconnect
@@ -86,6 +96,15 @@ class HostLink:
         for number in self._waiting:
             self.answer(number, None)
 
+    def shun(self) -> None:
+        """Notes that a transfer between this host and another one has failed, or was very slow."""
+        self._shunned_until_s = time.monotonic() + _SHUNNED_S
+
+    @property
+    def is_shunned(self) -> bool:
+        """Whether `shun` was called lately."""
+        return time.monotonic() < self._shunned_until_s
+
     def is_durable(self, digest: str) -> bool:
         """Returns whether the host has a durable copy of a blob."""
         return digest in self.blobs and self.blobs[digest].is_kept
@@ -118,6 +137,9 @@ class HostLinks:
         self._fetchers: dict[str, list[HostLink]] = {}  #: who is fetching a blob, in the order in which they began
         self._turns = count(1)
         self._connected = asyncio.Event()
+        self._elected_s = time.monotonic()
+        self._durable: set[str] = set()
+        self.last_transfer_s = -inf  #: when a host or a client last began to move a blob
 
     def receive(self, link: HostLink, message: Holdings | Reply) -> None:
         """Handles a message of an agent. A link counts from its first holdings on."""
@@ -130,7 +152,7 @@ class HostLinks:
             self._remove(link.host)
             self._links[link.host] = link
             self._connected.set()
-        link.room_bytes, link.budget_bytes = message.room_bytes, message.budget_bytes
+        link.room_bytes, link.budget_bytes, link.parts = message.room_bytes, message.budget_bytes, message.parts
         for digest, holding in message.blobs.items():
             self._note(link, digest, holding)
 
@@ -144,6 +166,10 @@ class HostLinks:
             link.blobs[digest] = holding
             holders[link.host] = link
             self.locations.add(link.host, digest)
+        if link.is_durable(digest):
+            self._durable.add(digest)
+        elif digest in self._durable and not any(holder.is_durable(digest) for holder in holders.values()):
+            self._durable.remove(digest)
         if not holders:
             del self._by_digest[digest]
         self._stop_fetching(link, digest)
@@ -194,6 +220,14 @@ class HostLinks:
         """Returns all blobs that any host has."""
         return self._by_digest.keys()
 
+    def durable_digests(self) -> set[str]:
+        """Returns the blobs of which a host that is not lost has a durable copy. The set must not be changed."""
+        return self._durable
+
+    def size_bytes(self, digest: str) -> int | None:
+        """Returns the size of a blob; None if no connected host has it."""
+        return next((link.blobs[digest].size_bytes for link in self.holders(digest)), None)
+
     def holders(self, digest: str) -> list[HostLink]:
         """Returns the connected hosts that a blob can be read from."""
         links = self._by_digest.get(digest, {}).values()
@@ -227,6 +261,11 @@ class HostLinks:
                     self._connected.clear()
                     await self._connected.wait()
 
+    async def wait_after_election(self) -> None:
+        """Does the same only at the beginning of a term, so that one silent host does not delay every upload."""
+        if time.monotonic() - self._elected_s < _ANSWER_S:
+            await self.wait_for_hosts()
+
     async def find(self, digest: str) -> list[HostLink]:
         """Returns at least one holder. Errors: UnknownBlob if no live host has it; Unreachable if that is uncertain."""
         if not self.holders(digest):
@@ -242,23 +281,54 @@ class HostLinks:
         advice = where_it_may_be(self.absent(digest))
         raise UnknownBlob(digest, f"no master and no live host has blob {digest}; {advice}")
 
-    # ------------------------------------------------------------ for clients
+    # ------------------------------------------------------------ for clients and masters
 
-    async def introduce_reader(self, digest: str, avoid: Collection[str], *, is_on_masters: bool) -> Introduction:
-        """Returns a host that now lets a client read a blob; an empty introduction if there is none."""
+    def ticket_holders(self, digest: str, avoid: Collection[str] = (), *, spare_owners: bool) -> list[HostLink]:
+        """Returns the hosts from which a blob can be read with a ticket, the next to serve first.
+
+        A host whose owner is there serves only what no other host can, and with `spare_owners` nothing.
+        """
         usable = [
             link
             for link in self.holders(digest)
             if link.host not in avoid and self.understands(link, Capability.DIRECT_TRANSFERS)
         ]
         idle = [link for link in usable if self.state().hosts[link.host].presence is None]
-        # A host whose owner is there serves only what no other machine can.
-        candidates = idle if idle or is_on_masters else usable
+        return sorted(idle if idle or spare_owners else usable, key=lambda link: link.last_served)
+
+    async def introduce_reader(self, digest: str, avoid: Collection[str], *, is_on_masters: bool) -> Introduction:
+        """Returns a host that now lets a client read a blob; an empty introduction if there is none."""
+        self.last_transfer_s = time.monotonic()
+        candidates = self.ticket_holders(digest, avoid, spare_owners=is_on_masters)
         if not candidates:
             return Introduction()
-        link = min(candidates, key=lambda link: link.last_served)
+        link = candidates[0]
         link.last_served = next(self._turns)
         return await self.admit(link, Admit(digest, secrets.token_hex(), is_for_writing=False))
+
+    @contextlib.asynccontextmanager
+    async def admitted_master(
+        self, link: HostLink, digest: str, is_urgent: Callable[[], bool]
+    ) -> AsyncIterator[Introduction]:
+        """Lets a master read a blob from a host until the block ends. Errors: Unreachable."""
+        ticket = secrets.token_hex()
+
+        async def admit() -> Introduction:
+            return await self.admit(link, Admit(digest, ticket, is_for_writing=False, gives_way=not is_urgent()))
+
+        async def prolong() -> None:
+            while True:
+                await asyncio.sleep(LEG_S / 2)
+                await admit()
+
+        introduction = await admit()
+        if not introduction.url:
+            raise Unreachable(f"host {link.host} does not answer")
+        prolonging = asyncio.create_task(prolong())
+        try:
+            yield introduction
+        finally:
+            prolonging.cancel()
 
     async def admit(self, link: HostLink, order: Admit) -> Introduction:
         """Gives a host a client's ticket. Returns an empty introduction if the host is too old or does not answer."""
@@ -281,10 +351,14 @@ class HostLinks:
         link = self.of(host)
         if link is None:
             return []
+        self.last_transfer_s = time.monotonic()
+        holders = self.holders(digest)
+        if len(holders) == 1 and holders[0].host in avoid:
+            holders[0].shun()  # The leader now has to relay for it, so its next blobs may as well go to the masters.
         fetchers = self._fetchers.setdefault(digest, [])
         if link not in fetchers:
             fetchers.append(link)
-        others = dict.fromkeys(self.holders(digest) + fetchers[: fetchers.index(link)])
+        others = dict.fromkeys(holders + fetchers[: fetchers.index(link)])
         usable = [other for other in others if other is not link and other.host not in avoid and self.of(other.host)]
         if len(avoid) >= 2 * PEERS_AT_ONCE:
             return []

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Literal
 
 from depalma.event_loop import Slices, in_slices
 from depalma.model.digests import is_chunked
+from depalma.model.manifests import CHUNKED_FROM_BYTES
 from depalma.model.storage import StoredItem
 from depalma.state.jobs import Job
 from depalma.state.queries.lasting_jobs import kept_readers
@@ -74,7 +75,11 @@ class Ledger:
     def size(self, digest: str) -> int:
         """Returns the size of a blob; 0 if this master has never seen it."""
         known = self._sizes.get(digest) or self._blobs.store.size(digest)
-        return known or next((link.blobs[digest].size_bytes for link in self._blobs.hosts.holders(digest)), 0)
+        return known or self._blobs.hosts.size_bytes(digest) or 0
+
+    def is_small(self, digest: str) -> bool:
+        """Returns whether the masters take a blob even beyond their budget."""
+        return not is_chunked(digest) or self.size(digest) < CHUNKED_FROM_BYTES
 
     async def refresh_if_cheap(self) -> None:
         """Refreshes the accounts, unless that has taken too much of the time lately."""
@@ -159,7 +164,7 @@ class _Count:
     async def charge_old_jobs(self, old_jobs: list[tuple[Job, set[str]]]) -> None:
         """Comes last, since it counts only the blobs that nothing else has been charged for."""
         for job, digests in old_jobs:
-            small = [digest for digest in digests if digest not in self.sizes and not is_chunked(digest)]
+            small = [digest for digest in digests if digest not in self.sizes and self._blobs.ledger.is_small(digest)]
             account, counted = self.old_accounts[job.spec.user], self.accounts["user", job.spec.user].digests
             account.jobs[job.id] = await self._charge(account, digests - self._listed - counted)
             self.old_small_bytes += sum(self.sizes[digest] for digest in small)

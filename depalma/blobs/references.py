@@ -49,6 +49,7 @@ class ReferencedBlobs:
         self._by_job: dict[int, set[str]] = {}  #: only jobs that reference a blob are in here
         self._transient: dict[int, set[str]] = {}  #: by job, the results that only their hosts have
         self._printed: dict[int, set[str]] = {}  #: by job, the ends of what its tasks have printed
+        self._attached: dict[int, set[str]] = {}  #: by job, the chunked attachments of its calls
         #: Blobs that get no grace period once nothing refers to them: checkpoints, data sets, those of removed jobs.
         self.short_lived: set[str] = set()
         self._removed: set[int] = set()
@@ -108,7 +109,7 @@ class ReferencedBlobs:
         return (await self.outside_jobs()).union(*self._by_job.values())
 
     def _forget_job(self, job: int) -> None:
-        for by_job in (self._by_job, self._transient, self._printed):
+        for by_job in (self._by_job, self._transient, self._printed, self._attached):
             by_job.pop(job, None)
 
     async def released(self) -> set[str]:
@@ -149,6 +150,10 @@ class ReferencedBlobs:
     def of_job(self, job: int) -> Collection[str]:
         """Returns the blobs of a job, as of the last `refresh`."""
         return self._by_job.get(job, ())
+
+    def sent_with(self, job: Job) -> set[str]:
+        """Returns the blobs that a job's user has sent, unlike those that its tasks have made; at least the chunked."""
+        return {*blobs_of_spec(job.spec), *self._attached.get(job.id, ())}
 
     def jobs(self, digest: str) -> list[Job]:
         """Returns the jobs that referenced this blob at the last `refresh`."""
@@ -220,8 +225,13 @@ class ReferencedBlobs:
         found = await _collected(blobs_of_job(job))
         if found and not job.spec.durable:
             self._transient[job.id] = await _collected(transient_results(job))
-        if unread := await self._add_attachments(payloads_of_job(job), found):
+        attached: set[str] = set()
+        if unread := await self._add_attachments(payloads_of_job(job), attached):
             self._unread[job.id] = unread
+        found |= attached
+        self._attached.pop(job.id, None)
+        if chunked := set(filter(is_chunked, attached)):
+            self._attached[job.id] = chunked
         if found:
             self._note_owner_of_spec(found.difference(self.of_job(job.id)), owner_of(job), job.spec)
             self._by_job[job.id] = found

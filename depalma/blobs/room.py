@@ -81,7 +81,7 @@ class Room:
             return
 
         def takes(digest: str) -> dict[str, int]:
-            return {} if is_chunked(digest) else {_DISK: ledger.size(digest)}
+            return {_DISK: ledger.size(digest)} if ledger.is_small(digest) else {}
 
         async with self._turn:
             await ledger.refresh()

@@ -30,6 +30,7 @@ from depalma.blobs.freeing import Freeing
 from depalma.blobs.host_copies import HostCopies
 from depalma.blobs.host_links import HostLinks
 from depalma.blobs.ledger import Ledger
+from depalma.blobs.master_copies import MasterCopies
 from depalma.blobs.plain_names import PlainNames
 from depalma.blobs.pulling import Holder, HttpBlobs, pull
 from depalma.blobs.readers import Readers
@@ -43,9 +44,10 @@ from depalma.config import ClusterConfig, Secrets
 from depalma.leader.data_locations import DataLocations
 from depalma.model import Payload
 from depalma.model.attachments import MOST_DIGESTS, Table, table_of
-from depalma.model.blob_protocol import UploadState
+from depalma.model.blob_protocol import Introduction, UploadState
 from depalma.model.digests import is_chunked, is_digest
-from depalma.model.manifests import Bytes, Manifest
+from depalma.model.manifests import CHUNKED_FROM_BYTES, Bytes, Manifest
+from depalma.security.pinned import context_trusting
 from depalma.security.tokens import master_token
 from depalma.security.trust import Trust, verifying
 from depalma.state.cluster_state import ClusterState
@@ -112,6 +114,7 @@ class BlobService:
         self.leads = False
         self.hosts = HostLinks(state, DataLocations())  #: only a leader has any
         self.copies = HostCopies(self.hosts, copies)
+        self.master_copies = MasterCopies(self)
         self._full_peers: set[str] = set()  #: those that had no room for the last blob
         self._trust = trust
         self.limit_bytes = limit_bytes
@@ -159,6 +162,8 @@ class BlobService:
         self.hosts.close()
         self.hosts = HostLinks(self.state, locations)
         self.copies = HostCopies(self.hosts, self.copies.wanted, min(self.limit_bytes, self.budget_bytes))
+        self.copies.majority = self._majority
+        self.master_copies = MasterCopies(self)
         self._peer_copies.clear()  # The former leader may have freed blobs within their grace period.
 
     def set_token(self, token: str) -> None:
@@ -168,7 +173,7 @@ class BlobService:
     def set_peers(self, peers: Mapping[str, str]) -> None:
         """Sets the other masters: id to base URL."""
         self._peers = dict(peers)
-        self._majority = (len(peers) + 1) // 2 + 1
+        self._majority = self.copies.majority = (len(peers) + 1) // 2 + 1
         for digest, holders in self._peer_copies.items():
             self._peer_copies[digest] = {peer: at for peer, at in holders.items() if peer in peers}
 
@@ -270,31 +275,53 @@ class BlobService:
 
     async def _ensure_chunked(self, digest: str) -> int:
         self.freeing.note_reliance(digest)
-        if not self.copies.durable_holders(digest):
+        # Masters open some blobs, such as the arguments of a map. The next leader must not need a host for these.
+        if self.has(digest) or not self.copies.durable_holders(digest):
             try:
-                await self._ensure(digest, ask_first=True)
+                await self.ensure_on_masters(digest)
                 return self.store.size(digest) or 0
             except UnknownBlob:
                 await self.hosts.find(digest)
-            except NoMajority:
-                if self._count(digest) + len(self._full_peers) < self._majority:
-                    raise
-        holders = self.hosts.holders(digest)
-        size_bytes = holders[0].blobs[digest].size_bytes if holders else self.store.size(digest) or 0
+            except NoRoom:
+                pass
+        size_bytes = self.hosts.size_bytes(digest) or self.store.size(digest) or 0
         # Another job with a data set does not have to wait while a lost copy of it is made again.
-        is_referenced = digest in blobs_of_data_sets(self.state()) or self.referenced.jobs(digest)
-        if not (is_referenced and digest in self.copies.required and holders):
-            await self.copies.ensure(digest, size_bytes)
+        is_tended = digest in self.copies.required and self.hosts.holders(digest)
+        if not (is_tended and (digest in blobs_of_data_sets(self.state()) or self.referenced.jobs(digest))):
+            await self.make_durable(digest, size_bytes)
         return size_bytes
 
-    def start_copy(self, digest: str, peer: str) -> asyncio.Task[bool]:
-        """Has another master fetch a chunked blob that is here or still arriving. The task says whether it did."""
-        return self.tasks.start(("send", peer, digest), partial(self._ask_to_fetch, peer, digest))
+    async def make_durable(self, digest: str, size_bytes: int, *, may_use_masters: bool = True) -> None:
+        """Returns when a host's blob may be acknowledged (ADR 0065). Errors: UnknownBlob, BadBlob, NoMajority."""
+        if may_use_masters and self.master_copies.can_take(digest, size_bytes):
+            if size_bytes >= CHUNKED_FROM_BYTES and await self.copies.copy_to_peers(digest, size_bytes):
+                return
+            with contextlib.suppress(NoRoom):
+                await self.master_copies.ensure(digest, size_bytes)
+                return
+        await self.copies.ensure(digest, size_bytes)
 
-    async def _ask_to_fetch(self, peer: str, digest: str) -> bool:
+    async def ensure_on_masters(self, digest: str) -> None:
+        """Spreads a chunked blob from one master to a majority. Errors: UnknownBlob, NoRoom, NoMajority."""
+        try:
+            await self._ensure(digest, ask_first=True)
+        except NoMajority as error:
+            if self._count(digest) + len(self._full_peers) < self._majority:
+                raise
+            raise NoRoom(f"the disks of the masters {', '.join(sorted(self._full_peers))} are full") from error
+
+    def start_copy(self, digest: str, peer: str, host: Introduction | None = None) -> asyncio.Task[bool]:
+        """Has another master fetch a chunked blob from a host, or else from here, where it may still be arriving.
+
+        The task says whether it did.
+        """
+        return self.tasks.start(("send", peer, digest), partial(self._ask_to_fetch, peer, digest, host))
+
+    async def _ask_to_fetch(self, peer: str, digest: str, host: Introduction | None = None) -> bool:
+        path, body = f"{digest}/fetch?source={self._master_id}", msgspec.to_builtins(host)
         try:
             while peer in self._peers:
-                answer = await self._peer_blobs(peer).request("POST", f"{digest}/fetch?source={self._master_id}")
+                answer = await self._peer_blobs(peer).request("POST", path, json=body)
                 if not msgspec.json.decode(answer, type=UploadState).pending:
                     self._full_peers.discard(peer)
                     self._note_holder(digest, peer)
@@ -425,23 +452,42 @@ class BlobService:
 
     # ------------------------------------------------------------ reading
 
-    async def fetch(self, digest: str, receiver: str = "") -> Path:
+    async def fetch(self, digest: str, source: str | Introduction = "") -> Path:
         """Returns the path of the blob's file, after copying it from another machine if it is not here.
 
-        `receiver`: the master to which the blob is being uploaded. Errors: UnknownBlob, BadBlob, OSError.
+        `source`: a host, or the master to which the blob is being uploaded. Errors: UnknownBlob, BadBlob, OSError.
         """
         if not is_digest(digest):
             raise UnknownBlob(digest)
         if is_chunked(digest):
             if not await self.store.chunked.is_sound(digest):
-                await self.tasks.run(digest, lambda: self._fetch_chunked(digest, receiver))
+                await self.tasks.run(digest, lambda: self._fetch_chunked(digest, source))
         elif not self.has(digest):
             await self.tasks.run(digest, lambda: self._fetch(digest))
         return self.path(digest)
 
-    async def _fetch_chunked(self, digest: str, receiver: str) -> None:
-        holders = {receiver: self._peer_blobs(receiver)} if receiver in self._peers else await self.holders(digest)
+    async def _fetch_chunked(self, digest: str, source: str | Introduction) -> None:
+        if isinstance(source, Introduction):
+            # The masters' own session has their token, which no host may see.
+            async with aiohttp.ClientSession(
+                headers={"Authorization": f"Bearer {source.ticket}"}, auto_decompress=False
+            ) as http:
+                await self._pull(
+                    digest, {source.name: HttpBlobs(http, source.url, context_trusting(source.certificate))}
+                )
+        elif source in self._peers:
+            await self._pull(digest, {source: self._peer_blobs(source)})
+        else:
+            with contextlib.suppress(UnknownBlob):  # Masters come first, to spare the hosts and their connections.
+                await self._pull(digest, {peer: self._peer_blobs(peer) for peer in self._fresh(digest)})
+            if not self.has(digest):
+                self._peer_copies.pop(digest, None)
+                await self._pull(digest, await self.holders(digest))
+        if source:
+            # Most copies that are made for durability are never read, and should not crowd out other cached files.
+            await asyncio.to_thread(drop_from_page_cache, self.path(digest))
 
+    async def _pull(self, digest: str, holders: Mapping[str, Holder]) -> None:
         async def begin(manifest: Manifest) -> list[int]:
             if manifest.size_bytes > self.limit_bytes and self.copies.durable_holders(digest):
                 raise NoRoom(f"its {manifest.size_bytes:,} bytes are too much for a master to open (max_blob_bytes)")
@@ -450,9 +496,6 @@ class BlobService:
         errors = await pull(self.store.chunked, digest, holders, begin)
         if not self.use(digest):
             raise UnknownBlob(digest, f"blob {digest} cannot be fetched: {'; '.join(map(str, errors.values()))}")
-        if receiver:
-            # Most copies that are made for durability are never read, and should not crowd out other cached files.
-            await asyncio.to_thread(drop_from_page_cache, self.path(digest))
 
     async def holders(self, digest: str) -> Mapping[str, Holder]:
         """Returns other machines that have a chunked blob, at least one. Errors: UnknownBlob, Unreachable."""

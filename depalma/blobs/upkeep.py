@@ -95,7 +95,7 @@ class BlobUpkeep:
             return 0, deleted
         if self._blobs.leads:
             await self._tend_hosts(referenced, on_no_master, grace_s)
-        return await self._fetch(missing - on_no_master), deleted
+        return await self._fetch(missing - on_no_master - self._blobs.master_copies.backlog.keys()), deleted
 
     async def finish_copies(self) -> None:
         """Waits for the blobs of jobs that are on their way here: a result is acknowledged before its last copy."""
@@ -105,9 +105,7 @@ class BlobUpkeep:
 
     async def _tend_hosts(self, referenced: set[str], on_no_master: set[str], grace_s: float) -> None:
         copies = self._blobs.copies
-        # A blob that a minority of masters has is durable on hosts if the disks of the other masters were full.
-        on_hosts = filter(copies.durable_holders, referenced.intersection(self._blobs.hosts.digests()))
-        copies.repair(on_no_master.union(on_hosts))
+        await self._blobs.master_copies.review(on_no_master)
         await copies.collect(referenced, grace_s, self.referenced.scan_all)
         await copies.remove_left_files(self.referenced.removed_jobs())  # A host may have been down during `rm`.
 

@@ -1,6 +1,7 @@
 """Uploads of chunked blobs, as the leader receives them: a manifest, the missing chunks, and a commit.
 
-The chunks go to one machine, the leader itself or a host. The other copies are fetched from there.
+The chunks go to one machine, and the other copies are fetched from there. That is a host if it can be (ADR 0065), so
+the agent that has made a blob usually sends nothing. Otherwise it is the leader.
 """
 
 from __future__ import annotations
@@ -12,13 +13,14 @@ import time
 from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass
 from functools import partial
+from itertools import islice
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 from depalma.blobs.chunked_files import RESUMABLE_IF_FULL_S, RESUMABLE_S
 from depalma.blobs.errors import BadBlob, NoRoom, StoreFull, UnknownBlob, Unreachable
 from depalma.blobs.host_links import HostLink
-from depalma.model.blob_protocol import INTERRUPTED, Admit, Begin, Introduction, Keep, Write, Written
-from depalma.model.manifests import Bytes, Manifest
+from depalma.model.blob_protocol import INTERRUPTED, Admit, Begin, Introduction, Keep, Reply, Write, Written
+from depalma.model.manifests import CHUNKED_FROM_BYTES, Bytes, Manifest
 
 if TYPE_CHECKING:
     from depalma.blobs.service import BlobService
@@ -27,6 +29,10 @@ if TYPE_CHECKING:
 _FIRST_COPIES_S = 1.0
 #: Room is made up to so often for one upload, since other uploads may take it first.
 _ROOM_TRIES = 3
+#: A host has this long to prepare for an upload, and the time to copy the whole blob from an earlier version.
+_BEGIN_S, _SLOWEST_DISK_BYTES_PER_S = 15.0, 10_000_000
+#: An earlier version is searched by its size among so many blobs on all hosts together.
+_COMPARED_BLOBS = 20_000
 T = TypeVar("T")
 
 
@@ -37,6 +43,14 @@ class Sender(NamedTuple):
     readable: frozenset[str] | None  #: the blobs that this user may read; None = all
     host: str  #: of an agent
     may_use_masters: bool = True  #: False if the user has had their share of the masters' budget
+    is_for_masters: bool = False  #: the masters are going to open the blob
+
+
+class _Hints(NamedTuple):
+    """Where chunks of an upload may be already."""
+
+    host: str  #: its producer, or where it was begun
+    base: str  #: the digest of an earlier version
 
 
 @dataclass
@@ -47,6 +61,7 @@ class _Upload:
     copying: dict[str, asyncio.Task[bool]]  #: by the master that fetches the blob while it arrives
     began_s: float
     active_s: float
+    may_use_masters: bool
     ticket: str = ""  #: with which the sender writes to the host directly
 
     async def count_direct_writes(self) -> None:
@@ -79,22 +94,16 @@ class Uploads:
         reusable = frozenset([base]) if base and (readable is None or base in readable) else readable
         earlier = self._uploads.get((digest, user))
         self._blobs.use(digest)
+        self._blobs.hosts.last_transfer_s = time.monotonic()
+        preferred = sender.host or (earlier.host.host if earlier and earlier.host else "")
+        host, reply = await self._begin_somewhere(manifest, sender, reusable, _Hints(preferred, base))
         copying = {}
-        try:
-            host, resumed = None, self._files.has_any_of(digest)
-            if not resumed:
-                self._check_budget(manifest, sender)
-            missing = await self._files.begin(manifest, reusable)
-            if missing:
-                copying = {peer: self._blobs.start_copy(digest, peer) for peer in self._first_peers(sender)}
-        except NoRoom:
-            host = await self._host_for(manifest, earlier.host.host if earlier and earlier.host else sender.host, base)
-            reply = await host.call(Begin(manifest.encoded, reusable))
-            missing, resumed = reply.missing, reply.resumed
-        owed = set(missing)
+        if host is None and reply.missing:
+            copying = {peer: self._blobs.start_copy(digest, peer) for peer in self._first_peers(sender)}
+        owed = set(reply.missing)
         if readable is not None and digest not in readable:
             # Chunks that are here may be another user's. Only sending them proves that this user has them too.
-            if not resumed:
+            if not reply.resumed:
                 await self._blobs.readers.note_first_sender(user, digest)
             elif earlier:
                 await earlier.count_direct_writes()
@@ -102,8 +111,60 @@ class Uploads:
             elif not await self._blobs.readers.was_first_sender(user, digest):
                 owed.update(range(len(manifest)))
         now_s = time.monotonic()
-        self._uploads[digest, user] = _Upload(manifest.size_bytes, host, owed, copying, began_s=now_s, active_s=now_s)
+        self._uploads[digest, user] = _Upload(
+            manifest.size_bytes,
+            host,
+            owed,
+            copying,
+            began_s=now_s,
+            active_s=now_s,
+            may_use_masters=sender.may_use_masters,
+        )
         return sorted(owed)
+
+    async def _begin_somewhere(
+        self, manifest: Manifest, sender: Sender, reusable: frozenset[str] | None, hints: _Hints
+    ) -> tuple[HostLink | None, Reply]:
+        """Returns the host that takes the chunks, or None for this master, and which of them it lacks."""
+        digest, size_bytes, copies = manifest.digest, manifest.size_bytes, self._blobs.copies
+        order, is_begun_here = Begin(manifest.encoded, reusable), self._files.has_any_of(digest)
+        if is_begun_here or (sender.may_use_masters and self._blobs.master_copies.can_take(digest, size_bytes)):
+            if not is_begun_here and (host := await self._first_host(manifest, sender, reusable, hints)):
+                try:
+                    return host, await host.call(order, _BEGIN_S + size_bytes / _SLOWEST_DISK_BYTES_PER_S)
+                except BadBlob:
+                    host.shun()
+            # Other uploads may have taken the room, or brought chunks, while this one has waited.
+            is_begun_here = self._files.has_any_of(digest)
+            if is_begun_here or self._blobs.master_copies.can_take(digest, size_bytes):
+                with contextlib.suppress(NoRoom):
+                    return None, Reply(missing=await self._files.begin(manifest, reusable), resumed=is_begun_here)
+        await self._blobs.hosts.wait_for_hosts()
+        candidates = copies.candidates(digest, size_bytes)
+        if len(candidates) < copies.wanted:
+            raise copies.shortage(size_bytes, len(candidates))
+        host = _likeliest(self._blobs.hosts.holders(digest) or candidates, manifest, hints)
+        return host, await host.call(order)
+
+    async def _first_host(
+        self, manifest: Manifest, sender: Sender, reusable: frozenset[str] | None, hints: _Hints
+    ) -> HostLink | None:
+        """Returns the host that takes a blob for which the masters have room; None if they should do so at once."""
+        digest, links, copies = manifest.digest, self._blobs.hosts, self._blobs.copies
+        if manifest.size_bytes < CHUNKED_FROM_BYTES or sender.is_for_masters:
+            return None
+        await links.wait_after_election()
+        if holders := copies.durable_holders(digest):
+            return _likeliest(holders, manifest, hints)
+        peers = copies.peers(digest, manifest.size_bytes)
+        if not peers:
+            return None
+        if sender.host:
+            return links.of(sender.host)
+        # The client may be on a slow link, and the hosts may have evicted the earlier version.
+        if await self._files.has_most_chunks(manifest, reusable):
+            return None
+        return _likeliest([link for link in peers if not link.is_beside_leader] or peers, manifest, hints)
 
     def _first_peers(self, sender: Sender) -> list[str]:
         """Returns the masters that fetch a blob while it arrives. The others do so once it is durable.
@@ -113,36 +174,6 @@ class Uploads:
         """
         peers = sorted(self._blobs.peers(), key=lambda peer: self._late_s.get(peer, 0.0))
         return peers[: (len(peers) + 1) // 2] if sender.host else peers
-
-    def _check_budget(self, manifest: Manifest, sender: Sender) -> None:
-        def fits() -> bool:
-            used_bytes = sum(self._files.sizes.values()) + sum(self._files.part_sizes.values())
-            return used_bytes + manifest.size_bytes <= self._blobs.budget_bytes
-
-        if manifest.size_bytes > self._blobs.limit_bytes or self._blobs.copies.durable_holders(manifest.digest):
-            raise NoRoom("it belongs on hosts")
-        if not sender.may_use_masters:
-            raise NoRoom("the user's share of the masters is used up")
-        if not fits():
-            self._files.remove_parts(RESUMABLE_IF_FULL_S)
-        if not fits():
-            raise NoRoom("the budget of the masters is used up")
-
-    async def _host_for(self, manifest: Manifest, preferred: str, base: str) -> HostLink:
-        """Returns the host that is likely to have most of the chunks already."""
-        digest, size_bytes = manifest.digest, manifest.size_bytes
-        links, copies = self._blobs.hosts, self._blobs.copies
-        await links.wait_for_hosts()
-        candidates = copies.candidates(digest, size_bytes)
-        if len(candidates) < copies.wanted:
-            raise copies.shortage(size_bytes, len(candidates))
-
-        def unlikeness(link: HostLink) -> tuple[bool, bool, int]:
-            sizes = [holding.size_bytes for holding in link.blobs.values() if holding.is_readable]
-            closest = min(abs(other - size_bytes) for other in [0, *sizes])
-            return link.host != preferred, link not in links.holders(base), closest
-
-        return min(links.holders(digest) or candidates, key=unlikeness)
 
     async def introduce(self, digest: str, user: str, avoid: Collection[str]) -> Introduction:
         """Returns where the chunks of an upload go. Only an admitted upload gets a ticket. Errors: BadBlob."""
@@ -171,8 +202,9 @@ class Uploads:
         if upload.owed:
             raise BadBlob(f"{len(upload.owed)} chunks of blob {digest[:12]} have not been sent", code=INTERRUPTED)
         commit = partial(self._commit, digest, upload)
-        # By now only hosts can help: either the chunks are on one of them, or the other masters had no room.
-        make_room = partial(self._blobs.room.make_in_store, digest, upload.size_bytes, may_use_masters=False)
+        # If the chunks are here, it was the other masters that had no room, and only hosts can help.
+        may_use_masters = upload.host is not None and upload.may_use_masters
+        make_room = partial(self._blobs.room.make_in_store, digest, upload.size_bytes, may_use_masters=may_use_masters)
         await self._blobs.tasks.run(("commit", digest), lambda: _with_room(commit, make_room))
 
     async def _commit(self, digest: str, upload: _Upload) -> None:
@@ -186,10 +218,10 @@ class Uploads:
                         self._blobs.start_copy(digest, peer)
                 return
             if upload.host not in self._blobs.hosts.holders(digest):
-                await upload.host.call(Keep(digest, upload.size_bytes))
+                await _complete(upload.host, digest, upload.size_bytes)
+            await self._blobs.make_durable(digest, upload.size_bytes, may_use_masters=upload.may_use_masters)
         except (Unreachable, UnknownBlob) as error:
             raise BadBlob(str(error), code=INTERRUPTED) from error
-        await self._blobs.copies.ensure(digest, upload.size_bytes)
 
     async def _wait_for_first_copies(self, upload: _Upload) -> None:
         if 0 < len(upload.copying) < len(self._blobs.peers()):
@@ -225,6 +257,33 @@ class Uploads:
             if time.monotonic() - upload.active_s > (RESUMABLE_S if upload.owed else RESUMABLE_IF_FULL_S):
                 del self._uploads[key]
         self._files.remove_parts(RESUMABLE_S)
+
+
+def _likeliest(hosts: list[HostLink], manifest: Manifest, hints: _Hints) -> HostLink:
+    """Returns the host that is likely to have most of the chunks already; of equal ones the first."""
+
+    def has(link: HostLink, digest: str) -> bool:
+        return digest in link.blobs and link.blobs[digest].is_readable
+
+    def signs(link: HostLink) -> tuple[bool, ...]:
+        return has(link, manifest.digest), link.host == hints.host, manifest.digest in link.parts, has(link, hints.base)
+
+    def difference_bytes(link: HostLink) -> int:
+        latest = islice(reversed(link.blobs.values()), max(1, _COMPARED_BLOBS // len(hosts)))
+        sizes = [holding.size_bytes for holding in latest if holding.is_readable]
+        return min(abs(other - manifest.size_bytes) for other in [0, *sizes])
+
+    best = max(hosts, key=signs)
+    return best if any(signs(best)) else min(hosts, key=difference_bytes)
+
+
+async def _complete(host: HostLink, digest: str, size_bytes: int) -> None:
+    """Has a host make a blob of the chunks that it was sent. If it cannot, the upload begins again elsewhere."""
+    try:
+        await host.call(Keep(digest, size_bytes))
+    except BadBlob as error:
+        host.shun()
+        raise BadBlob(str(error), code=INTERRUPTED) from error
 
 
 async def _with_room(step: Callable[[], Awaitable[T]], make_room: Callable[[], Awaitable[bool]]) -> T:

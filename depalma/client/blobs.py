@@ -17,7 +17,7 @@ from depalma.files.buffers import new_buffer
 from depalma.files.chunking import manifest_of
 from depalma.model import Payload
 from depalma.model.attachments import AttachmentsMissing, AttachmentsToSend
-from depalma.model.blob_protocol import INTERRUPTED, POLL_S, UploadState
+from depalma.model.blob_protocol import FOR_MASTERS_HEADER, INTERRUPTED, POLL_S, UploadState
 from depalma.model.digests import BadBlob, is_chunked
 from depalma.model.manifests import CHUNKED_FROM_BYTES, Bytes, Chunk, Manifest
 
@@ -39,8 +39,13 @@ def takes_chunks() -> ApiCall[bool]:
     return msgspec.json.decode(answer.body, type=AttachmentsMissing).chunked
 
 
-def upload(source: Bytes | IO[bytes], progress: Progress | None = None) -> ApiCall[Payload]:
-    """Stores bytes, or a whole seekable file, durably. Errors: Rejected (too_large, too_few_hosts)."""
+def upload(
+    source: Bytes | IO[bytes], progress: Progress | None = None, *, for_masters: bool = False
+) -> ApiCall[Payload]:
+    """Stores bytes, or a whole seekable file, durably. Errors: Rejected (too_large, too_few_hosts).
+
+    `for_masters`: the masters are going to open the blob, so the way over hosts would be a detour.
+    """
     size_bytes = memoryview(source).nbytes if isinstance(source, Bytes) else source.seek(0, os.SEEK_END)
 
     def read(offset: int, count: int) -> Bytes:
@@ -51,7 +56,9 @@ def upload(source: Bytes | IO[bytes], progress: Progress | None = None) -> ApiCa
 
     if size_bytes >= CHUNKED_FROM_BYTES and (yield from takes_chunks()):
         chunks = manifest_of(source)
-        yield from upload_chunks(chunks, lambda chunk: read(chunk.offset, chunk.size_bytes), progress)
+        yield from upload_chunks(
+            chunks, lambda chunk: read(chunk.offset, chunk.size_bytes), progress, for_masters=for_masters
+        )
         return chunks.payload
     data = source if isinstance(source, bytes) else bytes(read(0, size_bytes))
     digest = hashlib.sha256(data).hexdigest()
@@ -62,7 +69,12 @@ def upload(source: Bytes | IO[bytes], progress: Progress | None = None) -> ApiCa
 
 
 def upload_chunks(
-    manifest: Manifest, read: Callable[[Chunk], Bytes], progress: Progress | None = None, base: str = ""
+    manifest: Manifest,
+    read: Callable[[Chunk], Bytes],
+    progress: Progress | None = None,
+    base: str = "",
+    *,
+    for_masters: bool = False,
 ) -> ApiCall[int]:
     """Stores a chunked blob durably, and returns how many bytes of chunks had to be sent.
 
@@ -71,7 +83,8 @@ def upload_chunks(
     Errors: Rejected (too_large, too_few_hosts; bad_digest if `read` returns other bytes than the manifest says).
     """
     path = f"/v1/blobs/{manifest.digest}"
-    begin = Request("PUT", f"{path}/manifest?base={base}", manifest.encoded, BYTES, wait_s=POLL_S)
+    headers = ((FOR_MASTERS_HEADER, "1"),) if for_masters else ()
+    begin = Request("PUT", f"{path}/manifest?base={base}", manifest.encoded, BYTES, headers=headers, wait_s=POLL_S)
     sent_bytes = done_bytes = furthest_bytes = interruptions = 0
 
     def note_sent(size_bytes: int) -> None:

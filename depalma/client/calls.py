@@ -113,7 +113,7 @@ def store(data: bytes) -> ApiCall[Payload]:
         return Payload(inline=data, size_bytes=len(data))
     from depalma.client import blobs  # loads the hash library
 
-    return (yield from blobs.upload(data))
+    return (yield from blobs.upload(data, for_masters=True))
 
 
 def submit(

@@ -151,8 +151,7 @@ class Upload(_Transfer):
         """Sends these chunks. Errors: Rejected; after `upload_interrupted` the leader knows which have arrived."""
         self._batches = deque(self._manifest.batches(numbers))
         while self._batches:
-            # Most small uploads stay with the masters, so asking for a holder would only add a request.
-            holder = (yield from self._introduction("POST")) if len(self._batches) > 1 else _THROUGH_MASTERS
+            holder = yield from self._introduction("POST")
             end_s = time.monotonic() + LEG_S
             if self._is_worth_connecting(holder) and not self._are_masters_failing:
                 yield from self._send_pipelined(holder, end_s)

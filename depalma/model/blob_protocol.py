@@ -13,6 +13,8 @@ MAX_MESSAGE_BYTES = 2 * MAX_MANIFEST_BYTES
 POLL_S = 5.0
 #: The error code that tells an uploader to send the manifest again, and to go on with what is missing then.
 INTERRUPTED = "upload_interrupted"
+#: With this header on a manifest, a client says that the masters will open the blob, so no host need take it first.
+FOR_MASTERS_HEADER = "Depalma-For-Masters"
 #: A client asks for a new introduction after `LEG_S`. A host honours a ticket for `TICKET_S`, so that is how long a
 #: transfer can outlive its user's access.
 LEG_S, TICKET_S = 10.0, 20.0
@@ -104,11 +106,12 @@ class Allow(_Message, frozen=True):
 
 
 class Admit(_Message, frozen=True):
-    """Let a client with this ticket read, or write, the chunks of a blob for `TICKET_S`."""
+    """Let a client or a master with this ticket read, or write, the chunks of a blob for `TICKET_S`."""
 
     digest: str
     ticket: str
     is_for_writing: bool
+    gives_way: bool = False  #: since 0.6: the reader is a master that catches up, and for which nobody waits
 
 
 class Written(_Message, frozen=True):
@@ -147,7 +150,7 @@ class Keep(_Message, frozen=True):
 
 
 class Release(_Message, frozen=True):
-    """Enough other hosts keep the blob: it may be evicted again."""
+    """Enough other machines keep the blob: it may be evicted again."""
 
     digest: str
 
@@ -270,3 +273,4 @@ class Holdings(_Message, frozen=True):
     blobs: dict[str, Holding | None]
     room_bytes: int  #: for more durable copies
     budget_bytes: int = 0  #: for all its blobs; 0 from agents before 0.5
+    parts: list[str] = []  #: since 0.6: all blobs of which it has a part, so that a new leader resumes uploads there

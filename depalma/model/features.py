@@ -94,6 +94,7 @@ class Capability:
     JOB_CODE = LEVEL_0_6  #: GET /v1/jobs/{job}/code sends the snapshot, script and lock of a job
     ARCHIVED_CURVES = LEVEL_0_6  #: masters keep thinned curves, exchange them, and put them into backups
     RANKING = LEVEL_0_6  #: GET /v1/ranking compares the tasks of several jobs
+    MASTERS_CATCH_UP = LEVEL_0_6  #: hosts hold a new large blob first, and masters fetch it from them later
 
 
 @lru_cache(maxsize=64)

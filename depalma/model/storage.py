@@ -13,7 +13,7 @@ STORAGE = "storage_bytes"
 
 
 class HostedBlob(Struct, frozen=True, kw_only=True):
-    """Data for which the masters have no room, and which is durable on hosts instead."""
+    """Data that is durable on hosts, because the masters have yet to fetch it, or have no room for it."""
 
     id: str  #: the beginning of its digest
     size_bytes: int | None  #: None while no connected host has it
@@ -22,6 +22,7 @@ class HostedBlob(Struct, frozen=True, kw_only=True):
     jobs: tuple[int, ...] = ()  #: the first jobs that it belongs to
     data_sets: tuple[str, ...] = ()
     problem: str = ""  #: why the last try to make a copy has failed, or what to do if no host has the blob
+    awaits_masters: bool = False  #: the masters have room for it, and are going to fetch it
 
 
 class Lifetime(Struct, frozen=True):
@@ -93,6 +94,9 @@ class StorageView(Struct, frozen=True, kw_only=True):
     only_on_hosts: tuple[HostedBlob, ...] = ()  #: the largest of the `blobs_on_hosts`
     users: tuple[UserStorage, ...] = ()  #: who takes the most comes first
     next_to_go: tuple[OldJob, ...] = ()  #: the first old jobs that take room in a budget
+    backlog_blobs: int = 0  #: those of the `blobs_on_hosts` that the masters are going to fetch
+    backlog_bytes: int = 0
+    backlog_age_s: float = 0.0  #: for how long the oldest of them has been waiting under this leader
 
 
 class JobsRemoved(Struct, frozen=True, omit_defaults=True):

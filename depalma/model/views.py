@@ -137,7 +137,7 @@ class JobView(Struct, frozen=True, kw_only=True):
     verdict: str = ""  #: why tasks of it wait, in one line
     after: tuple[Dependency, ...] = ()
     dependents: tuple[int, ...] = ()  #: the first jobs that name it in their `after`
-    kept_on_hosts: tuple[HostedBlob, ...] = ()  #: its data that is too much for the masters; the first 100 blobs
+    kept_on_hosts: tuple[HostedBlob, ...] = ()  #: its data that only hosts have; the first 100 blobs
     warnings: tuple[str, ...] = ()  #: of up to five tasks; in a job of several, each begins with `task 42.7: `
     lifetimes: tuple[Lifetime, ...] = ()  #: once it has ended
 

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import contextlib
 import hashlib
+import pickle
 import random
 import time
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -26,7 +28,10 @@ from tests.system.conftest import Ctl
 
 MIB = 2**20
 FOR_MASTERS, FOR_HOSTS = 9 * MIB, 13 * MIB
-BOTH_PLACES = pytest.mark.parametrize("size_bytes", [FOR_MASTERS, FOR_HOSTS], ids=["on masters", "on hosts"])
+FOR_PEERS = FOR_MASTERS + 1  #: `upload` sends this the usual way, and the other size straight to the masters
+ALL_PLACES = pytest.mark.parametrize(
+    "size_bytes", [FOR_MASTERS, FOR_PEERS, FOR_HOSTS], ids=["on masters", "on peers", "on hosts"]
+)
 WaitUntil = Callable[..., Any]
 _random = random.Random(1)
 
@@ -58,7 +63,7 @@ def upload(client: Client, data: bytes, at_last_chunk: Callable[[], object] = bo
             faults.pop()()
         return data[chunk.offset : chunk.offset + chunk.size_bytes]
 
-    return client._run(blobs.upload_chunks(manifest_of(data), read))
+    return client._run(blobs.upload_chunks(manifest_of(data), read, for_masters=len(data) == FOR_MASTERS))
 
 
 def is_downloaded(client: Client, data: bytes) -> bool:
@@ -95,7 +100,7 @@ def flip_a_bit(path: Path) -> None:
         file.write(bytes([byte ^ 1]))
 
 
-@BOTH_PLACES
+@ALL_PLACES
 def test_a_new_version_sends_only_what_changed(client: Client, size_bytes: int) -> None:
     first = _random.randbytes(size_bytes)
     second = first[: 3 * MIB] + b"inserted" + first[3 * MIB :]
@@ -107,7 +112,7 @@ def test_a_new_version_sends_only_what_changed(client: Client, size_bytes: int) 
     assert is_downloaded(client, second)
 
 
-@BOTH_PLACES
+@ALL_PLACES
 def test_every_master_serves_ranges(cluster: LocalCluster, client: Client, size_bytes: int) -> None:
     data = _random.randbytes(size_bytes)
     path = f"/v1/blobs/{client._run(blobs.upload(data)).digest}"
@@ -118,7 +123,7 @@ def test_every_master_serves_ranges(cluster: LocalCluster, client: Client, size_
         assert (answer.status, answer.body == data[7 : 5 * MIB + 1]) == (206, True)
 
 
-@BOTH_PLACES
+@ALL_PLACES
 def test_an_interrupted_upload_is_resumed(client: Client, size_bytes: int) -> None:
     data = _random.randbytes(size_bytes)
     with pytest.raises(ZeroDivisionError):
@@ -140,7 +145,7 @@ def test_only_the_first_host_fetches_from_the_masters(cluster: LocalCluster, cli
     assert [from_a_master in cluster.log(host) for host in hosts] == [True, False, False]
 
 
-@BOTH_PLACES
+@ALL_PLACES
 def test_an_upload_outlives_the_leader(cluster: LocalCluster, client: Client, size_bytes: int) -> None:
     data = _random.randbytes(size_bytes)
 
@@ -150,27 +155,32 @@ def test_an_upload_outlives_the_leader(cluster: LocalCluster, client: Client, si
     assert reaches_a_task(client, data)
 
 
+@pytest.mark.parametrize(("size_bytes", "parts"), [(FOR_MASTERS, 3), (FOR_PEERS, 1)], ids=["on masters", "on peers"])
 def test_a_user_resumes_their_upload_with_the_next_leader(
-    cluster: LocalCluster, client: Client, wait_until: WaitUntil
+    cluster: LocalCluster, client: Client, wait_until: WaitUntil, size_bytes: int, parts: int
 ) -> None:
-    data = _random.randbytes(FOR_MASTERS)
+    data = _random.randbytes(size_bytes)
 
     def kill_leader_when_all_have_half() -> None:
         def halves() -> list[bytes]:
             return [path.read_bytes()[: 5 * MIB] for path in files_of(cluster, data, ".part").values()]
 
-        wait_until(lambda: halves() == [data[: 5 * MIB]] * 3)
+        wait_until(lambda: halves() == [data[: 5 * MIB]] * parts)
         cluster.kill(cluster.leader())
 
-    with Client(cluster.masters, token=client.add_user("eve").token, ca=cluster.ca) as eve:
+    with Client(cluster.masters, token=client.add_user(f"eve{parts}").token, ca=cluster.ca) as eve:
         sent_bytes = upload(eve, data, kill_leader_when_all_have_half)
 
         assert sent_bytes <= len(data) + 4 * MIB
         assert is_downloaded(eve, data)
 
 
-def test_an_upload_outlives_the_host_that_receives_it(cluster: LocalCluster, client: Client) -> None:
-    data = _random.randbytes(FOR_HOSTS)
+@pytest.mark.parametrize("size_bytes", [FOR_PEERS, FOR_HOSTS], ids=["on peers", "on hosts"])
+def test_an_upload_outlives_the_host_that_receives_it(
+    cluster: LocalCluster, client: Client, wait_until: WaitUntil, size_bytes: int
+) -> None:
+    data = _random.randbytes(size_bytes)
+    wait_until(lambda: len(client.storage().hosts) == 3)
 
     upload(client, data, lambda: cluster.kill(*files_of(cluster, data, ".part")))
 
@@ -198,6 +208,40 @@ def test_a_lost_copy_is_made_again(cluster: LocalCluster, client: Client, ctl: C
         client.remove_host(third)
 
 
+def test_a_drain_waits_until_the_masters_have_caught_up(cluster: LocalCluster, client: Client) -> None:
+    data = _random.randbytes(FOR_PEERS)
+    job = submit_checksum(client, client._run(blobs.upload(data)), hold=True)
+    drained = min(files_of(cluster, data))
+
+    client.drain_host(drained)
+    client.wait_drained(drained, 60)
+
+    assert len(files_of(cluster, data).keys() & {"m1", "m2", "m3"}) >= 2
+    client.undrain_host(drained)
+    assert all(blob.awaits_masters for blob in client.job(job).view().kept_on_hosts)
+
+
+def test_a_function_that_the_masters_open_is_on_them_when_its_job_is(cluster: LocalCluster, client: Client) -> None:
+    data = pickle.dumps(partial(max, _random.randbytes(2 * MIB)))
+    spec = {"kind": "function", "function_pickle": client._run(blobs.upload(data)), "count": 0, "open": True}
+    assert len(files_of(cluster, data, ".kept")) == 2
+
+    client.request(Request("POST", "/v1/jobs", msgspec.json.encode(spec), JSON))
+
+    assert len(files_of(cluster, data).keys() & {"m1", "m2", "m3"}) >= 2
+
+
+def test_removed_data_is_never_reported_as_lost(client: Client) -> None:
+    job = submit_checksum(client, client._run(blobs.upload(_random.randbytes(FOR_HOSTS))))
+    client.job(job).wait(60)
+    (blob,) = client.job(job).view().kept_on_hosts
+    assert client.storage().blobs_on_hosts
+
+    client.remove_jobs([job])
+
+    assert blob.id not in [each.id for each in client.storage().too_few_copies]
+
+
 def test_a_drain_waits_for_another_copy(cluster: LocalCluster, client: Client) -> None:
     data = _random.randbytes(FOR_HOSTS)
     submit_checksum(client, client._run(blobs.upload(data)), hold=True)
@@ -219,7 +263,7 @@ def test_a_drain_waits_for_another_copy(cluster: LocalCluster, client: Client) -
     client.undrain_host(drained)
 
 
-@BOTH_PLACES
+@ALL_PLACES
 def test_a_flipped_bit_is_never_delivered(cluster: LocalCluster, client: Client, size_bytes: int) -> None:
     data = _random.randbytes(size_bytes)
     upload(client, data)
@@ -229,7 +273,7 @@ def test_a_flipped_bit_is_never_delivered(cluster: LocalCluster, client: Client,
     flip_a_bit(files[damaged])
 
     assert is_downloaded(client, data)
-    assert reaches_a_task(client, data, on_host=damaged if size_bytes == FOR_HOSTS else "h1")
+    assert reaches_a_task(client, data, on_host="h1" if size_bytes == FOR_MASTERS else damaged)
 
 
 def test_a_blob_whose_copies_are_all_damaged_is_an_error(cluster: LocalCluster, client: Client) -> None:
@@ -286,7 +330,7 @@ def test_a_digest_gives_another_user_no_access(cluster: LocalCluster, client: Cl
 
 
 def test_a_host_gets_only_what_its_tasks_need(cluster: LocalCluster, client: Client) -> None:
-    digest = client._run(blobs.upload(_random.randbytes(2 * MIB))).digest
+    digest = client._run(blobs.upload(_random.randbytes(2 * MIB), for_masters=True)).digest
     headers = (("Depalma-Host", "h1"),)
 
     with Client(cluster.masters, token_file=cluster.directory / "secrets/agent.token", ca=cluster.ca) as agent:

@@ -29,6 +29,10 @@ log = logging.getLogger(__name__)
 _REPORT_S = 10.0
 _FIRST_PAUSE_S, _LONGEST_PAUSE_S = 0.25, 4.0
 _FETCH_FOR_S = 10.0
+#: systemd gives an agent a minute to stop, and its tasks need a part of that.
+_HAND_OVER_S = 30.0
+#: A hand-over waits this long for a leader. The leader's machine may be shutting down too.
+_ELECTION_S = 5.0
 #: Durable copies are read this often, so that damage is found while another copy is still sound.
 _SCRUB_S = 7 * 86_400.0
 _decoder = msgspec.msgpack.Decoder(protocol.Call)
@@ -53,11 +57,13 @@ class BlobLink:
         self._http = http
         self._trust = trust
         self._url = ""
+        self._masters_catch_up = False
         self._welcomed = asyncio.Event()
 
     def welcomed(self, leader_url: str, incarnation: str, feature_level: int) -> None:
         """Connects anew: whatever has broken the main connection may have broken this one without a sign."""
         self._blobs.cluster_takes_chunks = feature_level >= Capability.CHUNKED_BLOBS
+        self._masters_catch_up = feature_level >= Capability.MASTERS_CATCH_UP
         if self._blobs.cluster_takes_chunks:
             self._url = f"{leader_url}/v1/agent/blobs?incarnation={incarnation}"
             self._welcomed.set()
@@ -78,6 +84,28 @@ class BlobLink:
             if self._packer:
                 self._packer.close()
             await self._blobs.close()
+
+    async def hand_over(self) -> None:
+        """Gives the masters a limited time to fetch what they lack, before the agent stops."""
+        if not (self._masters_catch_up and self._cache.durable):
+            return
+        try:
+            async with asyncio.timeout(_HAND_OVER_S):
+                while not await self._is_handed_over():
+                    log.info("the masters are fetching the data that only hosts have")
+        except TimeoutError:
+            log.warning("the agent stops although the masters may still lack some of the data that it keeps")
+
+    async def _is_handed_over(self) -> bool:
+        """Errors: TimeoutError if there is no leader."""
+        await asyncio.wait_for(self._blobs.is_linked.wait(), _ELECTION_S)
+        try:
+            answer = await self._blobs.ask_leader("blobs/hand-over", None)
+        except BadBlob as error:
+            log.debug("the blobs cannot be handed over: %s", error)
+            await asyncio.sleep(_ELECTION_S / 5)
+            return False
+        return self._blobs.is_linked.is_set() and not msgspec.json.decode(answer, type=protocol.UploadState).pending
 
     async def _tend_cache(self) -> None:
         scrub_at = time.monotonic() + _SCRUB_S
@@ -134,7 +162,10 @@ class BlobLink:
 
     async def _report(self, socket: aiohttp.ClientWebSocketResponse, *, everything: bool = False) -> None:
         holdings = protocol.Holdings(
-            self._cache.changes(everything=everything), self._cache.room_bytes(), self._cache.budget_bytes
+            self._cache.changes(everything=everything),
+            self._cache.room_bytes(),
+            self._cache.budget_bytes,
+            list(self._cache.chunked.part_sizes),
         )
         await socket.send_bytes(msgspec.msgpack.encode(holdings))
 
@@ -160,7 +191,7 @@ class BlobLink:
                 self._cache.note_use(order.digest)
             case protocol.Admit():
                 self._blobs.peers.tickets.admit(order)
-                if not order.is_for_writing:
+                if not (order.is_for_writing or order.gives_way):
                     self._cache.note_read(order.digest)  # This lease outlasts the ticket.
                 self._cache.note_use(order.digest)
             case protocol.Written():

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING
 import aiohttp
 from yarl import URL
 
+from depalma.agent.files.right_of_way import RightOfWay
 from depalma.agent.files.tickets import Tickets
 from depalma.blobs.chunked_files import ChunkedFiles
 from depalma.blobs.errors import BadBlob, UnknownBlob
@@ -45,6 +46,7 @@ class Peers:
     def __init__(self, files: ChunkedFiles) -> None:
         self._files = files
         self.tickets = Tickets()
+        self._right_of_way = RightOfWay()
         self._key = self._certificate = b""
         self._allowed_until: dict[tuple[bytes, str], float] = {}  #: by certificate (DER) and digest
         self._server_context: ssl.SSLContext | None = None
@@ -141,8 +143,12 @@ class Peers:
             if part == "manifest" and not writing:
                 return await send_bytes(request, (await self._files.manifest(digest)).encoded)
             numbers = parse_numbers(request.query.get("numbers", ""))
-            if not writing:
+            if self.tickets.gives_way(ticket):
+                await self._right_of_way.give()
                 return await send_bytes(request, await self._files.read(digest, numbers))
+            if not writing:
+                with self._right_of_way.taken():
+                    return await send_bytes(request, await self._files.read(digest, numbers))
             await self._store(request, digest, numbers)
             self.tickets.note_written(ticket, numbers)
             return web.json_response({})

@@ -14,6 +14,7 @@ class _Ticket:
     digest: str
     is_for_writing: bool
     until_s: float = 0.0
+    gives_way: bool = False
     written: set[int] = field(default_factory=set)
 
 
@@ -32,7 +33,12 @@ class Tickets:
             for secret, ticket in self._tickets.items()
             if now_s < ticket.until_s + (RESUMABLE_S if ticket.is_for_writing else 0.0)
         }
-        self._tickets.setdefault(order.ticket, _Ticket(order.digest, order.is_for_writing)).until_s = now_s + TICKET_S
+        ticket = self._tickets.setdefault(order.ticket, _Ticket(order.digest, order.is_for_writing))
+        ticket.until_s, ticket.gives_way = now_s + TICKET_S, order.gives_way
+
+    def gives_way(self, secret: str) -> bool:
+        """Returns whether the reads with a ticket wait for all others."""
+        return secret in self._tickets and self._tickets[secret].gives_way
 
     def allows(self, secret: str, digest: str, *, writing: bool) -> bool:
         """Returns whether a request may begin now."""

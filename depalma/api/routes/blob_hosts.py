@@ -14,7 +14,7 @@ from depalma.api.problems import Problem, shown
 from depalma.api.request_parsing import BodyDecoder
 from depalma.api.route import Mode, Permission, Route
 from depalma.api.routes.blobs import ticket_for
-from depalma.api.routes.chunks import chunked_digest_in
+from depalma.api.routes.chunks import chunked_digest_in, polled
 from depalma.api.routes.task_streams import require_upgrade
 from depalma.blobs.host_links import HostLink
 from depalma.http_server import abort
@@ -28,6 +28,7 @@ from depalma.model.blob_protocol import (
     LeftFilesWanted,
     Packed,
     Reply,
+    UploadState,
 )
 from depalma.model.protocol import HOST_HEADER
 from depalma.state.hosts import Host
@@ -60,6 +61,7 @@ async def connect(api: Api, request: web.Request) -> web.StreamResponse:
     websocket = web.WebSocketResponse(max_msg_size=MAX_MESSAGE_BYTES + 1, compress=False)
     await websocket.prepare(request)
     link = HostLink(host.name, partial(_send, websocket), partial(abort, request.transport))
+    link.is_beside_leader = request.remote == request.get_extra_info("sockname", ("",))[0]
     with contextlib.suppress(ConnectionError, msgspec.DecodeError, UnicodeDecodeError), contextlib.closing(link):
         while (message := await websocket.receive()).type is WSMsgType.BINARY and is_current():
             links.receive(link, _from_agent.decode(message.data))
@@ -84,6 +86,16 @@ async def holders(api: Api, request: web.Request) -> web.StreamResponse:
     return api.reply(request, Holders(peers, ticket_for(api, host.name, digest), follower))
 
 
+async def hand_over(api: Api, request: web.Request) -> web.StreamResponse:
+    """Has the masters fetch at once what a host keeps for them. It may go when the answer is no longer `pending`."""
+    host, blobs = _host_of(api, request), api.services.blobs
+    link = blobs.hosts.of(host.name)
+    # In a local cluster, the masters' copies would be on the same disk, and are stopped next.
+    if link is None or blobs.copies.is_local_cluster:
+        return api.reply(request, UploadState())
+    return await polled(api, request, blobs.master_copies.take_over_from(link))
+
+
 async def left_files(api: Api, request: web.Request) -> web.StreamResponse:
     """Has the files that a job has left on one host packed, for a host whose tasks take them as inputs."""
     wanted: LeftFilesWanted = await api.parsed(request, _LEFT_FILES)
@@ -101,6 +113,8 @@ ROUTES = (
           "Connect an agent's blobs (WebSocket)", query=frozenset({"incarnation"}), other_statuses=(101,)),
     Route("POST", "/v1/agent/blobs/{digest}/sources", Permission.AGENT, holders, Mode.WRITE,
           "Ask where a host may fetch a blob", body=_WANTED, returns=Holders),
+    Route("POST", "/v1/agent/blobs/hand-over", Permission.AGENT, hand_over, Mode.WRITE,
+          "Hand a host's blobs over before it shuts down", returns=UploadState),
     Route("POST", "/v1/agent/left-files", Permission.AGENT, left_files, Mode.WRITE,
           "Ask for the files that a job has left on a host", body=_LEFT_FILES, returns=Packed),
 )  # fmt: skip

@@ -25,7 +25,7 @@ from depalma.blobs.service import HELD_PATH
 from depalma.blobs.uploads import Sender
 from depalma.files.buffers import recycle
 from depalma.model.attachments import AttachmentsToSend
-from depalma.model.blob_protocol import POLL_S, Introduction, UploadState
+from depalma.model.blob_protocol import FOR_MASTERS_HEADER, POLL_S, Introduction, UploadState
 from depalma.model.digests import CHUNKED_SUFFIX, is_chunked
 from depalma.model.features import Capability
 from depalma.model.manifests import BATCH_BYTES, MAX_MANIFEST_BYTES, Bytes, Manifest, parse_numbers
@@ -33,6 +33,7 @@ from depalma.model.protocol import HOST_HEADER
 
 _DIGESTS = BodyDecoder(AttachmentsToSend)
 _FREEING = BodyDecoder(FreeingRequest)
+_HOST = BodyDecoder(Introduction)
 _PLAIN_NAME = BodyDecoder(PlainName)
 _RECEIPTS = BodyDecoder(ReceiptRequest)
 
@@ -51,9 +52,12 @@ async def put_manifest(api: Api, request: web.Request) -> web.StreamResponse:
     manifest = await asyncio.to_thread(Manifest, bytes(await whole_body(request, MAX_MANIFEST_BYTES)), digest)
     await api.features.require(Capability.CHUNKED_BLOBS)
     on_masters = await blobs.admission.admit_upload(api.caller, digest, manifest.size_bytes)
-    sender = Sender(_user(api), blobs.readers.readable(api.caller), request.headers.get(HOST_HEADER, ""), on_masters)
+    producer = request.headers.get(HOST_HEADER, "") if api.caller.role == "agent" else ""
+    sender = Sender(
+        _user(api), blobs.readers.readable(api.caller), producer, on_masters, FOR_MASTERS_HEADER in request.headers
+    )
     try:
-        return await _polled(api, request, blobs.uploads.begin(manifest, sender, request.query.get("base", "")))
+        return await polled(api, request, blobs.uploads.begin(manifest, sender, request.query.get("base", "")))
     except BadBlob:
         blobs.admission.abandon_upload(api.caller, digest)
         raise
@@ -76,7 +80,7 @@ async def commit(api: Api, request: web.Request) -> web.StreamResponse:
         await blobs.uploads.commit(digest, await _admitted_user(api, digest))
         await blobs.readers.note_upload(api.caller, digest)
 
-    return await _polled(api, request, make_durable())
+    return await polled(api, request, make_durable())
 
 
 def _user(api: Api) -> str:
@@ -90,7 +94,7 @@ async def _admitted_user(api: Api, digest: str) -> str:
     return user
 
 
-async def _polled(api: Api, request: web.Request, work: Awaitable[list[int] | None]) -> web.Response:
+async def polled(api: Api, request: web.Request, work: Awaitable[list[int] | None]) -> web.Response:
     """Answers `pending` if the work takes long. The timeout ends only the wait: the work runs in a shared task."""
     try:
         missing = await asyncio.wait_for(work, POLL_S)
@@ -158,14 +162,15 @@ async def _send(
 
 
 async def fetch(api: Api, request: web.Request) -> web.StreamResponse:
-    """Copies a blob from another master to this one, and keeps it for another grace period."""
+    """Copies a blob from another master or from a host to this master, and keeps it for another grace period."""
     digest, blobs = chunked_digest_in(request), api.services.blobs
+    host: Introduction = _HOST.decode(request, await api.body(request)) if request.body_exists else Introduction()
 
     async def copy() -> None:
         blobs.use(digest)
-        await blobs.fetch(digest, request.query.get("source", ""))
+        await blobs.fetch(digest, host if host.url else request.query.get("source", ""))
 
-    return await _polled(api, request, copy())
+    return await polled(api, request, copy())
 
 
 async def held(api: Api, request: web.Request) -> web.StreamResponse:
@@ -210,7 +215,7 @@ ROUTES = (
     Route("GET", f"{_INTERNAL}/manifest", Permission.MASTER, get_manifest, Mode.LOCAL, "Read a manifest"),
     Route("GET", f"{_INTERNAL}/chunks", Permission.MASTER, get_chunks, Mode.LOCAL, "Read chunks", query=_NUMBERS),
     Route("POST", f"{_INTERNAL}/fetch", Permission.MASTER, fetch, Mode.LOCAL, "Copy a blob to this master",
-          query=frozenset({"source"}), returns=UploadState),
+          query=frozenset({"source"}), body=_HOST, returns=UploadState),
     Route("POST", HELD_PATH, Permission.MASTER, held, Mode.LOCAL, "Ask which blobs this master has",
           body=_DIGESTS, returns=list[str]),
     Route("POST", FREEING_PATH, Permission.MASTER, free, Mode.LOCAL, "Delete blobs that are not in use",

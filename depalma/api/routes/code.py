@@ -63,6 +63,7 @@ async def add(api: Api, request: web.Request) -> web.StreamResponse:
     if is_chunked(wanted.digest):
         # No host can work without the whole log, so the masters and their backups keep it even beyond their budget.
         await api.services.blobs.fetch(wanted.digest)
+        await api.services.blobs.ensure_majority(wanted.digest)
         sha256, chunked = await api.services.blobs.plain_names.name_of(wanted.digest), wanted.digest
     key, values = idempotency_key(request), (wanted.name, wanted.kind, sha256, size, wanted.by, now())
     if chunked or wanted.requirements or wanted.kind == "wheel":

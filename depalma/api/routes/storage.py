@@ -52,6 +52,7 @@ async def show(api: Api, request: web.Request) -> web.StreamResponse:
     files = await api.services.blobs.copies.file_sizes()
     await api.services.blobs.ledger.refresh_if_cheap()
     old = await in_slices(_with_sizes(api, await api.services.blobs.room.next_to_go()))
+    await api.services.blobs.master_copies.review()  # Otherwise data that was just removed would seem to be lost.
     return api.reply(request, _storage_view(api, files, old))
 
 
@@ -84,6 +85,7 @@ def _storage_view(api: Api, files: FileSizes, old: list[OldJob]) -> StorageView:
     short = sorted((digest for digest in copies.required if copies.count(digest) < copies.wanted), key=copies.count)
     master_bytes = sum(blobs.store.chunked.sizes.values())
     largest = heapq.nlargest(_MOST_ONLY_ON_HOSTS, copies.required, key=blobs.ledger.size)
+    backlog = blobs.master_copies.backlog
     small_ones_go_soon = blobs.ledger.old_small_bytes > blobs.room.small_budget_bytes // 2
     in_budgets = (job for job in old if small_ones_go_soon or any(map(is_chunked, blobs.referenced.of_job(job.id))))
     return StorageView(
@@ -97,6 +99,9 @@ def _storage_view(api: Api, files: FileSizes, old: list[OldJob]) -> StorageView:
         only_on_hosts=tuple(_hosted(api, digest) for digest in largest),
         users=_users(api, files, old),
         next_to_go=tuple(islice(in_budgets, _MOST_NEXT)),
+        backlog_blobs=len(backlog),
+        backlog_bytes=sum(map(blobs.ledger.size, backlog)),
+        backlog_age_s=round(blobs.master_copies.longest_wait_s(), 1),
     )
 
 
@@ -131,7 +136,7 @@ async def hosted_blobs_of(api: Api, job: int) -> tuple[HostedBlob, ...]:
     """Returns the blobs of a job that only hosts have, those with the fewest copies first."""
     blobs = api.services.blobs
     copies = blobs.copies
-    if not (copies.required or blobs.hosts.digests()):
+    if not (copies.required or blobs.hosts.durable_digests()):
         return ()
     await blobs.referenced.refresh()
     digests = (
@@ -152,6 +157,7 @@ def _hosted(api: Api, digest: str) -> HostedBlob:
         jobs=tuple(job.id for job in blobs.referenced.jobs(digest)[:_MOST_JOBS]),
         data_sets=tuple(name for name, each in api.state.data_sets.items() if each.tree.digest == digest),
         problem=blobs.copies.problems.get(digest, "") if is_held else where_it_may_be(blobs.hosts.absent(digest)),
+        awaits_masters=blobs.master_copies.will_fetch(digest),
     )
 
 

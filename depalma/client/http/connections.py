@@ -8,7 +8,6 @@ import re
 import socket
 import threading
 import time
-from functools import lru_cache
 from io import BufferedReader
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
@@ -17,10 +16,9 @@ from depalma.client.http import sockets
 from depalma.client.http.response import HttpResponse
 from depalma.client.http.transport import Endpoints, Exchange, Request, Response, SendTo, Wait
 from depalma.errors import ConfigError, DepalmaError, NoLeader
+from depalma.security.pinned import context_trusting
 
 if TYPE_CHECKING:
-    from ssl import SSLContext
-
     from depalma.security.trust import Trust
 
 NEEDS_CA = (
@@ -96,7 +94,7 @@ class HttpConnection:
                 context = self._trust.context
                 sock = context.wrap_socket(sock, server_hostname=self._address[0] if context.check_hostname else None)
             elif self._pinned:
-                sock = _context_trusting(self._pinned).wrap_socket(sock)
+                sock = context_trusting(self._pinned).wrap_socket(sock)
         except BaseException:
             sock.close()
             raise
@@ -137,17 +135,6 @@ class HttpConnection:
             if part is not None:
                 part.close()
         self._reader = self.sock = None
-
-
-@lru_cache(maxsize=32)
-def _context_trusting(certificate: str) -> SSLContext:
-    import ssl
-
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.check_hostname = False
-    context.load_verify_locations(cadata=certificate)
-    return context
 
 
 class HttpStream:

@@ -135,7 +135,7 @@ def add_code(name: str, kind: str, archive: bytes, requirements: bytes, timeout_
     from depalma.client import blobs  # loads the hash library
 
     def upload_all(_is_repeat: bool) -> ApiCall[Request]:
-        stored = yield from blobs.upload(archive)
+        stored = yield from blobs.upload(archive, for_masters=True)
         body = {"name": name, "kind": kind, "digest": stored.digest, "size_bytes": len(archive), "by": login_name()}
         if requirements:
             body["requirements"] = yield from upload(requirements)

@@ -119,7 +119,7 @@ def code_add(ctx: click.Context, path: Path, name: str | None, requirements: Pat
     body: dict[str, Any] = {
         "name": packed_name,
         "kind": kind,
-        "digest": session.upload(lambda: session.run(blobs.upload(archive))).digest,
+        "digest": session.upload(lambda: session.run(blobs.upload(archive, for_masters=True))).digest,
         "size_bytes": len(archive),
         "by": login_name(),
     }

@@ -15,6 +15,8 @@ _MOST_NAMED = 10
 _MOST_USERS = 3
 #: A budget is nearly full, or full, when less than this part of it is left.
 _NEARLY_FULL, _FULL = 0.2, 0.05
+#: The masters are late if a blob has been waiting for them for this long.
+_LATE_S = 600.0
 
 
 def storage_findings(session: CliSession) -> Iterator[Finding]:
@@ -42,15 +44,31 @@ def room_findings(storage: dict[str, Any]) -> Iterator[Finding]:
         if user["quota_bytes"] is not None and user["stored_bytes"] > (1 - _NEARLY_FULL) * user["quota_bytes"]:
             used = f"{user['user']} stores {size(user['stored_bytes'])} of {size(user['quota_bytes'])}"
             yield Finding("warn", "quota", f"{used}; past that, uploads and submissions are refused")
-    if storage["blobs_on_hosts"]:
-        largest = storage.get("only_on_hosts", ())
+    yield from _only_on_hosts(storage)
+
+
+def _only_on_hosts(storage: dict[str, Any]) -> Iterator[Finding]:
+    def described(number: int, *, awaits_masters: bool) -> str:
+        largest = [
+            blob for blob in storage.get("only_on_hosts", ()) if blob.get("awaits_masters", False) == awaits_masters
+        ]
         names = [f"data set {name}" for blob in largest for name in blob["data_sets"]]
         names += [f"job {job}" for blob in largest if not blob["data_sets"] for job in blob["jobs"]]
-        what = count(storage["blobs_on_hosts"], "blob")
-        if names:
-            what += f", the largest of {listed(dict.fromkeys(names), limit=_MOST_NAMED)}"
-        advice = "`depalmactl snapshot save --blobs` saves all"
+        owners = f", the largest of {listed(dict.fromkeys(names), limit=_MOST_NAMED)}" if names else ""
+        return count(number, "blob") + owners
+
+    backlog = storage.get("backlog_blobs", 0)
+    if staying := storage["blobs_on_hosts"] - backlog:
+        what, advice = described(staying, awaits_masters=False), "`depalmactl snapshot save --blobs` saves all"
         yield Finding("warn", "backup", f"only on hosts, and in no automatic backup: {what}; {advice}")
+    if backlog:
+        what = described(backlog, awaits_masters=True)
+        text = f"{size(storage['backlog_bytes'])} is still only on hosts, and on its way to the masters: {what}"
+        if storage["backlog_age_s"] < _LATE_S:
+            yield Finding("ok", "backlog", text)
+        else:
+            waited = count(int(storage["backlog_age_s"] // 60), "minute")
+            yield Finding("warn", "backlog", f"{text}; the oldest has been in no automatic backup for {waited}")
 
 
 def _of_budgets(storage: dict[str, Any]) -> Finding:

@@ -48,15 +48,24 @@ def storage_lines(job: Row) -> Lines:
 
 
 def _place_lines(job: Row) -> Lines:
-    """Returns where the job's data is, as far as the masters had no room for it."""
+    """Returns where the job's data is, as far as the masters do not have it."""
     if job.get("removed"):
         return [("Storage", "its files, results and checkpoints were removed")]
     blobs = job.get("kept_on_hosts") or ()
     if not blobs:
         return []
-    hosts = sorted({host for blob in blobs for host in blob["hosts"]})
-    size_bytes = sum(blob["size_bytes"] or 0 for blob in blobs)
-    text = f"{size(size_bytes)} did not fit on the masters, and is kept on {listed(hosts, limit=8)}"
+    wordings = {
+        False: "{} did not fit on the masters, and is kept on {}",
+        True: "{} is kept on {}, until the masters have fetched it",
+    }
+    sentences = []
+    for awaits_masters, wording in wordings.items():
+        if some := [blob for blob in blobs if blob.get("awaits_masters", False) == awaits_masters]:
+            hosts = sorted({host for blob in some for host in blob["hosts"]})
+            sentences.append(
+                wording.format(size(sum(blob["size_bytes"] or 0 for blob in some)), listed(hosts, limit=8))
+            )
+    text = "; ".join(sentences)
     if not all(blob["hosts"] for blob in blobs):
         text = "some of its data is only on hosts that are not connected"
     missing = sum(blob["missing_copies"] for blob in blobs)

@@ -92,7 +92,8 @@ function hostedFact(blobs) {
   if (blobs.some(({ hosts }) => !hosts.length)) return "Some of it is only on hosts that are not connected.";
   const hosts = [...new Set(blobs.flatMap((blob) => blob.hosts))].sort().join(", ");
   const warning = blobs.some((blob) => blob.missing_copies) ? " It has too few copies." : "";
-  return `${size(sum(blobs.map((blob) => blob.size_bytes)))} is kept on ${hosts} instead of the masters.${warning}`;
+  const why = blobs.every((blob) => blob.awaits_masters) ? "until the masters have it" : "instead of the masters";
+  return `${size(sum(blobs.map((blob) => blob.size_bytes)))} is kept on ${hosts} ${why}.${warning}`;
 }
 
 const lifetimeLine = ({ things, how_long }) => html`<p>${capital(things)}: ${how_long}</p>`;

@@ -1,0 +1,218 @@
+"""Brings blobs from hosts to a majority of masters, and then releases the hosts' copies (ADR 0065). Run by the leader.
+
+Mostly this happens in the background, after the blob was acknowledged. The backlog is derived anew in each round of
+blobs/upkeep.py, so an election or a failed transfer needs no repair of its own.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import time
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING
+
+from depalma.blobs.backlog import backlog_of
+from depalma.blobs.chunked_files import RESUMABLE_IF_FULL_S
+from depalma.blobs.errors import BadBlob, NoMajority, NoRoom, UnknownBlob
+from depalma.blobs.host_links import HostLink
+from depalma.event_loop import in_slices
+from depalma.model.features import Capability
+from depalma.model.manifests import CHUNKED_FROM_BYTES
+
+if TYPE_CHECKING:
+    from depalma.blobs.service import BlobService
+
+log = logging.getLogger(__name__)
+
+#: The backlog waits until no other transfer has begun for `_QUIET_S`, but for no longer than `_PATIENCE_S`.
+_QUIET_S, _PATIENCE_S = 2.0, 30.0
+#: What has failed is left alone for this long: a blob for which the masters had no room, or the way to a host.
+_AGAIN_S = 60.0
+_LOOK_S = 0.1
+_LEADER = ""
+
+
+class MasterCopies:
+    """The masters' backlog during one term of leadership."""
+
+    def __init__(self, blobs: BlobService) -> None:
+        self._blobs, self._files = blobs, blobs.store.chunked
+        self._links, self._copies = blobs.hosts, blobs.copies
+        self.backlog: dict[str, float] = {}  #: since when each blob has been waiting, in the order of their turns
+        self._behind_since_s = 0.0  #: when the backlog was last empty
+        self._patient: deque[str] = deque()
+        self._urgent: deque[str] = deque()
+        self._under_way: dict[str, int] = {}  #: sizes
+        self._refused_until_s: dict[str, float] = {}  #: by digest
+        self._blocked_until_s: dict[tuple[str, str], float] = {}  #: by master and host
+        self._reviewing = asyncio.Lock()
+        self._progress = asyncio.Event()
+
+    # ------------------------------------------------------------ room
+
+    def can_take(self, digest: str, size_bytes: int) -> bool:
+        """Returns whether the masters have room for a blob, as far as the leader can tell by its own files."""
+        if self._fits(digest, size_bytes, self._room_bytes()):
+            return True
+        self._files.remove_parts(RESUMABLE_IF_FULL_S)
+        return self._fits(digest, size_bytes, self._room_bytes())
+
+    def _fits(self, digest: str, size_bytes: int, room_bytes: int) -> bool:
+        if size_bytes > self._blobs.limit_bytes or self._refused_until_s.get(digest, 0.0) > time.monotonic():
+            return False
+        is_counted = self._files.has_any_of(digest) or digest in self._under_way
+        return is_counted or size_bytes < CHUNKED_FROM_BYTES or size_bytes <= room_bytes
+
+    def _room_bytes(self) -> int:
+        files = self._files
+        in_budget_bytes = self._blobs.budget_bytes - sum(files.sizes.values()) - sum(files.part_sizes.values())
+        promised_bytes = sum(size for digest, size in self._under_way.items() if not files.has_any_of(digest))
+        return min(in_budget_bytes, files.spare_bytes()) - promised_bytes
+
+    # ------------------------------------------------------------ the backlog
+
+    async def review(self, on_no_master: set[str] | None = None) -> None:
+        """Sorts what only hosts have into the backlog and what stays on hosts, and starts the work on both.
+
+        `on_no_master`: the referenced blobs that no master has, if the masters have just been asked.
+        """
+        blobs, copies = self._blobs, self._copies
+        async with self._reviewing:
+            lacking = copies.required if on_no_master is None else on_no_master
+            referenced: set[str] = set()
+            if lacking or self._links.durable_digests():
+                referenced = await blobs.referenced.scan()
+            on_hosts = filter(copies.durable_holders, self._links.durable_digests())
+            copies.required = referenced & (lacking - self._files.sizes.keys()).union(on_hosts)
+            order = await self._chosen(copies.required)
+            now_s = time.monotonic()
+            if not self.backlog:
+                self._behind_since_s = now_s
+            self.backlog = {digest: self.backlog.get(digest, now_s) for digest in order if digest in copies.required}
+            copies.repair(copies.required - self.backlog.keys())
+            self._start_work()
+
+    async def _chosen(self, digests: set[str]) -> list[str]:
+        if self._blobs.state().feature_level < Capability.MASTERS_CATCH_UP:
+            return []
+        now_s, room_bytes = time.monotonic(), self._room_bytes()
+        self._refused_until_s = {digest: end_s for digest, end_s in self._refused_until_s.items() if end_s > now_s}
+        begun = digests & self._under_way.keys()
+        sizes = {}
+        for digest in sorted(digests - begun, key=lambda digest: self.backlog.get(digest, now_s)):
+            size_bytes = self._links.size_bytes(digest)
+            if size_bytes is not None and self._fits(digest, size_bytes, room_bytes):
+                sizes[digest] = size_bytes
+        return [*begun, *await in_slices(backlog_of(self._blobs, sizes, room_bytes))]
+
+    def _start_work(self) -> None:
+        self._urgent.clear()
+        self._patient.clear()
+        for digest in self.backlog:
+            (self._urgent if self._is_urgent(digest) else self._patient).append(digest)
+        # With two at once, the followers fetch the next urgent blob while the leader fetches the last one.
+        lanes = [(self._urgent, bool), (self._urgent, bool), (self._patient, self._must_wait)]
+        for number, (queue, must_wait) in enumerate(lanes):
+            if queue:
+                self._blobs.tasks.start((self, number), partial(self._work_off, queue, must_wait))
+
+    def _is_urgent(self, digest: str) -> bool:
+        """Returns whether a blob has lost a copy, or is about to, or whether its acknowledgement waits for it."""
+        return self._copies.count(digest) < max(self._copies.safe, len(self._copies.durable_holders(digest)))
+
+    def _must_wait(self) -> bool:
+        now_s = time.monotonic()
+        is_busy = self._copies.is_copying_to_peers or now_s - self._links.last_transfer_s < _QUIET_S
+        return bool(self._urgent) or (is_busy and now_s - self._behind_since_s < _PATIENCE_S)
+
+    async def _work_off(self, queue: deque[str], must_wait: Callable[[], bool]) -> None:
+        while queue and self._blobs.master_copies is self:
+            if must_wait():
+                await asyncio.sleep(_LOOK_S)
+                continue
+            digest = queue.popleft()
+            size_bytes = self._links.size_bytes(digest)
+            if digest in self._under_way or digest not in self._copies.required or size_bytes is None:
+                continue  # Another lane has it, or it was freed before its turn, or its hosts are gone.
+            try:
+                await self.ensure(digest, size_bytes)
+            except (UnknownBlob, BadBlob, NoMajority, OSError) as error:
+                log.info("blob %s stays on hosts for now: %s", digest[:12], error)
+
+    def will_fetch(self, digest: str) -> bool:
+        """Returns whether a blob is in the backlog, or is too new for the last review and fits."""
+        if digest in self._copies.required:
+            return digest not in self._copies.staying
+        size_bytes = self._links.size_bytes(digest)
+        return size_bytes is not None and self._fits(digest, size_bytes, self._room_bytes())
+
+    def longest_wait_s(self) -> float:
+        """Returns for how long the oldest blob of the backlog has been waiting under this leader."""
+        now_s = time.monotonic()
+        return now_s - min(self.backlog.values(), default=now_s)
+
+    async def take_over_from(self, link: HostLink) -> None:
+        """Returns when the masters have all that they can take from a host that is shutting down."""
+        link.is_leaving = True
+        await self.review()
+        while link.is_open and any(map(link.is_durable, self.backlog)):
+            self._progress.clear()
+            await self._progress.wait()
+
+    # ------------------------------------------------------------ one blob
+
+    async def ensure(self, digest: str, size_bytes: int) -> None:
+        """Returns when a majority of masters has a host's blob. Errors: NoRoom, UnknownBlob, BadBlob, NoMajority."""
+        await self._blobs.tasks.run((self, digest), partial(self._ensure, digest, size_bytes))
+
+    async def _ensure(self, digest: str, size_bytes: int) -> None:
+        if not self.can_take(digest, size_bytes):
+            raise NoRoom("the budget of the masters is used up")
+        self._under_way[digest] = size_bytes
+        try:
+            if not self._blobs.has(digest):
+                await self._send_to_first_masters(digest)
+            await self._blobs.fetch(digest)  # If no master can reach a host, this reads over the host's own connection.
+            await self._blobs.ensure_on_masters(digest)
+            await self._copies.release(digest)
+            self.backlog.pop(digest, None)
+        except NoRoom:
+            self._refused_until_s[digest] = time.monotonic() + _AGAIN_S
+            raise
+        finally:
+            del self._under_way[digest]
+            self._progress.set()
+
+    async def _send_to_first_masters(self, digest: str) -> None:
+        """Has each host send the blob to one follower. The leader takes it from a host only if no follower did."""
+        if self._blobs.state().feature_level < Capability.MASTERS_CATCH_UP:
+            return
+        for masters in (self._blobs.peers(), [_LEADER]):
+            hosts = self._links.ticket_holders(digest, spare_owners=False)
+            sending = []
+            for master in masters:
+                link = next((link for link in hosts if not self._is_blocked(master, link)), None)
+                if link is not None:
+                    hosts.remove(link)
+                    sending.append(self._send(digest, link, master))
+            if any(await asyncio.gather(*sending)):
+                return
+
+    def _is_blocked(self, master: str, link: HostLink) -> bool:
+        return self._blocked_until_s.get((master, link.host), 0.0) > time.monotonic()
+
+    async def _send(self, digest: str, link: HostLink, master: str) -> bool:
+        with contextlib.suppress(UnknownBlob, BadBlob):
+            async with self._links.admitted_master(link, digest, partial(self._is_urgent, digest)) as host:
+                if master == _LEADER:
+                    await self._blobs.fetch(digest, host)
+                    return True
+                if await self._blobs.start_copy(digest, master, host):
+                    return True
+        if digest in link.blobs:  # Otherwise it was freed on its way.
+            self._blocked_until_s[master, link.host] = time.monotonic() + _AGAIN_S
+        return False
