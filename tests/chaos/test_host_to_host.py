@@ -105,7 +105,8 @@ def test_results_pass_the_leader_by_and_reach_the_masters_later(lab: LabWithDisk
 @pytest.mark.parametrize("victim", ["producer", "peer", "leader"])
 def test_one_machine_loses_power_at_each_step(lab: LabWithDisks, client: Client, victim: str) -> None:
     slow_down(lab, *HOSTS)
-    for step in ("the peer copies", "acknowledged", "the followers copy"):
+    # The first step comes last, since a peer avoids a host for some minutes after a transfer from it has failed.
+    for step in ("acknowledged", "the followers copy", "the peer copies"):
         leader, earlier_parts = lab.leader(), set(lab.directory.glob("*/blobs/c*/*.part"))
 
         def receivers(kind: str, earlier_parts=earlier_parts) -> list[str]:

@@ -65,7 +65,16 @@ def soon(what: str, is_reached: Callable[[], object]) -> None:
 
 def ctl(lab: LabWithDisks, *words: object, code: int = 0) -> str:
     """Returns all that a command has printed."""
-    argv = [sys.executable, "-m", "depalma.ctl", "--masters", *lab.urls, "--token-file", lab.token_file, *words]
+    argv = [
+        sys.executable,
+        "-m",
+        "depalma.ctl",
+        "--masters",
+        ",".join(lab.urls),
+        "--token-file",
+        lab.token_file,
+        *words,
+    ]
     done = subprocess.run(list(map(str, argv)), capture_output=True, text=True, timeout=120, check=False)
     assert done.returncode == code, done.stdout + done.stderr
     return done.stdout + done.stderr

@@ -123,7 +123,7 @@ def test_the_bytes_of_a_result_come_whole_even_if_its_blob_is_not_named(client: 
 
 
 def test_a_follower_serves_what_only_masters_have(cluster: LocalCluster, client: Client, asked: list[str]) -> None:
-    digest = stored(client, os.urandom(FOR_MASTERS))
+    digest = client._run(blobs.upload(os.urandom(FOR_MASTERS), for_masters=True)).digest
     asked.clear()
 
     assert download(client, digest) == digest
