@@ -31,7 +31,7 @@ def export_archive(directory: Path, known: Container[str]) -> Iterator[tuple[str
     """Yields the name of each block, with its bytes unless it is `known`. Errors: DatabaseFailed."""
     yield from _export_curves(directory / CurveDatabase.FILE, known)
     path = directory / Database.FILE
-    if not path.exists():
+    if not _has_tables(path):
         return
     with _errors_of(path), closing(Database(path, read_only=True)) as database:
         for first, count, ends in database.blocks(_BLOCK_IDS):
@@ -43,13 +43,21 @@ def export_archive(directory: Path, known: Container[str]) -> Iterator[tuple[str
 
 
 def _export_curves(path: Path, known: Container[str]) -> Iterator[tuple[str, bytes | None]]:
-    if not path.exists():
+    if not _has_tables(path):
         return
     with _errors_of(path), closing(CurveDatabase(path, read_only=True)) as database:
         for number, stamps in database.blocks():
             name = f"curves-{number}-{stamps}"
             # They are encoded twice, so that their type tells them from a list of records.
             yield name, None if name in known else _packed(msgspec.msgpack.encode(database.block(number)))
+
+
+def _has_tables(path: Path) -> bool:
+    """A new master makes the file of a database a moment before its tables."""
+    if not path.exists():
+        return False
+    with _errors_of(path), closing(sqlite3.connect(path, timeout=10.0)) as database:
+        return database.execute("SELECT 1 FROM sqlite_master").fetchone() is not None
 
 
 def _import_curves(path: Path, block: bytes) -> None:

@@ -22,6 +22,7 @@ from depalma.audit.log import AuditQuery
 from depalma.backup import on_machine, schedule, worker_process
 from depalma.backup.choice import choose
 from depalma.backup.copying import mount_point
+from depalma.backup.databases import export_archive
 from depalma.backup.directory import BackupDirectory, read_manifest
 from depalma.backup.errors import Damaged
 from depalma.backup.manifest import Manifest, kept
@@ -362,3 +363,9 @@ async def test_a_backup_holds_chunked_blobs_and_names_what_is_only_on_hosts(lab:
     assert (found.blob_bytes, found.blobs_missing, found.only_on_hosts) == (len(data), (), (f"job {on_hosts}",))
     async with restored(lab.place, tmp_path / "new") as (master, _):
         assert await master.blobs.read(manifest.digest) == data
+
+
+def test_an_archive_that_is_just_being_made_counts_as_empty(tmp_path: Path) -> None:
+    (tmp_path / "jobs.sqlite").touch()
+
+    assert list(export_archive(tmp_path, ())) == []
