@@ -181,6 +181,8 @@ class _Count:
         return total_bytes
 
     def _is_on_hosts(self, digest: str) -> bool:
+        if self._blobs.master_copies.will_fetch(digest):
+            return False
         return digest in self._blobs.copies.required or bool(self._blobs.copies.durable_holders(digest))
 
 

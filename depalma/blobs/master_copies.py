@@ -15,7 +15,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING
 
-from depalma.blobs.backlog import backlog_of
+from depalma.blobs.backlog import claims_on
 from depalma.blobs.chunked_files import RESUMABLE_IF_FULL_S
 from depalma.blobs.errors import BadBlob, NoMajority, NoRoom, UnknownBlob
 from depalma.blobs.host_links import HostLink
@@ -46,7 +46,10 @@ class MasterCopies:
         self._behind_since_s = 0.0  #: when the backlog was last empty
         self._patient: deque[str] = deque()
         self._urgent: deque[str] = deque()
-        self._under_way: dict[str, int] = {}  #: sizes
+        self._under_way: set[str] = set()
+        #: The sizes of the blobs for which room is set aside: the backlog, and uploads that nothing names yet.
+        self._reserved: dict[str, int] = {}
+        self._is_full_until_s = 0.0
         self._refused_until_s: dict[str, float] = {}  #: by digest
         self._blocked_until_s: dict[tuple[str, str], float] = {}  #: by master and host
         self._reviewing = asyncio.Lock()
@@ -59,19 +62,44 @@ class MasterCopies:
         if self._fits(digest, size_bytes, self._room_bytes()):
             return True
         self._files.remove_parts(RESUMABLE_IF_FULL_S)
+        self._forget_gone()
         return self._fits(digest, size_bytes, self._room_bytes())
+
+    def reserve(self, digest: str, size_bytes: int) -> None:
+        """Sets room aside for an upload, if there is any. So where it ends up does not depend on later uploads."""
+        if self._blobs.state().feature_level >= Capability.MASTERS_CATCH_UP and self.can_take(digest, size_bytes):
+            self._reserved[digest] = size_bytes
+
+    def will_fetch(self, digest: str) -> bool:
+        """Returns whether room is set aside for a blob."""
+        return digest in self._reserved
+
+    def _forget_gone(self) -> None:
+        for digest in self._reserved.keys() - self._under_way:
+            is_done = digest in self._files.sizes and not self._copies.durable_holders(digest)
+            if is_done or not self._links.holders(digest):
+                del self._reserved[digest]
+
+    async def relieve_hosts(self) -> bool:
+        """Fetches at once all that has its room, since the store seems full. Returns whether there was anything."""
+        await self.review()
+        self._is_full_until_s = time.monotonic() + _AGAIN_S
+        reserved = list(self._reserved)
+        for digest in reserved:
+            await self._try_to_fetch(digest)
+        return bool(reserved)
 
     def _fits(self, digest: str, size_bytes: int, room_bytes: int) -> bool:
         if size_bytes > self._blobs.limit_bytes or self._refused_until_s.get(digest, 0.0) > time.monotonic():
             return False
-        is_counted = self._files.has_any_of(digest) or digest in self._under_way
+        is_counted = self._files.has_any_of(digest) or digest in self._reserved
         return is_counted or size_bytes < CHUNKED_FROM_BYTES or size_bytes <= room_bytes
 
     def _room_bytes(self) -> int:
         files = self._files
         in_budget_bytes = self._blobs.budget_bytes - sum(files.sizes.values()) - sum(files.part_sizes.values())
-        promised_bytes = sum(size for digest, size in self._under_way.items() if not files.has_any_of(digest))
-        return min(in_budget_bytes, files.spare_bytes()) - promised_bytes
+        begun_bytes = sum(self._reserved.get(digest, 0) for digest in self._under_way if files.has_any_of(digest))
+        return min(in_budget_bytes, files.spare_bytes()) - (sum(self._reserved.values()) - begun_bytes)
 
     # ------------------------------------------------------------ the backlog
 
@@ -88,26 +116,34 @@ class MasterCopies:
                 referenced = await blobs.referenced.scan()
             on_hosts = filter(copies.durable_holders, self._links.durable_digests())
             copies.required = referenced & (lacking - self._files.sizes.keys()).union(on_hosts)
-            order = await self._chosen(copies.required)
+            self._forget_gone()
+            order = await self._in_order(copies.required)
             now_s = time.monotonic()
             if not self.backlog:
                 self._behind_since_s = now_s
-            self.backlog = {digest: self.backlog.get(digest, now_s) for digest in order if digest in copies.required}
+            self.backlog = {digest: self.backlog.get(digest, now_s) for digest in order}
             copies.repair(copies.required - self.backlog.keys())
             self._start_work()
 
-    async def _chosen(self, digests: set[str]) -> list[str]:
-        if self._blobs.state().feature_level < Capability.MASTERS_CATCH_UP:
-            return []
-        now_s, room_bytes = time.monotonic(), self._room_bytes()
+    async def _in_order(self, digests: set[str]) -> list[str]:
+        """Sets room aside for as many of these blobs as possible, and returns those that have room."""
+        now_s = time.monotonic()
         self._refused_until_s = {digest: end_s for digest, end_s in self._refused_until_s.items() if end_s > now_s}
-        begun = digests & self._under_way.keys()
+        # Room that appears in a full store is meant for the uploads that wait, or old results would go once more.
+        room_bytes = self._room_bytes() if now_s >= self._is_full_until_s else 0
         sizes = {}
-        for digest in sorted(digests - begun, key=lambda digest: self.backlog.get(digest, now_s)):
+        for digest in sorted(digests, key=lambda digest: self.backlog.get(digest, now_s)):
             size_bytes = self._links.size_bytes(digest)
             if size_bytes is not None and self._fits(digest, size_bytes, room_bytes):
                 sizes[digest] = size_bytes
-        return [*begun, *await in_slices(backlog_of(self._blobs, sizes, room_bytes))]
+        if not sizes or self._blobs.state().feature_level < Capability.MASTERS_CATCH_UP:
+            return []
+        claims = await in_slices(claims_on(self._blobs, set(sizes)))
+        still_required = {digest: size for digest, size in sizes.items() if digest in self._copies.required}
+        counted = self._reserved.keys() | filter(self._files.has_any_of, sizes)
+        chosen = claims.choose(still_required, counted, self._room_bytes(), self._blobs.admission.share_of_masters_left)
+        self._reserved.update((digest, sizes[digest]) for digest in chosen)
+        return chosen
 
     def _start_work(self) -> None:
         self._urgent.clear()
@@ -135,20 +171,17 @@ class MasterCopies:
                 await asyncio.sleep(_LOOK_S)
                 continue
             digest = queue.popleft()
-            size_bytes = self._links.size_bytes(digest)
-            if digest in self._under_way or digest not in self._copies.required or size_bytes is None:
-                continue  # Another lane has it, or it was freed before its turn, or its hosts are gone.
-            try:
-                await self.ensure(digest, size_bytes)
-            except (UnknownBlob, BadBlob, NoMajority, OSError) as error:
-                log.info("blob %s stays on hosts for now: %s", digest[:12], error)
+            if digest in self._copies.required and digest not in self._under_way:
+                await self._try_to_fetch(digest)
 
-    def will_fetch(self, digest: str) -> bool:
-        """Returns whether a blob is in the backlog, or is too new for the last review and fits."""
-        if digest in self._copies.required:
-            return digest not in self._copies.staying
+    async def _try_to_fetch(self, digest: str) -> None:
         size_bytes = self._links.size_bytes(digest)
-        return size_bytes is not None and self._fits(digest, size_bytes, self._room_bytes())
+        if size_bytes is None:
+            return  # It was freed before its turn, or its hosts are gone.
+        try:
+            await self.ensure(digest, size_bytes)
+        except (UnknownBlob, BadBlob, NoMajority, OSError) as error:
+            log.info("blob %s stays on hosts for now: %s", digest[:12], error)
 
     def longest_wait_s(self) -> float:
         """Returns for how long the oldest blob of the backlog has been waiting under this leader."""
@@ -172,20 +205,26 @@ class MasterCopies:
     async def _ensure(self, digest: str, size_bytes: int) -> None:
         if not self.can_take(digest, size_bytes):
             raise NoRoom("the budget of the masters is used up")
-        self._under_way[digest] = size_bytes
+        self._reserved[digest] = size_bytes
+        self._under_way.add(digest)
         try:
             if not self._blobs.has(digest):
                 await self._send_to_first_masters(digest)
             await self._blobs.fetch(digest)  # If no master can reach a host, this reads over the host's own connection.
             await self._blobs.ensure_on_masters(digest)
             await self._copies.release(digest)
-            self.backlog.pop(digest, None)
+            self._forget(digest)
         except NoRoom:
+            self._forget(digest)
             self._refused_until_s[digest] = time.monotonic() + _AGAIN_S
             raise
         finally:
-            del self._under_way[digest]
+            self._under_way.remove(digest)
             self._progress.set()
+
+    def _forget(self, digest: str) -> None:
+        self.backlog.pop(digest, None)
+        self._reserved.pop(digest, None)
 
     async def _send_to_first_masters(self, digest: str) -> None:
         """Has each host send the blob to one follower. The leader takes it from a host only if no follower did."""

@@ -87,7 +87,7 @@ class Uploads:
         make_room = partial(
             self._blobs.room.make_in_store, manifest.digest, manifest.size_bytes, may_use_masters=sender.may_use_masters
         )
-        return await self._blobs.tasks.run(key, lambda: _with_room(begin, make_room))
+        return await self._blobs.tasks.run(key, lambda: self._with_room(begin, make_room))
 
     async def _begin(self, manifest: Manifest, sender: Sender, base: str) -> list[int]:
         digest, user, readable = manifest.digest, sender.user, sender.readable
@@ -205,7 +205,7 @@ class Uploads:
         # If the chunks are here, it was the other masters that had no room, and only hosts can help.
         may_use_masters = upload.host is not None and upload.may_use_masters
         make_room = partial(self._blobs.room.make_in_store, digest, upload.size_bytes, may_use_masters=may_use_masters)
-        await self._blobs.tasks.run(("commit", digest), lambda: _with_room(commit, make_room))
+        await self._blobs.tasks.run(("commit", digest), lambda: self._with_room(commit, make_room))
 
     async def _commit(self, digest: str, upload: _Upload) -> None:
         try:
@@ -219,6 +219,8 @@ class Uploads:
                 return
             if upload.host not in self._blobs.hosts.holders(digest):
                 await _complete(upload.host, digest, upload.size_bytes)
+            if upload.may_use_masters:
+                self._blobs.master_copies.reserve(digest, upload.size_bytes)
             await self._blobs.make_durable(digest, upload.size_bytes, may_use_masters=upload.may_use_masters)
         except (Unreachable, UnknownBlob) as error:
             raise BadBlob(str(error), code=INTERRUPTED) from error
@@ -229,6 +231,18 @@ class Uploads:
             for peer, task in upload.copying.items():
                 if task not in done or not task.result():
                     self._late_s[peer] = time.monotonic()
+
+    async def _with_room(self, step: Callable[[], Awaitable[T]], make_room: Callable[[], Awaitable[bool]]) -> T:
+        """Repeats a step for which the store is full. Absent hosts, and blobs that never fit, give other errors."""
+        for _ in range(_ROOM_TRIES):
+            try:
+                return await step()
+            except StoreFull:
+                # What is on its way to the masters takes room twice, and no old result should go for that.
+                was_behind = await self._blobs.master_copies.relieve_hosts()
+                if not (await make_room() or was_behind):
+                    raise
+        return await step()
 
     def size_bytes(self, digest: str, user: str) -> int:
         """Returns the size of an upload that is under way. Errors: BadBlob."""
@@ -284,14 +298,3 @@ async def _complete(host: HostLink, digest: str, size_bytes: int) -> None:
     except BadBlob as error:
         host.shun()
         raise BadBlob(str(error), code=INTERRUPTED) from error
-
-
-async def _with_room(step: Callable[[], Awaitable[T]], make_room: Callable[[], Awaitable[bool]]) -> T:
-    """Repeats a step for which the store is full. Absent hosts, and blobs that can never fit, give other errors."""
-    for _ in range(_ROOM_TRIES):
-        try:
-            return await step()
-        except StoreFull:
-            if not await make_room():
-                raise
-    return await step()

@@ -1,4 +1,4 @@
-"""Code and arguments of several megabytes, beside an agent that is too old for chunked blobs."""
+"""Code and arguments of several megabytes, beside agents and clients of earlier releases."""
 
 from __future__ import annotations
 
@@ -44,3 +44,32 @@ def test_an_older_agent_that_joins_later_gets_all_code_but_no_task_with_chunked_
         )
         cluster.exchange("h2", today())
         assert list(job.wait(60).results()) == [zlib.crc32(data)]
+
+
+def test_hosts_and_clients_of_0_5_pass_large_values_from_host_to_host(
+    tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
+) -> None:
+    old = released("0.5", tmp_path_factory)
+    program = """
+import depalma, os, sys
+data = os.urandom(5_000_000)
+with depalma.Client(sys.argv[1].split(","), token_file=sys.argv[2]) as client:
+    job = client.map(bytes.upper, [client.put(data)], on_host="h2")
+    assert list(job.results()) == [data.upper()]
+    client.storage()
+    print(job.id)
+"""
+    with MixedCluster(tmp_path, today(), masters=3, agents=3) as cluster, cluster.client() as client:
+        cluster.start(today(), "m1", "m2", "m3", "h1")
+        wait_until(lambda: client._run(blobs.takes_chunks()), what="the feature level has risen")
+        cluster.start(old, "h2", "h3")
+        cluster.end("h1")
+        wait_until(lambda: [host.name for host in client.storage().hosts] == ["h2", "h3"], what="old hosts are left")
+
+        job = int(old.run("-c", program, ",".join(cluster.urls), cluster.token_file, folder=tmp_path).stdout)
+
+        assert len(list(tmp_path.glob("h3/blobs/cache/*.manifest"))) == 2
+        wait_until(lambda: not client.storage().blobs_on_hosts, what="the masters have caught up")
+        for host in ("h2", "h3"):
+            cluster.end(host)
+        assert list(map(len, client.job(job).results())) == [5_000_000]

@@ -208,19 +208,6 @@ def test_a_lost_copy_is_made_again(cluster: LocalCluster, client: Client, ctl: C
         client.remove_host(third)
 
 
-def test_a_drain_waits_until_the_masters_have_caught_up(cluster: LocalCluster, client: Client) -> None:
-    data = _random.randbytes(FOR_PEERS)
-    job = submit_checksum(client, client._run(blobs.upload(data)), hold=True)
-    drained = min(files_of(cluster, data))
-
-    client.drain_host(drained)
-    client.wait_drained(drained, 60)
-
-    assert len(files_of(cluster, data).keys() & {"m1", "m2", "m3"}) >= 2
-    client.undrain_host(drained)
-    assert all(blob.awaits_masters for blob in client.job(job).view().kept_on_hosts)
-
-
 def test_a_function_that_the_masters_open_is_on_them_when_its_job_is(cluster: LocalCluster, client: Client) -> None:
     data = pickle.dumps(partial(max, _random.randbytes(2 * MIB)))
     spec = {"kind": "function", "function_pickle": client._run(blobs.upload(data)), "count": 0, "open": True}
@@ -237,7 +224,7 @@ def test_removed_data_is_never_reported_as_lost(client: Client) -> None:
     (blob,) = client.job(job).view().kept_on_hosts
     assert client.storage().blobs_on_hosts
 
-    client.remove_jobs([job])
+    client.remove_jobs(job)
 
     assert blob.id not in [each.id for each in client.storage().too_few_copies]
 
@@ -260,6 +247,18 @@ def test_a_drain_waits_for_another_copy(cluster: LocalCluster, client: Client) -
 
     assert files_of(cluster, data, ".kept").keys() >= {other, third}
     assert announced() == [drained]
+    client.undrain_host(drained)
+
+
+def test_a_drain_waits_until_the_masters_have_caught_up(cluster: LocalCluster, client: Client) -> None:
+    data = _random.randbytes(FOR_PEERS)
+    submit_checksum(client, client._run(blobs.upload(data)), hold=True)
+    drained = min(files_of(cluster, data))
+
+    client.drain_host(drained)
+    client.wait_drained(drained, 60)
+
+    assert len(files_of(cluster, data).keys() & {"m1", "m2", "m3"}) >= 2
     client.undrain_host(drained)
 
 

@@ -197,7 +197,7 @@ def test_what_the_masters_have_just_confirmed_is_not_asked_for(client: Client, m
         ).data
         return sent
 
-    upload = ["POST", "PUT", "PUT", "POST"]  # the question, the manifest, the chunks, the commit
+    upload = ["POST", "PUT", "POST", "PUT", "POST"]  # the question, the manifest, the holder, the chunks, the commit
     assert [requests(one), requests(one)] == [upload, []]
     clock.advance(1.5)
     assert [requests(other), requests(one, other)] == [upload, []]

@@ -72,7 +72,7 @@ def test_a_data_set_is_added_used_fetched_and_removed(ctl: Call, value: Call, tm
     assert "left in its scratch" not in done.stderr
     assert contents_of(tmp_path / "pets") == contents_of(source)
     assert "exists already" in ctl("data", "get", "pets", code=1).stderr
-    assert [(row["version"], len(row["hosts"])) for row in value("data", "ls") if row["name"] == "pets"] == [(1, 1)]
+    assert [(row["version"], len(row["hosts"])) for row in value("data", "ls") if row["name"] == "pets"] == [(1, 2)]
     ctl("data", "rm", "pets")
     assert "there is no data set pets" in ctl("submit", "--data", "pets", "true", code=None).stderr
 
@@ -127,7 +127,8 @@ def test_a_new_version_sends_and_unpacks_only_what_changed(client: Client, tmp_p
 
 @pytest.mark.parametrize("host", ["h1", "h2"])
 def test_tasks_go_to_the_host_that_has_their_data_and_share_it(client: Client, tmp_path: Path, host: str) -> None:
-    client.add_data("near", write_files(tmp_path / "source", {"a": noise(MIB)}))
+    # Both hosts would have a larger one from its upload.
+    client.add_data("near", write_files(tmp_path / "source", {"a": noise(MIB // 2)}))
     inode = run(client, "stat -c %i near/a", data="near", on_host=host)
 
     assert [run(client, "stat -c %i near/a", data="near") for _ in range(3)] == [inode] * 3

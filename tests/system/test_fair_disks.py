@@ -86,7 +86,9 @@ def writes(name: str, size_mib: int, then: str = "true") -> list[str]:
     return ["sh", "-c", f"head -c {size_mib * MIB} /dev/urandom > {name}; {then}"]
 
 
-def test_a_user_gets_half_of_each_budget_once_another_has_data(ann: Client, bob: Client, add: Call, ctl: Call) -> None:
+def test_a_user_gets_half_of_each_budget_once_another_has_data(
+    ann: Client, bob: Client, add: Call, ctl: Call, wait_until: Call
+) -> None:
     add(ann, "small", 1)
     add(bob, "first", 5)
     add(bob, "second", 4)  # The masters have room for this, but it is not his.
@@ -100,6 +102,7 @@ def test_a_user_gets_half_of_each_budget_once_another_has_data(ann: Client, bob:
     assert (of_ann.user, of_ann.stored_bytes // MIB) == ("ann", 1)
     assert "depalmactl data rm first" in ctl("usage", "--users").stderr
     add(ann, "hers", 4)
+    wait_until(ann.storage, lambda store: not store.backlog_blobs)
     assert re.search(r"warn +data +the masters use 10", ctl("doctor", code=None).stdout)
     bob.remove_data("first")
     add(bob, "fourth", 2.5)
@@ -176,6 +179,19 @@ def test_in_a_full_store_tasks_wait_and_say_so_until_removed_data_gives_way(
     assert [job.wait(60).state for job in (result, last_state)] == ["succeeded"] * 2
     assert result.view().warnings == ()
     wait_until(training.view, lambda view: view.checkpoint and not view.warnings)
+
+
+def test_a_small_tree_goes_to_the_masters_of_a_user_whose_half_is_full(
+    cluster: LocalCluster, ann: Client, bob: Client, add: Call
+) -> None:
+    add(ann, "hers", 1)
+    bob.command(writes("out", 7), outputs=["out"]).wait(60)
+    assert bob.storage().users[0].stored_bytes > BUDGET_MIB * MIB / 2
+    on_hosts = large_blobs(cluster.directory / "h1")
+
+    add(bob, "tiny", 0.002)
+
+    assert large_blobs(cluster.directory / "h1") <= on_hosts
 
 
 def test_a_result_that_can_never_fit_does_not_wait(client: Client) -> None:
