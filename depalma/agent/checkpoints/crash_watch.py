@@ -17,6 +17,7 @@ import signal
 import struct
 from collections import deque
 from collections.abc import Iterable
+from dataclasses import dataclass
 from itertools import islice
 
 from depalma.agent.monitor import process_roles, process_tree
@@ -24,9 +25,9 @@ from depalma.agent.monitor.namespaces import call
 from depalma.agent.monitor.process_roles import TaskProcess
 
 # See inotify(7). IN_MODIFY would wake the agent at every write, and a program that dies closes its files anyway.
-_IN_CLOSE_WRITE, _IN_MOVE, _IN_CREATE, _IN_DELETE = 0x8, 0xC0, 0x100, 0x200
+_IN_CLOSE_WRITE, _IN_MOVED_FROM, _IN_MOVED_TO, _IN_CREATE, _IN_DELETE = 0x8, 0x40, 0x80, 0x100, 0x200
 _IN_Q_OVERFLOW, _IN_ONLYDIR, _IN_DONT_FOLLOW, _IN_ISDIR = 0x4000, 0x1000000, 0x2000000, 0x40000000
-_WATCHED = _IN_CLOSE_WRITE | _IN_MOVE | _IN_CREATE | _IN_DELETE | _IN_ONLYDIR | _IN_DONT_FOLLOW
+_WATCHED = _IN_CLOSE_WRITE | _IN_MOVED_FROM | _IN_MOVED_TO | _IN_CREATE | _IN_DELETE | _IN_ONLYDIR | _IN_DONT_FOLLOW
 #: The number of the directory's watch, the mask, and the length of the name that follows.
 _EVENT = struct.Struct("=iI4xI")
 #: Enough for the 16,384 events that the kernel queues, with the longest names.
@@ -85,6 +86,16 @@ def programs_among(pids: Iterable[int]) -> list[Program]:
     return [Program(one) for one in programs if _BYSTANDERS.isdisjoint((one.name, one.executable))]
 
 
+@dataclass
+class _ChangedFile:
+    """What has happened to a name since the last commit. Times are the numbers of the watch's events."""
+
+    is_new: bool  #: the committed version cannot have it
+    first_written: int = 0
+    last_change: int = 0
+    is_gone: bool = False
+
+
 class CrashWatch:
     """The programs of one attempt, and the changes of its checkpoint directory. Errors of the constructor: OSError."""
 
@@ -102,8 +113,11 @@ class CrashWatch:
             self._epoll.register(fd, select.EPOLLIN | select.EPOLLET)
         self._by_pidfd: dict[int, Program] = {}  #: those whose exit code is not known yet
         self._ended: deque[Program] = deque(maxlen=_MOST_ENDED)
-        #: By watch and name: whether the first change of a file since the last commit was its creation.
-        self._is_new: dict[tuple[int, bytes], bool] = {}
+        self._changed: dict[tuple[int, bytes], _ChangedFile] = {}  #: by watch and name
+        self._older: set[tuple[int, bytes]] = set()  #: the entries at the last commit, or when the watch began
+        self._knows_older = False  #: that set is complete
+        self._last_watch = self._last_older_watch = 0  #: the kernel numbers the watched directories in order
+        self._must_list = True
         self._events = 0
         self._last_change = self._accepted_change = self._main_ended_at = 0  #: numbers of events
         self._last_overwrite = 0  #: the last change of a file that may be in the committed version
@@ -115,10 +129,20 @@ class CrashWatch:
 
     def watch_directories(self, paths: Iterable[str]) -> None:
         """Watches the checkpoint directory and those below it. Blocks."""
-        self.has_new_directories = False
-        for path in islice(paths, _MOST_DIRECTORIES):
-            with contextlib.suppress(OSError):  # The directory is gone, or the account has no watches left.
-                call("inotify_add_watch", self._inotify, os.fsencode(path), _WATCHED)
+        must_list, self._must_list, self.has_new_directories = self._must_list, False, False
+        is_complete = True
+        for count, path in enumerate(islice(map(os.fsencode, paths), _MOST_DIRECTORIES), start=1):
+            try:
+                watch = call("inotify_add_watch", self._inotify, path, _WATCHED)
+                self._last_watch = max(self._last_watch, watch)
+                if must_list and is_complete:
+                    self._last_older_watch = self._last_watch
+                    self._older.update([(watch, name) for name in os.listdir(path)[:_MOST_FILES]])
+                    is_complete = len(self._older) < _MOST_FILES and count < _MOST_DIRECTORIES
+            except OSError:  # The directory is gone, or the account has no watches left.
+                is_complete = False
+        if must_list and not self._must_list:  # A commit may have come meanwhile.
+            self._knows_older = is_complete
 
     def add(self, programs: Iterable[Program]) -> None:
         """Follows those of the programs that are new."""
@@ -156,10 +180,9 @@ class CrashWatch:
         while offset < len(events):
             watch, mask, name_bytes = _EVENT.unpack_from(events, offset)
             offset += _EVENT.size + name_bytes
-            file = watch, events[offset - name_bytes : offset]
-            if len(self._is_new) < _MOST_FILES:
-                self._is_new.setdefault(file, bool(mask & _IN_CREATE))
-            if not self._is_new.get(file):
+            if name_bytes:
+                self._note_change((watch, events[offset - name_bytes : offset].rstrip(b"\0")), mask)
+            elif mask & _IN_Q_OVERFLOW:
                 self._last_overwrite = self._events
             # An event without a name concerns a watched directory itself, which may have been removed.
             if mask & (_IN_ISDIR | _IN_Q_OVERFLOW) or not name_bytes:
@@ -170,11 +193,29 @@ class CrashWatch:
                 program.first_change = program.first_change or self._events
                 program.last_change = self._events
 
+    def _note_change(self, name: tuple[int, bytes], mask: int) -> None:
+        if mask == _IN_DELETE | _IN_ISDIR and self._knows_older:
+            return  # It was empty, and its files have had their own events.
+        # The listing also lacks a file that was removed just before it, so it only judges the targets of moves.
+        is_later = name[0] > self._last_older_watch or (bool(mask & _IN_MOVED_TO) and name not in self._older)
+        is_new = bool(mask & _IN_CREATE) or (self._knows_older and is_later)
+        file = self._changed.get(name) or _ChangedFile(is_new)
+        if len(self._changed) < _MOST_FILES:
+            self._changed[name] = file
+        file.last_change, file.is_gone = self._events, bool(mask & (_IN_DELETE | _IN_MOVED_FROM))
+        if mask & (_IN_CLOSE_WRITE | _IN_MOVED_TO):
+            file.first_written = file.first_written or self._events
+        if not file.is_new:
+            self._last_overwrite = self._events
+
     def accept_changes(self) -> None:
         """Notes that the directory is complete as it is now."""
         self.take_events()
         self._accepted_change = self._last_change
-        self._is_new.clear()
+        self._changed.clear()
+        self._older.clear()
+        self._knows_older = False
+        self._must_list = self.has_new_directories = True
 
     def problem(self, *, ignores_new_files: bool = False) -> str:
         """Returns which failure may have left the directory half written; empty if there is none."""
@@ -196,8 +237,16 @@ class CrashWatch:
         """Returns whether a whole state lies beside its files: the committed one, or that of an earlier program."""
         if self._last_overwrite <= self._accepted_change:
             return True
-        writers = (other for other in self._ended if self._accepted_change < other.last_change < program.first_change)
-        return self._last_overwrite < program.first_change and any(not other.has_failed() for other in writers)
+        began, files = program.first_change, self._changed.values()
+        if self._last_overwrite >= began or any(0 < file.first_written < began <= file.last_change for file in files):
+            return False
+        earlier = (other for other in self._ended if self._accepted_change < other.last_change < began)
+        writers = [other for other in earlier if not other.has_failed() and other.process.name != "rm"]
+        # A program removes its old state once it has a new one. A script may do so to make room for the next save.
+        removals = {file.last_change for file in files if file.is_gone and not file.is_new}
+        return bool(writers) and all(
+            any(writer.first_change <= removal <= writer.last_change for writer in writers) for removal in removals
+        )
 
     def _is_suspect(self, program: Program) -> bool:
         if 0 < self._main_ended_at < program.ended_at:

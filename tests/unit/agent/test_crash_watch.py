@@ -18,12 +18,15 @@ pytestmark = [
 ]
 
 #: `./run FILE CODE` waits until it has been seen, writes the file, and ends at once. A negative code is a signal.
+#: Further arguments are files that it removes.
 PROGRAM = """
 import os, signal, sys
 signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
 os.write(3, b"%d\\n" % os.getpid())
 signal.sigwait([signal.SIGUSR1])
 os.write(os.open(sys.argv[1], os.O_WRONLY | os.O_CREAT), b"state")
+for path in sys.argv[3:]:
+    os.unlink(path)
 code = int(sys.argv[2])
 os._exit(code) if code >= 0 else os.kill(os.getpid(), -code)
 """
@@ -108,7 +111,14 @@ def test_other_failures_do_not_count(line, tmp_path):
         ("./run ckpt/new 3; ./run log 0; rm ckpt/new", False),
         ("./run ckpt/new 3; ./run log 0; cp ckpt/new ckpt/old", True),
         ("./run log 0; rm ckpt/old; ./run ckpt/new 3", True),
-        ("./run ckpt/new 0; rm ckpt/old; ./run ckpt/score 3", False),
+        ("./run ckpt/score 3; ./run log 0; mv log ckpt/", False),
+        ("./run ckpt/part 3; ./run log 0; mv ckpt/part ckpt/score", False),
+        ("./run new 0; mv new ckpt/; ./run ckpt/score 3", False),
+        ("./run ckpt/score 3; ./run log 0; rmdir ckpt/deep", False),
+        ("./run ckpt/new 0; ./run log 0; rm ckpt/old; mv ckpt/new ckpt/old; ./run ckpt/score 3", False),
+        ("./run ckpt/settings 0; ./run log 0; rm ckpt/old; ./run ckpt/new 3", True),
+        ("./run ckpt/new 0 ckpt/old; ./run log 3 >ckpt/score", False),
+        ("./run ckpt/new 0 ckpt/old; ./run ckpt/new 3", True),
     ],
 )
 def test_new_files_are_told_from_committed_ones(line, counts, tmp_path):
