@@ -55,7 +55,6 @@ FILES = (
     *(member(name, mode=0o777) for name in ("./", "app/", "app/results/", "data/")),
     *(member(name, f"#!/bin/sh\n{text}\n".encode(), mode=0o755) for name, text in SCRIPTS.items()),
     member("app/model", b"model\n"),
-    member("app/settings.yaml", b"a: 1\n"),
     member("app/sample.csv", b"sample\n"),
     member("app/saved/state"),
     member("data/README"),
@@ -320,10 +319,10 @@ def test_what_an_application_writes_by_a_relative_path_is_kept(client, image, tm
 
 
 def test_an_output_goes_to_the_callers_directory_although_the_image_has_one(client, image, tmp_path):
-    app = image("workingdir=/app", cmd=shell("cat settings.yaml && sh write.sh ./model"))
+    app = image("workingdir=/app", cmd=shell("sh write.sh ./model"))
     job = client.command([IMAGE_COMMAND], image=app, cwd=tmp_path).wait(100)
-    assert (job.logs(), files_below(tmp_path)) == ("a: 1\n", {"model": "new\n"})
-    assert "./model means a file where the task starts" in job.logs(stream="stderr")
+    assert files_below(tmp_path) == {"model": "new\n"}
+    assert "do not lead to the image's model," in job.logs(stream="stderr")
 
 
 def test_a_checkpoint_is_saved_although_the_image_has_its_file(client, image, tmp_path):
@@ -346,8 +345,14 @@ def test_the_images_samples_do_not_join_the_jobs_inputs_in_silence(client, image
         app = image("workingdir=/app", cmd=shell(f"{line}; cat *.csv"))
         return client.command([IMAGE_COMMAND], image=app, inputs=[tmp_path / "mine.csv"]).wait(100)
 
-    assert run_after("true --out sample.csv ./model").logs() == "mine\n"
-    assert "*.csv also matches the image's sample.csv" in run_after(". ./settings.sh").logs(stream="stderr")
+    assert run_after("true").logs() == "mine\n"
+    assert "the task sees the image's sample.csv," in run_after("true sample.csv").logs(stream="stderr")
+
+
+def test_a_declared_output_does_not_begin_with_the_images_file(client, image, tmp_path):
+    app = image("workingdir=/app", cmd=shell('cat "model" >>sample.csv'))
+    job = client.command([IMAGE_COMMAND], image=app, outputs=["sample.csv"])
+    assert files_of(job, tmp_path) == {"sample.csv": "model\n"}
 
 
 def test_logins_in_the_home_directory_are_not_kept(client, image, tmp_path):

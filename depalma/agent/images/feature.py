@@ -69,6 +69,7 @@ class ImageFeature(Feature):
             entry_point=_entry_point(spec, image),
             has_own_entry_point=bool(spec.entrypoint),
             has_image_command=lacks_command and not spec.entrypoint,
+            outputs=spec.outputs,
             has_gpus=may_get_gpus(spec),
             joins=process.role is Role.SESSION,
         )

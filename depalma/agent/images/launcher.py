@@ -63,6 +63,7 @@ class Launch(NamedTuple):
     has_own_entry_point: bool = False  #: the job has chosen it, so its files are the job's, if the job has them
     has_image_command: bool = False  #: the command is the image's, and not the job's
     starts_in_image: bool = False  #: without a `cwd`, it starts in the `working_directory`
+    outputs: Sequence[str] = ()  #: those that the job declares
     has_gpus: bool = False
     joins: bool = False  #: it enters the namespaces of the running task that has the same `changes`
 
@@ -178,18 +179,17 @@ def _with_application_files(
     here, scratch = os.getcwd(), os.path.realpath(launch.changes.removesuffix(ROOT_SUFFIX))
     if here == directory:  # crun too starts `./start.sh` by an absolute path, which the script finds in $0.
         return [os.path.join(here, words[0]), *words[1:]] if "/" in words[0] else words
-    files = ApplicationFiles(directory, os.get_exec_path(variables))
-    words = files.resolved(words)
+    files = ApplicationFiles(directory, os.get_exec_path(variables), words, job_command)
     if files.named and not os.path.islink(f"{launch.changes}/{KEPT_NOTE}"):  # A word may name a file to be written.
         _note(launch, KEPT_NOTE, os.path.realpath(launch.working_directory))
     if files.named and directory != _UNCOVERED and _is_within(here, [scratch]):  # No user's directory gets links.
         _note(launch, LINKED_NOTE, os.path.relpath(here, scratch))
-        files.link_here(job_command)
+        files.link_here(launch.outputs)
     elif files.has_modules:
         variables["PYTHONPATH"] = f"{variables.get('PYTHONPATH', '')}:{directory}".lstrip(":")
     for warning in files.warnings():
         _warn(warning)
-    return words
+    return files.words
 
 
 def _enter_directory(directory: str) -> None:

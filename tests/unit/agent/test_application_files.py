@@ -1,39 +1,66 @@
-"""Which relative paths in an image's command mean the image's own files."""
+"""Which of an image's files a task sees outside of the image's working directory, and what it says about them."""
+
+import os
+import shlex
 
 import pytest
 
 from depalma.agent.images.application_files import ApplicationFiles
 
+ENTRIES = {"main.py", "model.pt", "results", "start"}
+
 
 @pytest.fixture
-def files(tmp_path, monkeypatch):
-    for directory in ("app/ckpt", "job/ckpt"):
+def files_for(tmp_path, monkeypatch):
+    for directory in ("app/results", "job"):
         (tmp_path / directory).mkdir(parents=True)
-    for name in ("main.R", "table.json", "metrics.yaml", "ckpt/model.pt"):
+    for name in ("main.py", "model.pt", "results/old.csv"):
         (tmp_path / "app" / name).touch()
+    (tmp_path / "app/start").write_text('#!/bin/sh\necho no results yet; load "model.pt"; exec "$@"')
     monkeypatch.chdir(tmp_path / "job")
-    return ApplicationFiles(str(tmp_path / "app"), [])
+    return lambda line, job="": ApplicationFiles(str(tmp_path / "app"), ["/bin"], shlex.split(line), job.split())
 
 
 @pytest.mark.parametrize(
-    ("option", "word", "is_of_image"),
+    ("line", "job", "linked"),
     [
-        ("--no-save", "main.R", True),
-        ("--save", "main.R", False),
-        ("--conf-file", "table.json", True),
-        ("--config", "table.json", True),
-        ("--confusion-matrix", "table.json", False),
+        ("tool --saved-model model.pt", "", ENTRIES),
+        ("tool --out=results/new.csv", "", ENTRIES),
+        ("tool", "test model.pt", ENTRIES),
+        ("uvicorn main:app", "", ENTRIES),
+        ("./start", "", ENTRIES),
+        ("./start", "ls results", {"model.pt"}),
+        ("tool mine.csv", "", set()),
+        ("sh -c 'cd /other; python main.py'", "", set()),
     ],
 )
-def test_an_option_tells_inputs_from_outputs(files, tmp_path, option, word, is_of_image):
-    assert files.resolved(["program", option, word])[-1] == (f"{tmp_path}/app/{word}" if is_of_image else word)
+def test_a_named_entry_brings_links_and_the_task_says_what_it_sees(files_for, line, job, linked):
+    files = files_for(line, job)
+    files.link_here([])
+    assert set(os.listdir()) == linked
+    (warning,) = files.warnings()
+    assert ("sees the image's" if linked else "do not lead to the image's") in warning
+    assert "model.pt" in warning
 
 
-def test_a_path_is_not_led_out_of_a_directory_of_the_job(files):
-    assert files.resolved(["train", "--config", "./table.json", "--weights", "ckpt/model.pt"])[-1] == "ckpt/model.pt"
-    assert files.warnings() == ["ckpt/model.pt means a file where the task starts, not the image's file of that name"]
+def test_a_plain_wrapper_of_the_jobs_program_brings_neither_links_nor_warnings(files_for):
+    files = files_for("tini --", "ls model.pt")
+    assert not files.named
+    assert not files.warnings()
 
 
-def test_a_file_that_only_its_ending_shows_as_a_setting_is_named(files):
-    files.resolved(["evaluate", "metrics.yaml"])
-    assert files.warnings() == ["metrics.yaml means the image's file of that name, not a file where the task starts"]
+@pytest.mark.parametrize("before", ["--config", "--export-weights", "--input=a", "--output=a", "--save;", "--save\n"])
+def test_only_programs_get_another_path_whatever_comes_before(files_for, tmp_path, before):
+    line = f"tool {before} model.pt {before} main.py"
+    expected = line.replace("main.py", f"{tmp_path}/app/main.py")
+    assert files_for(line).words == expected.split()
+    assert files_for(f"sh -c '{line}'").words[-1] == expected
+    assert "takes main.py from the image" in files_for(line).warnings()[-1]
+
+
+def test_the_jobs_outputs_and_directories_cover_the_images(files_for):
+    os.mkdir("results")
+    files = files_for("python main.py model.pt results/old.csv")
+    files.link_here(["./model.pt"])
+    assert set(filter(os.path.islink, os.listdir())) == {"main.py", "start"}
+    assert "do not lead to the image's model.pt, results/old.csv" in files.warnings()[-1]
