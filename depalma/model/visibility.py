@@ -105,7 +105,7 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
     Progress: _seen_by(everybody="fraction ends_at", readers="values"),
     CurrentUse: _seen_by(everybody="tasks cpus memory_bytes max_memory_bytes gpu"),
     CurrentGpuUse: _seen_by(everybody="busy_percent memory_bytes idle_s"),
-    HostedBlob: _seen_by(everybody="id size_bytes hosts missing_copies jobs data_sets problem"),
+    HostedBlob: _seen_by(everybody="id size_bytes hosts missing_copies jobs data_sets problem awaits_masters"),
     Lifetime: _seen_by(everybody="things how_long"),
     StoredItem: _seen_by(everybody="kind id size_bytes command is_active"),
     WhyWaiting: _seen_by(
