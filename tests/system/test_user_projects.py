@@ -343,6 +343,24 @@ def test_an_edit_of_the_metadata_of_a_fetched_script_in_a_subdirectory_is_refuse
     assert "your edits of scripts/app.py" in call("submit --project . scripts/app.py", code=2).stderr
 
 
+def test_fetched_code_never_runs_with_the_modules_of_another_directory(root, monkeypatch):
+    write(root, {"lib.py": "V = 'old'", "main.py": "import lib; print(lib.V)"})
+    call("submit --hold --project . main.py")
+    for directory in ("then", "../beside"):
+        call(f"result last --code --output {directory}")
+    write(root, {"lib.py": "V = 'today'"})
+
+    for words in ("--project . then/main.py", "then/main.py", "--project . ../beside/main.py"):
+        assert "submit from there with --project ." in call(f"run {words}", code=2).stderr
+    monkeypatch.chdir("then")
+    assert "code of an earlier job" in call("run --project .. -- python main.py", code=2).stderr
+    assert run("--project . main.py") == "old"
+
+    monkeypatch.chdir(root)
+    write(root, {".depalmaignore": "!then/"})
+    assert run("--project . then/main.py") == "old"
+
+
 def test_a_new_command_for_a_task_of_a_map_gets_only_the_values_that_it_asks_for(root):
     write(root, {"train.sh": '#!/bin/sh\necho "$@"\n'})
     job = call("map --wait --header : train.sh --lr {lr} --wd {wd} ::: lr 1 2 ::: wd 3").stdout.strip()

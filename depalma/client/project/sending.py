@@ -19,6 +19,7 @@ from depalma.client.http.transport import JSON, Request
 from depalma.client.old_masters import masters_lack
 from depalma.client.project.cache import CacheEntry, Delivery, OwnPackage, Resolution, cache_entry
 from depalma.client.project.credentials import holds_password
+from depalma.client.project.fetched_code import check_is_sent
 from depalma.client.project.products import fetched_packages, fetched_products, list_of, products_at
 from depalma.client.project.request import ProjectError, ProjectRequest
 from depalma.client.project.snapshot import Snapshot, git_facts, left_out_line
@@ -81,6 +82,7 @@ class SentProject:
             files = self._files_of(root)  # It comes first, so that a forgotten data set is refused at once.
             git = git_facts(root)
             start = _relative(Path(request.here), root) or ""
+            check_is_sent(root / start, root)
             self.project = replace(self.project, directory=start, git_commit=git.commit, git_dirty=git.is_dirty)
 
         with cache_entry(request) as entry:

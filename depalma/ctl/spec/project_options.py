@@ -6,6 +6,7 @@ import os
 import re
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -63,6 +64,13 @@ def project_of(
         if inherited is not None:
             return inherited
         asked = request = request_of(**layered(default_options() if defaults else {}, given))
+        if script and script.path:
+            brings_modules = metadata is not None or any(map(options.get, ("inputs", "cwd", "no_project")))
+            root = Path(request.root) if request and request.root else None
+            if root or (defaults and not brings_modules):
+                from depalma.client.project.fetched_code import check_is_sent
+
+                check_is_sent(script.path.parent, root)
         if request is not None and request.image and not request.root:
             return None
         if script and metadata is not None:

@@ -1,0 +1,31 @@
+"""Keeps code that `result --code` has fetched from running with the modules of another directory."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+from depalma.client.project.request import ProjectError
+from depalma.model.projects import FETCHED_LOCK
+
+
+def check_is_sent(directory: Path, root: Path | None) -> None:
+    """Errors: ProjectError if a directory lies in fetched code that tasks will not find.
+
+    `root` is that of the snapshot. Without one, tasks import from the current directory.
+    """
+    directory = directory.resolve()
+    fetched = next((one for one in (directory, *directory.parents) if os.path.exists(one / FETCHED_LOCK)), None)
+    if fetched is None or (root or Path()).resolve().is_relative_to(fetched):
+        return
+    if root is None or not _is_in_snapshot(fetched, root.resolve()):
+        raise ProjectError(
+            f"{fetched} holds the code of an earlier job, and would not be sent with this one. "
+            "To run that code, go to that directory and submit from there with --project ."
+        )
+
+
+def _is_in_snapshot(directory: Path, root: Path) -> bool:
+    from depalma.client.project.snapshot import Snapshot
+
+    return directory.is_relative_to(root) and any(root / found.name == directory for found in Snapshot(root).files)
