@@ -51,9 +51,8 @@ def fetch_ranking(jobs: Iterable[int], sort: str, limit: int | None, *, with_all
     while (offset := len(pages) * MAX_RANKED_ROWS) < pages[-1].total:
         pages.append((yield from page("", offset)))
     tasks = list({task.task: task for each in pages for task in each.tasks}.values())
-    parameters = list(dict.fromkeys(name for each in pages for name in each.parameters))
     notes = next((each.notes for each in pages if each.notes), [])
-    return RankedTasks(pages[-1].names, parameters, len(tasks), 0, _sorted(tasks, sort)[:limit], notes)
+    return RankedTasks(pages[-1].names, len(tasks), 0, _sorted(tasks, sort)[:limit], notes)
 
 
 def _sorted(tasks: list[RankedTask], sort: str) -> list[RankedTask]:

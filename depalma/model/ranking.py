@@ -34,7 +34,6 @@ class RankedTasks(Struct, frozen=True):
     """A page of a ranking."""
 
     names: list[str]  #: what the tasks have reported
-    parameters: list[str]  #: the names that occur on this page
     total: int
     offset: int
     tasks: list[RankedTask]

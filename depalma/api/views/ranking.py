@@ -239,8 +239,7 @@ async def ranked_page(api: Api, request: web.Request, jobs: Sequence[int], page:
     if ranking.names and ranking.name not in allowed:
         raise bad_field("sort", sort, f"{', '.join(allowed)}; with a minus before it for descending order")
     rows = await ranking.rows()
-    parameters = list(dict.fromkeys(name for row in rows for name in row.parameters))
-    return RankedTasks(list(ranking.names), parameters, ranking.total, page.start, rows, ranking.notes)
+    return RankedTasks(list(ranking.names), ranking.total, page.start, rows, ranking.notes)
 
 
 async def rank(api: Api, request: web.Request) -> web.StreamResponse:
