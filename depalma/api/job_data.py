@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Sequence
+from functools import partial
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
@@ -16,10 +18,10 @@ from depalma.leader.job_outputs import NO_FILES, files_of, has_too_many_tasks, m
 from depalma.model.data_sets import DataSet
 from depalma.model.features import Capability
 from depalma.model.jobs import DataVersion, Dependency, JobSpec, checkpoint_dependency, takes_job_outputs
-from depalma.model.slurm_arrays import tagged_indices
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AddSchedule, AnyCommand, SubmitGraph, SubmitJob
 from depalma.state.handlers.validation import spec_problem
+from depalma.state.jobs import Job
 from depalma.state.queue.awaited_ends import end_of
 from depalma.state.queue.inherited_checkpoints import NoCheckpoint, versions_for
 
@@ -75,13 +77,21 @@ def warnings_of_task_numbers(state: ClusterState, spec: JobSpec) -> list[str]:
     chosen = [(state.jobs.get(one.job), one.task) for one in spec.after if one.task is not None]
     warnings = []
     for source, task in chosen[:_CHECKED_TASKS]:
-        if source is None or source.spec.hosts or has_too_many_tasks(source, None):
+        if source is None or not source.has(task) or has_too_many_tasks(source, None):
             continue
-        indices = source.spec.indices or tagged_indices(source.spec.tags, source.total)
-        if task < len(indices) and indices[task] != task and task in indices:
-            other = f"the task with the index {task} is {source.id}.{indices.index(task)}"
-            warnings.append(f"task {source.id}.{task} has the array index {indices[task]}; {other}")
+        if (index := source.array_index(task)) in (None, task):
+            continue
+        tasks = range(source.first, source.first + source.total)
+        meant = source.first + bisect_left(tasks, task, key=partial(_index_in_array, source))
+        if meant in tasks and source.array_index(meant) == task:
+            other = f"the task with the index {task} is {source.id}.{meant}"
+            warnings.append(f"task {source.id}.{task} has the array index {index}; {other}")
     return warnings
+
+
+def _index_in_array(job: Job, task: int) -> int:
+    index = job.array_index(task)
+    return task if index is None else index
 
 
 def _with_job_name(one: Dependency, graph: Sequence[JobSpec]) -> Dependency:

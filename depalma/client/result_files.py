@@ -19,7 +19,7 @@ from depalma.errors import Rejected
 from depalma.files import merging
 from depalma.model import Payload
 from depalma.model.arrays import MAX_LISTED_INDICES
-from depalma.model.task_parts import Part, parts_of, place_of, task_directories
+from depalma.model.task_parts import Part, parts_of, place_of, slurm_index, task_directories
 from depalma.model.working_directory import ALL_REMOVED
 
 _Task = dict[str, Any]
@@ -61,7 +61,10 @@ def with_directories(
     first_tasks = list(islice(tasks, MAX_LISTED_INDICES))
     indices = tuple(task["array_index"] for task in first_tasks if task.get("array_index") is not None)
     first = first_tasks[0]["index"] if first_tasks else 0
-    directory_of = task_directories(range(first, first + job["tasks"]["total"]), indices, tuple(job["tags"]))
+    numbers, tags = range(first, first + job["tasks"]["total"]), tuple(job["tags"])
+    if all(task.get("array_index") == slurm_index(numbers, tags, task["index"]) for task in first_tasks):
+        indices = ()  # They come from the tags, which also cover the further tasks.
+    directory_of = task_directories(numbers, indices, tags)
     for task in chain(first_tasks, tasks):
         yield task, top if is_alone else top / directory_of(task["index"])
 

@@ -153,11 +153,6 @@ def warn_of_other_index(session: CliSession, job: int, task: int | None) -> None
     if answer.status != HTTPStatus.OK:
         return
     index = answer.json().get("array_index")
-    if index is None and (view := session.get(f"/v1/jobs/{job}"))["tags"]:
-        from depalma.model.task_parts import slurm_index
-
-        first = next(tasks(session, job, None, page_size=1))["index"]
-        index = slurm_index(range(first, first + view["tasks"]["total"]), tuple(view["tags"]), task)
     if index not in (None, task):
         session.warn(f"task {job}.{task} has the array index {index}, not {task}; see: depalmactl show {job}")
 

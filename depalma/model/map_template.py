@@ -168,11 +168,12 @@ class Template:
         return " ".join(lines)
 
 
-def original_line(line: str) -> str:
+def original_line(line: str, *, has_one_column: bool) -> str:
     """Returns the shell line of a map with replacement strings in place of its variables; empty if that is unsure."""
     reference = rf"{VARIABLE}|\$\{{{re.escape(_SLOT)}\}}" if line.startswith(ASSIGN) else r"\$1"
     forms = {"": f'"(?:{reference})"|{reference}', '"': reference, "'": f"'\"(?:{reference})\"'"}
-    rest, text, shell, is_numbered = line.removeprefix(ASSIGN), "", _ShellText(), _columns(line) > 1
+    rest, text, shell = line.removeprefix(ASSIGN), "", _ShellText()
+    is_numbered = _columns(line) > 1 or not has_one_column  # `{}` would also stand for the unused columns.
     position = 0
     for candidate in re.finditer(r"""(?<!\\)(?='"\$|"\$|\$[{1])""", rest):
         if candidate.start() < position:
@@ -183,22 +184,18 @@ def original_line(line: str) -> str:
             text, position = text + _replacement_for(match[0], is_numbered=is_numbered), match.end()
     text += rest[position:]
     try:
-        return text if edited_line(line, text) == line else ""
+        return text if _line_like(line, text) == line else ""
     except TemplateError:
         return ""
 
 
-def edited_line(earlier: str, text: str) -> str:
-    """Returns the shell line for a text that is to run with the arguments of an earlier one. Errors: TemplateError."""
+def _line_like(earlier: str, text: str) -> str:
+    """Returns the shell line for a text, with the columns of an earlier line. Errors: TemplateError."""
     columns = _columns(earlier)
     # The blank makes a shell line even of a single word.
     template = Template([f" {text}"], 0 if '+"$_' in earlier else columns, columns)
     template.is_plain &= not earlier.startswith(ASSIGN)
     line = template.argv()[2]
-    assigned = {match[1] for match in re.finditer(VARIABLE, earlier)} | {f"_{n + 1}" for n in range(columns)}
-    is_assigned = earlier.startswith(ASSIGN) and all(one[1] in assigned for one in re.finditer(VARIABLE, line))
-    if not (template.is_plain or is_assigned):
-        raise TemplateError("it has a replacement string that the earlier command lacks; use `depalmactl map`")
     return line[1:] if template.is_plain else ASSIGN + line.removeprefix(f"{ASSIGN} ")
 
 

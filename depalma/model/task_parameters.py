@@ -14,10 +14,12 @@ from itertools import takewhile
 from typing import NamedTuple
 
 from depalma.model.jobs import SCRIPT_START
-from depalma.model.map_template import ASSIGN, HEADING, VARIABLE
+from depalma.model.map_template import ASSIGN, HEADING, VARIABLE, Row
 
 #: The name of a task's only value, if nothing else names it. Several such values are `_1`, `_2` and so on.
 UNNAMED = "argument"
+#: Stands before the name of a column that the command does not use. It tells tasks apart, but has not run.
+_UNUSED = "unused."
 #: The value of an option that has none.
 SWITCHED_ON = "true"
 #: Ends a text that was shortened.
@@ -26,6 +28,7 @@ _CUT = "…"
 _MAX_LINE_CHARACTERS = 20_000
 _SHELLS = ("sh", "bash", "dash", "zsh")
 _OPERATORS = "();<>|&\n"
+_REPORTS = re.compile(r"(?:>& ?|/fd/)3\b|DEPALMA_REPORT_FD")
 _QUOTED_OR_COMMENT = re.compile(r"""(?P<quoted>\\.|'[^']*'?|"(?:\\.|[^\\"])*"?)|(?<!\S)#[^\n]*""", re.DOTALL)
 #: While a command is split, the name of a task's variable stands between two NULs, which no command can contain.
 _REFERENCE = re.compile(r"\0(\w+)\0")
@@ -76,7 +79,7 @@ def parameters_of(kind: str, argv: Sequence[str], argument: str) -> dict[str, st
 
 def named_argument(argv: Sequence[str], argument: str) -> str:
     """Returns the argument of a command's task for people: `lr=0.1 wd=0` for `_1=0.1 _2=0`. Others stay as they are."""
-    if not _has_assignments(argv):
+    if not has_assignments(argv):
         return argument
     own = _by_name(_of_command(tuple(argv), argument, with_constants=False))
     text = " ".join(f"{name}={shlex.quote(value)}" for name, value in own.items())
@@ -89,6 +92,15 @@ def headings_in(argument: str) -> list[str]:
     return [variables.get(column + HEADING, "") for column in filter(_COLUMN.fullmatch, variables)]
 
 
+def row_in(argv: Sequence[str], argument: str) -> tuple[Row, int | None]:
+    """Returns the columns of a command's task, and the number of its row if the argument has that."""
+    if not has_assignments(argv):
+        return (argument,), None
+    variables = _assigned(argument)
+    row = tuple(variables[column] for column in filter(_COLUMN.fullmatch, variables))
+    return row, int(variables["_seq"]) if variables.get("_seq", "").isdecimal() else None
+
+
 def edited_argument(argv: tuple[str, ...], argument: str, edit: Callable[[str, Iterable[str]], str]) -> str:
     """Returns the argument of a command's task with `edit(value, names)` in place of each value.
 
@@ -96,7 +108,7 @@ def edited_argument(argv: tuple[str, ...], argument: str, edit: Callable[[str, I
     """
     variables = _variables(argv, argument)
     options = _options(argv)[0]
-    if not _has_assignments(argv):
+    if not has_assignments(argv):
         return edit(argument, [option.name for option, _ in options])
     columns = sum(bool(_COLUMN.fullmatch(variable)) for variable in variables)
 
@@ -127,12 +139,13 @@ def _by_name(parameters: Sequence[_Parameter]) -> dict[str, str]:
     return {name: " ".join(given) if len(set(given)) > 1 else given[0] for name, given in values.items()}
 
 
-def _has_assignments(argv: Sequence[str]) -> bool:
+def has_assignments(argv: Sequence[str]) -> bool:
+    """Returns whether the arguments of this command are lists of assignments, such as `_1=a _2=b`."""
     return len(argv) > 2 and argv[2].startswith(ASSIGN)
 
 
 def _variables(argv: Sequence[str], argument: str) -> dict[str, str]:
-    if not _has_assignments(argv):
+    if not has_assignments(argv):
         return {"_1": argument} if argument else {}
     return _assigned(argument)
 
@@ -150,13 +163,12 @@ def _of_command(argv: tuple[str, ...], argument: str, *, with_constants: bool = 
     columns = list(filter(_COLUMN.fullmatch, variables))
     headed = [column for column in columns if column + HEADING in variables]
     options, constants = _options(argv)
-    # A copy may have `--lr 0.5` in place of `--lr {lr}`. The column is then still in its argument, but did not run.
-    stated = {constant.name for constant in constants}
-    own = [
-        _Parameter(0, variables[column + HEADING], variables[column])
-        for column in headed
-        if variables[column + HEADING] not in stated or f"${{{column}" in argv[2]
-    ]
+    unused = _unused_columns(argv[2], len(columns), is_cut=argument.endswith(_CUT)) if has_assignments(argv) else ()
+
+    def of_column(column: str, name: str) -> _Parameter:
+        return _Parameter(0, _UNUSED + name if column in unused else name, variables[column])
+
+    own = [of_column(column, variables[column + HEADING]) for column in headed]
     named = set(headed)
     for written, _ in options:
         option = _with_further_numbers(written, variables)
@@ -172,12 +184,17 @@ def _of_command(argv: tuple[str, ...], argument: str, *, with_constants: bool = 
         if not option.needs_number or _NUMBER.fullmatch(value):
             own.append(_Parameter(option.place, option.name, value))
             named |= used
-    own += [
-        _Parameter(0, column if len(columns) > 1 else UNNAMED, variables[column])
-        for column in columns
-        if column not in named
-    ]
+    own += [of_column(column, column if len(columns) > 1 else UNNAMED) for column in columns if column not in named]
     return [*own, *constants] if with_constants else own
+
+
+@lru_cache(maxsize=256)
+def _unused_columns(line: str, columns: int, *, is_cut: bool) -> frozenset[str]:
+    """Returns the variables of the columns of which a map's line takes nothing."""
+    places = {-int(match[3]) if match[2] else int(match[3]) for match in re.finditer(VARIABLE, line) if match[3]}
+    if is_cut and any(place < 0 for place in places):  # It is unknown which column is the last.
+        return frozenset()
+    return frozenset(f"_{place}" for place in range(1, columns + 1) if not {place, place - columns - 1} & places)
 
 
 def _with_further_numbers(option: _Option, variables: dict[str, str]) -> _Option:
@@ -200,6 +217,8 @@ def _may_be_number(word: str) -> bool:
 def _options(argv: tuple[str, ...]) -> tuple[list[tuple[_Option, set[str]]], list[_Parameter]]:
     """Returns the options that vary, each with the variables that it uses, and the names and values of the others."""
     words, is_shell_line = _words(argv)
+    if is_shell_line and _REPORTS.search(argv[2]):
+        words = list(_without_printed_values(words))
     varying, constants = [], []
     for option in _options_among(words):
         if is_shell_line and re.search("[$`]", option.value):  # Only the task's shell knew this value.
@@ -224,7 +243,7 @@ def _words(argv: tuple[str, ...]) -> tuple[list[str], bool]:
     line, further = argv[2], argv[4:]
     if len(line) > _MAX_LINE_CHARACTERS:
         return [], True
-    if _has_assignments(argv):
+    if has_assignments(argv):
         line = re.sub(VARIABLE, lambda match: f"\0{match[1]}\0", line.removeprefix(ASSIGN))
     elif further == ("{}",):
         line = line.replace("$1", _FIRST_COLUMN)
@@ -236,6 +255,18 @@ def _words(argv: tuple[str, ...]) -> tuple[list[str], bool]:
         return [word.replace("{}", _FIRST_COLUMN) for word in (*lexer, ";", *further)], True
     except ValueError:  # The shell has forms of quoting that `shlex` lacks. The task's values then have no names.
         return [], True
+
+
+def _without_printed_values(words: Iterable[str]) -> Iterator[str]:
+    """Leaves out the `loss=5` of `echo loss=5 >&3`, which is a result."""
+    is_printed = False
+    for word in words:
+        if word in ("echo", "printf"):
+            is_printed = True
+        elif word and not word.strip(_OPERATORS) and ">" not in word:
+            is_printed = False
+        if not is_printed or word.startswith("-") or not _SETTING.fullmatch(word):
+            yield word
 
 
 def _options_among(words: Sequence[str]) -> Iterator[_Option]:

@@ -1,4 +1,4 @@
-"""Turns the `argv` of a job back into the command that its user typed, and an edited command into `argv`. [pure]
+"""Turns the `argv` of a job back into the command that its user typed, and reads an edited command. [pure]
 
 The typed text is not stored, because a new field would keep every job from older agents.
 """
@@ -11,10 +11,14 @@ from collections.abc import Sequence
 from functools import lru_cache
 
 from depalma.model.jobs import SCRIPT_START, JobSpec, shown_argv
-from depalma.model.map_template import ASSIGN, REPLACEMENT, edited_line, original_line
+from depalma.model.map_template import ASSIGN, REPLACEMENT, original_line
 from depalma.model.shell_lines import shell_for
 
+#: A shell line, or the words of a program or script. Its replacement strings are still in it.
+TypedCommand = str | tuple[str, ...]
+
 _SHELLS = (("/bin/sh", "-c"), ("bash", "-c"))
+_ONLY_IN_SHELLS = frozenset({".", "source", "eval", "exec", "exit", "cd", "command"})
 #: What follows the shell line in the `argv` of a map.
 _MAP_ARGUMENTS = ("sh", "{}")
 _EXEC_SCRIPT = shlex.join(["exec", *SCRIPT_START]) + " "
@@ -24,71 +28,74 @@ _MAX_CHARACTERS = 2_000
 
 def command_line(spec: JobSpec) -> str:
     """Returns the command as it was typed, with the quotes that a shell needs."""
-    return shell_line(spec.argv) or _joined(shown_argv(spec))
+    return shell_line(spec) or _joined(shown_argv(spec))
 
 
-def shell_line(argv: tuple[str, ...]) -> str:
+def shell_line(spec: JobSpec) -> str:
     """Returns the line around which `submit` or `map` has put a shell; empty for any other command."""
+    argv = spec.argv
     is_wrapped = len(argv) > 2 and argv[:2] in _SHELLS and argv[3:] in ((), _MAP_ARGUMENTS)
-    return _unwrapped(argv) if is_wrapped and len(argv[2]) <= _MAX_CHARACTERS and argv[2].isprintable() else ""
+    if not is_wrapped or len(argv[2]) > _MAX_CHARACTERS or not argv[2].isprintable():
+        return ""
+    arguments = spec.arguments.inline if spec.arguments else b""  # Those in a blob may have any number of columns.
+    return _unwrapped(argv, has_one_column=bool(arguments) and b" _2=" not in arguments)
 
 
 @lru_cache(maxsize=1024)
-def _unwrapped(argv: tuple[str, ...]) -> str:
+def _unwrapped(argv: tuple[str, ...], *, has_one_column: bool) -> str:
     shell, _, line, *map_arguments = argv
     if map_arguments:
-        return original_line(line).removeprefix(_EXEC_SCRIPT).removeprefix("exec ")
+        return original_line(line, has_one_column=has_one_column).removeprefix(_EXEC_SCRIPT).removeprefix("exec ")
     return line if shell == "/bin/sh" or shell_for(line) == shell else ""
 
 
 def has_script(spec: JobSpec) -> bool:
     """Returns whether the command starts a script that was sent with the job."""
-    return spec.argv[:3] == SCRIPT_START or (spec.argv[3:] == _MAP_ARGUMENTS and _EXEC_SCRIPT in spec.argv[2])
+    is_wrapped = len(spec.argv) > 2 and spec.argv[:2] in _SHELLS
+    return is_wrapped and SCRIPT_START[2] in spec.argv[2]
 
 
-def edited_argv(spec: JobSpec, text: str) -> tuple[str, ...]:
-    """Returns the `argv` for a copy of a job, given an edited form of its `command_line`. Errors: ValueError."""
+def edited_command(spec: JobSpec, text: str) -> TypedCommand:
+    """Returns the command for a copy of a job, given an edited form of its `command_line`. Errors: ValueError."""
     text, earlier = text.strip(), command_line(spec)
     if not text:
         raise ValueError("it is empty")
     if text == earlier:
         return spec.argv
-    keeps_script = has_script(spec) and text.split()[0] == earlier.split()[0]
-    if not shell_line(spec.argv) and (words := _plain_words(text, is_map=spec.arguments is not None)):
+    keeps_script = has_script(spec) and text.split()[0] == earlier.split()[0] and SCRIPT_START[2] not in text
+    words = _plain_words(text)
+    was_program = spec.argv[3:] == _MAP_ARGUMENTS and spec.argv[2].removeprefix(ASSIGN).startswith("exec ")
+    if words and (not shell_line(spec) or (was_program and not REPLACEMENT.search(text))):
         return (*SCRIPT_START, *words) if keeps_script else words
+    if ASSIGN in text and spec.arguments is not None:  # It would run the values as commands.
+        raise ValueError(f"write it without {ASSIGN.strip()} and with {{1}}, {{2}} and so on")
     if keeps_script:
         text = f"{shlex.join(SCRIPT_START)} {text}"
-    if spec.arguments is None and not spec.open:
-        return shell_for(text), "-c", text
     # Without `exec` the shell would stay as the task's first process, and get the signals that are for the program.
-    was_program = spec.argv[3:] == _MAP_ARGUMENTS and re.match(r'(eval "\$1"; )?exec ', spec.argv[2])
-    if was_program and _plain_words(REPLACEMENT.sub("x", text), is_map=False):
-        text = f"exec {text}"
-    line = edited_line(spec.argv[2] if spec.argv[3:] == _MAP_ARGUMENTS else "", text)
-    return shell_for(line), "-c", line, *_MAP_ARGUMENTS
+    return f"exec {text}" if was_program and words else text
 
 
-def with_columns(earlier: tuple[str, ...], argv: tuple[str, ...]) -> tuple[str, ...]:
-    """Returns the `argv` that gives a program the columns of an earlier map, and not their assignments as a text.
-
-    Errors: ValueError.
-    """
-    has_assignments = earlier[3:] == _MAP_ARGUMENTS and earlier[2].startswith(ASSIGN)
-    is_shell_line = argv[:2] in _SHELLS and argv[:3] != SCRIPT_START
-    if is_shell_line or not has_assignments:
-        return argv
-    return "/bin/sh", "-c", edited_line(earlier[2], f"exec {_joined(argv)}"), *_MAP_ARGUMENTS
+def command_in(argv: tuple[str, ...]) -> TypedCommand:
+    """Undoes `argv_of`. Clients send a shell line that has replacement strings as a text, so this is never one."""
+    line = argv[-1]
+    is_wrapped = argv[:-1] in _SHELLS and argv == argv_of(line)
+    return line if is_wrapped and not REPLACEMENT.search(line) else argv
 
 
-def _plain_words(text: str, *, is_map: bool) -> tuple[str, ...]:
+def argv_of(command: TypedCommand) -> tuple[str, ...]:
+    """Returns the `argv` for tasks that have no arguments."""
+    return (shell_for(command), "-c", command) if isinstance(command, str) else command
+
+
+def _plain_words(text: str) -> tuple[str, ...]:
     """Returns the words of a text that needs no shell; otherwise nothing."""
-    if is_map and any(match[0] != "{}" for match in REPLACEMENT.finditer(text)):
-        return ()
     try:
         words = tuple(shlex.split(text))
     except ValueError:  # The shell has forms of quoting that `shlex` lacks.
         return ()
-    return words if _joined(words) == text and "=" not in words[0] else ()
+    is_plain = _joined([REPLACEMENT.sub("x", word) for word in words]) == REPLACEMENT.sub("x", text)
+    is_program = "=" not in words[0] and words[0] not in _ONLY_IN_SHELLS
+    return words if is_program and (is_plain or _joined(words) == text) else ()
 
 
 def _joined(words: Sequence[str]) -> str:

@@ -193,7 +193,7 @@ class TaskView(Struct, frozen=True, kw_only=True):
     checkpoint: CheckpointView | None = None
     memory_bytes: int | None = None  #: in a job with a range of memory: the limit of its running or final attempt
     progress: Progress | None = None
-    array_index: int | None = None  #: in an array with gaps: its DEPALMA_TASK_INDEX, which is not its `index`
+    array_index: int | None = None  #: in an array with gaps: its DEPALMA_TASK_INDEX or SLURM_ARRAY_TASK_ID
     gpu_models: tuple[str, ...] = ()  #: of `gpus`, if the host knows them
     gpu_use: CurrentGpuUse | None = None  #: while it runs
     gpu_busy_s: float | None = None  #: time × utilization of the GPUs of its final attempt; None = not measured

@@ -23,6 +23,7 @@ from depalma.model.features import Capability
 from depalma.model.job_changes import spec_of_attempt
 from depalma.model.jobs import Alternative, spec_as
 from depalma.model.output_tail import OutputTail
+from depalma.model.task_parts import slurm_index
 from depalma.state.attempt_history import AttemptHistory, PastAttempt
 from depalma.state.completions import Completions, FinishedTask, shared
 from depalma.state.job_sources import JobSources
@@ -262,6 +263,13 @@ class Job:
     def has(self, index: int) -> bool:
         """Returns whether there is a task of this index."""
         return 0 <= index - self.first < len(self.states)
+
+    def array_index(self, index: int) -> int | None:
+        """Returns the index that a task has in its array; None in a job where that is always its number."""
+        if self.spec.indices:
+            return self.spec.indices[index]
+        tags = self.spec.tags
+        return slurm_index(range(self.first, self.first + self.total), tags, index) if tags else None
 
     def no_such_task(self, index: int) -> str:
         """Returns the message for a task number that the job does not have."""

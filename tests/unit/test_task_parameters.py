@@ -38,7 +38,7 @@ def test_each_form_gives_the_same_name_in_every_kind_of_command(form):
         ("t {1} {2}", {"_1": "a", "_2": "b"}),
         ("t -k {1} --batch-size {2}", {"_1": "a", "batch_size": "b"}),
         ("t --out runs/{1} --lr {1} --config c/{2}.yaml", {"lr": "a", "config": "c/b.yaml"}),
-        ("LR={1}; t --lr $LR --amp --layers 64 32", {"lr": "a", "_2": "b", "amp": "true", "layers": "64 32"}),
+        ("LR={1}; t --lr $LR --amp --layers 64 32", {"lr": "a", "unused._2": "b", "amp": "true", "layers": "64 32"}),
         ("t --x {1} --x {2}", {"x": "a b"}),
         ("t --x 1 --x {1} --x 1 --y {2} && u --y {2}", {"x": "1 a 1", "y": "b"}),
         ("t --x -{1} --clip -inf --range -1,1 {2}", {"x": "-a", "clip": "-inf", "range": "-1,1", "_2": "b"}),
@@ -65,6 +65,26 @@ def test_the_option_by_which_a_shell_reads_its_script_is_no_parameter():
 def test_a_comment_has_no_parameters(comment):
     line = f"t --note 'a #b' --at c#d --lr 0.1 {comment}"
     assert parameters_of("command", ["sh", "-c", line], "") == {"note": "a #b", "at": "c#d", "lr": "0.1"}
+
+
+@pytest.mark.parametrize("target", [">&3", "1>&3", '>&"$DEPALMA_REPORT_FD"', "| tee /dev/fd/3"])
+def test_a_reported_value_is_no_parameter(target):
+    line = f"t lr=1 {target}; for n in 1; do echo step=1 loss=5 {target}; done; printf 'acc=%s' 1 {target}\nu wd=2"
+    assert parameters_of("command", ["sh", "-c", line], "") == {"lr": "1", "wd": "2"}
+    assert parameters_of("command", *task_of_map([f"echo loss={{}} {target}"], ("5",))) == {"argument": "5"}
+
+
+@pytest.mark.parametrize(
+    ("line", "headings", "expected"),
+    [
+        ("t --rate 3 --size {2}", ("lr", "bs"), {"unused.lr": "0.2", "bs": "8", "rate": "3"}),
+        ("t {2.} --lr 3", ("lr", "bs"), {"unused.lr": "0.2", "bs": "8", "lr": "3"}),
+        ("t {-1}", ("lr", "bs"), {"unused.lr": "0.2", "bs": "8"}),
+        ("t 3 {2}", (), {"unused._1": "0.2", "_2": "8"}),
+    ],
+)
+def test_a_column_that_did_not_run_says_so(line, headings, expected):
+    assert parameters_of("command", *task_of_map([line], ("0.2", "8"), headings=headings)) == expected
 
 
 def test_headings_win_over_options():

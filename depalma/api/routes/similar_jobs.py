@@ -22,20 +22,29 @@ from depalma.api.route import Mode, Permission, Route
 from depalma.api.routes.archived_jobs import ForgottenJob
 from depalma.api.routes.jobs import find_job, submit_spec, try_spec
 from depalma.api.schemas import JobCreated
-from depalma.api.submission import check_spec
-from depalma.api.task_copies import chosen_arguments, spec_of_task
+from depalma.api.slurm_copies import fitted_to_prologue
+from depalma.api.submission import check_spec, prepare_payload
+from depalma.api.task_copies import chosen_arguments, spec_of_task, with_mapped_command
 from depalma.blobs.attached import payloads_of_spec
 from depalma.blobs.errors import UnknownBlob
 from depalma.model import JobSpec
 from depalma.model.job_changes import changed_spec
 from depalma.model.job_names import default_name
-from depalma.model.jobs import OPTIONS, Dependency, checkpoint_dependency, merged_dependencies, shown_argv
-from depalma.model.map_template import REPLACEMENT
+from depalma.model.jobs import (
+    OPTIONS,
+    Dependency,
+    checkpoint_dependency,
+    has_staged_files,
+    merged_dependencies,
+    shown_argv,
+)
+from depalma.model.map_copies import plain_argv
 from depalma.model.names import with_normalised_names
 from depalma.model.nesting import PARENT
 from depalma.model.policy_views import TrialView
 from depalma.model.submit_directory import SUBMIT_DIR, SUBMIT_DIR_ID
-from depalma.model.typed_commands import edited_argv, shell_line, with_columns
+from depalma.model.task_parameters import has_assignments
+from depalma.model.typed_commands import argv_of, command_in, edited_command, has_script, shell_line
 from depalma.state.jobs import Job
 from depalma.state.queue.gangs import checkpoint_owner
 
@@ -90,43 +99,50 @@ async def _copy(api: Api, request: web.Request) -> _Copy:
     changes = {name: value for name, value in asdict(wanted.changes).items() if value is not msgspec.UNSET}
     if wanted.command_line is not None and ("argv" in changes or job.spec.kind != "command"):
         raise Problem("bad_field", "command_line: allowed only for a job of commands, and not beside changes.argv")
-    try:
-        changes |= await api.in_thread(partial(_new_command, job.spec, wanted))
-    except ValueError as error:
-        raise Problem("bad_field", f"command_line: {error}") from None
-    if changes.get("argv") and job.spec.argv and job.spec.name in (_name_for(job.spec), job.spec.argv[0]):
-        name = _name_for(replace(job.spec, argv=changes["argv"]))
-        if name != job.spec.name:
-            changes.setdefault("name", name)  # A chosen name stays.
     _check_can_be_copied(job, wanted.task, changes)
     earlier = job.spec if wanted.task is None else await spec_of_task(api.state, api.services.blobs, job, wanted.task)
-    spec = with_normalised_names(_copy_of(earlier, changes))
+    spec = _copy_of(earlier, changes)
     if "count" in changes and "arguments" not in changes and spec.arguments is not None:
         spec = replace(spec, arguments=await chosen_arguments(api.services.blobs, job, spec))
+    if wanted.command_line is not None or changes.get("argv"):
+        try:
+            spec = await _with_new_command(api, job.spec, spec, wanted)
+        except ValueError as error:
+            raise Problem("bad_field", f"command_line: {error}") from None
+        has_default_name = job.spec.argv and job.spec.name in (_name_for(job.spec), job.spec.argv[0])
+        if has_default_name and "name" not in changes and _name_for(spec) != job.spec.name:
+            spec = replace(spec, name=_name_for(spec))
+    if "inputs" in changes and "argv" not in changes and has_script(spec):
+        raise Problem("bad_field", f"the script of job {job.id} is among its inputs; to replace these, name it again")
+    spec, of_slurm = fitted_to_prologue(job, with_normalised_names(spec), changes)
     if not api.caller.claims_names and "user" not in changes:
         spec = replace(spec, user=api.caller.name)
     if wanted.task is not None or not job.reruns().in_this_job:
         await _require_data(api, job, earlier, spec)
     spec, of_partners = _without_lost_partners(earlier, spec)
+    if "arguments" not in changes and spec.arguments is not None and spec.arguments.inline:
+        # Those that were chosen or written anew may be so large that they need a blob.
+        spec = replace(spec, arguments=await prepare_payload(spec.arguments, "arguments", api.services.blobs))
     check_spec(spec)  # The notes and warnings rely on sound numbers.
-    warnings = of_partners, warning_of_newer_code(api.state, job, spec), warning_of_newer_inputs(api, spec)
+    warnings = of_slurm, of_partners, warning_of_newer_code(api.state, job, spec), warning_of_newer_inputs(api, spec)
     return _Copy(spec, _note_on_checkpoint(job, wanted.task, earlier, spec), "; ".join(filter(None, warnings)))
 
 
-def _new_command(spec: JobSpec, wanted: SimilarJob) -> dict[str, Any]:
-    """Returns the changes that fit a new command to the arguments of the earlier job. Errors: ValueError."""
-    line, argv = wanted.command_line, wanted.changes.argv
-    if line is None and not argv:
-        return {}
-    keeps_arguments = wanted.changes.arguments is msgspec.UNSET
-    # Whoever writes a value in place of the `{}` of a single task does not want the former value appended.
-    lost_its_places = REPLACEMENT.search(" ".join(spec.argv)) and not REPLACEMENT.search(line or " ".join(argv or ()))
-    if keeps_arguments and wanted.task is not None and lost_its_places:
-        plain = replace(spec, arguments=None, open=False)
-        return {"argv": argv if line is None else edited_argv(plain, line), "arguments": None}
-    if line is not None:
-        return {"argv": edited_argv(spec, line)}
-    return {"argv": with_columns(spec.argv, argv)} if keeps_arguments else {}
+async def _with_new_command(api: Api, earlier: JobSpec, copy: JobSpec, wanted: SimilarJob) -> JobSpec:
+    """Returns the copy with the command that was asked for, fitted to its arguments. Errors: ValueError."""
+    line = wanted.command_line
+    read = partial(command_in, copy.argv) if line is None else partial(edited_command, earlier, line)
+    command = await api.in_thread(read)
+    copy = replace(copy, argv=await api.in_thread(partial(argv_of, command)))
+    is_map = earlier.kind == "command" and (copy.arguments is not None or copy.open)
+    if not is_map or command == earlier.argv or has_assignments(copy.argv):
+        return copy
+    if wanted.changes.arguments is msgspec.UNSET:
+        return await with_mapped_command(api, earlier, copy, command, is_task=wanted.task is not None)
+    argv = copy.argv if line is None else await api.in_thread(partial(plain_argv, command))
+    if argv is None:
+        raise ValueError("beside changes.arguments, {} is the only replacement string")
+    return replace(copy, argv=argv)
 
 
 def _without_lost_partners(earlier: JobSpec, copy: JobSpec) -> tuple[JobSpec, str]:
@@ -141,7 +157,7 @@ def _without_lost_partners(earlier: JobSpec, copy: JobSpec) -> tuple[JobSpec, st
 
 
 def _name_for(spec: JobSpec) -> str:
-    return default_name(shell_line(spec.argv).split() or shown_argv(spec) or spec.argv)
+    return default_name(shell_line(spec).split() or shown_argv(spec) or spec.argv)
 
 
 def _note_on_checkpoint(job: Job, task: int | None, earlier: JobSpec, copy: JobSpec) -> str:
@@ -178,8 +194,6 @@ def _check_can_be_copied(job: Job, task: int | None, changes: dict[str, Any]) ->
         raise Problem("job_removed", f"the files of job {job.id} were removed, so it cannot be copied")
     if task is None and not job.reruns().in_a_copy and "arguments" not in changes:
         raise Problem("bad_field", f"job {job.id} got its tasks after its submission, so it cannot be copied; retry it")
-    if "inputs" in changes and "argv" not in changes and shown_argv(job.spec) != job.spec.argv:
-        raise Problem("bad_field", f"the script of job {job.id} is among its inputs; to replace these, name it again")
     if job.spec.hosts and "count" in changes and "hosts" not in changes:
         raise Problem("bad_field", f"job {job.id} runs over several hosts; with another array, give the hosts too")
     if changes.get("hosts") and not changes.get("indices") and job.total > (job.spec.hosts or 1):
@@ -198,7 +212,13 @@ def _copy_of(earlier: JobSpec, changes: dict[str, Any]) -> JobSpec:
     changes = changes | {"after": _dependencies(earlier, changes)}
     if "image" in changes:
         changes = _with_image(earlier, changes)
-    return changed_spec(spec, changes | {"env": env | changes.get("env", {})})
+    spec = changed_spec(spec, changes | {"env": env | changes.get("env", {})})
+    # A client offers its directory with each script, since it does not see what the copy inherits.
+    has_directory = spec.cwd or spec.outputs or spec.scratch_bytes or has_staged_files(replace(spec, inputs=None))
+    if has_directory and SUBMIT_DIR_ID in changes.get("env", ()):
+        offered = (SUBMIT_DIR, SUBMIT_DIR_ID)
+        return replace(spec, env={name: value for name, value in spec.env.items() if name not in offered})
+    return spec
 
 
 def _with_image(earlier: JobSpec, changes: dict[str, Any]) -> dict[str, Any]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import re
 import socket
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from math import ceil
 from shlex import quote
 from typing import Any
@@ -106,7 +106,8 @@ def prologue(slurm: Translation, spec: Mapping[str, Any]) -> Iterator[str]:
     yield '. "$DEPALMA_SCRATCH/.depalma/slurm/job.sh"'
     if "count" in spec:
         first = spec.get("first_index", 0)
-        yield from _array_variables(slurm.array, range(first, first + spec["count"]), slurm.nodes)
+        tasks = sorted(set(spec.get("indices", ()))) or range(first, first + spec["count"])
+        yield from _array_variables(slurm.array, tasks, slurm.nodes)
     else:
         yield "SLURM_JOB_ID=$DEPALMA_JOB_ID; unset SLURM_ARRAY_JOB_ID SLURM_ARRAY_TASK_ID"
     limit_s = int(spec.get("timeout_s", 0))
@@ -133,11 +134,14 @@ def _is_shared(pattern: str) -> bool:
     return pattern not in ("", "none", "/dev/null") and not re.search("%[0-9]*[ajJ]", pattern)
 
 
-def _array_variables(array: Array | None, tasks: range, nodes: int) -> Iterator[str]:
-    if array is None or not array.has_gaps or tasks != range(len(array.indices)):
+def _array_variables(array: Array | None, tasks: Sequence[int], nodes: int) -> Iterator[str]:
+    are_positions = array is not None and array.has_gaps and len(array.indices) == len(tasks) == tasks[-1] + 1
+    if array is None or not are_positions:
         array = Array(tasks)
     indices, position = array.indices, f"(DEPALMA_TASK_INDEX - {tasks[0]}) / {nodes}"
-    if isinstance(indices, range):
+    if not are_positions and not isinstance(tasks, range):  # The job lists its indices itself.
+        yield "SLURM_ARRAY_TASK_ID=$DEPALMA_TASK_INDEX"
+    elif isinstance(indices, range):
         yield f"SLURM_ARRAY_TASK_ID=$(({indices[0]} + {position} * {array.step}))"
     else:
         yield f"pick_index $(({position})) {' '.join(map(str, indices))}"

@@ -36,6 +36,7 @@ from depalma.ctl.spec.project_options import EARLIER_IMAGE, image_of, project_of
 from depalma.ctl.spec.script import Directive, Script, ScriptError, listed
 from depalma.model.jobs import Project
 from depalma.model.shell_lines import shell_for
+from depalma.model.slurm_arrays import ARRAY_TAG
 
 _LOOKS_BESIDE_ITSELF = re.compile(r"dirname.*\$\{?(0|BASH_SOURCE)|\$\{(0|BASH_SOURCE\S*)%|__file__")
 
@@ -67,6 +68,9 @@ def script_spec(
     lines = []
     if script.slurm:
         spec["tags"] = [*spec.get("tags", ()), *script.slurm.remembered_tags()]
+        if ctx.params.get("array"):  # Our own option has replaced the script's array.
+            script.slurm.array = None
+            spec["tags"] = [tag for tag in spec["tags"] if not tag.startswith(ARRAY_TAG)]
         spec = script.slurm.warning_fields(spec.get("timeout_s", 0)) | spec
         taken = exported(script.slurm.values, os.environ, image)
         if not is_new_image and "ALL" in script.slurm.values.get("export", "").upper().split(","):

@@ -52,7 +52,8 @@ class Earlier(NamedTuple):
             command = command._replace(words=_without_headings(command.words, argument))
             changes = changes | {"argv": _without_headings(changes["argv"], argument)}
         body: dict[str, Any] = {"changes": changes}
-        if command and takes_lines and (line := _line_of_map(command)):
+        fits_words = "lifetimes" in self.job  # Before 0.6, masters fit only a line to the arguments of a map.
+        if command and takes_lines and (command.is_shell_line or not fits_words) and (line := _line_of_map(command)):
             body = {"changes": {name: value for name, value in changes.items() if name != "argv"}, "command_line": line}
         return body if self.task is None else body | {"task": self.task}
 

@@ -6,7 +6,6 @@ from collections.abc import Iterator
 
 from msgspec import Struct
 
-from depalma.model.task_parts import slurm_index
 from depalma.state.cluster_state import ClusterState
 from depalma.state.jobs import Job
 from depalma.state.queries.progress import task_progress
@@ -40,10 +39,7 @@ def task_results(job: Job, state: ClusterState | None = None, part: slice = _ALL
 
 def _task_result(state: ClusterState | None, job: Job, index: int) -> TaskResult:
     result = TaskResult(job.state_of(index), None if job.chunks else "")
-    if job.spec.indices:
-        result.array_index = job.spec.indices[index]
-    elif job.spec.tags:
-        result.array_index = slurm_index(range(job.first, job.first + job.total), job.spec.tags, index)
+    result.array_index = job.array_index(index)
     if state is not None and (attempt := job.running.get(index)):
         if result.state == "running" and state.hosts[attempt.host].suspends(restartable=job.spec.restartable):
             result.state = "suspended"

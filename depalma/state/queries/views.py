@@ -78,7 +78,7 @@ def job_view(state: ClusterState, job: Job) -> JobView:
 def command_of(spec: JobSpec) -> str:
     """Returns the command line or the function's name, for humans."""
     if spec.kind == "command":
-        return shell_line(spec.argv) or " ".join(shown_argv(spec))
+        return shell_line(spec) or " ".join(shown_argv(spec))
     return spec.function or spec.name or "function"
 
 
@@ -129,8 +129,8 @@ def task_view(state: ClusterState, job: Job, index: int) -> TaskView:
         view = replace(view, alternative=0, memory_bytes=job.spec_of(view.alternative).memory_bytes)
     if job.resumption is not None:
         view = replace(view, checkpoint=_checkpoint_view(state, job, index))
-    if job.spec.indices:
-        view = replace(view, array_index=job.spec.indices[index])
+    if (array_index := job.array_index(index)) is not None:
+        view = replace(view, array_index=array_index)
     if warnings := task_warnings(state, job, index):
         view = replace(view, warnings=warnings)
     progress = task_progress(state, job, index)

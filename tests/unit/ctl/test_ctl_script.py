@@ -185,6 +185,13 @@ def test_a_slurm_script_finds_slurms_names_and_keeps_its_line_numbers(tmp_path: 
     assert run(tmp_path, script, before, DEPALMA_JOB_ID="42", DEPALMA_TASK_INDEX="3", DEPALMA_ATTEMPT="1") == "42 3 3\n"
 
 
+def test_listed_indices_are_no_positions_in_the_array_of_a_slurm_script(tmp_path: Path) -> None:
+    script = Script('#!/bin/sh\n#SBATCH --array=1,3,5\necho "$SLURM_ARRAY_TASK_ID $SLURM_ARRAY_TASK_MAX"\n')
+    script.directives(lab())
+    before = list(prologue(script.slurm, {"count": 3, "indices": (3, 5, 8)}))
+    assert run(tmp_path, script, before, DEPALMA_JOB_ID="42", DEPALMA_TASK_INDEX="5", DEPALMA_ATTEMPT="1") == "5 8\n"
+
+
 def test_a_script_that_cannot_be_sent() -> None:
     with pytest.raises(ScriptError, match="no interpreter"):
         interpreter_of("#!\necho")

@@ -8,18 +8,26 @@ import sys
 
 import pytest
 
+from depalma import items
 from depalma.model import JobSpec, Payload
 from depalma.model.exception_lines import exception_in
 from depalma.model.id_lists import ids_text, parse_ids
 from depalma.model.job_names import default_name
 from depalma.model.jobs import SCRIPT_START
+from depalma.model.map_copies import mapped_again
 from depalma.model.map_template import Template
-from depalma.model.typed_commands import command_line, edited_argv
+from depalma.model.typed_commands import command_line, edited_command
 
 
 def map_job(words: list[str], columns: int = 1, starter: tuple[str, ...] = ()) -> JobSpec:
-    argv = Template(words, columns, columns).argv(starter=starter)
-    return JobSpec(kind="command", argv=tuple(argv), arguments=Payload())
+    template = Template(words, columns, columns)
+    arguments = Payload(items.pack([template.argument(("a",) * columns, 1).encode()]))
+    return JobSpec(kind="command", argv=tuple(template.argv(starter=starter)), arguments=arguments)
+
+
+def edited_argv(job: JobSpec, text: str) -> tuple[str, ...]:
+    argument = items.read(job.arguments.inline, 0).decode()
+    return mapped_again(edited_command(job, text), job.argv, [argument], [0])[0]
 
 
 @pytest.mark.parametrize(
@@ -41,6 +49,18 @@ def test_a_map_is_shown_as_typed_and_can_be_edited(words: list[str], columns: in
     assert edited_argv(job, " ".join(edited)) == map_job(edited, columns, starter).argv
 
 
+def test_a_shell_line_after_a_program_means_what_it_means_to_map() -> None:
+    assert edited_argv(map_job(["echo"]), "eval {}") == map_job(["eval {}"]).argv
+    assert edited_argv(map_job(["echo"], 2), "echo 'a {}'") == map_job(["exec echo 'a {}'"], 2).argv
+
+
+def test_an_edited_script_is_started_once_and_without_a_needless_shell() -> None:
+    job = map_job(["t.sh"], 2, SCRIPT_START)
+    assert edited_command(job, "t.sh 5") == (*SCRIPT_START, "t.sh", "5")
+    piped = JobSpec(kind="command", argv=edited_argv(job, "t.sh {} | wc"), arguments=job.arguments)
+    assert edited_argv(piped, command_line(piped) + " -l") == edited_argv(job, "t.sh {} | wc -l")
+
+
 def test_random_lines_of_maps_come_back() -> None:
     rng = random.Random(1)
     pieces = ["{1}", "{2.}", "{#}", " ", "x", " 'a {1} $1'", '"{2} $HOME"', "$(cat {1/})", " | ", "\\'"]
@@ -51,8 +71,8 @@ def test_random_lines_of_maps_come_back() -> None:
 
 def test_an_edit_never_pastes_an_argument_into_a_shell_or_uses_one_that_is_not_there() -> None:
     assert edited_argv(map_job(["echo", "{}"]), "echo {} | wc") == ("/bin/sh", "-c", 'echo "$1" | wc', "sh", "{}")
-    for text in ("echo {.}", "echo {2}", " "):
-        with pytest.raises(ValueError, match=r"lacks|only 1 column|empty"):
+    for text in ("""sh -c 'eval "$1"; echo' sh {}""", "echo {2}", " "):
+        with pytest.raises(ValueError, match=r"without eval|only 1 column|empty"):
             edited_argv(map_job(["echo {}"]), text)
 
 

@@ -1,0 +1,73 @@
+"""Keeps the copy of a Slurm script true to its prologue (ctl/slurm/prologue.py).
+
+The client writes the array, the nodes and more into the prologue, which is stored with the script. So it changes only
+when the script is named again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from msgspec.structs import replace
+
+from depalma.api.problems import Problem
+from depalma.model import JobSpec
+from depalma.model.arrays import indices_of
+from depalma.model.slurm_arrays import ARRAY_TAG, NODES_TAG
+from depalma.model.typed_commands import has_script
+from depalma.state.jobs import Job
+
+#: Every job of a Slurm script has this variable.
+_SIGN_OF_SLURM = "SLURM_TASKS_PER_NODE"
+_ARRAY_FIELDS = frozenset({"count", "first_index", "indices"})
+#: The options that Slurm's variables and output files depend on, by their fields.
+_DESCRIBED = {
+    "cpus": "--cpus", "memory_bytes": "--memory", "gpus": "--gpus", "timeout_s": "--timeout", "group": "--group",
+    "cwd": "--cwd", "stdin": "--stdin", "stdout": "--stdout", "stderr": "--stderr",
+}  # fmt: skip
+
+
+def fitted_to_prologue(job: Job, copy: JobSpec, asked: Mapping[str, Any]) -> tuple[JobSpec, str]:
+    """Returns the copy with true tags, and perhaps a warning. `asked` are the caller's changes. Errors: Problem."""
+    earlier, has_new_array = job.spec, not _ARRAY_FIELDS.isdisjoint(asked)
+    if "argv" in asked and has_script(copy) and _SIGN_OF_SLURM in asked.get("env", ()):
+        if not has_new_array and _is_array(earlier) and earlier.arguments is None:
+            why = f"this Slurm script does not state the array or the nodes of job {job.id}"
+            raise Problem("bad_field", f"{why}; add them to it, or give --like {job.id} with --array or --hosts")
+        return copy, ""
+    if _SIGN_OF_SLURM not in earlier.env:
+        return copy, ""
+
+    layout = [tag for tag in earlier.tags if tag.startswith((ARRAY_TAG, NODES_TAG))]
+    if "argv" in asked or not has_script(copy):  # Without the prologue, no task gets the indices that these tags name.
+        return replace(copy, tags=tuple(tag for tag in copy.tags if tag not in layout)), ""
+    if copy.hosts != earlier.hosts or (has_new_array and (layout or not _is_part_of(earlier, copy))):
+        why = f"the Slurm script of job {job.id} was stored with its array and its nodes"
+        raise Problem("bad_field", f"{why}; for others, name the script again, with any files of --input")
+    tags = (*copy.tags, *(tag for tag in layout if tag not in copy.tags))
+    return replace(copy, tags=tags), _warning(earlier, copy)
+
+
+def _is_array(spec: JobSpec) -> bool:
+    return indices_of(spec) != range(1)
+
+
+def _is_part_of(earlier: JobSpec, copy: JobSpec) -> bool:
+    known = set(earlier.indices) or indices_of(earlier)
+    if not _is_array(earlier) or copy.count > earlier.count:
+        return False
+    wanted = indices_of(copy)
+    if not (earlier.indices or copy.indices):
+        wanted = (*wanted[:1], *wanted[-1:])  # These ranges may have millions of indices.
+    return all(index in known for index in wanted)
+
+
+def _warning(earlier: JobSpec, copy: JobSpec) -> str:
+    changed = [option for field, option in _DESCRIBED.items() if getattr(copy, field) != getattr(earlier, field)]
+    if not changed:
+        return ""
+    return (
+        f"the Slurm script does not learn of the new {' and '.join(changed)}: its SLURM_ variables and the files of "
+        "its #SBATCH lines stay as they were, unless you name the script again"
+    )

@@ -1,0 +1,59 @@
+"""Gives a new command the rows of an earlier map, just as `map` would have done. [pure]"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from depalma.model.jobs import SCRIPT_START
+from depalma.model.map_template import REPLACEMENT, Row, Template, TemplateError, with_positions
+from depalma.model.task_parameters import has_assignments, headings_in, row_in
+from depalma.model.typed_commands import TypedCommand
+
+
+def has_places(command: TypedCommand, headings: Sequence[str] = ()) -> bool:
+    """Returns whether a command says where the values of a task go."""
+    return any(map(REPLACEMENT.search, _words(command, headings)))
+
+
+def plain_argv(command: TypedCommand) -> tuple[str, ...] | None:
+    """Returns the `argv` of a map whose arguments are single values as they are; None if the command needs more."""
+    try:
+        template = _template(command, [("",)])
+    except TemplateError:
+        return None
+    return tuple(template.argv(starter=_starter(command))) if template.is_plain else None
+
+
+def mapped_again(
+    command: TypedCommand, earlier_argv: tuple[str, ...], arguments: Sequence[str], indices: Sequence[int]
+) -> tuple[tuple[str, ...], list[str]]:
+    """Returns the new `argv` and arguments for the tasks with these indices. Errors: TemplateError."""
+    stored = [row_in(earlier_argv, argument) for argument in arguments]
+    rows = [row for row, _ in stored]
+    widest = arguments[rows.index(max(rows, key=len))]
+    template = _template(command, rows, headings_of(earlier_argv, widest))
+    return tuple(template.argv(rows, _starter(command))), [
+        template.argument(row, number or index + 1) for (row, number), index in zip(stored, indices, strict=True)
+    ]
+
+
+def headings_of(argv: tuple[str, ...], argument: str) -> Sequence[str]:
+    """Returns the names of a task's columns; nothing if its map had no `--header`."""
+    headings = headings_in(argument) if has_assignments(argv) else []
+    return headings if any(headings) else ()
+
+
+def _template(command: TypedCommand, rows: Sequence[Row], headings: Sequence[str] = ()) -> Template:
+    widths = min(map(len, rows)), max(map(len, rows))
+    return Template(_words(command, headings), *widths, is_file=not isinstance(command, str), headings=headings)
+
+
+def _words(command: TypedCommand, headings: Sequence[str]) -> list[str]:
+    words = (command,) if isinstance(command, str) else command[len(_starter(command)) :]
+    # The earlier command is shown with positions, so `{2}` stays one even beside a column that is named `2`.
+    names = ["" if REPLACEMENT.fullmatch(f"{{{heading}}}") else heading for heading in headings]
+    return [with_positions(word, names) for word in words]
+
+
+def _starter(command: TypedCommand) -> tuple[str, ...]:
+    return SCRIPT_START if command[: len(SCRIPT_START)] == SCRIPT_START else ()

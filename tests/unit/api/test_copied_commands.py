@@ -1,0 +1,139 @@
+"""What the copy of a map or of a Slurm script runs."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import shlex
+from pathlib import Path
+
+import pytest
+
+from depalma import items
+from depalma.api import task_copies
+from depalma.model.submit_directory import SUBMIT_DIR_ID
+from tests.support.seeds import SEED
+from tests.unit.api.test_copies import Ctl, ctl, lab
+from tests.unit.api.test_option_paths import Lab
+
+__all__ = ["ctl", "lab"]
+VALUES = ("a.txt", "d/e f.g", "it's", "$(x);", "", "_2=8", "{}", "a\nb", "ü", "'")
+
+
+async def write_script(*lines: str) -> None:
+    await asyncio.to_thread(Path("t.sh").write_text, "\n".join(["#!/bin/sh", *lines, 'echo "$@"\n']))
+
+
+def what_runs(lab: Lab) -> object:
+    """Hosts make the words of a task from these two alone."""
+    return lab.newest().argv, lab.newest().arguments
+
+
+def random_command(rng: random.Random, columns: int, *, has_headings: bool) -> str:
+    pieces = ["--x", "{}", "{1}", f"{{{columns}}}", "{.}.csv", "{1/.}", "{-1}", "{#}", "{%}", "'a {} b'", "{other}"]
+    words = " ".join(rng.choices(pieces + ["{c1}", f"{{c{columns}.}}"] * has_headings, k=rng.randrange(4)))
+    shell_line = shlex.quote(f"cd . && echo {words}")
+    return rng.choice([f"t.sh {words}", f"-- echo {words}", f"""-- bash -c 'echo "$@"' sh {words}""", shell_line])
+
+
+async def test_a_copy_runs_what_a_new_map_of_its_command_runs(lab: Lab, ctl: Ctl) -> None:
+    rng = random.Random(SEED)
+    await write_script()
+    for _ in range(25):
+        columns, has_headings = rng.randint(1, 3), rng.random() < 0.3
+        options = "--header :" * has_headings
+        lists = ([f"c{place + 1}"] * has_headings + rng.sample(VALUES, 2) for place in range(columns))
+        rows = " ".join(f"::: {shlex.join(values)}" for values in lists)
+        if not has_headings and rng.random() < 0.3:
+            options, rows = "--colsep ,", "::: a b.c,d,e"
+        earlier, *commands = (random_command(rng, columns, has_headings=has_headings) for _ in range(4))
+        await ctl(f"map {options} {earlier} {rows}")
+        for command in commands:
+            await ctl(f"submit --like last {command}")
+            copied = what_runs(lab)
+            await ctl(f"map {options} {command} {rows}")
+            assert copied == what_runs(lab), (command, rows)
+
+
+@pytest.mark.parametrize("chosen", ["2.2", "2 --array 2-2"])
+async def test_a_chosen_task_keeps_the_number_of_its_row(lab: Lab, ctl: Ctl, chosen: str) -> None:
+    await ctl("map echo ::: a b c")
+    await ctl(f"submit --like {chosen} -- echo {{#}}")
+    assert items.read(lab.newest().arguments.inline, 0) == b"_1=c _seq=3"
+
+
+@pytest.mark.parametrize("command", ["echo {1} 7", "t.sh {1.} 7", "'echo {1} | head -7'"])
+async def test_an_edit_of_the_shown_command_keeps_its_columns(lab: Lab, ctl: Ctl, bench, command: str) -> None:
+    await write_script()
+    await ctl(f"map {command} ::: a ::: b")
+    line = (await bench.get("/v1/jobs/2"))["command_line"]
+    await asyncio.to_thread(lab.client.post, "/v1/jobs/2/like", {"command_line": line.replace("7", "8")})
+    copied = what_runs(lab)
+    await ctl(f"map {command.replace('7', '8')} ::: a ::: b")
+    assert copied == what_runs(lab)
+
+
+async def test_what_the_copy_of_a_map_cannot_run_is_refused(ctl: Ctl, monkeypatch) -> None:
+    await write_script()
+    await ctl(f"map t.sh {{1}} ::: {' '.join(map(str, range(10_000)))}")
+    assert "only 1 column" in await ctl("submit --like 2 t.sh {2}", 5)
+    assert "name it again" in await ctl("submit --like 2 --input abc", 5)
+    await ctl("submit --like 2 t.sh {}")
+    monkeypatch.setattr(task_copies, "MAX_REWRITTEN_BYTES", 1000)
+    assert "use `depalmactl map`" in await ctl("submit --like 3 t.sh {.}", 5)
+    await ctl("submit --like 3 t.sh --x {}")
+
+
+@pytest.mark.parametrize(
+    ("directive", "change"),
+    [
+        ("--array=1,3,5", "--array 3,5"),
+        ("--array=1,2,5", "--array 0-2"),
+        ("--array=1-3", "--array 1-9"),
+        ("--time=5", "--array 0-0"),
+        ("--time=5", "--hosts 2"),
+    ],
+)
+async def test_a_slurm_script_gets_other_tasks_only_if_it_is_named_again(lab: Lab, ctl: Ctl, directive, change) -> None:
+    await write_script(f"#SBATCH {directive}")
+    await ctl("submit t.sh")
+    assert "name the script again" in await ctl(f"submit --like 2 {change}", 5)
+    for command in ("t.sh", "-- true"):
+        await ctl(f"submit --like 2 {change} {command}")
+        assert not lab.newest().tags
+
+
+async def test_a_slurm_script_is_not_run_as_an_array_without_knowing_it(ctl: Ctl) -> None:
+    await write_script("#SBATCH --time=5")
+    await ctl("submit --array 1-5 t.sh")
+    await ctl("submit --like 2 --array 2,4")
+    for like in ("2", "2.3"):
+        assert "--array" in await ctl(f"submit --like {like} t.sh", 5)
+    await ctl("submit --like 2 --array 3-3 t.sh")
+
+
+async def test_a_copy_says_what_its_slurm_script_does_not_learn(ctl: Ctl) -> None:
+    await write_script("#SBATCH --time=5")
+    await ctl("submit t.sh")
+    assert "does not learn of the new --cpus and --timeout" in await ctl("submit --like 2 --cpus 2 --timeout 1h")
+    for change in ("--cpus 2 t.sh", "--retries 2"):
+        assert "does not learn" not in await ctl(f"submit --like 2 {change}")
+
+
+async def test_the_tasks_of_a_slurm_array_show_their_indices_also_with_other_tags(ctl: Ctl, bench) -> None:
+    await write_script("#SBATCH --array=1,2,5")
+    await ctl("submit --output o t.sh")
+    await ctl("submit --like 2 --tag mine")
+    for job in (2, 3):
+        assert [task["array_index"] for task in (await bench.get(f"/v1/jobs/{job}/tasks"))["tasks"]] == [1, 2, 5]
+    assert "the task with the index 2 is 3.1" in await ctl("submit --input job:3.2 -- true")
+
+
+@pytest.mark.parametrize(
+    "options", ["", "--output o", "--cwd /tmp", "--checkpoint c", "--scratch 1M", "--project . --python /bin/python3"]
+)
+async def test_a_script_that_is_named_again_runs_where_its_job_ran(lab: Lab, ctl: Ctl, options: str) -> None:
+    await write_script()
+    await ctl(f"submit {options} t.sh")
+    await ctl("submit --like 2 t.sh")
+    assert (SUBMIT_DIR_ID in lab.newest().env) == (not options)
