@@ -35,7 +35,7 @@ def test_archived_sweeps_during_an_upgrade(tmp_path: Path, tmp_path_factory: pyt
         cluster.exchange("m1", today())
         second = archived_sweep("3", "1")
         rows = client.compare(first, second, sort="loss")
-        assert [(row["loss"], row["parameter.loss"]) for row in rows] == [(1, 1), (2, None), (3, 3), (4, None)]
+        assert [(row["loss"], row["argument"]) for row in rows] == [(1, 1), (2, None), (3, 3), (4, None)]
 
         cluster.exchange("m1", old)
         words = ("-m", "depalma.ctl", "show", str(second), "--sort", "loss")
