@@ -47,14 +47,21 @@ class StoredItem(Struct, frozen=True, kw_only=True):
 
     kind: Literal["job", "data set", "schedule"]
     id: str  #: the number of a job, or a name
-    size_bytes: int  #: includes what it shares with others
+    size_bytes: int  #: what removing it alone frees
     command: str  #: frees it
     is_active: bool = False  #: a job that has to end before it can be removed
+    #: What others have too, such as an image. It is listed only once for each user.
+    shared_bytes: int = 0
+    shared_with: tuple[str, ...] = ()  #: the first of these others, such as `job 28`, and `others` if there are more
 
     def described(self) -> str:
         """Returns a line for a list."""
         when = "once it has ended, " if self.is_active else ""
-        return f"{self.kind} {self.id} takes {size_text(self.size_bytes)}; {when}free it with: {self.command}"
+        takes = f"{self.kind} {self.id} takes {size_text(self.size_bytes)}"
+        if not self.shared_bytes:
+            return f"{takes}; {when}free it with: {self.command}"
+        shared = f"{size_text(self.shared_bytes)} that are freed only together with {', '.join(self.shared_with)}"
+        return f"{takes} alone, and {shared}; {when}remove it with: {self.command}"
 
 
 class OldJob(Struct, frozen=True, kw_only=True):
@@ -97,6 +104,7 @@ class StorageView(Struct, frozen=True, kw_only=True):
     backlog_blobs: int = 0  #: those of the `blobs_on_hosts` that the masters are going to fetch
     backlog_bytes: int = 0
     backlog_age_s: float = 0.0  #: for how long the oldest of them has been waiting under this leader
+    awaiting_room: dict[str, int] = {}  #: by user, the ended tasks whose results wait for room
 
 
 class JobsRemoved(Struct, frozen=True, omit_defaults=True):

@@ -90,7 +90,7 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
     JobView: _seen_by(
         everybody="id name user kind state priority tags group submitted_at started_at finished_at code_index tasks "
         "exit_code reason open archived removed submitted_by never_starts progress paused_s paused_since asked uses "
-        "time_left_s verdict after dependents kept_on_hosts lifetimes",
+        "time_left_s verdict after dependents kept_on_hosts lifetimes waits_for_storage",
         readers="command command_line failure cause advice checkpoint warnings",
     ),
     Asked: _seen_by(
@@ -107,7 +107,7 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
     CurrentGpuUse: _seen_by(everybody="busy_percent memory_bytes idle_s"),
     HostedBlob: _seen_by(everybody="id size_bytes hosts missing_copies jobs data_sets problem awaits_masters"),
     Lifetime: _seen_by(everybody="things how_long"),
-    StoredItem: _seen_by(everybody="kind id size_bytes command is_active"),
+    StoredItem: _seen_by(everybody="kind id size_bytes command is_active shared_bytes shared_with"),
     WhyWaiting: _seen_by(
         everybody="job state waiting reason needs asked what_if obstacles ahead_total ahead position starting "
         "starts_about forecast outages verdict never_starts in_the_way",
