@@ -217,32 +217,33 @@ class BlobTransfer:
         self.cache.note_use(payload.digest, Cost.COMPUTE)
         return payload
 
-    async def upload(self, digest: str) -> None:
+    async def upload(self, digest: str, *, awaits_hosts: bool = True) -> None:
         """Makes a cached blob durable, however long that takes.
 
+        Without `awaits_hosts`, the store also counts as full if only hosts that are away may have room.
         Errors: BlobUnavailable if it is gone or damaged, or can never fit into the store; NoRoomYet.
         """
         pause_s = _FIRST_PAUSE_S
         with self.cache.pinned(digest):
-            while await self.try_upload(digest, patient=pause_s > _FIRST_PAUSE_S):
+            while await self.try_upload(digest, patient=pause_s > _FIRST_PAUSE_S, awaits_hosts=awaits_hosts):
                 await asyncio.sleep(pause_s)
                 pause_s = min(_LONGEST_PAUSE_S, pause_s * 1.5)
 
-    async def try_upload(self, digest: str, *, patient: bool = True) -> str:
+    async def try_upload(self, digest: str, *, patient: bool = True, awaits_hosts: bool = True) -> str:
         """Tries `upload` once. Returns the problem, which is empty after a success. Errors: as `upload`."""
         path = self.cache.directory / digest
         with self.cache.pinned(digest):
             if not path.exists():
                 raise BlobUnavailable(f"blob {digest[:12]} is not on this disk any more")
             if is_chunked(digest):
-                problem = await self._try_upload_chunked(digest)
+                problem = await self._try_upload_chunked(digest, awaits_hosts=awaits_hosts)
             else:
                 problem = await self._plain.offer_file(path, digest, path.stat().st_size, patient=patient)
         if not problem:
             self.cache.note_use(digest, Cost.FETCH)
         return problem
 
-    async def _try_upload_chunked(self, digest: str) -> str:
+    async def _try_upload_chunked(self, digest: str, *, awaits_hosts: bool) -> str:
         leader = self._blobs_at(f"{self._leader()}/v1/blobs")
         try:
             manifest = await self._files.manifest(digest)
@@ -255,6 +256,8 @@ class BlobTransfer:
         except (NoRoom, UnknownBlob) as error:
             raise BlobUnavailable(str(error)) from None
         except BadBlob as error:
+            if error.code == "too_few_hosts" and not awaits_hosts:
+                raise NoRoomYet(str(error)) from None
             log.info("blob %s: %s", digest[:12], error)
             return str(error)
         return ""
