@@ -97,6 +97,8 @@ class ChunkedFiles:
         self.sizes: dict[str, int] = {}  #: of the complete blobs
         self.part_sizes: dict[str, int] = {}  #: the final sizes of the incomplete blobs
         self._verified: dict[str, int] = {}  #: the time of each file's last change when it was found to be sound
+        #: Blobs that an earlier process has not synced, and that this one has not found to be sound yet.
+        self.maybe_unwritten: set[str] = set()
         self._incoming: dict[str, _Incoming] = {}
         self._expected: Counter[str] = Counter()
         self._arrived = asyncio.Event()
@@ -281,6 +283,7 @@ class ChunkedFiles:
         status = self.path(digest).stat()
         self.sizes[digest] = status.st_size
         self._verified[digest] = status.st_mtime_ns
+        self.maybe_unwritten.discard(digest)
         self._discard_part(digest)
         self._on_change(digest)
 
@@ -373,6 +376,7 @@ class ChunkedFiles:
             changed_ns = self.path(digest).stat().st_mtime_ns
             await asyncio.to_thread(verify_file, self.path(digest))
             self._verified[digest] = changed_ns
+            self.maybe_unwritten.discard(digest)
         return digest in self.sizes
 
     @contextlib.contextmanager
@@ -386,7 +390,7 @@ class ChunkedFiles:
                 raise Unreachable(f"blob {digest[:12]} cannot be read now: {error.strerror}") from error
             self._incoming.pop(digest, None)
             if digest in self.sizes:
-                log.error("blob %s is damaged on disk: %s", digest, error)
+                self._log_damage(digest, error)
                 self.part_sizes[digest] = self.sizes.pop(digest)
                 self._verified.pop(digest, None)
                 with contextlib.suppress(OSError):
@@ -394,6 +398,13 @@ class ChunkedFiles:
                     os.utime(self._part(digest))
                 self._on_change(digest)
             raise UnknownBlob(digest, f"this machine's copy of blob {digest} is damaged: {error}") from error
+
+    def _log_damage(self, digest: str, error: BadBlob | OSError) -> None:
+        is_disk_error = isinstance(error, OSError) and error.errno == errno.EIO
+        if digest in self.maybe_unwritten and not is_disk_error:
+            log.info("the cached blob %s is incomplete, as is usual after a power cut: %s", digest, error)
+        else:
+            log.error("blob %s is damaged on disk: %s", digest, error)
 
     # ------------------------------------------------------------ deleting
 

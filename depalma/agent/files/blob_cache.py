@@ -76,6 +76,7 @@ class BlobCache:
         self.derived: list[Callable[[], Iterable[Derived]]] = []
         self.has_news = asyncio.Event()  #: set when `changes` has something that other hosts may wait for
         self.durable = {path.stem for path in self.directory.glob("*.kept")} & self.chunked.sizes.keys()
+        self.chunked.maybe_unwritten = self.chunked.sizes.keys() - self.durable
         self.budget_bytes = min(budget_of(self.directory, budget_bytes), shutil.disk_usage(self.directory).total)
         self.home_bytes = 0  #: the files in users' homes that are no caches, and so cannot be evicted
         self._reads = ReadLeases()

@@ -230,3 +230,19 @@ async def test_a_client_trusts_only_the_named_host_and_its_ticket_runs_out(
     monkeypatch.setattr("depalma.agent.files.tickets.TICKET_S", 0.0)
     hosts[0].tickets.admit(order)
     assert b"has not allowed it" in await asyncio.to_thread(read, holder.certificate)
+
+
+@pytest.mark.parametrize(("is_kept", "level"), [(False, "INFO"), (True, "ERROR")])
+async def test_after_a_power_cut_only_a_synced_blob_blames_the_disk(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, is_kept: bool, level: str
+) -> None:
+    before = BlobCache(tmp_path, 10 * len(DATA))
+    await store(before.chunked)
+    if is_kept:
+        before.chunked.path(DIGEST).with_suffix(".kept").touch()
+    before.chunked.path(DIGEST).write_bytes(bytes(len(DATA)))
+
+    with caplog.at_level("INFO"):
+        assert not await BlobCache(tmp_path, 10 * len(DATA)).chunked.is_sound(DIGEST)
+
+    assert [record.levelname for record in caplog.records] == [level]
