@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import heapq
 import time
-from collections import defaultdict
-from collections.abc import Collection, Iterable, Mapping
+from collections import Counter, defaultdict
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING, Literal, NamedTuple
 
 from depalma.event_loop import Slices, in_slices
 from depalma.model.digests import is_chunked
@@ -25,6 +25,16 @@ MOST_LISTED = 5
 #: Sums that may be a little old are made anew in at most this share of the time.
 _SHARE = 0.05
 _NEGLIGIBLE_S = 0.005
+#: So many of the others that have a blob too are named.
+_MOST_SHARERS = 5
+_REMOVALS = {"job": "rm", "data set": "data rm", "schedule": "cron rm"}
+
+
+class Thing(NamedTuple):
+    """Something that refers to blobs, and can be removed."""
+
+    kind: Literal["job", "data set", "schedule"]
+    id: int | str
 
 
 @dataclass
@@ -34,9 +44,11 @@ class Account:
     digests: set[str] = field(default_factory=set)
     master_bytes: int = 0
     host_bytes: int = 0
-    jobs: dict[int, int] = field(default_factory=dict)  #: bytes by job, as the next two are by name
-    data_sets: dict[str, int] = field(default_factory=dict)
-    schedules: dict[str, int] = field(default_factory=dict)
+    #: Bytes by what has them. A blob that several things have is in `shared`, under the first of this account.
+    alone: Counter[Thing] = field(default_factory=Counter)
+    shared: Counter[Thing] = field(default_factory=Counter)
+    shared_with: dict[Thing, list[Thing]] = field(default_factory=dict)  #: the first of the others
+    jobs: dict[int, int] = field(default_factory=dict)  #: only in an account of old jobs: all bytes of each
 
     @property
     def stored_bytes(self) -> int:
@@ -99,6 +111,7 @@ class Ledger:
         await count.charge_named_things()
         old_jobs = await count.charge_jobs()
         await count.charge_old_jobs(old_jobs)
+        await count.split_by_sharing()
         self.accounts, self._sizes = dict(count.accounts), count.sizes
         self.old_accounts, self.old_small_bytes = dict(count.old_accounts), count.old_small_bytes
         spent_s = time.thread_time() - began_s
@@ -107,15 +120,23 @@ class Ledger:
     def largest(self, account: Account, left_bytes: Mapping[int, int]) -> tuple[StoredItem, ...]:
         """Returns the largest things in an account. `left_bytes` adds, by job, the files that were left on hosts."""
         jobs = self._blobs.state().jobs
-        of_jobs = account.jobs | {job: account.jobs.get(job, 0) + size for job, size in left_bytes.items()}
-        largest_jobs = heapq.nlargest(MOST_LISTED, filter(jobs.__contains__, of_jobs), key=of_jobs.__getitem__)
-        items = [
-            *(_job_item(jobs[job], of_jobs[job]) for job in largest_jobs),
-            *_named_items("data set", "data rm", account.data_sets),
-            *_named_items("schedule", "cron rm", account.schedules),
-        ]
-        largest = heapq.nlargest(MOST_LISTED, items, key=lambda item: item.size_bytes)
-        return tuple(item for item in largest if item.size_bytes)
+        sizes = account.alone.copy()
+        sizes.update(account.shared)
+        sizes.update({Thing("job", job): size for job, size in left_bytes.items()})
+        existing = (thing for thing in sizes if thing.kind != "job" or thing.id in jobs)
+        return tuple(
+            StoredItem(
+                kind=thing.kind,
+                id=str(thing.id),
+                size_bytes=sizes[thing] - account.shared[thing],
+                command=f"depalmactl {_REMOVALS[thing.kind]} {thing.id}",
+                is_active=isinstance(thing.id, int) and not jobs[thing.id].is_final,
+                shared_bytes=account.shared[thing],
+                shared_with=_names(account.shared_with.get(thing, [])),
+            )
+            for thing in heapq.nlargest(MOST_LISTED, existing, key=sizes.__getitem__)
+            if sizes[thing]
+        )
 
 
 class _Count:
@@ -131,21 +152,25 @@ class _Count:
         self.old_accounts: defaultdict[str, Account] = defaultdict(Account)
         self.old_small_bytes = 0
         self.sizes: dict[str, int] = {}
+        self._referrers: dict[str, tuple[Thing, ...]] = {}  #: by digest, the first things that have it
+        self._charges: list[tuple[Thing, Account, set[str]]] = []
 
     async def charge_named_things(self) -> None:
         for data_set in list(self._state.data_sets.values()):
-            account = self.accounts["user", data_set.user]
-            account.data_sets[data_set.name] = await self._charge(account, [data_set.tree.digest])
+            thing, digests = Thing("data set", data_set.name), {data_set.tree.digest}
+            await self._note_references(thing, digests)
+            await self._charge_for(thing, self.accounts["user", data_set.user], digests)
         for schedule in list(self._state.schedules.values()):
-            account = self.accounts["user", schedule.spec.user]
-            digests = await self._blobs.referenced.of_spec(schedule.spec)
-            account.schedules[schedule.name] = await self._charge(account, digests - self._listed)
+            thing, digests = Thing("schedule", schedule.name), await self._blobs.referenced.of_spec(schedule.spec)
+            await self._note_references(thing, digests)
+            await self._charge_for(thing, self.accounts["user", schedule.spec.user], digests - self._listed)
 
     async def charge_jobs(self) -> list[tuple[Job, set[str]]]:
         """Returns the old jobs that count for nobody, each with its blobs."""
         old_before, keepers = self._blobs.room.old_before(), await in_slices(kept_readers(self._state))
         old_jobs = []
         for job, digests in self._blobs.referenced.charged_by_job():
+            await self._note_references(Thing("job", job.id), digests)
             is_old = job.finished_at is not None and job.finished_at < old_before and not job.spec.keep
             # An old job counts as a part of the kept jobs that have read it, which may be another user's.
             payers = keepers.get(job.id, []) if is_old else [job]
@@ -155,9 +180,7 @@ class _Count:
             payer_by_holder = {holder: payer.id for payer in payers for holder in holders_of(payer)}
             for holder, payer in payer_by_holder.items():
                 if holder[0] == "user" or holder in self._state.quotas.most:
-                    account = self.accounts[holder]
-                    size_bytes = await self._charge(account, digests - self._listed)
-                    account.jobs[payer] = account.jobs.get(payer, 0) + size_bytes
+                    await self._charge_for(Thing("job", payer), self.accounts[holder], digests - self._listed)
             await self._slices.pause_if_due()
         return old_jobs
 
@@ -168,6 +191,34 @@ class _Count:
             account, counted = self.old_accounts[job.spec.user], self.accounts["user", job.spec.user].digests
             account.jobs[job.id] = await self._charge(account, digests - self._listed - counted)
             self.old_small_bytes += sum(self.sizes[digest] for digest in small)
+
+    async def split_by_sharing(self) -> None:
+        """Finds out what a removal would free, which is known only once all references have been seen."""
+        for thing, account, digests in self._charges:
+            alone = (thing,)
+            for digest in digests:
+                if self._referrers[digest] == alone:
+                    account.alone[thing] += self.sizes[digest]
+                else:
+                    account.shared[thing] += self.sizes[digest]
+                    others = account.shared_with.setdefault(thing, [])
+                    if len(others) <= _MOST_SHARERS:
+                        others += [other for other in self._referrers[digest] if other != thing and other not in others]
+                await self._slices.pause_if_due()
+
+    async def _note_references(self, thing: Thing, digests: set[str]) -> None:
+        alone = (thing,)  # All its blobs share this tuple, as a job may have a million results.
+        for digest in digests:
+            known = self._referrers.setdefault(digest, alone)
+            # Besides those that are named, there are the listed thing itself, and one to show that there are more.
+            if known is not alone and len(known) < _MOST_SHARERS + 2:
+                self._referrers[digest] = known + alone
+            await self._slices.pause_if_due()
+
+    async def _charge_for(self, thing: Thing, account: Account, digests: set[str]) -> None:
+        if new := digests - account.digests:
+            self._charges.append((thing, account, new))
+            await self._charge(account, new)
 
     async def _charge(self, account: Account, digests: Collection[str]) -> int:
         """Returns the bytes of all these blobs, including those that the account had before."""
@@ -186,11 +237,6 @@ class _Count:
         return digest in self._blobs.copies.required or bool(self._blobs.copies.durable_holders(digest))
 
 
-def _job_item(job: Job, size_bytes: int) -> StoredItem:
-    command = f"depalmactl rm {job.id}"
-    return StoredItem(kind="job", id=str(job.id), size_bytes=size_bytes, command=command, is_active=not job.is_final)
-
-
-def _named_items(kind: Literal["data set", "schedule"], verb: str, sizes: Mapping[str, int]) -> Iterable[StoredItem]:
-    for name, size_bytes in sizes.items():
-        yield StoredItem(kind=kind, id=name, size_bytes=size_bytes, command=f"depalmactl {verb} {name}")
+def _names(things: list[Thing]) -> tuple[str, ...]:
+    names = tuple(f"{kind} {name}" for kind, name in things[:_MOST_SHARERS])
+    return (*names, "others") if len(things) > _MOST_SHARERS else names

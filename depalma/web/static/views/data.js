@@ -49,10 +49,13 @@ function byUser({ users = [] }) {
   `;
 }
 
+const withShared = (item) => item.size_bytes + (item.shared_bytes ?? 0);
+const shared = (item) => (item.shared_bytes ? `${size(item.shared_bytes)} with ${item.shared_with.join(", ")}` : NOTHING);
+
 function Largest({ users = [], me }) {
   const rows = users.flatMap(({ user, largest }) => largest.map((item) => ({ ...item, user })));
   if (!rows.length) return null;
-  rows.sort((one, other) => other.size_bytes - one.size_bytes);
+  rows.sort((one, other) => withShared(other) - withShared(one));
   const button = (item) => {
     if (!me.owns(item) || item.is_active || item.kind === "schedule") return null;
     const { kind, id, user } = item;
@@ -63,6 +66,7 @@ function Largest({ users = [], me }) {
   const columns = [
     { title: "What", cell: ({ kind, id }) => html`<span>${kind} ${kind === "job" ? jobLink(id) : html`<b>${id}</b>`}</span>` },
     { title: "Size", class: "figure", cell: (item) => size(item.size_bytes) },
+    rows.some((item) => item.shared_bytes) && { title: "Shared", class: "prose named", cell: shared },
     { title: "User", class: "muted", cell: userName },
     { title: "To free it", class: "fill", cell: howToFree },
     me.submits && { title: "Actions", cell: button },
