@@ -40,6 +40,7 @@ from depalma.model.working_directory import ALL_REMOVED, FILE_UNREADABLE, LEFT_B
 from depalma.shipping.installed_modules import installed_among
 
 _OUTPUT_BYTES = 1024 * 1024
+_NO_FILES = b"[]"
 _LIVE = (LIVE_INDEX, LIVE_FILE)
 
 
@@ -138,7 +139,7 @@ class LeaderQueries:
     def _send_saved(self, ask: AskOutput) -> None:
         output = self._runner.output
         if ask.stream.startswith(_LIVE):
-            self._send(Output(ask.request, b"", 0, ended=True, error="the task is just starting or ending; ask again"))
+            self._send_unstored_files(ask)
             return
 
         def send(answer: Output) -> None:
@@ -146,6 +147,22 @@ class LeaderQueries:
             self._send(msgspec.structs.replace(answer, error=f"it is no longer kept: {gone}") if gone else answer)
 
         self._read(ask, output.final_stem((ask.job, ask.task, ask.attempt)), send, running=False)
+
+    def _send_unstored_files(self, ask: AskOutput) -> None:
+        """Reads the files of an attempt that waits for room. Once that wait is over, they are cleared away."""
+        attempt = self._core.attempts.get((ask.job, ask.task, ask.attempt))
+        ask_again = Output(ask.request, b"", 0, ended=True, error="the task is just starting or ending; ask again")
+        if attempt is None or not attempt.awaits_room:
+            self._send(ask_again)
+            return
+
+        def read() -> Output:
+            scratch = self._staging.ended(attempt.ref)
+            if ask.stream == LIVE_INDEX and not os.path.lexists(scratch):  # A function has only returned a value.
+                return Output(ask.request, _NO_FILES, len(_NO_FILES), ended=False)
+            return self._read_live_files(ask, str(scratch), attempt.job.spec.outputs)
+
+        self._read_files(read, lambda answer: self._send(answer if attempt.awaits_room else ask_again))
 
     def _read(self, ask: AskOutput, stem: Path, then: Callable[[Output], None], *, running: bool) -> None:
         attempt = self._core.attempts.get((ask.job, ask.task, ask.attempt))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import re
 from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Any
@@ -23,6 +24,7 @@ from depalma.model.protocol import (
     Heartbeat,
     HeartbeatAnswer,
     MastersChanged,
+    Refused,
     Reports,
     ToAgent,
     Welcome,
@@ -115,6 +117,7 @@ class LeaderSession:
         self._reports: list[Report] = []
         self._socket: Socket | None = None
         self._welcomed = False
+        self._refusal = ""  #: the last one since the last welcome, without its numbers
         self._heartbeat = self._answered_heartbeat = 0
         self._heartbeat_s = 1.0
         self._unanswered_s: float | None = None  #: when the first frame was sent that still needs an answer
@@ -242,7 +245,8 @@ class LeaderSession:
         self._socket = None
         self._close(socket)
         self._deliver(Disconnected())
-        log.info("connection to %s is gone", url)
+        if not self._refusal:
+            log.info("connection to %s is gone", url)
         for result in results:
             if isinstance(result, Exception) and not isinstance(result, aiohttp.ClientError | OSError):
                 raise result
@@ -261,11 +265,19 @@ class LeaderSession:
                 self._answered_heartbeat = frame.sequence
             if isinstance(frame, Welcome):
                 log.info("connected to %s (%s), term %d, lease %g s", frame.leader, url, frame.term, frame.lease_s)
-                self._welcomed = True
+                self._welcomed, self._refusal = True, ""
                 self._heartbeat_s = frame.heartbeat_s
+            if isinstance(frame, Refused):
+                self._log_refusal(url, frame.reason)
             if isinstance(frame, Welcome | MastersChanged):
                 self.finder.learn(frame.masters)
             self._on_frame(url, frame)
+
+    def _log_refusal(self, url: str, reason: str) -> None:
+        """Logs each reason once. After a reboot the same one comes for minutes, with the seconds counted down."""
+        before, self._refusal = self._refusal, re.sub(r"[0-9]+", "", reason)
+        if self._refusal != before:
+            log.warning("%s refuses: %s", url, reason)
 
     async def _watch(self, url: str, since_s: float) -> tuple[str, Socket]:
         """Returns the connection of another leader, once this one is silent and another one accepts."""

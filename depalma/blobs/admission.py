@@ -9,6 +9,7 @@ import asyncio
 import time
 from collections import defaultdict
 from collections.abc import Collection
+from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, NamedTuple
 from weakref import WeakKeyDictionary
@@ -113,18 +114,23 @@ class Admission:
         on_hosts_bytes = self._blobs.copies.capacity_bytes()
         return None if on_hosts_bytes is None else _Halves(self._blobs.budget_bytes // 2, on_hosts_bytes // 2)
 
+    def over_quota(self) -> list[Holder]:
+        """Returns the users, tags and groups that store more than they may, as of the ledger's last refresh."""
+        users = self._blobs.state().users.by_name
+        return [holder for holder in self._ledger.accounts if self._is_over(holder, has_token=holder[1] in users)]
+
+    def _is_over(self, holder: Holder, *, has_token: bool) -> bool:
+        stored_bytes = self._ledger.of(holder).stored_bytes
+        if stored_bytes <= self._blobs.budget_bytes // 2 and self._set_quota(holder) is None:
+            return False  # This spares most submissions a look at every host.
+        quota_bytes = self.quota_bytes(holder, has_token=has_token)
+        return quota_bytes is not None and stored_bytes > quota_bytes
+
     # ------------------------------------------------------------ submissions
 
     async def admit_submission(self, holders: Collection[Holder], *, has_token: bool) -> None:
         """Errors: OverQuota if one of these users, tags or groups stores more than it may."""
-
-        def is_over(holder: Holder) -> bool:
-            stored_bytes = self._ledger.of(holder).stored_bytes
-            if stored_bytes <= self._blobs.budget_bytes // 2 and self._set_quota(holder) is None:
-                return False  # This spares most submissions a look at every host.
-            quota_bytes = self.quota_bytes(holder, has_token=has_token)
-            return quota_bytes is not None and stored_bytes > quota_bytes
-
+        is_over = partial(self._is_over, has_token=has_token)
         if any(map(is_over, holders)):
             await self._ledger.refresh()
             for holder in filter(is_over, holders):

@@ -31,7 +31,7 @@ from depalma.leader.kept_workers import end_retired
 from depalma.leader.known_masters import urls
 from depalma.leader.leases import Leases
 from depalma.leader.report_batches import in_parts
-from depalma.leader.samples import replace_samples
+from depalma.leader.samples import newly_awaiting_room, replace_samples
 from depalma.leader.suspensions import Suspensions
 from depalma.leader.task_messages import TaskMessages, frames_of, warns_gangs
 from depalma.model import AttemptRef, Load, Report, protocol
@@ -69,6 +69,7 @@ from depalma.security.joining import is_signed
 from depalma.state.commands import (
     AckCode,
     AnyCommand,
+    AwaitRoom,
     ExtendLeases,
     FailCode,
     FinishOutcome,
@@ -389,9 +390,7 @@ class AgentSessions:
             case protocol.CardList() if self._context.state.feature_level >= Capability.GPU_CARDS:
                 self._spawn(self._note_cards(session, frame))
             case Samples():
-                replace_samples(self._context.state, session, frame.tasks)
-                for answer in idle_answers(self._context.state, frame.tasks):
-                    session.send(answer)
+                self._take_samples(session, frame)
             case Processes() | CurvesAnswer() | LoadHistoryAnswer() | Installed() | Output():
                 session.answered(frame)
             case protocol.PackageFiles() | protocol.Reach() | protocol.PinnedImage() | protocol.MemberState():
@@ -403,6 +402,15 @@ class AgentSessions:
             case Hello():
                 log.warning("host %s sent a second hello; closing", session.host)
                 session.close()
+
+    def _take_samples(self, session: AgentSession, frame: Samples) -> None:
+        state = self._context.state
+        replace_samples(state, session, frame.tasks)
+        for answer in idle_answers(state, frame.tasks):
+            session.send(answer)
+        if ended := newly_awaiting_room(state, session):
+            command = AwaitRoom(session.host, session.incarnation, ended, self._context.wall())
+            self._spawn(self._propose(session, command))
 
     def _without_consequences(self, session: AgentSession, frame: Reports) -> Reports:
         """Takes out the failures of gang members that have to wait for their cause, and records each after that."""

@@ -21,6 +21,7 @@ from depalma.state.queue.awaited_ends import end_of
 from depalma.state.queue.dependencies import doomed
 from depalma.state.queue.eligibility import misfit
 from depalma.state.queue.quotas import holders_of
+from depalma.state.queue.storage_holds import follow_holds
 from depalma.state.steps import Steps, without_pauses
 from depalma.state.task_states import BLOCKED, FINAL_CODES, QUEUED
 
@@ -48,6 +49,7 @@ def trial_in_steps(
     job.unmet = dict.fromkeys(one for one in spec.after if not end_of(state.jobs[one.job], one.task))
     job.states = yield from first_states(state, spec)
     job.blocked = job.states.count(BLOCKED)
+    follow_holds(job, state.storage_holds)
     state.jobs[job.id] = job
     try:
         state.ready.refresh(job, now)

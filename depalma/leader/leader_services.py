@@ -24,6 +24,7 @@ from depalma.leader.idle_jobs import IdleJobs
 from depalma.leader.kept_workers import unneeded_workers
 from depalma.leader.leases import Leases
 from depalma.leader.retention import JobRetention
+from depalma.leader.storage_holds import keep_storage_holds
 from depalma.leader.task_messages import warns_gangs
 from depalma.leader.timers import keep_time
 from depalma.leader.webhook_delivery import WebhookDeliveries
@@ -84,6 +85,7 @@ class LeaderServices:
             asyncio.create_task(self._watch_code(), name="code log"),
             asyncio.create_task(self.sessions.environments.run(), name="environments"),
             asyncio.create_task(keep_time(self._context), name="time"),
+            asyncio.create_task(keep_storage_holds(self._context), name="storage holds"),
             asyncio.create_task(self._job_retention.run(), name="history"),
             asyncio.create_task(self._close_idle(), name="idle jobs"),
             asyncio.create_task(self._add_listed_hosts(), name="hosts of the cluster file"),

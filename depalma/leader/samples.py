@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from depalma.leader.agent_session import AgentSession
+from depalma.model import AttemptRef
+from depalma.model.features import Capability
 from depalma.model.progress import TaskSample
 from depalma.state.cluster_state import ClusterState
 
@@ -20,3 +22,12 @@ def replace_samples(state: ClusterState, session: AgentSession, samples: tuple[T
     for sample in samples:
         if host is not None and (sample.job, sample.task, sample.attempt) in host.attempts:
             state.samples.setdefault(sample.job, {})[sample.task] = sample
+
+
+def newly_awaiting_room(state: ClusterState, session: AgentSession) -> tuple[AttemptRef, ...]:
+    """Returns the attempts that wait for room by a connection's samples, but not yet by the state."""
+    host = state.hosts.get(session.host)
+    if host is None or state.feature_level < Capability.STORAGE_HOLDS:  # Agents tell them again when the level rises.
+        return ()
+    refs = ((sample.job, sample.task, sample.attempt) for sample in session.samples if sample.awaits_room)
+    return tuple(ref for ref in refs if ref in host.attempts and not host.attempts[ref].awaits_room)

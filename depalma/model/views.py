@@ -128,6 +128,7 @@ class JobView(Struct, frozen=True, kw_only=True):
     cause: str = ""  #: the line of the exception, or else the exit code or limit, of its first task that failed
     paused_s: float = 0.0  #: time since its start in which it only waited for a retry; it is not run time
     paused_since: float | None = None  #: when the current such wait began, which `paused_s` does not include yet
+    waits_for_storage: bool = False  #: it cannot end until stored data is removed; `reason` says why
     # The rest is not in lists of jobs, nor in the answer to a wait for a job that has not ended.
     asked: Asked | None = None
     advice: tuple[Advice, ...] = ()  #: after a failure

@@ -85,7 +85,7 @@ def reserve(
         return []
     request, candidate = chosen
     weights = [
-        candidate.request_of(ref, state.jobs[ref[0]]).slots for ref in (*candidate.host.attempts, *candidate.placed())
+        candidate.request_of(ref, state.jobs[ref[0]]).slots for ref in (*candidate.host.holders(), *candidate.placed())
     ]
     candidate.reserved = Reservation(request, best[0], min(weights, default=0))
     return [candidate]

@@ -19,6 +19,7 @@ from depalma.state.queue.concurrency_limits import counted, tags_of
 from depalma.state.queue.quotas import Amounts, Holder, add, holders_of
 from depalma.state.queue.ready_jobs import JobClass, JobQueue
 from depalma.state.queue.resource_requests import ResourceRequest
+from depalma.state.queue.storage_holds import resuming_positions
 from depalma.state.queue.user_shares import UserUsage
 from depalma.state.steps import Steps
 
@@ -152,6 +153,9 @@ class QueueCursor:
             self.positions = job.queued_positions()
             limit = job.spec.max_running
             self.left = limit - len(job.running) if limit else job.queued
+            if job.resumes_despite_hold:
+                resuming = resuming_positions(job)
+                self.positions, self.left = iter(resuming), min(self.left, len(resuming))
             if placed := self.placed.get(number):
                 self.positions = islice(self.positions, placed, None)
                 self.left -= placed

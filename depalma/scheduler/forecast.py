@@ -100,6 +100,8 @@ class Forecaster:
             return Forecast(None, "it is held until it is released" if job.held else "it is suspended")
         if not job.queued:
             return Forecast(None, "it has no task that waits")
+        if job.waits_for_storage:
+            return Forecast(None, "it goes on when stored data has been removed")
         if not self._fitting(job):
             return Forecast(None, "no host that is connected fits it")
         at = self._start(job, _MOST_LINKS)
@@ -166,6 +168,8 @@ class Forecaster:
     def _look_at_end(self, job: Job, links: int, *, first: bool) -> float:
         if job.is_final or (first and len(job.done)):
             return self._now
+        if job.waits_for_storage:
+            return inf
         ends = [
             self._durations.end(job, attempt.started_at or attempt.assigned_at, self._now)
             for attempt in job.running.values()
@@ -261,7 +265,7 @@ class Forecaster:
         running = {each.id: each for runs in self._runs.values() for each, _ in runs}
         for each in running.values():
             waits = each.queued > each.blocked and not each.ready and not each.held and not each.suspension
-            if waits and (each.spec.priority, -each.id) > (job.spec.priority, -job.id):
+            if waits and not each.waits_for_storage and (each.spec.priority, -each.id) > (job.spec.priority, -job.id):
                 yield each, each.queued - each.blocked
 
     def _bits(self, candidates: list[HostCandidate]) -> int:

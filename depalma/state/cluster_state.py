@@ -14,6 +14,7 @@ from depalma.model.features import (
     Capability,
 )
 from depalma.model.progress import TaskSample
+from depalma.model.storage_holds import StorageHold
 from depalma.state.audit import KEEP_ENTRIES, AuditEntry
 from depalma.state.commands.origin import Origin
 from depalma.state.event_log import Detail, EventLog
@@ -31,6 +32,7 @@ from depalma.state.queue.nested_jobs import NestedJobs
 from depalma.state.queue.quotas import Quotas
 from depalma.state.queue.ready_jobs import ReadyJobs
 from depalma.state.queue.resource_requests import ResourceRequest
+from depalma.state.queue.storage_holds import follow_holds
 from depalma.state.queue.user_shares import FairShares, UserUsage
 from depalma.state.request_dedup import RequestDedup
 from depalma.state.revocations import Revocations
@@ -90,6 +92,7 @@ class ClusterState:
         "samples",
         "schedules",
         "shares",
+        "storage_holds",
         "term",
         "timers",
         "users",
@@ -122,6 +125,7 @@ class ClusterState:
         self.limits = ConcurrencyLimits()
         self.quotas = Quotas(self.hosts)
         self.shares = FairShares()
+        self.storage_holds: frozenset[StorageHold] = frozenset()
         self.age_s = AGE_S  #: 0 = a priority that gets nothing waits for ever
         self.ready = ReadyJobs(self.limits, self.shares, self.quotas)  #: derived
         self.host_index = HostIndex()  #: derived
@@ -210,13 +214,15 @@ class ClusterState:
         self.count(job, at)
         if job.resumption is not None:
             follow_queued_tasks(job, job.resumption, self.ready)
+        if self.storage_holds or job.storage_hold:
+            follow_holds(job, self.storage_holds)
         self.ready.refresh(job, at)
         self.nested.refresh(job)
         self.changes.jobs.add(job.id)
 
     def count(self, job: Job, at: float) -> None:
         """Tells limits and shares what of the job is on hosts now."""
-        tasks = len(job.running) - job.counted
+        tasks = len(job.running) - job.awaiting_room - job.counted
         if not tasks:
             return
         job.counted += tasks

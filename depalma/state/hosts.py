@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Container, Iterable, Mapping, Sequence
 
 from msgspec import Struct
@@ -90,11 +91,11 @@ class Host:
     """
 
     __slots__ = (
-        "_fits", "_fits_made_of", "acknowledgements", "added_at", "attempts", "by_job", "cards", "code_index",
-        "configured_slots", "drain", "environments", "facts", "from_file", "gpus", "groups", "incarnation",
-        "installing", "labels", "lag", "name", "over", "owner_given", "owner_policy", "pause", "person", "presence",
-        "priority", "reason", "removing", "resources", "runs", "since", "stamp", "state", "taken", "used",
-        "withheld_cards", "workers",
+        "_fits", "_fits_made_of", "acknowledgements", "added_at", "attempts", "awaiting_room", "by_job", "cards",
+        "code_index", "configured_slots", "drain", "environments", "facts", "from_file", "gpus", "groups",
+        "incarnation", "installing", "labels", "lag", "name", "over", "owner_given", "owner_policy", "pause", "person",
+        "presence", "priority", "reason", "removing", "resources", "runs", "since", "stamp", "state", "taken",
+        "used", "withheld_cards", "workers",
     )  # fmt: skip
 
     def __init__(
@@ -133,6 +134,7 @@ class Host:
         self.attempts: dict[AttemptRef, Attempt] = {}
         self.workers: dict[AttemptRef, KeptWorker] = {}  #: by name, oldest first
         self.by_job: dict[int, int] = {}  #: how many of them are of which job
+        self.awaiting_room: Counter[int] = Counter()  #: likewise those that only wait for room in the store
         self.used: float = 0  #: slots that they take, those waiting there included
         self.resources: dict[str, int] = {}  #: what it has so many of
         self.taken: Taken = {}  #: what its attempts and workers have of all that is counted, and of each GPU
@@ -354,6 +356,8 @@ class Host:
         self.attempts[ref] = attempt
         job = ref[0]
         self.by_job[job] = self.by_job.get(job, 0) + 1
+        if attempt.awaits_room:
+            self.awaiting_room[job] += 1
         if attempt.worker is not None:
             worker = self.workers[attempt.worker]
             if not worker.calls:
@@ -379,6 +383,8 @@ class Host:
             if request.needs:
                 self._count(request.needs, attempt.gpus, -1)
         job = ref[0]
+        if attempt.awaits_room:
+            self.awaiting_room -= Counter([job])
         left = self.by_job[job] - 1
         if left:
             self.by_job[job] = left
@@ -404,10 +410,14 @@ class Host:
 
     def holders(self) -> dict[AttemptRef, Attempt]:
         """Returns the attempts that take something. The first call of a kept worker stands for that worker."""
-        if not self.workers:
+        if not (self.workers or self.awaiting_room):
             return self.attempts
         running = {next(iter(worker.calls), None) for worker in self.workers.values()}
-        return {ref: attempt for ref, attempt in self.attempts.items() if attempt.worker is None or ref in running}
+        return {
+            ref: attempt
+            for ref, attempt in self.attempts.items()
+            if (attempt.worker is None and not attempt.awaits_room) or ref in running
+        }
 
     def set_state(self, state: HostState, reason: str, at: float) -> None:
         """Changes the state, with the reason and since when."""

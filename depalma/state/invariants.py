@@ -22,6 +22,7 @@ from depalma.state.queue.gangs import check_gangs
 from depalma.state.queue.quotas import Quotas
 from depalma.state.queue.ready_jobs import JobClass, JobQueue
 from depalma.state.queue.resource_requests import GPUS, ResourceRequest, held
+from depalma.state.queue.storage_holds import hold_of, resuming_positions
 from depalma.state.schedule import check_schedules
 from depalma.state.task_states import ASSIGNED, BLOCKED, FINAL_CODES, QUEUED, RUNNING, WORDS
 
@@ -204,7 +205,10 @@ def _check_counts(state: ClusterState) -> None:
     slots: dict[str, float] = {}
     gates: Counter[tuple[str, str]] = Counter()
     for job in state.jobs.values():
-        live = len(job.running)
+        live = sum(not attempt.awaits_room for attempt in job.running.values())
+        _must(live + job.awaiting_room == len(job.running), f"job {job.id}: {job.awaiting_room} wait for room")
+        _must(job.storage_hold == hold_of(job, state.storage_holds), f"job {job.id}: held as {job.storage_hold}")
+        _must(not job.resumes_despite_hold or bool(resuming_positions(job)), f"job {job.id}: nothing resumes")
         _must(job.counted == live, f"job {job.id}: {live} live, {job.counted} counted")
         if job.requests_differ:
             _must(sum(count for _, count in job.on_hosts()) == live, f"job {job.id}: {job.on_hosts()} of {live} live")
@@ -255,6 +259,8 @@ def _check_host(state: ClusterState, host: Host, live: dict[AttemptRef, Attempt]
     twice = {gpu: parts for gpu, parts in taken.items() if isinstance(gpu, int) and parts > WHOLE}
     _must(not twice, f"{name}: more than all of a GPU is given: {twice}")
     _must(dict(Counter(ref[0] for ref in live)) == host.by_job, f"{name}: attempts by job are {host.by_job}")
+    awaiting_room = Counter(ref[0] for ref, attempt in live.items() if attempt.awaits_room)
+    _must(awaiting_room == host.awaiting_room, f"{name}: {host.awaiting_room} wait for room")
     _must(not live or host.state in ("up", "suspect"), f"{name}: {host.state} with {len(live)} attempts")
     over = host.incarnation in host.over
     _must(over == (host.state == "lost"), f"{name}: {host.state}, incarnation over: {over}")

@@ -23,6 +23,7 @@ from depalma.model.features import Capability
 from depalma.model.job_changes import spec_of_attempt
 from depalma.model.jobs import Alternative, spec_as
 from depalma.model.output_tail import OutputTail
+from depalma.model.storage_holds import StorageHold
 from depalma.model.task_parts import slurm_index
 from depalma.state.attempt_history import AttemptHistory, PastAttempt
 from depalma.state.completions import Completions, FinishedTask, shared
@@ -74,6 +75,10 @@ class Attempt(Struct, gc=False, array_like=True):
     lease_s: float = 0.0  #: how long it may go on without a leader, if that is longer than its host's lease
     gpu_parts: int = 0  #: its hundredths of that GPU, if it asked by memory
     worker: AttemptRef | None = None  #: the kept worker that runs it, and holds what it needs
+    awaits_room: bool = False  #: it has ended and takes nothing any more, but its results are not stored yet
+
+
+_TAKES_NOTHING = ResourceRequest("", "", 0, slots=0)
 
 
 class Suspension(Struct, frozen=True, gc=False, array_like=True):
@@ -99,6 +104,7 @@ class Job:
         "_by_request",
         "added",
         "asleep",
+        "awaiting_room",
         "blocked",
         "cancel_reason",
         "cancelled",
@@ -130,6 +136,7 @@ class Job:
         "removed",
         "request",
         "requeued",
+        "resumes_despite_hold",
         "resumption",
         "revision",
         "running",
@@ -137,6 +144,7 @@ class Job:
         "spec",
         "started_at",
         "states",
+        "storage_hold",
         "submitted_at",
         "submitted_by",
         "suspension",
@@ -190,6 +198,9 @@ class Job:
         #: live attempts by their `alternative` and `gpu_parts`; None until `on_hosts` needs it
         self._by_request: Counter[tuple[int, int]] | None = None
         self.running: dict[int, Attempt] = {}
+        self.awaiting_room = 0  #: how many of these wait for room in the store
+        self.storage_hold: StorageHold | None = None  #: derived, as is the next (queue/storage_holds.py)
+        self.resumes_despite_hold = False  #: a queued task has run before, and may go on
         self.histories: dict[int, AttemptHistory] = {}  #: by position
         self.resumption: Resumption | None = None
         self.sources: JobSources | None = None
@@ -233,10 +244,15 @@ class Job:
         return need.job if need is not None and need.kind == "job" else None
 
     @property
+    def waits_for_storage(self) -> bool:
+        """Returns whether none of its tasks may start until stored data is removed."""
+        return self.awaiting_room > 0 or (self.storage_hold is not None and not self.resumes_despite_hold)
+
+    @property
     def wants_host(self) -> bool:
         """Returns whether a task of it may be handed out now."""
         limit = self.spec.max_running
-        if self.queued <= self.blocked or self.held or self.suspension:
+        if self.queued <= self.blocked or self.held or self.suspension or self.waits_for_storage:
             return False
         if limit and len(self.running) + (self.request.gang or 1) > limit:
             return False
@@ -385,7 +401,7 @@ class Job:
 
     def request_of(self, attempt: Attempt) -> ResourceRequest:
         """Returns what an attempt takes."""
-        return self._request(attempt.alternative, attempt.gpu_parts)
+        return _TAKES_NOTHING if attempt.awaits_room else self._request(attempt.alternative, attempt.gpu_parts)
 
     def _request(self, number: int, gpu_parts: int) -> ResourceRequest:
         if self.spec.memory_max_bytes or self.earlier_requests:
@@ -424,11 +440,12 @@ class Job:
         return bool(request.alternatives or request.cards.shares or self.spec.memory_max_bytes or self.earlier_requests)
 
     def on_hosts(self) -> list[tuple[ResourceRequest, int]]:
-        """Returns how many tasks are on hosts, by what they take."""
+        """Returns how many tasks are on hosts, by what they take. Those that wait for room are left out."""
         if not self.requests_differ:
-            return [(self.request, len(self.running))]
+            return [(self.request, len(self.running) - self.awaiting_room)]
         if self._by_request is None:
-            self._by_request = Counter((attempt.alternative, attempt.gpu_parts) for attempt in self.running.values())
+            taking = (attempt for attempt in self.running.values() if not attempt.awaits_room)
+            self._by_request = Counter((attempt.alternative, attempt.gpu_parts) for attempt in taking)
         return [(self._request(*key), count) for key, count in sorted(self._by_request.items()) if count]
 
     def positions_of(self, *codes: int, start: int = 0, stop: int | None = None) -> Iterator[int]:
@@ -650,11 +667,19 @@ class Job:
         if self.started_at is None:
             self.started_at = started_at
 
+    def await_room(self, attempt: Attempt) -> None:
+        """Records that a live attempt has ended, and only waits for room in the store."""
+        attempt.awaits_room, attempt.gpus, attempt.worker = True, (), None
+        self.awaiting_room += 1
+        self._by_request = None
+
     def finish_task(self, index: int, code: int, attempt: Attempt, report: Report, at: float) -> None:
         """Records how the live attempt of a task ended for good."""
         self.states[index - self.first] = code
         del self.running[index]
-        if self._by_request is not None:
+        if attempt.awaits_room:
+            self.awaiting_room -= 1
+        elif self._by_request is not None:
             self._by_request[attempt.alternative, attempt.gpu_parts] -= 1
         if self.cancelling:
             self.cancelling.pop(index, None)
@@ -676,7 +701,7 @@ class Job:
             attempt.alternative,
             report.directory,
             report.values,
-            recorded_use(report.gpu, attempt.gpu_parts) if attempt.gpus else None,
+            recorded_use(report.gpu, attempt.gpu_parts) if attempt.gpus or attempt.awaits_room else None,
             report.warnings,
             None,  # Only a task that never left the queue has an unmet need.
         )
@@ -705,7 +730,9 @@ class Job:
         """Puts a task back whose live attempt has ended as `word` says. `reason` is kept if the report has no error;
         with `wait` the task is blocked until `unblock`."""
         del self.running[index]
-        if self._by_request is not None:
+        if attempt.awaits_room:
+            self.awaiting_room -= 1
+        elif self._by_request is not None:
             self._by_request[attempt.alternative, attempt.gpu_parts] -= 1
         started = attempt.started_at if report.started_at is None else report.started_at
         finished = at if report.finished_at is None else report.finished_at

@@ -73,7 +73,8 @@ def due_warnings(state: ClusterState, at: float) -> Iterator[tuple[Job, int, int
         steps = [step for step in (50, 80, 90) if f"time_limit_{step}" in types]
         for index, last in told.items() if steps else ():
             attempts = job.running.values() if index == WHOLE_JOB else [job.running.get(index)]
-            began = min((one.started_at for one in attempts if one and one.started_at is not None), default=at)
+            running = (one for one in attempts if one and not one.awaits_room)
+            began = min((one.started_at for one in running if one.started_at is not None), default=at)
             if reached := [step for step in steps if last < step <= 100 * (at - began) / job.spec.timeout_s]:
                 yield job, index, reached[-1]
 

@@ -18,10 +18,16 @@ class _SimFreeing:
         """There are no archives to free."""
 
 
+class _SimAdmission:
+    def over_quota(self) -> list[tuple[str, str]]:
+        return []
+
+
 class SimBlobs:
     """The masters have every archive."""
 
     freeing = _SimFreeing()
+    admission = _SimAdmission()
 
     async def ensure_majority(self, digest: str) -> None:
         """See BlobService."""

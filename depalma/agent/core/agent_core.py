@@ -22,6 +22,7 @@ from depalma.agent.core.leases import AgentLeases
 from depalma.agent.core.needs import BlobNeed, CodeNeed, Need, needs_of_attempt, needs_of_job
 from depalma.agent.core.owner_steps import OWNER
 from depalma.agent.core.slot_executors import SlotExecutor, SlotExecutors, learn_duration
+from depalma.agent.core.warning_text import as_warning
 from depalma.agent.core.worker_key import WorkerKey
 from depalma.agent.monitor.messages import LEASE_OVER
 from depalma.model import AttemptRef, HostFacts, Payload, Report, faults
@@ -68,8 +69,6 @@ JOB = "job"
 JOB_SUSPENDED = "its job is suspended"
 #: Why an attempt went back that had waited for too long.
 NO_SLOT = "no slot became free"
-#: A warning becomes part of the replicated state, and has to fit into one write to a pipe.
-_WARNING_CHARACTERS = 1000
 _OUTPUT_LOST = not_kept("its agent ended before it had handed it over")
 
 
@@ -261,7 +260,7 @@ class AgentCore:
             self._clear()
             self._actions.append(ev.Leave(frame.reason))
         else:
-            self._actions.append(ev.Reconnect(f"refused: {frame.reason}"))
+            self._actions.append(ev.Reconnect(frame.reason, is_refusal=True))
 
     def _on_heartbeat_sent(self, event: ev.HeartbeatSent, now: float) -> None:
         self._heartbeats[event.sequence] = event.sent_s
@@ -293,6 +292,8 @@ class AgentCore:
     def _ask_for_leases(self, now: float) -> None:
         if self.connected:
             wanted = self.leases.wanted(self.executors.by_id.values(), now, hands_over=self._hands_over)
+            if self._hands_over:
+                wanted += self.leases.wanted_for_results(self.attempts.values())
             if wanted:
                 self._actions.append(ev.RequestLeases(tuple(wanted)))
 
@@ -658,7 +659,7 @@ class AgentCore:
             self._evict(attempt, event.outcome, event.reason, warnings.lead_time_s(attempt) if event.warn else 0.0, now)
 
     def _on_warn_user(self, event: ev.WarnUser, now: float) -> None:
-        attempt, text = self.attempts.get(event.attempt), _as_warning(event.text)
+        attempt, text = self.attempts.get(event.attempt), as_warning(event.text)
         if attempt is None or attempt.warnings.get(event.topic, "") == text:
             return
         attempt.warnings[event.topic] = text
@@ -984,9 +985,3 @@ class AgentCore:
                 executors[number].resume(JOB, now)
                 self._actions.append(ev.Resume(number, JOB))
                 self._let_outlive(executors[number])
-
-
-def _as_warning(text: str) -> str:
-    """Returns one short line that is safe on a terminal. The text may quote file names, which can be any bytes."""
-    line = "".join(each if each.isprintable() else ascii(each)[1:-1] for each in text[: _WARNING_CHARACTERS + 1])
-    return line if len(line) <= _WARNING_CHARACTERS else f"{line[: _WARNING_CHARACTERS - 1]}…"

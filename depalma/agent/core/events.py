@@ -253,6 +253,8 @@ class Ending(Event, frozen=True):
 
 #: The topic of the warning that a rank has written checkpoint files which are not kept.
 UNKEPT_CHECKPOINT = "unkept checkpoint"
+#: The topic of the warning that an ended attempt has for as long as it waits for room in the store.
+AWAITS_ROOM = "room"
 
 
 class WarnUser(Event, frozen=True):
@@ -384,6 +386,11 @@ class LocalAttempt:
     def rendezvous_need(self) -> RendezvousNeed:
         """What it waits for until the members of its job have met."""
         return RendezvousNeed(self.ref, self.argument.fence)
+
+    @property
+    def awaits_room(self) -> bool:
+        """Whether it has ended, and the store has no room for its results or its last checkpoint."""
+        return AWAITS_ROOM in self.warnings
 
     @property
     def is_being_ended(self) -> bool:
@@ -567,6 +574,7 @@ class Reconnect(Action, frozen=True):
     """Close this connection and open another one."""
 
     reason: str
+    is_refusal: bool = False  #: the leader has not accepted this agent, which the session has logged
 
 
 class ResetCode(Action, frozen=True):

@@ -72,3 +72,12 @@ class AgentLeases:
                 attempt.asked_lease_s = lease_s
                 wanted.append((attempt.ref, lease_s))
         return wanted
+
+    def wanted_for_results(self, attempts: Iterable[LocalAttempt]) -> list[tuple[AttemptRef, float]]:
+        """Does the same for ended commands that wait for room, and whose upload is left to the next agent."""
+        wanted = []
+        for attempt in attempts:
+            if attempt.awaits_room and attempt.outliving is not None and attempt.asked_lease_s < HAND_OVER_LEASE_S:
+                attempt.asked_lease_s = HAND_OVER_LEASE_S
+                wanted.append((attempt.ref, HAND_OVER_LEASE_S))
+        return wanted

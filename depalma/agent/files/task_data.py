@@ -168,17 +168,17 @@ class TaskData:
             while True:
                 try:
                     for digest in digests:
-                        await self._blobs.upload(digest)
+                        await self._blobs.upload(digest, awaits_hosts=False)
                     return
                 except NoRoomYet as error:
                     if not self._may_wait_for_room(action.attempt):
                         raise
                     has_warned, text = True, f"the task has ended, and its results wait for room: {error}"
-                    self._deliver(ev.WarnUser(action.attempt, "room", text))
+                    self._deliver(ev.WarnUser(action.attempt, ev.AWAITS_ROOM, text))
                 await asyncio.sleep(_ROOM_AGAIN_S)
         finally:
             if has_warned:
-                self._deliver(ev.WarnUser(action.attempt, "room", ""))
+                self._deliver(ev.WarnUser(action.attempt, ev.AWAITS_ROOM, ""))
 
     async def _pack_outputs(self, action: ev.Upload) -> tuple[Path | None, tuple[int, ...]]:
         """Returns the archive, if any file matches, and `Report.unwritten_outputs`. Errors: ArchiveError, OSError."""

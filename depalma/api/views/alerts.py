@@ -12,7 +12,9 @@ from depalma.api.context import Api
 from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.api.routes.cluster import master_views
 from depalma.model import MasterView
+from depalma.model.amounts import counted
 from depalma.state.hosts import Host
+from depalma.state.queries.storage_waits import awaiting_room_by_user
 
 #: Not `down` or `drained`: somebody has wanted that.
 _TROUBLED = frozenset({"suspect", "lost", "lagging", "kicked"})
@@ -20,7 +22,7 @@ _MAX_NAMES = 3
 
 
 class Alert(Struct, frozen=True):
-    about: Literal["masters", "backups", "hosts", "copies"]
+    about: Literal["masters", "backups", "hosts", "copies", "room"]
     critical: bool  #: work has stopped, or one more failure would stop it
     text: str
 
@@ -33,7 +35,7 @@ async def alerts(api: Api, request: web.Request) -> web.StreamResponse:
     """Lists what is wrong with the cluster."""
     masters = await master_views(api)
     await api.state_at_rest()
-    found = [*of_masters(masters), *_of_hosts(api.state.hosts.values()), *_of_copies(api)]
+    found = [*of_masters(masters), *_of_hosts(api.state.hosts.values()), *_of_copies(api), *_of_room(api)]
     return api.reply(request, Alerts(found))
 
 
@@ -72,6 +74,11 @@ def _of_copies(api: Api) -> Iterator[Alert]:
         yield Alert("copies", True, "Some data is only on hosts that are not connected.")
     elif short:
         yield Alert("copies", False, "Some data has too few copies.")
+
+
+def _of_room(api: Api) -> Iterator[Alert]:
+    if tasks := awaiting_room_by_user(api.state).total():
+        yield Alert("room", True, f"The store has no room for the results of {counted(tasks, 'ended task')}.")
 
 
 def _named(noun: str, names: list[str]) -> str:

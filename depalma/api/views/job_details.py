@@ -50,7 +50,7 @@ async def with_details(api: Api, request: web.Request, job: Job, view: JobView) 
         warnings=job_warnings(state, job),
         time_left_s=time_left_s(state, job, now()),
         verdict=(await find_verdict(api, job)).line
-        if job.queued or is_fetching_data(job) or repeated_returns(job)
+        if job.queued or job.awaiting_room or is_fetching_data(job) or repeated_returns(job)
         else "",
         after=dependencies_of(spec),
         dependents=await in_slices(request.app[CACHES].dependents.of(state, job.id)),

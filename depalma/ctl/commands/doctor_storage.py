@@ -38,12 +38,16 @@ def room_findings(storage: dict[str, Any]) -> Iterator[Finding]:
     """Yields how full the store is, who fills it, and what no automatic backup has."""
     budgets = _of_budgets(storage)
     yield budgets
+    if waiting := storage.get("awaiting_room"):  # A budget may have much room left, and yet too little for a result.
+        users = listed([user or "the shared token" for user in waiting], limit=_MOST_USERS)
+        tasks = f"{count(sum(waiting.values()), 'ended task')} of {users}"
+        yield Finding("fail", "room", f"the store has no room for {tasks}; see: depalmactl usage --users")
     if storage.get("next_to_go"):
         yield Finding("ok" if budgets.status == "ok" else "warn", "results", next_to_go_text(storage["next_to_go"]))
     for user in storage.get("users", ()):
         if user["quota_bytes"] is not None and user["stored_bytes"] > (1 - _NEARLY_FULL) * user["quota_bytes"]:
             used = f"{user['user']} stores {size(user['stored_bytes'])} of {size(user['quota_bytes'])}"
-            yield Finding("warn", "quota", f"{used}; past that, uploads and submissions are refused")
+            yield Finding("warn", "quota", f"{used}; past that, uploads and submissions are refused, and tasks wait")
     yield from _only_on_hosts(storage)
 
 

@@ -59,6 +59,7 @@ from depalma.state.commands.masters import ChangeMasters, RaiseFeatureLevel
 from depalma.state.commands.outcomes import Applied, AssignOutcome, CommandRejected, FinishOutcome
 from depalma.state.commands.schedules import AddSchedule, RemoveSchedule, TickSchedule
 from depalma.state.commands.scheduling_policy import SetLimit, SetQuota, SetSchedulingPolicy, SetShare
+from depalma.state.commands.storage import AwaitRoom, SetStorageHolds
 from depalma.state.commands.tasks import (
     AssignGang,
     AssignNested,
@@ -112,6 +113,7 @@ __all__ = [
     "AssignNested",
     "AssignOutcome",
     "AssignTasks",
+    "AwaitRoom",
     "CancelJobs",
     "CancelTasks",
     "ChangeMasters",
@@ -173,6 +175,7 @@ __all__ = [
     "SetQuota",
     "SetSchedulingPolicy",
     "SetShare",
+    "SetStorageHolds",
     "SetUser",
     "SetWebhook",
     "StartTasks",
@@ -217,6 +220,8 @@ AnyCommand = (
     | HostRecovered
     | HostLost
     | ExtendLeases
+    | AwaitRoom
+    | SetStorageHolds
     | RetireWorkers
     | ReleaseWorkers
     | LoseAttempts

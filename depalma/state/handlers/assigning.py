@@ -148,6 +148,8 @@ def _job_terms(state: ClusterState, job: Job | None, host: Host, request: Resour
         return "blocked", 0
     if job.cancelled:
         return "cancelled", 0
+    if job.waits_for_storage:
+        return "storage", 0
     if job.code_index > host.code_index:
         return "code_lag", 0
     # Slots are the leader's to count (it may assign ahead); a task too large for the whole host is refused here too.

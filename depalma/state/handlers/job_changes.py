@@ -63,7 +63,7 @@ def change_job(state: ClusterState, job: Job, changes: dict[str, Any], at: float
     job.spec = spec
     job.request = job.request_at(job.memory_step)
     state.counted_requests.pop(job.id, None)
-    if job.running and job.requests_differ:
+    if job.counted and job.requests_differ:
         state.counted_requests[job.id] = job.on_hosts()
     _count_live(state, job, 1)
     if "start_at" in changes and job.asleep:

@@ -17,6 +17,7 @@ from depalma.state.queries.deadlocks import deadlock_lines
 from depalma.state.queries.installations import installing_text
 from depalma.state.queries.never_starts import no_host_cause
 from depalma.state.queries.queue_position import limit_text, position_lines, reached_limits
+from depalma.state.queries.storage_waits import storage_reason
 from depalma.state.queue.dependencies import waiting_for
 from depalma.state.queue.eligibility import misfit, room_of_gang
 from depalma.state.queue.gangs import ending_line, gang_line
@@ -43,6 +44,8 @@ def _task_lines(state: ClusterState, job: Job, index: int) -> list[str]:
     attempt = job.running.get(index)
     if attempt is None:
         return [*lines, *_waiting_lines(state, job)]
+    if attempt.awaits_room:
+        return [*lines, f"attempt {attempt.number} has ended on {attempt.host}, and waits for room in the store"]
     runs = job.states[index - job.first] == RUNNING
     lines.append(f"attempt {attempt.number} {'runs on' if runs else 'was given to'} {attempt.host}")
     if attempt.reason:
@@ -77,6 +80,8 @@ def waiting_reason(state: ClusterState, job: Job) -> str:
         return suspended_reason(job)
     if job.held:
         return "held until it is released"
+    if job.waits_for_storage and not job.waits:
+        return storage_reason(job)
     if job.asleep:
         return f"starts at {moment(job.spec.start_at)}, not before"
     if job.waits_for_jobs or (job.blocked and job.blocked == job.queued):
@@ -145,7 +150,7 @@ def _job_lines(state: ClusterState, job: Job) -> list[str]:
         return [*lines, *_task_lines(state, job, job.first)]
     if job.cancelled:
         lines.append(_cancel_line(job))
-    elif job.queued or job.open or job.suspension is not None:
+    elif job.queued or job.open or job.suspension is not None or job.awaiting_room:
         lines += _waiting_lines(state, job)
     return lines
 
@@ -161,7 +166,7 @@ def _waiting_lines(state: ClusterState, job: Job) -> list[str]:
         lines.append(ending_line(job))
     if job.unmet and not job.held and not reason:
         lines.append(f"{job.blocked} tasks: {waiting_for(job)}")
-    if job.queued == job.blocked or job.waits or job.suspension is not None:
+    if job.queued == job.blocked or job.waits or job.suspension is not None or job.waits_for_storage:
         return lines
     if job.ready:
         lines += position_lines(state, job)

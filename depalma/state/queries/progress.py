@@ -55,7 +55,7 @@ def job_progress(state: ClusterState, job: Job) -> Progress | None:
 def _estimated_end(job: Job, samples: list[TaskSample]) -> float | None:
     """Assumes that waiting tasks take as long as the running ones, and follow them on the same slots."""
     ends = sorted(sample.ends_at for sample in samples if sample.ends_at is not None)
-    if not ends or (job.queued and job.held):
+    if not ends or (job.queued and job.held) or job.waits_for_storage:
         return None
     starts = [sample.counted_since for sample in samples if sample.ends_at is not None]
     task_s = (sum(ends) - sum(starts)) / len(ends)
@@ -112,11 +112,12 @@ def job_warnings(state: ClusterState, job: Job) -> tuple[str, ...]:
 
 def time_left_s(state: ClusterState, job: Job, now: float) -> float | None:
     """Returns the time until the first running task reaches its time limit; None if none will."""
-    if not job.spec.timeout_s or not job.running:
+    if not job.spec.timeout_s or len(job.running) == job.awaiting_room:
         return None
     starts = {index: attempt.started_at or now for index, attempt in job.running.items()}
     starts.update((sample.task, sample.counted_since) for sample in live_samples(state, job))
-    return max(0, round(job.spec.timeout_s - max(0.0, now - min(starts.values()))))
+    first = min(start for index, start in starts.items() if not job.running[index].awaits_room)
+    return max(0, round(job.spec.timeout_s - max(0.0, now - first)))
 
 
 def first_reporters(state: ClusterState, job: Job, most: int) -> Steps[list[int]]:

@@ -52,7 +52,7 @@ def verdict_of(state: ClusterState, job: Job, withheld: Mapping[str, str], missi
     reason = waiting_reason(state, job)
     if job.suspension is not None or job.held:
         return Verdict(f"Job {job.id} is {reason}.")
-    if job.waits:
+    if job.waits or job.waits_for_storage:
         return Verdict(f"Job {job.id} {reason}.")
     if missing_data:
         return Verdict(f"Job {job.id} {missing_data}.")
@@ -107,8 +107,11 @@ def _under_same_limits(state: ClusterState, job: Job) -> Steps[tuple[int, ...]]:
     for host in list(state.hosts.values()) if limits else ():
         for job_id, count in host.by_job.items():
             other = state.jobs[job_id]
-            if any(limit.holder in holders_of(other) and amount(other.request, limit.resource) for limit in limits):
-                tasks[job_id] += count
+            taking = count - host.awaiting_room[job_id]
+            if taking and any(
+                limit.holder in holders_of(other) and amount(other.request, limit.resource) for limit in limits
+            ):
+                tasks[job_id] += taking
         yield
     return _largest(tasks)
 

@@ -41,6 +41,7 @@ __all__ = [
     "task_views",
 ]  # fmt: skip
 _CAUSE_CHARACTERS = 300
+_AWAITS_ROOM = "has ended, and waits for room in the store"
 
 
 def job_view(state: ClusterState, job: Job) -> JobView:
@@ -72,6 +73,7 @@ def job_view(state: ClusterState, job: Job) -> JobView:
         cause=job_cause(job),
         paused_s=job.paused_s,
         paused_since=job.paused_since,
+        waits_for_storage=job.waits_for_storage,
     )
 
 
@@ -179,7 +181,7 @@ def _task_view(state: ClusterState, job: Job, index: int) -> TaskView:
         finished_at=None,
         code_index=job.code_index,
         code_digest=state.tree_digest(job.code_index),
-        reason=suspended_reason(job) or attempt.reason,
+        reason=_AWAITS_ROOM if attempt.awaits_room else suspended_reason(job) or attempt.reason,
         attempts=_attempts(history, _live(attempt, word)),
         gpus=attempt.gpus,
         gpu_models=tuple(card.model for card in state.hosts[attempt.host].cards_of(attempt.gpus)),

@@ -66,7 +66,8 @@ class NestedJobs:
         for host in hosts.values() if self._by_parent else ():
             for ref in host.attempts.keys() & self._by_parent.keys():
                 job, attempt = jobs[ref[0]], host.attempts[ref]
-                if children := self._by_parent[ref].get((attempt.fence, job.spec.user)):
+                children = self._by_parent[ref].get((attempt.fence, job.spec.user))
+                if children and not attempt.awaits_room:
                     found.append(WaitingTask(ref, job, host.name, job.request_of(attempt).slots, children))
         return sorted(found)
 

@@ -28,6 +28,7 @@ from depalma.state.event_log import EventRecord
 from depalma.state.invitations import Invitation
 from depalma.state.jobs import NOTHING_DONE, Chunk, Job
 from depalma.state.outbox import Outgoing, Webhook
+from depalma.state.queue.storage_holds import follow_holds
 from depalma.state.request_dedup import Answer
 from depalma.state.revocations import Revocations
 from depalma.state.schedule import Schedule
@@ -408,6 +409,7 @@ def _settle(state: ClusterState, job: Job) -> None:
     if job.is_final:
         job.done.seal()
     recount(state, job)
+    follow_holds(job, state.storage_holds)
     state.ready.refresh(job, 0.0)
     state.nested.refresh(job)
     state.timers.add_job(job)

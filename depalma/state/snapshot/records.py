@@ -12,6 +12,7 @@ from depalma.model import Dependency, HostFacts, HostState, JobSpec, Payload
 from depalma.model.cards import Card
 from depalma.model.jobs import Alternative
 from depalma.model.owner_policy import HostPause, OwnerPolicy
+from depalma.model.storage_holds import StorageHold
 from depalma.state.attempt_history import AttemptHistory
 from depalma.state.cluster_state import ClusterState
 from depalma.state.completions import Completions, CompletionsRecord
@@ -119,6 +120,7 @@ class SchedulingPolicyRecord(Struct, array_like=True, gc=False):
     group_limits: dict[str, int]
     fed_at: list[tuple[int, float]]  #: by priority
     quotas: list[tuple[str, str, dict[str, float]]] = []  #: kind, name, how much of what
+    storage_holds: list[StorageHold] = []
 
 
 def job_record(
@@ -270,6 +272,7 @@ def order_record(state: ClusterState) -> SchedulingPolicyRecord:
         _sorted(limits.groups),
         sorted(state.ready.fed_at.items()),
         [(*holder, dict(sorted(most.items()))) for holder, most in sorted(state.quotas.most.items())],
+        sorted(state.storage_holds),
     )
 
 
@@ -283,11 +286,13 @@ def restore_order(state: ClusterState, record: SchedulingPolicyRecord) -> None:
     limits.groups.update(record.group_limits)
     state.ready.fed_at.update(record.fed_at)
     state.quotas.most.update({(kind, name): most for kind, name, most in record.quotas})
+    state.storage_holds = frozenset(record.storage_holds)
 
 
 def recount(state: ClusterState, job: Job) -> None:
     """Counts what a restored job has on hosts; no time passes by that."""
-    job.counted = len(job.running)
+    job.awaiting_room = sum(attempt.awaits_room for attempt in job.running.values())
+    job.counted = len(job.running) - job.awaiting_room
     if job.counted:
         usage = state.shares.usage(job.spec.user)
         usage.tasks += job.counted

@@ -56,6 +56,7 @@ const ALERT_LINKS = {
   backups: ["Show the backups", "/masters"],
   hosts: ["Show the hosts", "/hosts?state=suspect,lost,lagging,kicked,down"],
   copies: ["Show the data", "/masters"],
+  room: ["Show what fills it", "/data"],
 };
 
 function Alerts() {

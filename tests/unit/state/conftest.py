@@ -14,6 +14,7 @@ from depalma.dispatcher import Assignment, HostOffer, parts, plan
 from depalma.model import AttemptRef, EventView, HostFacts, JobSpec, Load, MasterAddress, Payload, Report
 from depalma.model.checkpoints import Checkpoint
 from depalma.model.output_tail import OutputTail
+from depalma.model.storage_holds import CAUSES
 from depalma.state import commands as c
 from depalma.state.hosts import Host
 from depalma.state.jobs import Job
@@ -406,8 +407,15 @@ class Fuzzer(JobMakers, CodeMakers, JoinMakers, UsersMakers, WebhookMakers):
 
     def host_change(self) -> c.AnyCommand:
         host = self.host_name()
-        kind = self.rng.choice(["suspect", "recovered", "recovered", "lost", "extend", "lose some", "environment"])
+        kind = self.rng.choice(
+            ["suspect", "recovered", "recovered", "lost", "extend", "lose some", "environment", "storage"]
+        )
         incarnation = self.incarnation(host)
+        if kind == "storage" and self.rng.random() < 0.5:
+            return c.AwaitRoom(host, incarnation, tuple(self.live_refs(host)), self.bench.now)
+        if kind == "storage":
+            users = self.rng.sample(["", "ann", "bob"], self.rng.randrange(2))
+            return c.SetStorageHolds(tuple((self.rng.choice(CAUSES), "user", user) for user in users), self.bench.now)
         if kind == "environment" and self.rng.random() < 0.5:
             return c.FailQueuedTasks((self.job_id(), self.job_id()), "no such package", self.bench.now)
         if kind == "environment":

@@ -1,0 +1,27 @@
+"""What a full store and quotas of storage mean for tasks. [pure]"""
+
+from __future__ import annotations
+
+from depalma.model import AttemptRef
+from depalma.model.features import Capability
+from depalma.state.commands.base import Command
+
+
+class AwaitRoom(Command, frozen=True, tag="task.await_room"):
+    """These attempts have ended, and wait on their host for room in the store. They take nothing else any more."""
+
+    since = Capability.STORAGE_HOLDS
+
+    host: str
+    incarnation: str
+    tasks: tuple[AttemptRef, ...]
+    at: float
+
+
+class SetStorageHolds(Command, frozen=True, tag="order.hold_for_storage"):
+    """Replaces all holds. Each has the fields of a `StorageHold`."""
+
+    since = Capability.STORAGE_HOLDS
+
+    holds: tuple[tuple[str, str, str], ...]
+    at: float

@@ -1,0 +1,45 @@
+"""Commands about tasks that wait for room in the store, and about those that do not start for lack of it. [pure]"""
+
+from __future__ import annotations
+
+from depalma.model.storage_holds import CAUSES, StorageHold
+from depalma.state.cluster_state import ClusterState
+from depalma.state.commands import Applied, AwaitRoom, CommandRejected, SetStorageHolds, StartTasks
+from depalma.state.handlers.assigning import start_tasks
+from depalma.state.handlers.host_lifecycle import refusal_for, unknown_host
+from depalma.state.handlers.validation import bad_field
+from depalma.state.queue.storage_holds import hold_of
+from depalma.state.steps import Steps
+
+
+def await_room(state: ClusterState, command: AwaitRoom) -> Applied | CommandRejected:
+    """Frees what ended attempts have taken. They stay live, since only their report can name their results."""
+    host, at = state.hosts.get(command.host), command.at
+    refusal = refusal_for(host, command.host, command.incarnation, ("up", "suspect"))
+    if host is None or refusal:
+        return refusal or unknown_host(command.host)
+    # An agent does not announce the start of a task that ends at once.
+    start_tasks(state, StartTasks(host.name, host.incarnation, tuple((*ref, at) for ref in command.tasks), at))
+    for ref in command.tasks:
+        attempt = host.attempts.get(ref)
+        if attempt is not None and not attempt.awaits_room:
+            job = state.jobs[ref[0]]
+            host.release(ref, attempt, job.request_of(attempt), at)
+            job.await_room(attempt)
+            host.put(ref, attempt, job.request_of(attempt))
+            state.settle(job, at)
+    state.changes.hosts.add(host.name)
+    return Applied(None, state.version)
+
+
+def set_storage_holds(state: ClusterState, command: SetStorageHolds) -> Steps[Applied | CommandRejected]:
+    """Takes the jobs that are held now out of the queue, and puts the others back."""
+    for cause, _, _ in command.holds:
+        if cause not in CAUSES:
+            return bad_field("cause", cause, ", ".join(CAUSES))
+    state.storage_holds = frozenset(StorageHold(*hold) for hold in command.holds)
+    for job in state.jobs.values():
+        if hold_of(job, state.storage_holds) != job.storage_hold:
+            state.settle_alone(job, command.at)
+        yield
+    return Applied(None, state.version)

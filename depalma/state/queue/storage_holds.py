@@ -1,0 +1,45 @@
+"""Which jobs and tasks a hold for storage keeps in the queue. The leader decides whom it holds. [pure]"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from depalma.model.nesting import PARENT
+from depalma.model.storage_holds import OVER_QUOTA, PARENTS_WAIT, RESULTS_WAIT, StorageHold
+from depalma.state.jobs import Job
+from depalma.state.queue.gangs import positions_with
+from depalma.state.queue.quotas import holders_of
+from depalma.state.task_states import QUEUED
+
+
+def follow_holds(job: Job, holds: frozenset[StorageHold]) -> None:
+    """Brings up to date what the holds mean for a job. Refresh the index of ready jobs afterwards."""
+    job.storage_hold = hold = hold_of(job, holds)
+    job.resumes_despite_hold = hold is not None and hold.cause == OVER_QUOTA and any(_begun_gangs(job))
+
+
+def hold_of(job: Job, holds: frozenset[StorageHold]) -> StorageHold | None:
+    """Returns the strictest hold that applies to the queued tasks of a job."""
+    if not (holds and job.queued):
+        return None
+    spec = job.spec
+    causes = [RESULTS_WAIT] if spec.outputs or spec.checkpoint or (spec.kind == "function" and spec.durable) else []
+    if PARENT not in spec.env:  # A running task may wait for the jobs that it has submitted.
+        causes += [PARENTS_WAIT, OVER_QUOTA]
+    possible = (StorageHold(cause, *holder) for cause in causes for holder in holders_of(job))
+    return next((hold for hold in possible if hold in holds), None)
+
+
+def resuming_positions(job: Job) -> list[int]:
+    """Returns the queued tasks that have run before, in order, each with the rest of its gang."""
+    return sorted({position for gang in _begun_gangs(job) for position in gang})
+
+
+def _begun_gangs(job: Job) -> Iterator[range]:
+    for position, history in job.histories.items():
+        if job.states[position] == QUEUED:
+            index = job.first + position
+            # A history has only the latest attempts, all of which may have been given back.
+            has_checkpoint = job.resumption is not None and job.resumption.digest_for(index)
+            if has_checkpoint or any(past.started_at is not None for past in history.attempts):
+                yield positions_with(job, index)
