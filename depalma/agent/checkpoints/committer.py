@@ -16,7 +16,7 @@ from depalma.agent.attempt_listener import AttemptListener, Running
 from depalma.agent.checkpoints.directory import CheckpointDirectory, Listing, NotReady
 from depalma.agent.checkpoints.script_crashes import ScriptCrashes
 from depalma.agent.core.agent_core import AgentCore
-from depalma.agent.core.events import UNKEPT_CHECKPOINT, LocalAttempt, WarnUser
+from depalma.agent.core.events import AWAITS_ROOM, UNKEPT_CHECKPOINT, LocalAttempt, WarnUser
 from depalma.agent.files.blob_transfer import BlobTransfer, BlobUnavailable, NoRoomYet
 from depalma.agent.files.staging import StagingDirectory, name_of
 from depalma.agent.host.host_facts import printable
@@ -104,6 +104,8 @@ class Committer(AttemptListener):
             await self._commit(attempt, directory, _now_ns(), at_exit=True)
         except CheckpointFailed as error:
             return printable(str(error))
+        finally:
+            self._runner.emit(WarnUser(ref, AWAITS_ROOM, ""))
         return ""
 
     def _check_no_crash(self, ref: AttemptRef, *, has_succeeded: bool = False) -> None:
@@ -280,11 +282,12 @@ class Committer(AttemptListener):
         """The last state of an attempt waits while the store is full. A running task goes on, and commits later."""
         while True:
             try:
-                return await self._blobs.try_upload(checkpoint.digest)
+                return await self._blobs.try_upload(checkpoint.digest, awaits_hosts=not checkpoint.at_exit)
             except NoRoomYet as error:
                 if not checkpoint.at_exit or attempt.is_cancelled:
                     raise
-                self._warn(attempt, f"it waits for room, because {error}")
+                text = f"the task has ended, and its last checkpoint waits for room: {error}"
+                self._runner.emit(WarnUser(attempt.ref, AWAITS_ROOM, text))
             await asyncio.sleep(_AGAIN_S)
             self._attempt(attempt.ref)
 
