@@ -104,7 +104,6 @@ from depalma.model.protocol import (
     GangIdle,
     MastersChanged,
     Question,
-    Refused,
     RendezvousStep,
     Started,
     ToAgent,
@@ -442,7 +441,9 @@ class Agent:
             awaits_leader = core.connected and (core.is_unanswered(farewell) or core.pending)
             is_ready = core.is_ready_to_hand_over and not awaits_leader
             # An upload is waited for however long it takes: the next agent could not finish that of a function.
-            if not core.uploading and (is_ready or boottime() > patient_until_s):
+            # A wait for room is not, since it may last for days, in which this host would take no work.
+            is_uploading = not all(core.attempts[ref].awaits_room for ref in core.uploading)
+            if not is_uploading and (is_ready or boottime() > patient_until_s):
                 self._link.close()  # now, so that the next command that ends is left to the next agent
                 self._exit_code = EXIT_HANDED_OVER
                 self._exit.set()
@@ -672,7 +673,8 @@ class Agent:
         self._session.send(frame)
 
     def _reconnect(self, action: ev.Reconnect) -> None:
-        log.warning("closing the connection: %s", action.reason)
+        if not action.is_refusal:
+            log.warning("closing the connection: %s", action.reason)
         self._session.close()
 
     def _leave(self, action: ev.Leave) -> None:
@@ -786,8 +788,6 @@ class Agent:
         elif isinstance(frame, CheckpointAnswer):
             self._committer.take_answer(frame)
         elif not isinstance(frame, MastersChanged):  # the session has handled these
-            if isinstance(frame, Refused):
-                log.warning("%s refuses: %s", url, frame.reason)
             self.deliver(frame)
             if isinstance(frame, Welcome):
                 self._code_reconciler.welcomed(frame.takes_problems)

@@ -243,6 +243,8 @@ def test_another_machine_of_the_same_name_waits_for_the_lease_and_the_first_one_
             refused = "another agent of host 'h1' is not connected any more and may run its tasks for"
             wait_until(lambda: refused in (tmp_path / "h1.log").read_text())
             assert client.job(job.id).state == "running"
+            wait_until(lambda: cluster.log("m1").count(refused) > 3)
+            assert (tmp_path / "h1.log").read_text().count(refused) == 1
         assert len(lives.of("began")) == 1
         cluster.restart("h1")
         wait_until(lambda: lives.of("began") == [(0, 1, "h1"), (0, 2, "h1")])
