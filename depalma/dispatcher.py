@@ -614,6 +614,7 @@ class _Round:
         """Returns how many slots are not held by tasks that are long, or may be."""
         means, jobs = self.mean_s, self.state.jobs
         held = [(job, count) for job, count in candidate.host.by_job.items() if means.get(job, AHEAD_S + 1) > AHEAD_S]
+        held = [(job, count - candidate.host.awaiting_room[job]) for job, count in held]
         held += [(ref[0], 1) for ref in candidate.placed() if means.get(ref[0], AHEAD_S + 1) > AHEAD_S]
         long_slots = sum(count * jobs[job].request.most_slots for job, count in held)
         return max(0, candidate.slots - long_slots + self.pool.lent.get(candidate.host.name, 0))
