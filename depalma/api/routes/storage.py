@@ -21,6 +21,7 @@ from depalma.model.lost_data import where_it_may_be
 from depalma.model.storage import HostedBlob, HostStorage, OldJob, StorageView, UserStorage
 from depalma.state.jobs import Job
 from depalma.state.queries.lasting_jobs import with_sources
+from depalma.state.queries.storage_waits import awaiting_room_by_user
 from depalma.state.steps import Steps
 
 _MOST_LISTED = 100
@@ -102,6 +103,7 @@ def _storage_view(api: Api, files: FileSizes, old: list[OldJob]) -> StorageView:
         backlog_blobs=len(backlog),
         backlog_bytes=sum(map(blobs.ledger.size, backlog)),
         backlog_age_s=round(blobs.master_copies.longest_wait_s(), 1),
+        awaiting_room=dict(awaiting_room_by_user(api.state).most_common()),
     )
 
 
