@@ -94,6 +94,7 @@ from depalma.agent.terminals.feature import TerminalFeature
 from depalma.config import ClusterConfig, HostConfig, secrets_folder
 from depalma.files import pause_file
 from depalma.model import AttemptRef
+from depalma.model.features import Capability
 from depalma.model.isolation import Isolation
 from depalma.model.protocol import (
     AskCurves,
@@ -519,6 +520,8 @@ class Agent:
         self._outdated_monitor.version = inheritance.notes.monitor_version
         owner_activity.inherited_monitors.add(inheritance.monitor_pid)
         self._owner_watch.welcomed(inheritance.notes.welcome)
+        # Commands that have ended upload before the next welcome, and a plain blob would go past the budgets.
+        self._blobs.cluster_takes_chunks = inheritance.notes.welcome.feature_level >= Capability.CHUNKED_BLOBS
         # `deliver` would carry out the actions at once, but the runner has to learn of the attempts first.
         actions = self._core.handle(inheritance.event(), boottime())
         self._runner.take_over(inheritance, self._core.attempts)
