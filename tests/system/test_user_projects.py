@@ -350,7 +350,12 @@ def test_fetched_code_never_runs_with_the_modules_of_another_directory(root, mon
         call(f"result last --code --output {directory}")
     write(root, {"lib.py": "V = 'today'"})
 
-    for words in ("--project . then/main.py", "then/main.py", "--project . ../beside/main.py"):
+    for words in (
+        "--project . then/main.py",
+        "then/main.py",
+        "--no-project then/main.py",
+        "--project . ../beside/main.py",
+    ):
         assert "submit from there with --project ." in call(f"run {words}", code=2).stderr
     monkeypatch.chdir("then")
     assert "code of an earlier job" in call("run --project .. -- python main.py", code=2).stderr

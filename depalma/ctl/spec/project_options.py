@@ -65,7 +65,7 @@ def project_of(
             return inherited
         asked = request = request_of(**layered(default_options() if defaults else {}, given))
         if script and script.path:
-            brings_modules = metadata is not None or any(map(options.get, ("inputs", "cwd", "no_project")))
+            brings_modules = metadata is not None or any(map(options.get, ("inputs", "cwd")))
             root = Path(request.root) if request and request.root else None
             if root or (defaults and not brings_modules):
                 from depalma.client.project.fetched_code import check_is_sent
