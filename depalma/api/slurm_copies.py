@@ -20,6 +20,10 @@ from depalma.state.jobs import Job
 
 #: Every job of a Slurm script has this variable.
 _SIGN_OF_SLURM = "SLURM_TASKS_PER_NODE"
+#: Begins the tags that the client makes of a script's #SBATCH lines.
+_TAG_PREFIX = "slurm-"
+_CPUS_OF_NODES = ("SLURM_CPUS_ON_NODE", "SLURM_JOB_CPUS_PER_NODE")
+_CPUS_PER_TASK = "SLURM_CPUS_PER_TASK"
 _ARRAY_FIELDS = frozenset({"count", "first_index", "indices"})
 #: The options that Slurm's variables and output files depend on, by their fields.
 _DESCRIBED = {
@@ -35,18 +39,35 @@ def fitted_to_prologue(job: Job, copy: JobSpec, asked: Mapping[str, Any]) -> tup
         if not has_new_array and _is_array(earlier) and earlier.arguments is None:
             why = f"this Slurm script does not state the array or the nodes of job {job.id}"
             raise Problem("bad_field", f"{why}; add them to it, or give --like {job.id} with --array or --hosts")
-        return copy, ""
+        return _with_inherited_options(earlier, copy, asked), ""
     if _SIGN_OF_SLURM not in earlier.env:
         return copy, ""
 
     layout = [tag for tag in earlier.tags if tag.startswith((ARRAY_TAG, NODES_TAG))]
     if "argv" in asked or not has_script(copy):  # Without the prologue, no task gets the indices that these tags name.
+        if "inputs" in asked:  # A copy of this copy must not take the new script for one of Slurm.
+            copy = replace(copy, env={name: value for name, value in copy.env.items() if name != _SIGN_OF_SLURM})
         return replace(copy, tags=tuple(tag for tag in copy.tags if tag not in layout)), ""
     if copy.hosts != earlier.hosts or (has_new_array and (layout or not _is_part_of(earlier, copy))):
         why = f"the Slurm script of job {job.id} was stored with its array and its nodes"
         raise Problem("bad_field", f"{why}; for others, name the script again, with any files of --input")
     tags = (*copy.tags, *(tag for tag in layout if tag not in copy.tags))
+    is_one_of_array = layout and not earlier.indices and copy.count == (copy.hosts or 1) < earlier.count
+    if is_one_of_array and (index := job.array_index(copy.first_index)) is not None:
+        tags = (*(tag for tag in tags if not tag.startswith(ARRAY_TAG)), f"{ARRAY_TAG}{index}")
     return replace(copy, tags=tags), _warning(earlier, copy)
+
+
+def _with_inherited_options(earlier: JobSpec, copy: JobSpec, asked: Mapping[str, Any]) -> JobSpec:
+    """Corrects the variables and tags of a script that is named again, which the client makes as for a new job."""
+    env, tags = dict(copy.env), copy.tags
+    if "cpus" not in asked and copy.hosts == earlier.hosts:
+        env |= {name: earlier.env[name] for name in _CPUS_OF_NODES if name in earlier.env}
+    if copy.cpus != earlier.cpus and _CPUS_PER_TASK not in asked["env"]:
+        env.pop(_CPUS_PER_TASK, None)
+    if all(tag.startswith(_TAG_PREFIX) for tag in tags):
+        tags = (*(tag for tag in earlier.tags if not tag.startswith(_TAG_PREFIX)), *tags)
+    return replace(copy, env=env, tags=tags)
 
 
 def _is_array(spec: JobSpec) -> bool:

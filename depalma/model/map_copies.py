@@ -31,7 +31,8 @@ def mapped_again(
     stored = [row_in(earlier_argv, argument) for argument in arguments]
     rows = [row for row, _ in stored]
     widest = arguments[rows.index(max(rows, key=len))]
-    template = _template(command, rows, headings_of(earlier_argv, widest))
+    literal_braces = plain_argv(earlier_argv) is None  # Otherwise `map` would have left no replacement string but `{}`.
+    template = _template(command, rows, headings_of(earlier_argv, widest), literal_braces=literal_braces)
     return tuple(template.argv(rows, _starter(command))), [
         template.argument(row, number or index + 1) for (row, number), index in zip(stored, indices, strict=True)
     ]
@@ -43,9 +44,12 @@ def headings_of(argv: tuple[str, ...], argument: str) -> Sequence[str]:
     return headings if any(headings) else ()
 
 
-def _template(command: TypedCommand, rows: Sequence[Row], headings: Sequence[str] = ()) -> Template:
+def _template(
+    command: TypedCommand, rows: Sequence[Row], headings: Sequence[str] = (), *, literal_braces: bool = False
+) -> Template:
     widths = min(map(len, rows)), max(map(len, rows))
-    return Template(_words(command, headings), *widths, is_file=not isinstance(command, str), headings=headings)
+    words, is_file = _words(command, headings), not isinstance(command, str)
+    return Template(words, *widths, literal_braces=literal_braces, is_file=is_file, headings=headings)
 
 
 def _words(command: TypedCommand, headings: Sequence[str]) -> list[str]:

@@ -58,7 +58,7 @@ def _tagged_directories(tasks: range, tags: tuple[str, ...]) -> Callable[[int], 
     indices = tagged_indices(tags, count)
     if count == 1 and not indices:  # It is no array.
         return str
-    if tasks.start or not indices:  # With gaps, the tasks count from 0.
+    if (tasks.start and count > 1) or not indices:  # With gaps, tasks count from 0, except in the copy of one.
         indices = tasks[:count]
 
     def directory_of(task: int) -> str:

@@ -196,7 +196,11 @@ def _check_can_be_copied(job: Job, task: int | None, changes: dict[str, Any]) ->
         raise Problem("bad_field", f"job {job.id} got its tasks after its submission, so it cannot be copied; retry it")
     if job.spec.hosts and "count" in changes and "hosts" not in changes:
         raise Problem("bad_field", f"job {job.id} runs over several hosts; with another array, give the hosts too")
-    if changes.get("hosts") and not changes.get("indices") and job.total > (job.spec.hosts or 1):
+    # The array of a Slurm script over several nodes lists no indices.
+    states_array = (
+        changes.get("indices") or changes.get("first_index") or changes.get("count", 0) > changes.get("hosts", 0)
+    )
+    if changes.get("hosts") and not states_array and job.total > (job.spec.hosts or 1):
         raise Problem("bad_field", f"job {job.id} is an array; with another number of hosts, give the array too")
 
 

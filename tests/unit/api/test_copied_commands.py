@@ -137,3 +137,60 @@ async def test_a_script_that_is_named_again_runs_where_its_job_ran(lab: Lab, ctl
     await ctl(f"submit {options} t.sh")
     await ctl("submit --like 2 t.sh")
     assert (SUBMIT_DIR_ID in lab.newest().env) == (not options)
+
+
+@pytest.mark.parametrize("rows", ["::: a", "::: a ::: b"])
+@pytest.mark.parametrize("command", ["t.sh 7 {1} {}", "-- grep -E a{7}", "'echo 7 {#} {} | wc'"])
+async def test_literal_braces_stay_literal_in_a_copy(lab: Lab, ctl: Ctl, command: str, rows: str) -> None:
+    await write_script()
+    await ctl(f"map --literal-braces {command} {rows}")
+    await ctl(f"submit --like 2 {command.replace('7', '8')}")
+    copied = what_runs(lab)
+    await ctl(f"map --literal-braces {command.replace('7', '8')} {rows}")
+    assert copied == what_runs(lab)
+
+
+async def test_a_script_that_has_left_slurm_takes_any_array(ctl: Ctl) -> None:
+    await write_script("#SBATCH --time=5")
+    await ctl("submit t.sh")
+    await write_script()
+    await ctl("submit --like 2 t.sh")
+    assert "Slurm" not in await ctl("submit --like 3 --array 0-4 --cpus 2")
+
+
+async def test_a_slurm_script_that_is_named_again_learns_the_cpus_of_the_copy(lab: Lab, ctl: Ctl) -> None:
+    await write_script("#SBATCH --time=5")
+    await ctl("submit --cpus 2 t.sh")
+    names = "SLURM_CPUS_ON_NODE", "SLURM_JOB_CPUS_PER_NODE", "SLURM_CPUS_PER_TASK"
+    for options, expected in {"": ["2", "2", "2"], "--cpus 1": ["1", "1", None], "--cpus 3": ["3", "3", "3"]}.items():
+        await ctl(f"submit --like 2 {options} t.sh")
+        assert list(map(lab.newest().env.get, names)) == expected
+
+
+async def test_a_slurm_script_that_is_named_again_keeps_the_users_tags(lab: Lab, ctl: Ctl) -> None:
+    await write_script("#SBATCH --array=1,2,5")
+    await ctl("submit --tag mine t.sh")
+    for options, expected in {"": ("mine",), "--tag other": ("other",)}.items():
+        await ctl(f"submit --like 2 --array 1-2 {options} t.sh")
+        assert lab.newest().tags == expected
+
+
+async def test_the_copy_of_a_task_of_a_slurm_array_shows_its_index(ctl: Ctl, bench) -> None:
+    await write_script("#SBATCH --array=1,3,7")
+    await ctl("submit t.sh")
+    for copy, (like, index) in enumerate({"2.0": 1, "2.1": 3, "4": 3, "4.1": 3}.items(), 3):
+        await ctl(f"submit --like {like}")
+        assert [task["array_index"] for task in (await bench.get(f"/v1/jobs/{copy}/tasks"))["tasks"]] == [index]
+
+
+async def test_a_slurm_array_over_several_nodes_can_be_named_again(lab: Lab, ctl: Ctl, bench) -> None:
+    for host in ("h1", "h2"):
+        bench.host_up(host)
+    await write_script("#SBATCH --array=1-3", "#SBATCH --nodes=2")
+    await ctl("submit t.sh")
+    for options, expected in {"": (2, 1, 6), "--array 2-2": (2, 2, 2), "--array 0-1": (2, 0, 4)}.items():
+        await ctl(f"submit --like 2 {options} t.sh")
+        assert (lab.newest().hosts, lab.newest().first_index, lab.newest().count) == expected
+    await write_script("#SBATCH --nodes=2")
+    assert "give the array too" in await ctl("submit --like 2 t.sh", 5)
+    assert "give the array too" in await ctl("submit --like 2 --hosts 2 -- true", 5)
