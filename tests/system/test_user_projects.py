@@ -357,6 +357,7 @@ def test_fetched_code_never_runs_with_the_modules_of_another_directory(root, mon
         "--project . ../beside/main.py",
     ):
         assert "submit from there with --project ." in call(f"run {words}", code=2).stderr
+    assert "gets only the script from" in call("submit --hold --like last then/main.py").stderr
     monkeypatch.chdir("then")
     assert "code of an earlier job" in call("run --project .. -- python main.py", code=2).stderr
     assert run("--project . main.py") == "old"

@@ -124,7 +124,13 @@ async def _copy(api: Api, request: web.Request) -> _Copy:
         # Those that were chosen or written anew may be so large that they need a blob.
         spec = replace(spec, arguments=await prepare_payload(spec.arguments, "arguments", api.services.blobs))
     check_spec(spec)  # The notes and warnings rely on sound numbers.
-    warnings = of_slurm, of_partners, warning_of_newer_code(api.state, job, spec), warning_of_newer_inputs(api, spec)
+    warnings = (
+        of_slurm,
+        of_partners,
+        _warning_of_directory(job, spec),
+        warning_of_newer_code(api.state, job, spec),
+        warning_of_newer_inputs(api, spec),
+    )
     return _Copy(spec, _note_on_checkpoint(job, wanted.task, earlier, spec), "; ".join(filter(None, warnings)))
 
 
@@ -223,6 +229,13 @@ def _copy_of(earlier: JobSpec, changes: dict[str, Any]) -> JobSpec:
         offered = (SUBMIT_DIR, SUBMIT_DIR_ID)
         return replace(spec, env={name: value for name, value in spec.env.items() if name not in offered})
     return spec
+
+
+def _warning_of_directory(job: Job, copy: JobSpec) -> str:
+    """A stored job does not say whether `--in-scratch` or its former inputs kept it out of its user's directory."""
+    if SUBMIT_DIR_ID not in copy.env or SUBMIT_DIR_ID in job.spec.env:
+        return ""
+    return f"job {job.id} ran in a scratch directory, but this copy may run in your own; --in-scratch prevents that"
 
 
 def _with_image(earlier: JobSpec, changes: dict[str, Any]) -> dict[str, Any]:

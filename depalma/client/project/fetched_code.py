@@ -9,13 +9,18 @@ from depalma.client.project.request import ProjectError
 from depalma.model.projects import FETCHED_LOCK
 
 
+def fetched_around(directory: Path) -> Path | None:
+    """Returns the top of the fetched code in which a directory lies, if it does."""
+    directory = directory.resolve()
+    return next((one for one in (directory, *directory.parents) if os.path.exists(one / FETCHED_LOCK)), None)
+
+
 def check_is_sent(directory: Path, root: Path | None) -> None:
     """Errors: ProjectError if a directory lies in fetched code that tasks will not find.
 
     `root` is that of the snapshot. Without one, tasks import from the current directory.
     """
-    directory = directory.resolve()
-    fetched = next((one for one in (directory, *directory.parents) if os.path.exists(one / FETCHED_LOCK)), None)
+    fetched = fetched_around(directory)
     if fetched is None or (root or Path()).resolve().is_relative_to(fetched):
         return
     if root is None or not _is_in_snapshot(fetched, root.resolve()):

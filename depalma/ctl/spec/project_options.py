@@ -65,12 +65,14 @@ def project_of(
             return inherited
         asked = request = request_of(**layered(default_options() if defaults else {}, given))
         if script and script.path:
+            from depalma.client.project.fetched_code import check_is_sent, fetched_around
+
             brings_modules = metadata is not None or any(map(options.get, ("inputs", "cwd")))
             root = Path(request.root) if request and request.root else None
             if root or (defaults and not brings_modules):
-                from depalma.client.project.fetched_code import check_is_sent
-
                 check_is_sent(script.path.parent, root)
+            elif not brings_modules and (fetched := fetched_around(script.path.parent)):
+                session.warn(f"the copy gets only the script from {fetched}; for its modules too, give --project")
         if request is not None and request.image and not request.root:
             return None
         if script and metadata is not None:

@@ -139,6 +139,14 @@ async def test_a_script_that_is_named_again_runs_where_its_job_ran(lab: Lab, ctl
     assert (SUBMIT_DIR_ID in lab.newest().env) == (not options)
 
 
+async def test_a_copy_says_when_it_leaves_the_scratch_directory(lab: Lab, ctl: Ctl) -> None:
+    await write_script()
+    await ctl("submit --in-scratch t.sh")
+    assert "may run in your own" in await ctl("submit --like 2 t.sh")
+    assert "may run in your own" not in await ctl("submit --like 2 --in-scratch t.sh")
+    assert SUBMIT_DIR_ID not in lab.newest().env
+
+
 @pytest.mark.parametrize("rows", ["::: a", "::: a ::: b"])
 @pytest.mark.parametrize("command", ["t.sh 7 {1} {}", "-- grep -E a{7}", "'echo 7 {#} {} | wc'"])
 async def test_literal_braces_stay_literal_in_a_copy(lab: Lab, ctl: Ctl, command: str, rows: str) -> None:
