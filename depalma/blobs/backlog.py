@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Generator, Mapping
+from collections.abc import Callable, Container, Generator, Iterator, Mapping
 from dataclasses import dataclass, field
 from enum import IntEnum
 from math import inf
@@ -36,13 +36,12 @@ class Claims:
 
     def choose(
         self, sizes: Mapping[str, int], counted: Container[str], room_bytes: int, share_left: Callable[[str], float]
-    ) -> list[str]:
-        """Returns the blobs for which the masters have room, the most pressing first and else in their given order.
+    ) -> Iterator[str]:
+        """Yields the blobs for which the masters have room, the most pressing first and else in their given order.
 
         `counted` have their room already. `share_left` says how many bytes of a user's uploads the masters still take.
         """
         shares = {user: share_left(user) for user in set(self.uploaders.values())}
-        chosen = []
         for digest in sorted(sizes, key=lambda digest: self.turns.get(digest, Turn.OTHER)):
             size_bytes, user = sizes[digest], self.uploaders.get(digest, "")
             if size_bytes >= CHUNKED_FROM_BYTES and digest not in counted:
@@ -50,8 +49,7 @@ class Claims:
                     continue
                 room_bytes -= size_bytes
                 shares[user] = shares.get(user, inf) - size_bytes
-            chosen.append(digest)
-        return chosen
+            yield digest
 
 
 def claims_on(blobs: BlobService, digests: set[str]) -> Generator[None, None, Claims]:
@@ -72,6 +70,7 @@ def claims_on(blobs: BlobService, digests: set[str]) -> Generator[None, None, Cl
                 turns[kept.current.digest] = Turn.NEWEST_CHECKPOINT
         for digest in of_job:
             claims.note_turn(digest, turns.get(digest, Turn.OF_ENDED_JOB if job.is_final else Turn.OTHER))
+            yield
     for data_set in state.data_sets.values():
         claims.uploaders[data_set.tree.digest] = data_set.user
     return claims

@@ -11,7 +11,7 @@ import hashlib
 import logging
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection
-from functools import partial
+from functools import lru_cache, partial
 
 from depalma.blobs.errors import BadBlob, NoRoom, StoreFull, UnknownBlob, Unreachable
 from depalma.blobs.host_links import HostLink, HostLinks
@@ -29,6 +29,7 @@ _MEASURE_S = 3.0
 _PEER_S, _SLOWEST_PEER_BYTES_PER_S = 15.0, 2_000_000
 
 
+@lru_cache(maxsize=4096)
 def _place_in_ring(name: str) -> bytes:
     """Hosts with neighbouring names tend to share a room and a fuse, so the ring does not follow the names."""
     return hashlib.sha256(name.encode()).digest()
@@ -53,6 +54,7 @@ class HostCopies:
         self.majority = 1  #: of the masters
         self.required: set[str] = set()  #: the referenced blobs whose durability rests on hosts
         self.staying: Collection[str] = ()  #: those of them that the masters are not going to fetch
+        self.bound_for_masters: Collection[str] = ()  #: what they are going to fetch, even if nothing names it yet
         self.problems: dict[str, str] = {}  #: by digest, why the last repair failed
         self._ensuring = SharedTasks()
         self._copying_to_peers = SharedTasks()
@@ -66,7 +68,7 @@ class HostCopies:
         return max(self.wanted, self.majority)
 
     @property
-    def is_local_cluster(self) -> bool:
+    def _is_local_cluster(self) -> bool:
         """Whether all agents connect over loopback. Each of them then plays a machine."""
         return all(map(_is_on_loopback, self._links.state().hosts.values()))
 
@@ -82,7 +84,7 @@ class HostCopies:
     def _machine(self, name: str) -> str:
         """Returns a name for the machine of a host. Copies on one machine would be lost together."""
         hosts = self._links.state().hosts
-        if name not in hosts or self.is_local_cluster:
+        if name not in hosts or self._is_local_cluster:
             return name
         return hosts[name].identity.machine or name
 
@@ -91,10 +93,13 @@ class HostCopies:
         link = self._links.of(host)
         if link is None:
             return []
-        durable = (digest for digest in filter(link.is_durable, link.blobs) if digest not in self._unreferenced_since)
-        return [
-            digest for digest in durable if digest not in self.staying or self.count(digest, without=host) < self.wanted
-        ]
+
+        def is_needed(digest: str) -> bool:
+            if digest in self._unreferenced_since:
+                return digest in self.bound_for_masters
+            return digest not in self.staying or self.count(digest, without=host) < self.wanted
+
+        return [digest for digest in link.blobs if link.is_durable(digest) and is_needed(digest)]
 
     def drain_obstacle(self, host: str) -> str:
         """Returns why a host cannot be switched off yet; empty if no blob depends on it."""
@@ -151,9 +156,10 @@ class HostCopies:
 
     def _one_for_each_machine(self, ranked: list[HostLink], digest: str, size_bytes: int) -> list[HostLink]:
         by_machine: dict[str, HostLink] = {}
+        is_local = self._is_local_cluster  # Asking that for each host would take quadratic time.
         for link in ranked:
             if self._stays(link.host) and (link.is_durable(digest) or link.room_bytes >= size_bytes):
-                by_machine.setdefault(self._machine(link.host), link)
+                by_machine.setdefault(link.host if is_local else self._machine(link.host), link)
         return list(by_machine.values())
 
     def _machine_budgets(self) -> list[int] | None:
@@ -244,8 +250,11 @@ class HostCopies:
             for link in receivers:
                 link.incoming_bytes -= size_bytes
         self._unreferenced_since.pop(digest, None)
-        # One of them may have died while another was still copying.
-        return bool(chosen) and all(confirmed) and all(link.is_open for link in chosen)
+        return bool(chosen) and all(confirmed) and all(map(self._still_counts, chosen))
+
+    def _still_counts(self, link: HostLink) -> bool:
+        """A host may have died, or have been drained, while it or another one was still copying."""
+        return link.is_open and self._stays(link.host)
 
     async def ensure(self, digest: str, size_bytes: int) -> None:
         """Returns when enough hosts have confirmed a durable copy, and renews its grace period. Errors: BadBlob."""
@@ -278,8 +287,7 @@ class HostCopies:
             if not untried:
                 raise self.shortage(size_bytes, len(confirmed), errors.values())
             await asyncio.gather(*map(copy_to, untried[: target - len(confirmed)]))
-            # One of them may have died while another was still copying.
-            confirmed[:] = [link for link in confirmed if link.is_open]
+            confirmed[:] = filter(self._still_counts, confirmed)
         self._unreferenced_since.pop(digest, None)
         await self._release_on([link for link in self.durable_holders(digest) if link not in confirmed], digest)
 

@@ -10,9 +10,10 @@ import asyncio
 import contextlib
 import logging
 import time
-from collections import deque
-from collections.abc import Callable
+from collections import ChainMap, deque
+from collections.abc import Callable, Generator
 from functools import partial
+from itertools import compress
 from typing import TYPE_CHECKING
 
 from depalma.blobs.backlog import claims_on
@@ -30,7 +31,7 @@ log = logging.getLogger(__name__)
 
 #: The backlog waits until no other transfer has begun for `_QUIET_S`, but for no longer than `_PATIENCE_S`.
 _QUIET_S, _PATIENCE_S = 2.0, 30.0
-#: What has failed is left alone for this long: a blob for which the masters had no room, or the way to a host.
+#: What has failed is left alone for this long: a blob that found no room, a follower, or its way to a host.
 _AGAIN_S = 60.0
 _LOOK_S = 0.1
 _LEADER = ""
@@ -49,7 +50,11 @@ class MasterCopies:
         self._under_way: set[str] = set()
         #: The sizes of the blobs for which room is set aside: the backlog, and uploads that nothing names yet.
         self._reserved: dict[str, int] = {}
+        self._copies.bound_for_masters = self._reserved.keys()
         self._is_full_until_s = 0.0
+        self._straggling: dict[str, asyncio.Task[bool]] = {}  #: by follower, a transfer that another one has overtaken
+        self._silent_until_s: dict[str, float] = {}  #: by follower
+        self._reviews_begun = self._reviews_done = 0
         self._refused_until_s: dict[str, float] = {}  #: by digest
         self._blocked_until_s: dict[tuple[str, str], float] = {}  #: by master and host
         self._reviewing = asyncio.Lock()
@@ -75,10 +80,10 @@ class MasterCopies:
         return digest in self._reserved
 
     def _forget_gone(self) -> None:
-        for digest in self._reserved.keys() - self._under_way:
-            is_done = digest in self._files.sizes and not self._copies.durable_holders(digest)
-            if is_done or not self._links.holders(digest):
-                del self._reserved[digest]
+        arrived = self._reserved.keys() & self._files.sizes.keys()
+        done = {digest for digest in arrived if not self._copies.durable_holders(digest)}
+        for digest in done.union(self._reserved.keys() - self._links.digests()) - self._under_way:
+            del self._reserved[digest]
 
     async def relieve_hosts(self) -> bool:
         """Fetches at once all that has its room, since the store seems full. Returns whether there was anything."""
@@ -108,48 +113,69 @@ class MasterCopies:
 
         `on_no_master`: the referenced blobs that no master has, if the masters have just been asked.
         """
-        blobs, copies = self._blobs, self._copies
+        too_early = self._reviews_begun
         async with self._reviewing:
-            lacking = copies.required if on_no_master is None else on_no_master
-            referenced: set[str] = set()
-            if lacking or self._links.durable_digests():
-                referenced = await blobs.referenced.scan()
-            on_hosts = filter(copies.durable_holders, self._links.durable_digests())
-            copies.required = referenced & (lacking - self._files.sizes.keys()).union(on_hosts)
-            self._forget_gone()
-            order = await self._in_order(copies.required)
-            now_s = time.monotonic()
-            if not self.backlog:
-                self._behind_since_s = now_s
-            self.backlog = {digest: self.backlog.get(digest, now_s) for digest in order}
-            copies.repair(copies.required - self.backlog.keys())
-            self._start_work()
+            if on_no_master is None and self._reviews_done > too_early:
+                return  # Another caller's review has seen all that this one would, as when a whole lab shuts down.
+            self._reviews_begun += 1
+            lacking = self._copies.required if on_no_master is None else on_no_master
+            referenced = await self._blobs.referenced.scan() if lacking or self._links.durable_digests() else set()
+            await in_slices(self._review(referenced, lacking))
+            self._reviews_done = self._reviews_begun
 
-    async def _in_order(self, digests: set[str]) -> list[str]:
-        """Sets room aside for as many of these blobs as possible, and returns those that have room."""
+    def _review(self, referenced: set[str], lacking: set[str]) -> Generator[None, None, None]:
+        copies, now_s = self._copies, time.monotonic()
+        durable = self._links.durable_digests()
+        # A host that is away cannot be told that the masters have its blob.
+        unreleased = filter(copies.durable_holders, durable & self._files.sizes.keys())
+        copies.required = referenced & ((lacking | durable) - self._files.sizes.keys()).union(unreleased)
+        self._forget_gone()
+        for digest in self.backlog.keys() - referenced - self._under_way:
+            self._forget(digest)
+        chosen = yield from self._choose()
+        urgent: list[str] = []
+        patient: list[str] = []
+        for digest in chosen:
+            (urgent if self._is_urgent(digest) else patient).append(digest)
+            yield
+        for digest in self._reserved.keys() - referenced:  # A job may yet name it, so it must not leave with its host.
+            if copies.count(digest) < len(copies.durable_holders(digest)):
+                urgent.append(digest)
+            yield
+        if not self.backlog:
+            self._behind_since_s = now_s
+        self.backlog = {digest: self.backlog.get(digest, now_s) for digest in chosen if digest in copies.required}
+        copies.repair(copies.required - self.backlog.keys())
+        self._start_work(urgent, patient)
+
+    def _choose(self) -> Generator[None, None, list[str]]:
+        """Sets room aside for as many blobs as possible, and returns those that have room, in their order."""
         now_s = time.monotonic()
         self._refused_until_s = {digest: end_s for digest, end_s in self._refused_until_s.items() if end_s > now_s}
         # Room that appears in a full store is meant for the uploads that wait, or old results would go once more.
         room_bytes = self._room_bytes() if now_s >= self._is_full_until_s else 0
         sizes = {}
-        for digest in sorted(digests, key=lambda digest: self.backlog.get(digest, now_s)):
+        for digest in [*self.backlog, *(self._copies.required - self.backlog.keys())]:
             size_bytes = self._links.size_bytes(digest)
             if size_bytes is not None and self._fits(digest, size_bytes, room_bytes):
                 sizes[digest] = size_bytes
+            yield
         if not sizes or self._blobs.state().feature_level < Capability.MASTERS_CATCH_UP:
             return []
-        claims = await in_slices(claims_on(self._blobs, set(sizes)))
-        still_required = {digest: size for digest, size in sizes.items() if digest in self._copies.required}
-        counted = self._reserved.keys() | filter(self._files.has_any_of, sizes)
-        chosen = claims.choose(still_required, counted, self._room_bytes(), self._blobs.admission.share_of_masters_left)
-        self._reserved.update((digest, sizes[digest]) for digest in chosen)
+        claims = yield from claims_on(self._blobs, set(sizes))
+        required = {digest: size for digest, size in sizes.items() if digest in self._copies.required}
+        counted = ChainMap(self._reserved, self._files.sizes, self._files.part_sizes)
+        chosen = []
+        for digest in claims.choose(required, counted, self._room_bytes(), self._blobs.admission.share_of_masters_left):
+            self._reserved[digest] = sizes[digest]
+            chosen.append(digest)
+            yield
         return chosen
 
-    def _start_work(self) -> None:
-        self._urgent.clear()
-        self._patient.clear()
-        for digest in self.backlog:
-            (self._urgent if self._is_urgent(digest) else self._patient).append(digest)
+    def _start_work(self, urgent: list[str], patient: list[str]) -> None:
+        for queue, digests in ((self._urgent, urgent), (self._patient, patient)):
+            queue.clear()
+            queue.extend(digests)
         # With two at once, the followers fetch the next urgent blob while the leader fetches the last one.
         lanes = [(self._urgent, bool), (self._urgent, bool), (self._patient, self._must_wait)]
         for number, (queue, must_wait) in enumerate(lanes):
@@ -171,7 +197,7 @@ class MasterCopies:
                 await asyncio.sleep(_LOOK_S)
                 continue
             digest = queue.popleft()
-            if digest in self._copies.required and digest not in self._under_way:
+            if digest in self._reserved and digest not in self._under_way:
                 await self._try_to_fetch(digest)
 
     async def _try_to_fetch(self, digest: str) -> None:
@@ -192,7 +218,7 @@ class MasterCopies:
         """Returns when the masters have all that they can take from a host that is shutting down."""
         link.is_leaving = True
         await self.review()
-        while link.is_open and any(map(link.is_durable, self.backlog)):
+        while link.is_open and any(link.is_durable(digest) for digest in link.blobs if digest in self._reserved):
             self._progress.clear()
             await self._progress.wait()
 
@@ -230,16 +256,35 @@ class MasterCopies:
         """Has each host send the blob to one follower. The leader takes it from a host only if no follower did."""
         if self._blobs.state().feature_level < Capability.MASTERS_CATCH_UP:
             return
-        for masters in (self._blobs.peers(), [_LEADER]):
+        followers = [
+            peer for peer in self._blobs.peers() if peer not in self._straggling or self._straggling[peer].done()
+        ]
+        answers = await asyncio.gather(*map(self._answers, followers))
+        for masters in (compress(followers, answers), [_LEADER]):
             hosts = self._links.ticket_holders(digest, spare_owners=False)
-            sending = []
+            sending = {}
             for master in masters:
                 link = next((link for link in hosts if not self._is_blocked(master, link)), None)
                 if link is not None:
                     hosts.remove(link)
-                    sending.append(self._send(digest, link, master))
-            if any(await asyncio.gather(*sending)):
-                return
+                    sending[master] = self._blobs.tasks.start(
+                        (self, master, digest), partial(self._send, digest, link, master)
+                    )
+            pending = set(sending.values())
+            while pending:
+                done, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
+                if any(task.result() for task in done):  # A slow follower must not set the pace.
+                    self._straggling.update((master, task) for master, task in sending.items() if task in pending)
+                    return
+
+    async def _answers(self, follower: str) -> bool:
+        """A frozen master would be found out only when its transfer has timed out, which takes much longer."""
+        if self._silent_until_s.get(follower, 0.0) > time.monotonic():
+            return False
+        if await self._blobs.version_of(follower) is None:
+            self._silent_until_s[follower] = time.monotonic() + _AGAIN_S
+            return False
+        return True
 
     def _is_blocked(self, master: str, link: HostLink) -> bool:
         return self._blocked_until_s.get((master, link.host), 0.0) > time.monotonic()

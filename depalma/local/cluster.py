@@ -396,6 +396,18 @@ class LocalCluster:
                 (self.directory / cluster_directory.RECORD_FILE).unlink(missing_ok=True)
         return self.leftovers
 
+    def _prepare_hand_over(self) -> float:
+        """Returns the time that agents may need to hand their blobs to the masters. The next start may have fewer."""
+        from depalma.model.blob_protocol import DISPOSABLE_MARK, HAND_OVER_S
+
+        caches = [cache for cache in self.directory.glob("*/blobs/cache") if any(cache.glob("*.kept"))]
+        if not self._temporary:
+            return HAND_OVER_S if caches else 0.0
+        for cache in caches:
+            with contextlib.suppress(OSError):
+                (cache / DISPOSABLE_MARK).touch()
+        return 0.0
+
     def _stop_in_order(self, timeout_s: float) -> None:
         for entry in self._entries():  # a user may have restarted it with its argv
             daemon = self._daemons.get(entry.id)
@@ -407,8 +419,8 @@ class LocalCluster:
             wanted = [self._daemons[e.id] for e in self._entries() if e.role == role and e.id in self._daemons]
             if role == "agent" and not all(daemon.running() for daemon in wanted):
                 dismiss_monitors(marked(str(self.directory), self.directory))  # while there are masters to tell
-            forced = stop_all(wanted, timeout_s)
-            self.leftovers += [f"{name} did not stop within {timeout_s:g} s" for name in forced]
+            allowed_s = timeout_s + (self._prepare_hand_over() if role == "agent" else 0.0)
+            self.leftovers += [f"{name} did not stop within {allowed_s:g} s" for name in stop_all(wanted, allowed_s)]
         self._close_fork_server()
         rest = self._wait_for_leftovers(known)
         self.leftovers += [describe(identity) for identity in rest]

@@ -18,6 +18,10 @@ FOR_MASTERS_HEADER = "Depalma-For-Masters"
 #: A client asks for a new introduction after `LEG_S`. A host honours a ticket for `TICKET_S`, so that is how long a
 #: transfer can outlive its user's access.
 LEG_S, TICKET_S = 10.0, 20.0
+#: An agent that is told to stop waits this long for the masters to fetch its blobs. `cluster down` gives it 30 s.
+HAND_OVER_S = 20.0
+#: With this file among its blobs, an agent hands nothing over: its temporary cluster is about to be deleted.
+DISPOSABLE_MARK = "disposable"
 #: A host protects what it has packed of a job's files for this long after the leader's last question about it.
 PACKED_FOR_S = 60.0
 #: The error codes for files of a job that no longer exist, and for those that cannot be packed at the moment.

@@ -79,6 +79,13 @@ def read(lab: LabWithDisks, job: int) -> bytes:
     return value
 
 
+def stop_agents(lab: LabWithDisks) -> None:
+    agents = [agent for host in HOSTS for agent in lab.processes(host, "agent")]
+    for agent in agents:
+        processes.send(agent, signal.SIGTERM)
+    soon("the agents have stopped", lambda: not any(map(processes.alive, agents)))
+
+
 def test_results_pass_the_leader_by_and_reach_the_masters_later(lab: LabWithDisks, client: Client) -> None:
     leader, network = lab.leader(), lab.network
     slow_down(lab, *HOSTS)
@@ -162,13 +169,35 @@ def test_hosts_that_shut_down_together_hand_over_first(lab: LabWithDisks, client
     job = produce(client, "h1").wait(120)
     assert having(lab, MASTERS, "") == []
 
-    agents = [agent for host in HOSTS for agent in lab.processes(host, "agent")]
-    for agent in agents:
-        processes.send(agent, signal.SIGTERM)
-    soon("the agents have stopped", lambda: not any(map(processes.alive, agents)))
+    stop_agents(lab)
 
     lab.cut_power(lab.leader(), *HOSTS)
     assert len(read(lab, job.id)) == SIZE_BYTES
+
+
+def test_a_frozen_follower_holds_up_no_hand_over(lab: LabWithDisks, client: Client) -> None:
+    frozen = lab.followers()[0]
+    lab.signal(signal.SIGSTOP, frozen)
+    jobs = [job.wait(120) for job in [produce(client, host) for host in HOSTS * 3]]
+
+    stop_agents(lab)
+
+    lab.cut_power(frozen, *HOSTS)
+    assert {len(read(lab, job.id)) for job in jobs} == {SIZE_BYTES}
+
+
+def test_hosts_that_are_drained_during_the_copy_do_not_count(lab: LabWithDisks, client: Client) -> None:
+    slow_down(lab, *HOSTS, bits_per_s=SLOW_BITS_PER_S // 2)
+    job = produce(client, "h1")
+    (peer,) = soon("the peer copies", lambda: having(lab, HOSTS, ".part"))
+
+    for host in ("h1", peer):
+        client.drain_host(host)
+    for host in HOSTS:
+        lab.network.unthrottle(host)
+
+    job.wait(120)
+    assert len(having(lab, MASTERS, "")) >= 2
 
 
 def test_the_masters_step_in_for_hosts_that_are_in_use_or_out_of_reach(lab: LabWithDisks, client: Client) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import hashlib
+import os
 import pickle
 import random
 import time
@@ -250,9 +251,24 @@ def test_a_drain_waits_for_another_copy(cluster: LocalCluster, client: Client) -
     client.undrain_host(drained)
 
 
-def test_a_drain_waits_until_the_masters_have_caught_up(cluster: LocalCluster, client: Client) -> None:
+def test_a_local_cluster_that_starts_again_with_fewer_agents_has_its_last_results(
+    tmp_path: Path, wait_until: WaitUntil
+) -> None:
+    start = partial(LocalCluster, 1, directory=tmp_path / "kept", settings=STEADY, start_s=START_S)
+    with start(3) as before, before.client() as client:
+        wait_until(lambda: len(client.storage().hosts) == 3)
+        jobs = [client.map(os.urandom, [2 * MIB], on_host=host.name).wait(60).id for host in client.hosts()]
+
+    with start(1) as after, after.client() as client:
+        assert [len(value) for job in jobs for value in client.job(job).results()] == [2 * MIB] * 3
+
+
+@pytest.mark.parametrize("is_named", [True, False], ids=["of a job", "not named yet"])
+def test_a_drain_waits_until_the_masters_have_caught_up(cluster: LocalCluster, client: Client, is_named: bool) -> None:
     data = _random.randbytes(FOR_PEERS)
-    submit_checksum(client, client._run(blobs.upload(data)), hold=True)
+    payload = client._run(blobs.upload(data))
+    if is_named:
+        submit_checksum(client, payload, hold=True)
     drained = min(files_of(cluster, data))
 
     client.drain_host(drained)

@@ -29,8 +29,6 @@ log = logging.getLogger(__name__)
 _REPORT_S = 10.0
 _FIRST_PAUSE_S, _LONGEST_PAUSE_S = 0.25, 4.0
 _FETCH_FOR_S = 10.0
-#: systemd gives an agent a minute to stop, and its tasks need a part of that.
-_HAND_OVER_S = 30.0
 #: A hand-over waits this long for a leader. The leader's machine may be shutting down too.
 _ELECTION_S = 5.0
 #: Durable copies are read this often, so that damage is found while another copy is still sound.
@@ -87,10 +85,11 @@ class BlobLink:
 
     async def hand_over(self) -> None:
         """Gives the masters a limited time to fetch what they lack, before the agent stops."""
-        if not (self._masters_catch_up and self._cache.durable):
+        is_disposable = (self._cache.directory / protocol.DISPOSABLE_MARK).exists()
+        if is_disposable or not (self._masters_catch_up and self._cache.durable):
             return
         try:
-            async with asyncio.timeout(_HAND_OVER_S):
+            async with asyncio.timeout(protocol.HAND_OVER_S):
                 while not await self._is_handed_over():
                     log.info("the masters are fetching the data that only hosts have")
         except TimeoutError:

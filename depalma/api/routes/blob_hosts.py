@@ -16,6 +16,7 @@ from depalma.api.route import Mode, Permission, Route
 from depalma.api.routes.blobs import ticket_for
 from depalma.api.routes.chunks import chunked_digest_in, polled
 from depalma.api.routes.task_streams import require_upgrade
+from depalma.blobs.errors import Unreachable
 from depalma.blobs.host_links import HostLink
 from depalma.http_server import abort
 from depalma.leader.job_outputs import files_of, has_too_many_tasks
@@ -90,9 +91,8 @@ async def hand_over(api: Api, request: web.Request) -> web.StreamResponse:
     """Has the masters fetch at once what a host keeps for them. It may go when the answer is no longer `pending`."""
     host, blobs = _host_of(api, request), api.services.blobs
     link = blobs.hosts.of(host.name)
-    # In a local cluster, the masters' copies would be on the same disk, and are stopped next.
-    if link is None or blobs.copies.is_local_cluster:
-        return api.reply(request, UploadState())
+    if link is None:
+        raise Unreachable(f"host {host.name} has not yet told this leader which data it keeps")
     return await polled(api, request, blobs.master_copies.take_over_from(link))
 
 

@@ -13,20 +13,20 @@ def test_results_of_ended_jobs_get_the_room_first():
     claims = Claims({"older": Turn.OLDER_CHECKPOINT, "newest": Turn.NEWEST_CHECKPOINT, "model": Turn.OF_ENDED_JOB})
     sizes = dict.fromkeys(["older", "newest", "input", "model"], MIB)
 
-    assert claims.choose(sizes, (), 3 * MIB, lambda _: inf) == ["model", "input", "newest"]
+    assert list(claims.choose(sizes, (), 3 * MIB, lambda _: inf)) == ["model", "input", "newest"]
 
 
 def test_small_blobs_and_those_with_reserved_room_need_none():
     sizes = {"large": MIB, "small": 2000, "reserved": MIB}
 
-    assert Claims().choose(sizes, {"reserved"}, 0, lambda _: inf) == ["small", "reserved"]
+    assert list(Claims().choose(sizes, {"reserved"}, 0, lambda _: inf)) == ["small", "reserved"]
 
 
 def test_a_share_limits_only_the_uploads_of_its_user():
     claims = Claims(uploaders={"first": "bob", "second": "bob", "hers": "ann"})
     sizes = dict.fromkeys(["first", "second", "hers", "result"], MIB)
 
-    assert claims.choose(sizes, (), 9 * MIB, lambda _: MIB) == ["first", "hers", "result"]
+    assert list(claims.choose(sizes, (), 9 * MIB, lambda _: MIB)) == ["first", "hers", "result"]
 
 
 async def test_a_batch_for_the_masters_waits_while_another_is_sent():
