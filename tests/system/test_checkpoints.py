@@ -383,3 +383,38 @@ def test_a_failed_program_that_has_only_added_files_costs_no_final_checkpoint(cl
     assert job.state == "succeeded"
     assert sorted(path.name for path in job.checkpoint(tmp_path / "got").iterdir()) == ["a", "score"]
     assert "exited with 3" in str(job.tasks()[0])
+
+
+#: It changes a file for long enough to be seen, without a commit, and fails.
+FAILS_WHEN_SEEN = """
+import pathlib, time
+for _ in range(40):
+    pathlib.Path("ckpt/score").write_text("half")
+    time.sleep(0.1)
+exit(3)
+"""
+LOGGED_FAILURE = "echo a >ckpt/log; train || true; echo b >>ckpt/log"
+
+
+@needs_exit_codes
+def test_a_hidden_failure_is_only_warned_of_if_no_version_can_be_replaced(client, tmp_path):
+    first = python_in_script(client, FAILS_WHEN_SEEN, LOGGED_FAILURE)
+    line = f"[ -e ckpt/log ] || {{ echo old >ckpt/log; exit 85; }}; {LOGGED_FAILURE}"
+    resumed = python_in_script(client, FAILS_WHEN_SEEN, line, checkpoint_exit_code=85)
+    assert (first.wait(60).state, resumed.wait(60).state) == ("succeeded", "failed")
+    assert (first.checkpoint(tmp_path / "got") / "log").read_text() == "a\nb\n"
+    assert "exited with 3" in str(first.tasks()[0])
+
+
+@needs_exit_codes
+def test_a_new_agent_protects_the_version_that_the_former_one_has_committed(cluster, client, wait_until, tmp_path):
+    os.mkfifo(tmp_path / "go")
+    line = f"echo old >ckpt/log; depalmactl checkpoint; echo ready; : <{tmp_path}/go; {LOGGED_FAILURE}"
+    job = python_in_script(client, FAILS_WHEN_SEEN, line)
+    wait_until(lambda: job.tasks()[0].state == "running" and "ready" in job.logs())
+    host = job.tasks()[0].host
+    cluster.kill(host)
+    cluster.restart(host)
+    (tmp_path / "go").write_text("")
+    assert attempts(job.wait(60)) == ["failed"]
+    assert (job.checkpoint(tmp_path / "got") / "log").read_text() == "old\n"

@@ -110,7 +110,8 @@ class Committer(AttemptListener):
 
     def _check_no_crash(self, ref: AttemptRef, *, has_succeeded: bool = False) -> None:
         """Errors: CheckpointFailed. A task that has succeeded never resumes, so new files only get a warning."""
-        if problem := self._crashes.problem(ref, ignores_new_files=has_succeeded):
+        can_do_harm = not has_succeeded or self._attempt(ref).may_have_checkpoint
+        if can_do_harm and (problem := self._crashes.problem(ref, ignores_new_files=has_succeeded)):
             raise CheckpointFailed(problem)
         if has_succeeded and (problem := self._crashes.problem(ref)):
             self._runner.emit(WarnUser(ref, "new checkpoint files", f"the checkpoint has new files, but {problem}"))
@@ -311,6 +312,7 @@ class Committer(AttemptListener):
 
     async def _ask_leader(self, attempt: LocalAttempt, checkpoint: Checkpoint) -> CheckpointAnswer:
         answers = self._of(attempt).answers
+        attempt.may_have_checkpoint = True
         while True:
             self._attempt(attempt.ref)
             if self._core.connected:

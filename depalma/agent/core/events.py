@@ -337,7 +337,7 @@ class LocalAttempt:
     __slots__ = (
         "announced", "argument", "asked_lease_s", "assigned_s", "commits_at_exit", "deciding_exits", "executor",
         "forced_outcome", "gpu_use", "grace_s", "idle_in_gang_s", "is_cancelled", "job", "last_values",
-        "missing_needs", "notice",
+        "may_have_checkpoint", "missing_needs", "notice",
         "outliving", "polls", "ports", "reason", "ref", "state", "warnings", "was_used", "worker_key",
     )  # fmt: skip
 
@@ -371,6 +371,7 @@ class LocalAttempt:
         self.gpu_use: GpuUse | None = None  #: once it has ended
         self.deciding_exits: tuple[tuple[str, int], ...] | bool = ()  #: see `ProcessExit`; the runner sets them
         self.commits_at_exit = False  #: it has exited, and left a checkpoint
+        self.may_have_checkpoint = bool(argument.checkpoint)  #: a version that its next commit would replace
 
     @property
     def rank(self) -> int:
