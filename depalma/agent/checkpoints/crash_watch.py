@@ -27,6 +27,7 @@ from depalma.agent.monitor.process_roles import TaskProcess
 # See inotify(7). IN_MODIFY would wake the agent at every write, and a program that dies closes its files anyway.
 _IN_CLOSE_WRITE, _IN_MOVED_FROM, _IN_MOVED_TO, _IN_CREATE, _IN_DELETE = 0x8, 0x40, 0x80, 0x100, 0x200
 _IN_Q_OVERFLOW, _IN_ONLYDIR, _IN_DONT_FOLLOW, _IN_ISDIR = 0x4000, 0x1000000, 0x2000000, 0x40000000
+_IN_MOVE_SELF = 0x800
 _WATCHED = _IN_CLOSE_WRITE | _IN_MOVED_FROM | _IN_MOVED_TO | _IN_CREATE | _IN_DELETE | _IN_ONLYDIR | _IN_DONT_FOLLOW
 #: The number of the directory's watch, the mask, and the length of the name that follows.
 _EVENT = struct.Struct("=iI4xI")
@@ -114,6 +115,7 @@ class CrashWatch:
         self._by_pidfd: dict[int, Program] = {}  #: those whose exit code is not known yet
         self._ended: deque[Program] = deque(maxlen=_MOST_ENDED)
         self._changed: dict[tuple[int, bytes], _ChangedFile] = {}  #: by watch and name
+        self._written_unseen: dict[tuple[int, bytes], int] = {}  #: by when, for files that precede their watch
         self._older: set[tuple[int, bytes]] = set()  #: the entries at the last commit, or when the watch began
         self._knows_older = False  #: that set is complete
         self._last_watch = self._last_older_watch = 0  #: the kernel numbers the watched directories in order
@@ -133,16 +135,27 @@ class CrashWatch:
         is_complete = True
         for count, path in enumerate(islice(map(os.fsencode, paths), _MOST_DIRECTORIES), start=1):
             try:
-                watch = call("inotify_add_watch", self._inotify, path, _WATCHED)
+                # The moves of all directories but the first are reported by their parents.
+                watch = call("inotify_add_watch", self._inotify, path, _WATCHED | (_IN_MOVE_SELF if count == 1 else 0))
+                is_unseen = watch > self._last_watch and not must_list
                 self._last_watch = max(self._last_watch, watch)
                 if must_list and is_complete:
                     self._last_older_watch = self._last_watch
                     self._older.update([(watch, name) for name in os.listdir(path)[:_MOST_FILES]])
                     is_complete = len(self._older) < _MOST_FILES and count < _MOST_DIRECTORIES
+                if is_unseen:
+                    self._note_unseen_files(watch, path)
             except OSError:  # The directory is gone, or the account has no watches left.
                 is_complete = False
         if must_list and not self._must_list:  # A commit may have come meanwhile.
             self._knows_older = is_complete
+
+    def _note_unseen_files(self, watch: int, path: bytes) -> None:
+        """A save often fills its new directory before that is watched. Errors: OSError."""
+        for name in os.listdir(path)[: _MOST_FILES - len(self._written_unseen)]:
+            with contextlib.suppress(FileNotFoundError):
+                if os.lstat(os.path.join(path, name)).st_size:  # An empty file may await a program's output.
+                    self._written_unseen[watch, name] = self._last_change
 
     def add(self, programs: Iterable[Program]) -> None:
         """Follows those of the programs that are new."""
@@ -182,6 +195,8 @@ class CrashWatch:
             offset += _EVENT.size + name_bytes
             if name_bytes:
                 self._note_change((watch, events[offset - name_bytes : offset].rstrip(b"\0")), mask)
+            elif mask & _IN_MOVE_SELF:
+                self._note_change((watch, b""), _IN_MOVED_FROM)
             elif mask & _IN_Q_OVERFLOW:
                 self._last_overwrite = self._events
             # An event without a name concerns a watched directory itself, which may have been removed.
@@ -199,7 +214,7 @@ class CrashWatch:
         # The listing also lacks a file that was removed just before it, so it only judges the targets of moves.
         is_later = name[0] > self._last_older_watch or (bool(mask & _IN_MOVED_TO) and name not in self._older)
         is_new = bool(mask & _IN_CREATE) or (self._knows_older and is_later)
-        file = self._changed.get(name) or _ChangedFile(is_new)
+        file = self._changed.get(name) or _ChangedFile(is_new, self._written_unseen.get(name, 0))
         if len(self._changed) < _MOST_FILES:
             self._changed[name] = file
         file.last_change, file.is_gone = self._events, bool(mask & (_IN_DELETE | _IN_MOVED_FROM))
@@ -213,6 +228,7 @@ class CrashWatch:
         self.take_events()
         self._accepted_change = self._last_change
         self._changed.clear()
+        self._written_unseen.clear()
         self._older.clear()
         self._knows_older = False
         self._must_list = self.has_new_directories = True
@@ -244,7 +260,9 @@ class CrashWatch:
         writers = [other for other in earlier if not other.has_failed() and other.process.name != "rm"]
         # A program removes its old state once it has a new one. A script may do so to make room for the next save.
         removals = {file.last_change for file in files if file.is_gone and not file.is_new}
-        return bool(writers) and all(
+        saving_began = min((writer.first_change for writer in writers), default=began)
+        is_save_left = any(saving_began <= file.last_change < began and not file.is_gone for file in files)
+        return is_save_left and all(
             any(writer.first_change <= removal <= writer.last_change for writer in writers) for removal in removals
         )
 

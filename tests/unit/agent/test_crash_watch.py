@@ -24,6 +24,7 @@ import os, signal, sys
 signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
 os.write(3, b"%d\\n" % os.getpid())
 signal.sigwait([signal.SIGUSR1])
+os.makedirs(os.path.dirname(sys.argv[1]) or ".", exist_ok=True)
 os.write(os.open(sys.argv[1], os.O_WRONLY | os.O_CREAT), b"state")
 for path in sys.argv[3:]:
     os.unlink(path)
@@ -55,6 +56,8 @@ def problem_after(line, directory, **options):
         watch.watch_directories(CheckpointDirectory(str(directory), "ckpt").directories())
         for waiting in script.stdout:
             watch.add(programs_among([script.pid, *(pid for pid, _ in process_tree.descendants(script.pid))]))
+            if watch.has_new_directories:
+                watch.watch_directories(CheckpointDirectory(str(directory), "ckpt").directories())
             os.kill(int(waiting), signal.SIGUSR1)
         script.wait()
         return watch.problem(**options)
@@ -119,6 +122,12 @@ def test_other_failures_do_not_count(line, tmp_path):
         ("./run ckpt/settings 0; ./run log 0; rm ckpt/old; ./run ckpt/new 3", True),
         ("./run ckpt/new 0 ckpt/old; ./run log 3 >ckpt/score", False),
         ("./run ckpt/new 0 ckpt/old; ./run ckpt/new 3", True),
+        ("./run ckpt/a/new 0 ckpt/old; ./run ckpt/a/new 3", True),
+        ("./run ckpt/a/new 0 ckpt/old; ./run ckpt/b/new 3; ./run log 0; rm -r ckpt/a", True),
+        ("./run ckpt/a/new 0 ckpt/old; ./run ckpt/a/score 3", False),
+        ("./run ckpt/old 0; mkdir ckpt/a; ./run log 3 >ckpt/a/score", False),
+        ("./run ckpt/new 0 ckpt/old; ./run log 0; rm ckpt/new; ./run ckpt/next 3", True),
+        ("./run log 0; mv ckpt former; mkdir ckpt; ./run ckpt/old 3", True),
     ],
 )
 def test_new_files_are_told_from_committed_ones(line, counts, tmp_path):
