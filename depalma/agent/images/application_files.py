@@ -11,7 +11,7 @@ import re
 import shlex
 from collections.abc import Collection
 
-from depalma.agent.images.entry_point import text_position
+from depalma.agent.images.entry_point import SHELLS, text_position
 from depalma.agent.monitor.image_roots import MAX_ENTRIES, NOT_OF_APPLICATION
 
 _SCRIPT_ENDINGS = (".py", ".sh", ".R", ".r", ".jl", ".js", ".mjs", ".pl", ".rb", ".jar")
@@ -20,6 +20,7 @@ _IMPLIED_FILES = {"npm": "package.json", "yarn": "package.json", "make": "Makefi
 _PATH = r"[\w./+$-]+"
 #: In shell code: a whole word without quotes, unless output is written to it.
 _PLAIN_WORD = r"(?a)(?<![^\s;&|(])(?<!>\s)[\w.][\w./+-]*(?![^\s;&|)<>])"
+_RUNS_ARGUMENTS = r'(?m)(^|;|&&|\bexec|\beval)[ \t]*"?\$\{?[@*]'
 _SCRIPT_HEAD_BYTES, _MAX_NAMES = 16 * 1024, 5
 
 
@@ -34,8 +35,7 @@ class ApplicationFiles:
         self._links: list[str] = []
         #: the image's words, with absolute paths for its programs
         self.words = [self._resolved(words, position) for position in range(len(words))]
-        first = "".join(job_command[:1]).partition(" ")[0]
-        self._runs_job = first != "test" and os.access(self._find(first), os.X_OK)  # `test` is mostly a subcommand.
+        self._runs_job = bool(job_command) and self._is_own_program(words, job_command)
 
         paths = self._possible_paths([*words[1:], *([] if self._runs_job else job_command)])
         modules = {module for path in paths for module in self._modules(path)}
@@ -68,6 +68,25 @@ class ApplicationFiles:
         }
         return [sentence.format(_listed(names)) for sentence, names in sentences.items() if names]
 
+    def _is_own_program(self, words: list[str], command: list[str]) -> bool:
+        """Returns whether the job's command is run, and is not just arguments for a program of the image."""
+        first = command[0].partition(" ")[0]
+        if (text_position([*words, *command]) or 0) >= len(words):
+            return not ("/" in first and self._has(first) and not self._find(first))
+        has_script = any(word.endswith(_SCRIPT_ENDINGS) and os.path.isfile(word) for word in command[:2])
+        path = self._find(first)
+        # `test` is mostly a subcommand, and data may have the mode of a program.
+        is_program = first != "test" and os.access(path, os.X_OK) and (path != first or has_script or _is_code(path))
+        programs = self._programs.intersection(map(os.path.normpath, words[1:]))
+        if any(not _shell_script(f"{self._directory}/{program}") for program in programs):
+            return is_program and has_script  # In `python main.py sort`, the last word is a subcommand.
+        scripts = "\n".join(_shell_script(self._find(word)) for word in self.words).replace("\\\n", "")
+        if re.search(_RUNS_ARGUMENTS, scripts):  # The script may extend PATH first.
+            is_unknown = first[:1].isalpha() and not self._has(first) and first not in re.findall(_PATH, scripts)
+            return is_program or is_unknown
+        is_interpreter = not self._programs and all(word.startswith("-") for word in words[1:])
+        return is_program or (is_interpreter and has_script)
+
     def _possible_paths(self, arguments: list[str]) -> set[str]:
         paths = {path for word in arguments for path in re.findall(_PATH, _before_cd(word))}
         for word in re.findall(_PATH, " ".join(self.words)):
@@ -91,15 +110,16 @@ class ApplicationFiles:
     def _resolved(self, words: list[str], position: int) -> str:
         word = words[position]
         if position != text_position(words):
-            return self._program(word, is_first=not position) if position or "/" in word else word
+            is_run = not position or os.path.basename(words[position - 1]) in SHELLS
+            return self._program(word, is_run=is_run) if position or "/" in word else word
         text = _before_cd(word)
         return re.sub(_PLAIN_WORD, lambda match: shlex.quote(self._program(match[0])), text) + word[len(text) :]
 
-    def _program(self, word: str, *, is_first: bool = False) -> str:
+    def _program(self, word: str, *, is_run: bool = False) -> str:
         path = os.path.normpath(os.path.join(self._directory, word))
         if os.path.isabs(word) or not os.path.isfile(path):  # The image may expect the job to bring it.
             return word
-        is_executable = is_first or ("/" in word and _head(path).startswith(("#!", "\x7fELF")))
+        is_executable = is_run or ("/" in word and _is_code(path))
         if not (is_executable or word.endswith(_SCRIPT_ENDINGS)):
             return word
         self._programs.add(os.path.normpath(word))
@@ -123,6 +143,10 @@ def _head(path: str) -> str:
         return ""
     with open(path, "rb") as file:
         return os.fsdecode(file.read(_SCRIPT_HEAD_BYTES))
+
+
+def _is_code(path: str) -> bool:
+    return _head(path).startswith(("#!", "\x7fELF"))
 
 
 def _shell_script(path: str) -> str:

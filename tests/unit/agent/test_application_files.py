@@ -64,3 +64,29 @@ def test_the_jobs_outputs_and_directories_cover_the_images(files_for):
     files.link_here(["./model.pt"])
     assert set(filter(os.path.islink, os.listdir())) == {"main.py", "start"}
     assert "do not lead to the image's model.pt, results/old.csv" in files.warnings()[-1]
+
+
+@pytest.mark.parametrize(
+    ("line", "job", "linked"),
+    [
+        ("sh -c", "A=results;ls", set()),
+        ("sh", "-c ls;results", set()),
+        ("python -u", "mine.py --out results", set()),
+        ("./start", "activated-tool --out results", {"model.pt"}),
+        ("python main.py", "sh mine.py", {"main.py"}),
+        ("python main.py", "sort", ENTRIES),
+        ("python main.py", "mine.py", ENTRIES),
+        ("./start", "load", ENTRIES),
+        ("./start", "main.py", ENTRIES),
+        ("tool", "./mine.csv model.pt", ENTRIES),
+    ],
+)
+def test_a_program_of_the_job_is_told_from_arguments_for_that_of_the_image(files_for, tmp_path, line, job, linked):
+    (tmp_path / "job/mine.py").touch()
+    (tmp_path / "job/mine.csv").touch(0o755)  # All files from a Windows share are executable.
+    files_for(line, job).link_here([])
+    assert set(filter(os.path.islink, os.listdir())) == linked
+
+
+def test_the_script_of_a_shell_needs_no_ending(files_for, tmp_path):
+    assert files_for("sh start").words == ["sh", f"{tmp_path}/app/start"]
