@@ -23,6 +23,7 @@ from depalma.model.images import ImageAnswer
 from depalma.model.job_views import WhyWaiting
 from depalma.model.policy_views import TrialView
 from depalma.model.ranking import RankedTask
+from depalma.model.restores import UnusedCheckpoint
 from depalma.model.users import HIDDEN
 from depalma.model.visibility import AUDIENCES, PUBLIC_DETAILS, Audience
 from depalma.state.jobs import Job
@@ -91,6 +92,10 @@ class Redaction:
             view = replace(view, reason=HIDDEN)  # The reason of a task that failed in the queue is its error.
         return shown_to(audience, view)
 
+    def _unused_checkpoint(self, view: UnusedCheckpoint) -> UnusedCheckpoint:
+        """Its number may be that of another job by now, so it takes the right to read all jobs."""
+        return shown_to(Audience.READERS if self._caller.reads_all else Audience.EVERYBODY, view)
+
     def _lines(self, view: Lines) -> Lines:
         lines = list(map(without_code_log_quotes, view.lines))
         return Lines(lines if self._audience_of_path >= Audience.READERS else list(map(without_job_quotes, lines)))
@@ -143,6 +148,7 @@ _RULES: dict[type, Callable[[Redaction, Any], object]] = {
     EventView: Redaction._event,
     JobView: Redaction._job,
     TaskView: Redaction._task,
+    UnusedCheckpoint: Redaction._unused_checkpoint,
     Lines: Redaction._lines,
     WhyWaiting: Redaction._why,
     ProcessView: Redaction._process,

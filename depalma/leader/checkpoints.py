@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 
+from depalma.blobs.commit_notes import note_on_hosts
 from depalma.blobs.service import BadBlob, NoMajority, UnknownBlob
 from depalma.consensus import NotLeader, OutcomeUnknown
 from depalma.errors import Rejected
 from depalma.leader.agent_session import AgentSession
 from depalma.leader.context import LeaderContext
+from depalma.model.features import Capability
 from depalma.model.protocol import CheckpointAnswer, CheckpointStored
 from depalma.state.commands import CommitCheckpoint
+from depalma.state.queries.noted_versions import whole_versions
 
 log = logging.getLogger(__name__)
 
@@ -25,6 +29,7 @@ async def commit_checkpoint(context: LeaderContext, session: AgentSession, frame
         await context.blobs.ensure_majority(frame.checkpoint.digest)
         command = CommitCheckpoint(session.host, frame.attempt, frame.fence, frame.checkpoint, context.wall())
         await context.execute(command)
+        await _note_version(context, command)
         # The answer waits for this, so that the next version does not find a superseded one in its way.
         await context.blobs.freeing.note_checkpoint(frame.checkpoint.digest)
     except (UnknownBlob, BadBlob, NoMajority, OSError) as error:
@@ -35,3 +40,14 @@ async def commit_checkpoint(context: LeaderContext, session: AgentSession, frame
     except Rejected as refusal:
         problem = str(refusal)
     session.send(CheckpointAnswer(frame.attempt, frame.checkpoint.taken_ns, problem, upload_again))
+
+
+async def _note_version(context: LeaderContext, command: CommitCheckpoint) -> None:
+    """Has hosts note the version that a commit has completed, if there is one, for all members of its gang."""
+    job, index = context.state.jobs.get(command.attempt[0]), command.attempt[1]
+    if job is None or context.state.feature_level < Capability.COMMIT_NOTES:
+        return
+    newest = next(iter(whole_versions(job, index, ())), ())
+    if any(note.task == index and note.digest == command.checkpoint.digest for note in newest):
+        hosts = {note: job.running[note.task].host if note.task in job.running else command.host for note in newest}
+        await asyncio.gather(*(note_on_hosts(context.blobs, note, host) for note, host in hosts.items()))

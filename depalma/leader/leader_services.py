@@ -79,6 +79,8 @@ class LeaderServices:
         self._context.rates.begin()
         self._host_reconciler.begin()
         self.sessions.health.begin()
+        checkpoint_search = self.sessions.review.missing_data.search
+        checkpoint_search.begin()
         self._tasks = [
             asyncio.create_task(self._dispatch_loop.run(), name="dispatch"),
             asyncio.create_task(self._watch_hosts(), name="leases"),
@@ -90,6 +92,7 @@ class LeaderServices:
             asyncio.create_task(self._close_idle(), name="idle jobs"),
             asyncio.create_task(self._add_listed_hosts(), name="hosts of the cluster file"),
             asyncio.create_task(self._record_masters(), name="masters"),
+            asyncio.create_task(checkpoint_search.run(), name="checkpoints after a restore"),
         ]
         if self._context.config.settings.smtp:
             from depalma.leader.mail import keep_mail_going

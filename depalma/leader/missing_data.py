@@ -2,6 +2,7 @@
 
 If a host that is away may have the data, the task waits for that host without further attempts. If every host has
 answered and none has the data, the task fails. A new leader finds out the same by one more attempt.
+After a restore, a task also waits for as long as another version of its checkpoint may be found.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from depalma.blobs.errors import Unreachable
+from depalma.leader.checkpoint_search import CheckpointSearch
 from depalma.leader.context import LeaderContext
 from depalma.model import Report, faults
 from depalma.model.digests import is_chunked, is_digest
@@ -20,7 +22,9 @@ from depalma.model.lost_data import where_it_may_be
 from depalma.scheduler.pauses import ALL_TASKS, Pauses
 from depalma.state.jobs import Job
 from depalma.state.queries.data_names import DataName, data_name
-from depalma.state.queue.gangs import positions_with
+from depalma.state.queue.gangs import checkpoint_owner, positions_with
+
+_SEARCHING = "waits while the hosts are asked for checkpoints that are newer than the restored backup"
 
 
 class _Wait(NamedTuple):
@@ -28,6 +32,7 @@ class _Wait(NamedTuple):
 
     name: DataName
     positions: set[int]
+    checkpoint_of: int | None  #: a task that was to resume from the blob
 
 
 class MissingData:
@@ -36,6 +41,7 @@ class MissingData:
     def __init__(self, context: LeaderContext, pauses: Pauses) -> None:
         self._context = context
         self._pauses = pauses
+        self.search = CheckpointSearch(context, pauses)
         self._waits: dict[tuple[int, str], _Wait] = {}  #: by job and digest
 
     async def reviewed(self, job: Job, report: Report, available: dict[str, bool]) -> Report:
@@ -54,9 +60,14 @@ class MissingData:
             return replace(report, fault=None) if is_host_silent else report
         if digest not in available:
             available[digest] = await self._may_be_available(digest)
+        if job.resumption is not None and report.task in job.resumption.requeuing:
+            return replace(report, fault=None)  # It runs again in any case, perhaps from another checkpoint.
+        is_checkpoint = _resumes_from(job, report.task, digest)
+        if is_checkpoint:
+            self.search.note_missing(job, report.task, digest)
         if available[digest]:
             return replace(report, fault=replace(fault, kind=faults.UNPREPARED))
-        if self._absent_hosts(digest):
+        if self._may_turn_up(digest, is_checkpoint):
             self._wait(job, report.task, digest, name)
             error = f"no master and no connected host has {name.words}"
             return replace(report, error=error, fault=Fault(faults.MISSING_BLOB, digest))
@@ -66,9 +77,16 @@ class MissingData:
 
     def reason(self, job: int) -> str:
         """Returns what tasks of a job wait for, as the rest of a sentence about the job; empty if none waits."""
+        if job in self.search.paused_jobs:
+            return _SEARCHING
         for (waiting_job, digest), wait in self._waits.items():
             if waiting_job == job:
-                whereabouts = where_it_may_be(self._absent_hosts(digest))
+                absent = self._absent_hosts(digest)
+                if not absent and wait.checkpoint_of is not None and self.search.may_find_more():
+                    absent = self.search.absent_hosts()
+                    if not absent:
+                        return _SEARCHING
+                whereabouts = where_it_may_be(absent)
                 return f"waits for {wait.name.words}, which no connected machine has; {whereabouts}"
         return ""
 
@@ -78,7 +96,9 @@ class MissingData:
         for (job, digest), wait in list(self._waits.items()):
             has_ended = job not in context.state.jobs or context.state.jobs[job].is_final
             is_back = context.blobs.has(digest) or context.blobs.hosts.holders(digest)
-            if has_ended or is_back or not self._absent_hosts(digest):
+            task = wait.checkpoint_of
+            is_needed = not has_ended and (task is None or _resumes_from(context.state.jobs[job], task, digest))
+            if not is_needed or is_back or not self._may_turn_up(digest, task is not None):
                 del self._waits[job, digest]
                 for position in wait.positions:
                     self._pauses.pause_task(job, position, until_s=-inf)
@@ -101,12 +121,20 @@ class MissingData:
         except Unreachable:
             return True
 
+    def _may_turn_up(self, digest: str, is_checkpoint: bool) -> bool:
+        return bool(self._absent_hosts(digest)) or (is_checkpoint and self.search.may_find_more())
+
     def _absent_hosts(self, digest: str) -> list[str]:
         """Returns the hosts that may have a blob and are not connected. Hosts pass on only chunked blobs."""
         return self._context.blobs.hosts.absent(digest) if is_chunked(digest) else []
 
     def _wait(self, job: Job, index: int, digest: str, name: DataName) -> None:
         positions = (ALL_TASKS,) if name.is_shared else positions_with(job, index)
-        self._waits.setdefault((job.id, digest), _Wait(name, set())).positions.update(positions)
+        wait = _Wait(name, set(), index if _resumes_from(job, index, digest) else None)
+        self._waits.setdefault((job.id, digest), wait).positions.update(positions)
         for position in positions:
             self._pauses.pause_task(job.id, position, until_s=inf)
+
+
+def _resumes_from(job: Job, index: int, digest: str) -> bool:
+    return job.resumption is not None and job.resumption.digest_for(checkpoint_owner(job, index)) == digest

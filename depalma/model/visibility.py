@@ -18,6 +18,7 @@ from depalma.model.job_views import HostObstacle, JobUsage, Measured, Obstacle, 
 from depalma.model.jobs import Alternative, DataVersion, Dependency, JobSpec, Payload, Project
 from depalma.model.progress import CurrentGpuUse, CurrentUse, Progress
 from depalma.model.ranking import RankedTask
+from depalma.model.restores import UnusedCheckpoint
 from depalma.model.sources import Source, SourceGroup
 from depalma.model.storage import HostedBlob, Lifetime, StoredItem
 from depalma.model.views import (
@@ -132,6 +133,7 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
         readers="task state cause exit_code signal host command argument named_argument stderr stderr_file"
     ),
     CheckpointView: _seen_by(readers="version committed_at size_bytes digest resumes_from is_last_state"),
+    UnusedCheckpoint: _seen_by(everybody="job task name user version size_bytes", readers="digest"),
     LeftoverFiles: _seen_by(readers="count size_bytes names"),
     Outage: _seen_by(everybody="task host silent_since moves_at runs_again advice"),
     ProcessView: _seen_by(

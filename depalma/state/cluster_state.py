@@ -14,6 +14,7 @@ from depalma.model.features import (
     Capability,
 )
 from depalma.model.progress import TaskSample
+from depalma.model.restores import Restore
 from depalma.model.storage_holds import StorageHold
 from depalma.state.audit import KEEP_ENTRIES, AuditEntry
 from depalma.state.commands.origin import Origin
@@ -88,6 +89,7 @@ class ClusterState:
         "quotas",
         "ready",
         "removed",
+        "restore",
         "revocations",
         "samples",
         "schedules",
@@ -106,6 +108,7 @@ class ClusterState:
         self.hides_gpus = False  #: the default of the setting `hide_gpus`: whether the cluster began with 0.4 or later
         self.feature_level = LEVEL_0_1  #: every master understands it (model/features.py)
         self.next_job = 1  #: id of the next job
+        self.restore: Restore | None = None
         self.jobs: dict[int, Job] = {}  #: in order of id
         self.hosts: dict[str, Host] = {}
         self.masters: dict[str, MasterAddress] = {}  #: empty until the first leader has recorded them

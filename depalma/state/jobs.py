@@ -484,6 +484,11 @@ class Job:
             self.resumption = Resumption()
         return self.resumption
 
+    def checkpoint_number(self, index: int) -> int:
+        """Returns the number of the newest version that a task has; 0 if it has none."""
+        kept = self.resumption.checkpoints.get(index) if self.resumption else None
+        return kept.newest.number if kept and kept.newest else 0
+
     def remove(self) -> None:
         """Gives up the blobs of a job that has ended, except for what its tasks have printed."""
         self.removed = True

@@ -10,6 +10,7 @@ from depalma.model.checkpoints import Checkpoint, CheckpointView
 
 #: After so many attempts in a row have failed from one version, the next ones get the other.
 FAILURES_PER_VERSION = 2
+KEPT_VERSIONS = 2
 
 
 class Version(Struct, frozen=True, array_like=True, gc=False):
@@ -30,7 +31,8 @@ class TaskCheckpoints(Struct, array_like=True, gc=False):
     current: Version | None = None  #: what the next attempt gets
     other: Version | None = None
     failures: int = 0  #: of attempts that began with `current`
-    fence: int = 0  #: of the attempt that has committed last; the next two fields are about that attempt
+    #: Of the attempt that has committed last, which the next two fields are about. No earlier attempt may commit.
+    fence: int = 0
     last_taken_ns: int = -1
     pending: list[Checkpoint] = []  #: oldest first; they count once the rest of its gang has committed too
 

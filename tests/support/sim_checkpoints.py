@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+from depalma.blobs.host_copies import HostCopies
+from depalma.blobs.host_links import HostLinks
+from depalma.leader.data_locations import DataLocations
 from depalma.model import AttemptRef
 from depalma.model.checkpoints import Checkpoint
 from depalma.model.protocol import Assignment
+from depalma.state.cluster_state import ClusterState
 from depalma.testing.cluster import Violation
 
 
@@ -24,10 +28,13 @@ class _SimAdmission:
 
 
 class SimBlobs:
-    """The masters have every archive."""
+    """The masters have every archive, and no host has one."""
 
     freeing = _SimFreeing()
     admission = _SimAdmission()
+    state = ClusterState
+    hosts = HostLinks(state, DataLocations())
+    copies = HostCopies(hosts, wanted=2)
 
     async def ensure_majority(self, digest: str) -> None:
         """See BlobService."""

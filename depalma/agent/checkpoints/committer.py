@@ -276,7 +276,7 @@ class Committer(AttemptListener):
                 await self._store(attempt, checkpoint)
         except (BlobUnavailable, CheckpointFailed):
             # The next commit packs the directory again, so refused archives would only pile up.
-            cache.drop({checkpoint.digest} - cache.durable)
+            cache.drop({checkpoint.digest} - cache.durable - cache.notes.by_digest.keys())
             raise
 
     async def _try_upload(self, attempt: LocalAttempt, checkpoint: Checkpoint) -> str:

@@ -1,7 +1,7 @@
 """The blobs on this host, in `blobs/cache`, and the disk budget that they share with what is made from them.
 
 Most are a cache. Those with a file `DIGEST.kept` are durable: they are among the `copies` that the cluster relies on,
-and are never evicted.
+and are never evicted. The newest checkpoint of a task goes late, since a restore may find it nowhere else.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
+from depalma.agent.checkpoints.note_files import NoteFiles
 from depalma.blobs.chunked_files import RESUMABLE_IF_FULL_S, ChunkedFiles, Reuse, budget_of, manifest_path
 from depalma.blobs.errors import NoRoom, UnknownBlob
 from depalma.blobs.read_leases import ReadLeases
@@ -30,6 +31,8 @@ from depalma.model.manifests import Manifest
 
 #: Plain blobs are limited by their number, because they are too small to ever reach the budget.
 MOST_CACHED = 1_000
+#: The newest checkpoints of so many tasks are evicted late, and do not count towards that number.
+_MOST_CHECKPOINTS = 1_000
 #: The only copy of a result may exceed the budget for this long, or it would be gone before anybody could fetch it.
 _FRESH_S = 60.0
 #: So much of the disk, but at most a twentieth, is left to the owner unless running tasks need it.
@@ -72,6 +75,7 @@ class BlobCache:
         on_evicted: Callable[[str], None] = lambda _: None,
     ) -> None:
         self.directory = root / "blobs" / "cache"
+        self.notes = NoteFiles(self.directory)
         self.chunked = ChunkedFiles(self.directory, synced=False, on_change=self.note_file)
         self.derived: list[Callable[[], Iterable[Derived]]] = []
         self.has_news = asyncio.Event()  #: set when `changes` has something that other hosts may wait for
@@ -88,7 +92,7 @@ class BlobCache:
         self._pinned: Counter[str] = Counter()
         self._changed: set[str] = set()
         self._reported_derived: set[str] = set()
-        _drop_doubtful(self.directory, root / "blobs" / "boot")
+        _drop_doubtful(self.directory, root / "blobs" / "boot", self.notes.by_digest)
         self._note_unknown_files()
 
     def _note_unknown_files(self) -> None:
@@ -106,6 +110,7 @@ class BlobCache:
                 self._total_bytes += status.st_size
         if digest not in self._entries:
             self.release(digest)
+            self.notes.remove(digest)
             self._on_evicted(digest)
         self._changed.add(digest)
         if is_chunked(digest):
@@ -249,11 +254,14 @@ class BlobCache:
         if excess_bytes <= 0 and not is_short():
             return
         candidates = [(Cost.FETCH_AND_UNPACK, each) for each in derived]
+        checkpoints = self.notes.newest(_MOST_CHECKPOINTS)
         for digest, entry in self._entries.items():
             is_fresh_result = entry.cost is Cost.COMPUTE and time.time() - entry.used_at < _FRESH_S
             if digest not in self.durable and not is_fresh_result:
                 remove = partial(self._remove, digest)
-                candidates.append((entry.cost, Derived(digest, entry.size_bytes, entry.used_at, remove)))
+                # With a higher cost, the checkpoints of jobs that ended long ago would crowd out the data sets.
+                cost = Cost.FETCH_AND_UNPACK if digest in checkpoints else entry.cost
+                candidates.append((cost, Derived(digest, entry.size_bytes, entry.used_at, remove)))
         for _, candidate in sorted(candidates, key=lambda pair: (pair[0], pair[1].used_at)):
             if excess_bytes <= 0 and not is_short():
                 return
@@ -261,12 +269,13 @@ class BlobCache:
                 excess_bytes -= candidate.size_bytes
 
     def _limit_plain_blobs(self) -> None:
-        excess = len(self._entries) - len(self.chunked.sizes) - MOST_CACHED
-        if excess > 0:
-            for digest in sorted(self._entries.keys() - self.chunked.sizes, key=lambda d: self._entries[d].used_at):
-                excess -= self._remove(digest)
-                if not excess:
+        if len(self._entries) - len(self.chunked.sizes) > MOST_CACHED:
+            counted = self._entries.keys() - self.chunked.sizes - self.notes.newest(_MOST_CHECKPOINTS)
+            excess = len(counted) - MOST_CACHED
+            for digest in sorted(counted, key=lambda d: self._entries[d].used_at):
+                if excess <= 0:
                     return
+                excess -= self._remove(digest)
 
     def _remove(self, digest: str) -> bool:
         if digest in self._pinned or self._in_use(digest):
@@ -282,15 +291,15 @@ class BlobCache:
         return True
 
 
-def _drop_doubtful(cache: Path, marker: Path) -> None:
-    """Removes incomplete plain blobs, and those from before the last boot: they were not synced, and may be zeros.
+def _drop_doubtful(cache: Path, marker: Path, synced: Collection[str]) -> None:
+    """Removes incomplete plain blobs, and those from before the last boot that were not synced, and may be zeros.
 
     Chunked ones are verified before their first use instead. `marker`: the file with the id of the boot.
     """
     boot = boot_id()
     is_same_boot = marker.exists() and marker.read_text().strip() == boot
     for file in cache.glob("*.part" if is_same_boot else "*"):
-        if not is_chunked(file.stem):
+        if not is_chunked(file.stem) and file.name not in synced:
             file.unlink()
     if not is_same_boot:
         marker.write_text(boot)

@@ -10,6 +10,7 @@ from typing import Any
 import click
 
 from depalma.ctl.command import command
+from depalma.ctl.commands.after_restore import advise_on_hosts
 from depalma.ctl.commands.cluster_machines import FILE, SSH_CONFIG, deployment_of, up
 from depalma.ctl.render.output import show_value
 from depalma.ctl.render.text_format import count, duration, listed
@@ -92,11 +93,7 @@ def restore(
     session.narrate(f"{count(done.requeued, 'task')} that ran will run again; new jobs begin with {done.next_job}")
     if missing := done.masters[0].blobs_missing:
         session.warn(f"the copy lacks {count(len(missing), 'blob')}; tasks that need one will fail and say so")
-    if done.only_on_hosts:
-        session.warn(
-            f"the backup does not hold the data of {listed(done.only_on_hosts, limit=10)}; "
-            "it lives only on hosts, and is back when their agents connect"
-        )
+    advise_on_hosts(session, done.only_on_hosts)
     if users := [user.name for user in choice.access.people if user.tokens]:
         session.narrate(f"tokens are valid for {listed(users, limit=10)}; repeat revocations that the copy missed")
     context.invoke(up, file=file, no_autostart=no_autostart, **rest)

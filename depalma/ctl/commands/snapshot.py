@@ -14,6 +14,7 @@ import click
 
 from depalma.ctl import failures
 from depalma.ctl.command import SubGroup
+from depalma.ctl.commands.after_restore import advise_on_hosts
 from depalma.ctl.render.output import Column, show_rows, show_value
 from depalma.ctl.render.text_format import count, listed, moment, size
 from depalma.ctl.session import CliSession
@@ -364,11 +365,7 @@ def _advise(session: CliSession, done: RestoreResult, file: Path, cluster_file: 
             f"{count(len(missing), 'blob')} that the state names are in no directory here: "
             "tasks that need them will wait or fail; copy `blobs` of an old master, or restore a file with blobs"
         )
-    if done.only_on_hosts:
-        session.warn(
-            f"the backup does not hold the data of {listed(done.only_on_hosts, limit=10)}; "
-            "it lives only on hosts, and is back when their agents connect"
-        )
+    advise_on_hosts(session, done.only_on_hosts)
     if elsewhere:
         session.narrate(
             f"before any master starts, prepare {listed(elsewhere)} too, each on its machine: "

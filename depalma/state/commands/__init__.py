@@ -61,6 +61,7 @@ from depalma.state.commands.schedules import AddSchedule, RemoveSchedule, TickSc
 from depalma.state.commands.scheduling_policy import SetLimit, SetQuota, SetSchedulingPolicy, SetShare
 from depalma.state.commands.storage import AwaitRoom, SetStorageHolds
 from depalma.state.commands.tasks import (
+    AdoptCheckpoints,
     AssignGang,
     AssignNested,
     AssignTasks,
@@ -106,6 +107,7 @@ __all__ = [
     "AddToken",
     "AddUser",
     "AddWebhook",
+    "AdoptCheckpoints",
     "AnyCommand",
     "AppendCode",
     "Applied",
@@ -245,6 +247,7 @@ AnyCommand = (
     | RecomputeResult
     | RequeueTasks
     | CommitCheckpoint
+    | AdoptCheckpoints
     | RaiseFeatureLevel
     | AddUser
     | SetUser

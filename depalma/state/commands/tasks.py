@@ -7,6 +7,7 @@ import msgspec
 from depalma.model import AttemptRef, Report
 from depalma.model.checkpoints import Checkpoint
 from depalma.model.features import Capability
+from depalma.model.restores import CommitNote
 from depalma.state.commands.base import Command
 
 
@@ -90,6 +91,18 @@ class CommitCheckpoint(Command, frozen=True, tag="task.checkpoint"):
     attempt: AttemptRef
     fence: int
     checkpoint: Checkpoint
+    at: float
+
+
+class AdoptCheckpoints(Command, frozen=True, tag="task.adopt_checkpoints"):
+    """Gives a task and its gang the versions that were found after a restore."""
+
+    since = Capability.COMMIT_NOTES
+
+    job: int
+    task: int
+    replaces: int  #: refused unless this is still the number of the task's newest version; 0 = it has none
+    versions: tuple[tuple[CommitNote, ...], ...]  #: the highest first, each with a note of every member that commits
     at: float
 
 

@@ -8,7 +8,7 @@ from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import Applied, CommandRejected, CommitCheckpoint
 from depalma.state.handlers.validation import bad_digest, range_problem
 from depalma.state.jobs import Attempt, Job
-from depalma.state.queue.gangs import checkpoint_owner, gang_of, members
+from depalma.state.queue.gangs import checkpoint_owner, committing_members, gang_of
 from depalma.state.resumption import TaskCheckpoints
 
 #: How many commits a member may be ahead of the slowest one of its gang. Their archives have to be kept meanwhile.
@@ -29,6 +29,8 @@ def commit_checkpoint(state: ClusterState, command: CommitCheckpoint) -> Applied
         return CommandRejected("bad_field", "in a job over several hosts, only rank 0 commits checkpoints")
     of_job = job.ensure_resumption().checkpoints
     own = of_job.setdefault(index, TaskCheckpoints())
+    if index in job.running and job.running[index].fence < own.fence:
+        return CommandRejected("stale_attempt", "the task starts again from a version that was found after a restore")
     if own.fence != command.fence:
         own.fence, own.last_taken_ns, own.pending = command.fence, -1, []
     if checkpoint.taken_ns <= own.last_taken_ns:
@@ -39,7 +41,7 @@ def commit_checkpoint(state: ClusterState, command: CommitCheckpoint) -> Applied
     own.last_taken_ns = checkpoint.taken_ns
     own.pending.append(checkpoint)
     # The members of a gang are assigned by one command, so they have the same fence.
-    gang = [of_job.get(member) for member in _gang_of(job, index)]
+    gang = [of_job.get(member) for member in committing_members(job, index)]
     committed = [each for each in gang if each is not None and each.fence == command.fence and each.pending]
     if len(committed) == len(gang):
         _make_version(committed, command.at, number if state.feature_level >= Capability.CHECKPOINT_ORIGINS else None)
@@ -75,13 +77,6 @@ def note_failure(job: Job, index: int, attempt: Attempt, report: Report) -> None
     if job.gangs and job.gangs[gang_of(job, index)].ending:
         return  # The failure of another member has ended this one, and was counted already.
     of_job = job.ensure_resumption().checkpoints
-    for member in _gang_of(job, index):
+    for member in committing_members(job, index):
         if member in of_job:
             of_job[member].note_failure(attempt.fence)
-
-
-def _gang_of(job: Job, index: int) -> list[int]:
-    """Returns the indices of the task's gang that commit; a task that is in none is a gang of one."""
-    if not job.request.gang or job.spec.hosts:
-        return [checkpoint_owner(job, index)]
-    return [job.first + position for position in members(job, gang_of(job, index))]

@@ -7,6 +7,7 @@ or replaced it is over for good, and nothing that it still says counts.
 from __future__ import annotations
 
 from depalma.model.features import Capability
+from depalma.model.restores import Restore
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AddHost, Applied, CommandRejected, HostLost, HostRecovered, HostSuspect, HostUp
 from depalma.state.event_log import Detail
@@ -111,6 +112,8 @@ def host_up(state: ClusterState, command: HostUp) -> Steps[Applied | CommandReje
         # Release 0.4 did this at any feature level, and its logs must replay as they were applied. A master that was
         # older at the time lacks the value, so RaiseFeatureLevel later gives all masters that of the leader.
         state.hides_gpus = True
+    if state.restore is not None and state.restore.at is None:
+        state.restore = Restore(state.restore.first_job, command.at)
     host.facts = command.facts
     if not command.facts.finds_cards:
         host.cards = ()

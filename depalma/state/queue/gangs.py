@@ -53,6 +53,13 @@ def checkpoint_owner(job: Job, index: int) -> int:
     return index - (index - job.first) % job.spec.hosts if job.spec.hosts else index
 
 
+def committing_members(job: Job, index: int) -> list[int]:
+    """Returns the indices of the task's gang that commit; a task that is in none is a gang of one."""
+    if not job.request.gang or job.spec.hosts:
+        return [checkpoint_owner(job, index)]
+    return [job.first + position for position in members(job, gang_of(job, index))]
+
+
 def failed_members(job: Job) -> Iterator[int]:
     """Yields the positions of all members of gangs of which one failed and none is on a host any more."""
     has_failed = job.states.translate(_IS_FAILURE)

@@ -25,10 +25,10 @@ class NoCheckpoint(Exception):
 
 
 def inherit(job: Job, dependency: Dependency, source: Job) -> None:
-    """Gives the tasks their first versions, unless they have got them before a retry. Errors: NoCheckpoint."""
-    if job.resumption is None or not job.resumption.checkpoints:
+    """Gives the tasks their first versions, unless a retry or a restore has left them some. Errors: NoCheckpoint."""
+    if job.resumption is None or len(job.resumption.checkpoints) < job.spec.count // (job.spec.hosts or 1):
         for index, version in versions_for(job.spec, dependency, source).items():
-            job.ensure_resumption().checkpoints[index] = TaskCheckpoints(replace(version, left_by=0))
+            job.ensure_resumption().checkpoints.setdefault(index, TaskCheckpoints(replace(version, left_by=0)))
 
 
 def versions_for(spec: JobSpec, dependency: Dependency, source: Job) -> dict[int, Version]:

@@ -20,6 +20,7 @@ from depalma.model.data_sets import DataSet
 from depalma.model.features import (
     LEVEL_0_1,
 )
+from depalma.model.restores import Restore
 from depalma.state.attempt_history import AttemptHistory
 from depalma.state.audit import AuditEntry
 from depalma.state.cluster_state import ClusterState
@@ -84,6 +85,7 @@ class StatePiece(Struct, array_like=True, gc=False):
     answers_complete_from: int = 0
     answers_younger_from: int = 0
     hides_gpus: bool = False
+    restore: Restore | None = None
 
 
 class CodePiece(_Piece, tag="code"):
@@ -222,6 +224,7 @@ def encode(state: ClusterState, state_hash: str, *, version: bool = True) -> Ite
             state.dedup.complete_from if version else 0,
             state.dedup.younger_from if version else 0,
             state.hides_gpus,
+            state.restore,
         )
     )
     pieces = 1
@@ -336,6 +339,7 @@ class _Reader:
         state.events.next_index = first.next_event
         state.removed = set(first.removed_hosts)
         state.hides_gpus = first.hides_gpus
+        state.restore = first.restore
         if first.order is not None:
             restore_order(state, first.order)
         self._state_hash = first.state_hash

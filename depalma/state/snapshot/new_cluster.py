@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from depalma.model import JobSpec
 from depalma.model.code_tree import COMMAND
 from depalma.model.jobs import trees_of
+from depalma.model.restores import Restore
 from depalma.state.cluster_state import ClusterState
 from depalma.state.event_log import Detail
 from depalma.state.handlers.finishing import lose_attempts
@@ -34,6 +35,7 @@ def begin_anew(state: ClusterState, reason: str) -> int:
     at = state.events.records[-1].at if state.events.records else 0.0
     state.version += NUMBERS_JUMP
     state.next_job = (state.next_job + JOBS_LOST_AT_MOST) // JOBS_ROUND * JOBS_ROUND + JOBS_ROUND + 1
+    state.restore = Restore(state.next_job)
     state.events.next_index += NUMBERS_JUMP
     state.webhooks.jump(NUMBERS_JUMP, state.version)
     detail: Detail = {"reason": reason, "version": state.version, "next_job": state.next_job}

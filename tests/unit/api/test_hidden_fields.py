@@ -17,6 +17,7 @@ from depalma.api.route import Permission
 from depalma.model import EventView, JobSpec, Payload
 from depalma.model.images import Image, ImageAnswer, PlatformImage
 from depalma.model.job_changes import JobChanges
+from depalma.model.restores import UnusedCheckpoint
 from depalma.model.users import HIDDEN
 from depalma.model.visibility import AUDIENCES, Audience, audience_of
 
@@ -68,6 +69,11 @@ def test_fields_without_an_audience_are_hidden_even_from_the_owner(monkeypatch: 
 def test_an_unknown_detail_of_an_event_is_hidden_from_viewers() -> None:
     event = EventView(index=1, at=0.0, kind="job.set", job=1, detail={"by": "ann", "cpus": 2, "new": "secret"})
     assert Redaction(NOBODY, lambda _: None).of(event).detail == {"by": "ann", "cpus": 2, "new": HIDDEN}
+
+
+def test_viewers_get_no_digest_of_a_checkpoint_that_is_held_after_a_restore() -> None:
+    held = UnusedCheckpoint(job=1, task=0, name="", user="ann", version=1, size_bytes=1, digest="secret")
+    assert Redaction(NOBODY, lambda _: None).of(held).digest == ""
 
 
 def test_a_client_that_pins_a_public_image_gets_all_of_it() -> None:

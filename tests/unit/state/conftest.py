@@ -14,6 +14,7 @@ from depalma.dispatcher import Assignment, HostOffer, parts, plan
 from depalma.model import AttemptRef, EventView, HostFacts, JobSpec, Load, MasterAddress, Payload, Report
 from depalma.model.checkpoints import Checkpoint
 from depalma.model.output_tail import OutputTail
+from depalma.model.restores import CommitNote
 from depalma.model.storage_holds import CAUSES
 from depalma.state import commands as c
 from depalma.state.hosts import Host
@@ -459,7 +460,7 @@ class Fuzzer(JobMakers, CodeMakers, JoinMakers, UsersMakers, WebhookMakers):
         return rng.choice([c.SetGroup, c.AddToGroup])(request, group, hosts, now)
 
     def resumption(self) -> c.AnyCommand:
-        """Commits a checkpoint of an attempt, queues it again, or kills it for memory."""
+        """Commits or adopts a checkpoint of an attempt, queues it again, or kills it for memory."""
         rng, now = self.rng, self.bench.now
         live = [each for host in self.bench.state.hosts.values() for each in host.attempts.items()]
         if not live or rng.random() < 0.2:
@@ -469,6 +470,9 @@ class Fuzzer(JobMakers, CodeMakers, JoinMakers, UsersMakers, WebhookMakers):
             report = Report(*ref, "failed", error_code="memory_limit")
             return c.FinishTasks(attempt.host, attempt.incarnation, (report,), now)
         checkpoint = Checkpoint(rng.choice("abc") * 64, 9, rng.randrange(100), rng.random() < 0.2)
+        if checkpoint.taken_ns < 25:
+            note = CommitNote(*ref[:2], "", 5, checkpoint.digest, 9, now, 1)
+            return c.AdoptCheckpoints(*ref[:2], 0, ((note,),), now)
         return c.CommitCheckpoint(attempt.host, ref, attempt.fence - (rng.random() < 0.1), checkpoint, now)
 
     def change_masters(self) -> c.AnyCommand:

@@ -16,11 +16,13 @@ from depalma.model.cards import Card
 from depalma.model.checkpoints import Checkpoint
 from depalma.model.code_tree import command_digest
 from depalma.model.manifests import Manifest
+from depalma.model.restores import CommitNote
 from depalma.state import commands as c
 
 SECRET = "s" * 32
 DIGEST = "a" * 64
 INVITED = "1" * 64
+NOTE = CommitNote(1, 0, "", 3, DIGEST, 9, 1.0, 1)
 DRAIN_AT = 1000.0
 TREE = Manifest.of([(bytes(32), 9)]).payload
 FACTS = HostFacts(slots=2, cpus=2, memory_bytes=8 << 30, gpus=0, version="0.1.0", python="3.11", address="10.0.0.11")
@@ -81,6 +83,7 @@ ACCEPTED: dict[type[Any], Maker] = {
     c.CommitCheckpoint: lambda b: c.CommitCheckpoint(
         "h1", (1, 0, 1), b.fences.get((1, 0, 1), 0), Checkpoint(DIGEST, 9, 1), b.now
     ),
+    c.AdoptCheckpoints: lambda b: c.AdoptCheckpoints(1, 0, 0, ((NOTE,),), b.now),
     c.RecomputeResult: lambda b: c.RecomputeResult((1, 0, 1), b.now),
     c.RequeueTasks: lambda b: c.RequeueTasks(AGAIN, 1, (0,), b.now),
     c.RaiseFeatureLevel: lambda b: c.RaiseFeatureLevel(4, ("m1",), b.now),
@@ -172,6 +175,7 @@ REFUSED: dict[type[Any], Maker] = {
     c.ResumeJobs: lambda b: c.ResumeJobs(AGAIN, (6, 99), b.now),
     c.QueueMail: lambda b: c.QueueMail(float("nan")),
     c.CommitCheckpoint: lambda b: c.CommitCheckpoint("h1", (1, 0, 1), 0, Checkpoint(DIGEST, 9, 1), b.now),
+    c.AdoptCheckpoints: lambda b: c.AdoptCheckpoints(1, 0, 2, ((NOTE,),), b.now),
     c.RecomputeResult: lambda b: c.RecomputeResult((99, 0, 1), b.now),
     c.RequeueTasks: lambda b: c.RequeueTasks(AGAIN, 99, None, b.now),
     c.RaiseFeatureLevel: lambda b: c.RaiseFeatureLevel(4, ("m2",), b.now),

@@ -1,7 +1,7 @@
 // The masters: who leads, who lags, and the fail-overs and snapshots so far.
 
 import { post } from "../core/api.js";
-import { capital, count, duration, NOTHING, number, size } from "../core/format.js";
+import { capital, count, dateTime, duration, NOTHING, number, size } from "../core/format.js";
 import { html } from "../core/html.js";
 import { useView } from "../core/live.js";
 import { path } from "../core/router.js";
@@ -71,8 +71,29 @@ function shortage({ hosts, problem }) {
   return capital(problem || "another copy is being made");
 }
 
+const UNUSED_CHECKPOINTS = [
+  { title: "Former task", class: "named", cell: ({ job, task, name }) => `${job}.${task} ${name}` },
+  { title: "User", class: "named", cell: ({ user }) => user },
+  { title: "Version", class: "figure", cell: ({ version }) => number(version) },
+  { title: "Size", class: "figure", cell: (each) => size(each.size_bytes) },
+  { title: "Blob", class: "fill prose muted", cell: ({ digest }) => digest || NOTHING },
+];
+
+function Held({ until, blobs, size_bytes: bytes, absent_hosts: absent, checkpoints }) {
+  const rows = checkpoints.map((each, id) => ({ id, ...each }));
+  const amount = `${count(blobs, "blob")} (${size(bytes)})`;
+  const sentences = [
+    until && `Until ${dateTime(until)}, hosts hold ${amount} that the restored state does not name.`,
+    absent.length > 0 && `Checkpoints that are newer than the backup may be on ${absent.join(", ")}.`,
+  ];
+  return html`
+    <p class="note">${sentences.filter(Boolean).join(" ")}</p>
+    ${rows.length > 0 && html`<${Table} label="Held checkpoints" stacked columns=${UNUSED_CHECKPOINTS} rows=${rows} />`}
+  `;
+}
+
 function Storage() {
-  const show = ({ copies, master_bytes: used, master_budget_bytes: budget, too_few_copies: short }) => {
+  const show = ({ copies, master_bytes: used, master_budget_bytes: budget, too_few_copies: short, ...storage }) => {
     const owners = ({ id, jobs, data_sets: sets }) =>
       jobs.length || sets.length ? [tags(sets), jobs.map((job) => jobLink(job))] : html`<code>${id}</code>`;
     const columns = [
@@ -86,6 +107,7 @@ function Storage() {
       <${Meter} value=${used} of=${budget}>${size(used)} of ${size(budget)}<//>
       <p class="note">What does not fit on the masters is kept on ${count(copies, "host")}.</p>
       ${short.length > 0 && html`<${Table} label="Data with too few copies" stacked columns=${columns} rows=${short} />`}
+      ${storage.held_after_restore && html`<${Held} ...${storage.held_after_restore} />`}
     `;
   };
   return html`<${Card} title="Stored data" command="depalmactl doctor">${loaded(useView("/v1/storage"), show)}<//>`;

@@ -1,0 +1,81 @@
+"""The notes that say which blobs of this host are committed checkpoints: one file for each blob, named like it."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Iterator
+from pathlib import Path
+
+import msgspec
+
+from depalma.blobs.chunked_files import manifest_path
+from depalma.files.durable import replace_file, sync_to_disk
+from depalma.model.digests import is_chunked
+from depalma.model.restores import CommitNote
+
+log = logging.getLogger(__name__)
+
+#: Many tasks can commit the same bytes, such as the members of a gang with an empty directory.
+_MOST_OF_ONE_BLOB = 2_000
+
+
+class NoteFiles:
+    """A blob that has a note is synced to disk. `cache` is the directory of the blobs."""
+
+    def __init__(self, cache: Path) -> None:
+        self._cache = cache
+        self._directory = cache.with_name("commits")
+        self.by_digest: dict[str, list[CommitNote]] = {}
+        self._writing = asyncio.Lock()
+        for file in self._directory.glob("*"):
+            self._load(file)
+
+    def _load(self, file: Path) -> None:
+        try:
+            if (self._cache / file.name).exists():
+                self.by_digest[file.name] = msgspec.json.decode(file.read_bytes(), type=list[CommitNote])
+            else:
+                file.unlink()
+        except (OSError, ValueError, msgspec.DecodeError) as error:
+            log.warning("the note %s cannot be read, so a restore would not find its checkpoint: %s", file, error)
+
+    def __iter__(self) -> Iterator[CommitNote]:
+        return (note for notes in self.by_digest.values() for note in notes)
+
+    async def add(self, note: CommitNote) -> None:
+        """Returns when the note and its blob, which the caller has pinned, are on disk. Errors: OSError."""
+        if note.digest not in self.by_digest:
+            await asyncio.to_thread(self._sync_blob, note.digest)
+        async with self._writing:
+            known = self.by_digest.get(note.digest, [])
+            if note not in known:
+                notes = [*known, note][-_MOST_OF_ONE_BLOB:]
+                await asyncio.to_thread(self._write, note.digest, notes)
+                self.by_digest[note.digest] = notes
+
+    def _sync_blob(self, digest: str) -> None:
+        sync_to_disk(self._cache / digest)
+        if is_chunked(digest):
+            sync_to_disk(manifest_path(self._cache / digest))
+        sync_to_disk(self._cache)
+
+    def _write(self, digest: str, notes: list[CommitNote]) -> None:
+        if not self._directory.exists():
+            self._directory.mkdir(mode=0o700)
+            for parent in self._directory.parents[:2]:
+                sync_to_disk(parent)
+        replace_file(self._directory / digest, msgspec.json.encode(notes))
+        sync_to_disk(self._directory)
+
+    def remove(self, digest: str) -> None:
+        """Forgets a blob that is gone."""
+        if self.by_digest.pop(digest, None):
+            with contextlib.suppress(OSError):  # The next start tries again.
+                (self._directory / digest).unlink()
+
+    def newest(self, most_tasks: int) -> set[str]:
+        """Returns the blob with the highest version of each task, for the tasks that have committed last."""
+        highest = {note.owner: note for note in sorted(self, key=lambda note: note.rank)}
+        return {note.digest for note in sorted(highest.values(), key=lambda note: -note.committed_at)[:most_tasks]}

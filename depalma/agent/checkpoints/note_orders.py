@@ -1,0 +1,43 @@
+"""Carries out the leader's orders to note commits, and to hand them to a restored cluster."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import time
+
+from depalma.agent.files.blob_transfer import BlobTransfer, BlobUnavailable
+from depalma.blobs.file_ages import written_before
+from depalma.model.blob_protocol import ListCommits, NoteCommit, Reply, UploadCommit
+from depalma.model.digests import is_chunked, is_digest
+
+_TRANSFER_FOR_S = 2.0
+
+
+async def carry_out(order: NoteCommit | ListCommits | UploadCommit, blobs: BlobTransfer) -> Reply:
+    """Errors: BlobUnavailable, OSError."""
+    cache = blobs.cache
+    match order:
+        case NoteCommit(note):
+            with cache.pinned(note.digest):
+                if not is_chunked(note.digest):
+                    await blobs.have(note.digest, _TRANSFER_FOR_S)
+                await cache.notes.add(note)
+        case ListCommits(age_s):
+            older = await asyncio.to_thread(written_before, cache.directory, time.time() - age_s)
+            return Reply(notes=list(cache.notes), older=older)
+        case UploadCommit(digest) if is_digest(digest):
+            await _upload(digest, blobs)
+    return Reply()
+
+
+async def _upload(digest: str, blobs: BlobTransfer) -> None:
+    try:
+        data = await asyncio.to_thread((blobs.cache.directory / digest).read_bytes)
+    except FileNotFoundError:
+        data = b""
+    if hashlib.sha256(data).hexdigest() != digest:
+        blobs.cache.drop([digest])  # The leader then turns to another host or version.
+        raise BlobUnavailable(f"its copy of blob {digest[:12]} is damaged")
+    if problem := await blobs.offer(data, digest, _TRANSFER_FOR_S):
+        raise BlobUnavailable(problem)

@@ -1,0 +1,55 @@
+"""Has hosts note a committed checkpoint, so that a restored cluster can find it. Run by the leader."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import logging
+from typing import TYPE_CHECKING
+
+from depalma.blobs.errors import BadBlob, UnknownBlob
+from depalma.blobs.host_links import HostLink
+from depalma.model.blob_protocol import NoteCommit
+from depalma.model.digests import is_chunked
+from depalma.model.features import Capability
+from depalma.model.restores import CommitNote
+
+if TYPE_CHECKING:
+    from depalma.blobs.service import BlobService
+
+log = logging.getLogger(__name__)
+
+#: A task waits so long for a host's disk. A slower host still finishes its note.
+_ANSWER_S = 5.0
+
+
+async def note_on_hosts(blobs: BlobService, note: CommitNote, producer: str) -> None:
+    """Returns when the hosts have answered. The commit holds even if none of them can note it."""
+
+    async def tell(link: HostLink) -> None:
+        blobs.hosts.locations.allow(link.host, note.digest)
+        try:
+            await link.call(NoteCommit(note), _ANSWER_S)
+        except (UnknownBlob, BadBlob) as error:
+            log.warning("version %d of task %d.%d is not noted: %s", note.version, note.job, note.task, error)
+
+    # After an election, the connections for blobs come a moment later.
+    if blobs.hosts.of(producer) is None or len(blobs.hosts.connected()) == 1:
+        await blobs.hosts.wait_for_hosts()
+    links = blobs.hosts.holders(note.digest) if is_chunked(note.digest) else _with_peer(blobs, note, producer)
+    await asyncio.gather(*(tell(link) for link in links if blobs.hosts.understands(link, Capability.COMMIT_NOTES)))
+
+
+def _with_peer(blobs: BlobService, note: CommitNote, producer: str) -> list[HostLink]:
+    """Returns the hosts for a small archive. A task keeps its peer, and different tasks get different ones."""
+    machines, hosts = blobs.copies.usable_machines(), blobs.state().hosts
+    others = [
+        name
+        for name, machine in machines.items()
+        if machine != machines.get(producer) and hosts[name].feature_level >= Capability.COMMIT_NOTES
+    ]
+
+    def rank(name: str) -> tuple[bool, bytes]:
+        return hosts[name].presence is not None, hashlib.blake2b(f"{note.job}.{note.task} {name}".encode()).digest()
+
+    return list(filter(None, map(blobs.hosts.of, (producer, min(others, key=rank, default="")))))

@@ -1,0 +1,135 @@
+"""Knows what machines have from before a restore, and keeps it from garbage collection (docs/adr/0066).
+
+Only the time of the restore is replicated. Each leader asks the hosts again, and holds all that a host has until then.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import heapq
+import logging
+import time
+from typing import TYPE_CHECKING, NamedTuple
+
+from depalma.blobs.errors import BadBlob
+from depalma.blobs.file_ages import was_written_before
+from depalma.blobs.host_links import HostLink
+from depalma.event_loop import in_slices
+from depalma.model.blob_protocol import ListCommits
+from depalma.model.features import Capability
+from depalma.model.restores import HOLD_S, CommitNote, HeldData, UnusedCheckpoint
+from depalma.state.queries.noted_versions import is_unused
+from depalma.state.steps import Steps
+
+if TYPE_CHECKING:
+    from depalma.blobs.service import BlobService
+
+log = logging.getLogger(__name__)
+
+_ANSWER_S = 5.0
+_MOST_LISTED = 100
+#: Deletion begins so much later than the search for checkpoints ends, so that it cannot pass a last adoption.
+_MARGIN_S = 600.0
+
+
+class _Found(NamedTuple):
+    """What one host has from before the restore."""
+
+    notes: list[CommitNote]
+    digests: set[str]
+
+
+class RestoreHold:
+    """The hold as one master sees it."""
+
+    def __init__(self, blobs: BlobService) -> None:
+        self._blobs = blobs
+        self._found: dict[HostLink, _Found] = {}
+
+    def _after_restore(self, seconds: float) -> float:
+        restore = self._blobs.state().restore
+        return 0.0 if restore is None else restore.after(seconds)
+
+    def _is_on(self) -> bool:
+        return time.time() < self._after_restore(HOLD_S + _MARGIN_S)
+
+    def holds_here(self, digest: str) -> bool:
+        """Returns whether this master has to keep an unreferenced blob."""
+        return self._is_on() and (
+            was_written_before(self._blobs.path(digest), self._after_restore(0.0))
+            or any(digest in found.digests for found in self._found.values())
+        )
+
+    def on_hosts(self) -> set[str]:
+        """Returns the blobs that the connected hosts have to keep, even if they are unreferenced."""
+        held: set[str] = set()
+        for link in self._blobs.hosts.connected() if self._is_on() else ():
+            held.update(link.blobs.keys() & self._found[link].digests if link in self._found else link.blobs)
+        return held
+
+    async def ask_hosts(self) -> bool:
+        """Asks the hosts that have connected since the last call. Returns whether all have answered."""
+        links = self._blobs.hosts.connected()
+        self._found = {link: self._found[link] for link in links if link in self._found}
+        await asyncio.gather(*(self._ask(link) for link in links if link not in self._found))
+        return len(self._found) == len(links)
+
+    async def _ask(self, link: HostLink) -> None:
+        if not self._blobs.hosts.understands(link, Capability.COMMIT_NOTES):
+            self._found[link] = _Found([], set(link.blobs))
+            return
+        restored_at = self._after_restore(0.0)
+        try:
+            reply = await link.call(ListCommits(time.time() - restored_at), _ANSWER_S)
+        except BadBlob as error:
+            log.info("the checkpoints of a host cannot be listed: %s", error)
+            return
+        # Either sign of age is enough, since the clock of a host or of a new master may be wrong.
+        older = {*reply.older, *(note.digest for note in reply.notes if note.committed_at < restored_at)}
+        self._found[link] = _Found([note for note in reply.notes if note.digest in older], older)
+
+    def absent_hosts(self) -> list[str]:
+        """Returns the hosts that have ever had an agent, and have not said what they have."""
+        hosts = self._blobs.state().hosts.values()
+        return sorted(host.name for host in hosts if host.facts and self._blobs.hosts.of(host.name) not in self._found)
+
+    def notes(self) -> set[CommitNote]:
+        """Returns the commits from before the restore whose archives the hosts still have."""
+        return {note for link, found in self._found.items() for note in found.notes if note.digest in link.blobs}
+
+    def unused_notes(self) -> Steps[list[CommitNote]]:
+        """Returns the highest version of each task if the state lacks it, for the tasks that have committed last."""
+        unused = []
+        for note in {note.owner: note for note in sorted(self.notes(), key=lambda note: note.rank)}.values():
+            if is_unused(self._blobs.state(), note):
+                unused.append(note)
+            yield
+        return heapq.nlargest(_MOST_LISTED, unused, key=lambda note: note.committed_at)
+
+    async def view(self) -> HeldData | None:
+        """Returns what is held; None if there is no hold."""
+        blobs, restore = self._blobs, self._blobs.state().restore
+        if restore is None or not self._is_on():
+            return None
+        held = self.on_hosts() - await blobs.referenced.scan()
+        links = blobs.hosts.connected()
+        sizes = {digest: link.blobs[digest].size_bytes for link in links for digest in held.intersection(link.blobs)}
+        return HeldData(
+            until=None if restore.at is None else restore.after(HOLD_S),
+            blobs=len(sizes),
+            size_bytes=sum(sizes.values()),
+            absent_hosts=tuple(self.absent_hosts()),
+            checkpoints=tuple(_shown(note) for note in await in_slices(self.unused_notes())),
+        )
+
+
+def _shown(note: CommitNote) -> UnusedCheckpoint:
+    return UnusedCheckpoint(
+        job=note.job,
+        task=note.task,
+        name=note.name,
+        user=note.user,
+        version=note.version,
+        size_bytes=note.size_bytes,
+        digest=note.digest,
+    )

@@ -1,0 +1,47 @@
+"""What the commands of a restore, and later `doctor`, say about the data that hosts have from before it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+from depalma.ctl.commands.doctor_finding import Finding
+from depalma.ctl.render.text_format import clean, count, listed, moment, size
+from depalma.ctl.session import CliSession
+from depalma.model.restores import HOLD_DAYS
+
+_MOST_NAMED = 10
+
+
+def advise_on_hosts(session: CliSession, only_on_hosts: Sequence[str]) -> None:
+    """Says what to expect of the hosts. `only_on_hosts` names the data sets and jobs whose data the backup lacks."""
+    if only_on_hosts:
+        session.warn(
+            f"the backup does not hold the data of {listed(only_on_hosts, limit=_MOST_NAMED)}; "
+            "it was only on hosts, and is lost unless one of them still has it"
+        )
+    session.narrate(
+        "tasks go on from the newest checkpoints that are found on hosts; other data that is newer than the backup "
+        f"is held there for {HOLD_DAYS} days, and `depalmactl doctor` shows it"
+    )
+
+
+def hold_findings(held: dict[str, Any] | None) -> Iterator[Finding]:
+    """Yields what is held and until when, given `held_after_restore` of /v1/storage."""
+    if held is None:
+        return
+    until = f"until {moment(held['until'])}" if held["until"] else f"for {HOLD_DAYS} days after the first host is back"
+    if held["blobs"]:
+        amount = f"{count(held['blobs'], 'blob')} ({size(held['size_bytes'])})"
+        yield Finding("ok", "restore", f"hosts hold {amount} that the restored state does not name, {until}")
+    if absent := listed(held["absent_hosts"], limit=_MOST_NAMED):
+        yield Finding("warn", "restore", f"newer checkpoints may be on {absent}; they are looked for {until}")
+    for each in held["checkpoints"][:_MOST_NAMED]:
+        about = listed(filter(None, (each["name"], each["user"], size(each["size_bytes"]))))
+        what = f"version {each['version']} of the former task {each['job']}.{each['task']} ({about})"
+        how = f": GET /v1/blobs/{each['digest']}" if each["digest"] else ""
+        yield Finding(
+            "warn", "restore", clean(f"no task goes on from {what}; an administrator can fetch it {until}{how}")
+        )
+    if len(held["checkpoints"]) > _MOST_NAMED:
+        yield Finding("warn", "restore", "more checkpoints are held; the web UI lists them")

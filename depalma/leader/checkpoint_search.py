@@ -1,0 +1,176 @@
+"""After a restore, gives each task the highest version of its checkpoint that can be had (docs/adr/0066).
+
+The search is repeated whenever hosts come or go, and by each new leader, for as long as the hold on deletions lasts.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+from collections.abc import Awaitable
+from math import inf
+
+from depalma.blobs.service import BadBlob, NoMajority, UnknownBlob
+from depalma.consensus import NotLeader, OutcomeUnknown
+from depalma.errors import Rejected
+from depalma.event_loop import in_slices, sleep_aligned
+from depalma.leader.context import LeaderContext
+from depalma.model.blob_protocol import UploadCommit
+from depalma.model.digests import is_chunked
+from depalma.model.features import Capability
+from depalma.model.restores import HOLD_S, CommitNote
+from depalma.scheduler.pauses import ALL_TASKS, Pauses
+from depalma.state.commands import AdoptCheckpoints
+from depalma.state.handlers.found_checkpoints import can_adopt
+from depalma.state.jobs import Job
+from depalma.state.queries.noted_versions import WholeVersion, job_of, whole_versions
+from depalma.state.queue.gangs import committing_members
+from depalma.state.resumption import KEPT_VERSIONS
+from depalma.state.steps import Steps
+
+log = logging.getLogger(__name__)
+
+#: After the first host is back, jobs with checkpoints wait so long for the others.
+_AWAIT_HOSTS_S = 60.0
+_UPLOAD_S = 10.0
+_AFTER_FAILURE_S = 2.0
+_PASSING_ERRORS = (BadBlob, UnknownBlob, NoMajority, OSError, NotLeader, OutcomeUnknown, Rejected)
+
+_Gang = tuple[int, int]  #: a job, and the first of the tasks that commit together
+
+
+class CheckpointSearch:
+    """The search of one leader. It does nothing in a cluster that was not restored lately."""
+
+    def __init__(self, context: LeaderContext, pauses: Pauses) -> None:
+        self._context = context
+        self._pauses = pauses
+        self.paused_jobs: set[int] = set()
+        self._missed: set[tuple[_Gang, str]] = set()  #: the archives that attempts could not get
+        self._searched: object = None  #: the circumstances of the last search that had no error
+
+    def _is_within(self, seconds: float) -> bool:
+        restore = self._context.state.restore
+        return restore is not None and self._context.wall() < restore.after(seconds)
+
+    def _circumstances(self) -> object:
+        state = self._context.state
+        return set(self._context.blobs.hosts.connected()), set(state.hosts), state.feature_level, len(self._missed)
+
+    def absent_hosts(self) -> list[str]:
+        """Returns the hosts that may yet bring checkpoints."""
+        return self._context.blobs.restore_hold.absent_hosts() if self._is_within(HOLD_S) else []
+
+    def may_find_more(self) -> bool:
+        """Returns whether it is too early to call a checkpoint lost."""
+        return self._is_within(HOLD_S) and (self._searched != self._circumstances() or bool(self.absent_hosts()))
+
+    def note_missing(self, job: Job, index: int, digest: str) -> None:
+        """Lets a task that could not get its checkpoint have a lower version, once all hosts have answered."""
+        if self._is_within(HOLD_S):
+            self._missed.add(((job.id, committing_members(job, index)[0]), digest))
+
+    def begin(self) -> None:
+        """Keeps the jobs of the backup from starting with its checkpoints. Call it before anything is dispatched."""
+        state = self._context.state
+        if state.restore is not None and self._is_within(_AWAIT_HOSTS_S):
+            for job in state.jobs.values():
+                if job.id < state.restore.first_job and job.spec.checkpoint and not job.is_final:
+                    self.paused_jobs.add(job.id)
+                    self._pauses.pause_task(job.id, ALL_TASKS, until_s=inf)
+
+    async def run(self) -> None:
+        """Searches until the hold has ended."""
+        while self._is_within(HOLD_S):
+            circumstances = self._circumstances()
+            if circumstances != self._searched:
+                if await self._search():
+                    self._searched = circumstances
+                else:
+                    await asyncio.sleep(_AFTER_FAILURE_S)
+            if not (self._is_within(_AWAIT_HOSTS_S) and self.may_find_more()):
+                self._end_pauses()
+            await sleep_aligned()
+        self._end_pauses()
+
+    def _end_pauses(self) -> None:
+        while self.paused_jobs:
+            self._pauses.pause_task(self.paused_jobs.pop(), ALL_TASKS, until_s=-inf)
+
+    async def _search(self) -> bool:
+        """Returns whether nothing has to be tried again."""
+        context, hold = self._context, self._context.blobs.restore_hold
+        is_complete = await hold.ask_hosts()
+        if context.state.feature_level < AdoptCheckpoints.since:
+            return is_complete and not hold.notes()  # The backup is from before an upgrade, so the level will rise.
+        for gang, notes in (await in_slices(self._notes_by_gang())).items():
+            is_complete &= await _succeeds(self._adopt_highest(gang, notes))
+        for digest in await self._wanted_on_masters():
+            is_complete &= await _succeeds(self._obtain(digest))
+        return is_complete
+
+    async def _wanted_on_masters(self) -> list[str]:
+        """Returns the small archives that the backup names but lacks, and those that an administrator may download."""
+        blobs = self._context.blobs
+        wanted = {note.digest for note in blobs.restore_hold.notes()} & await blobs.referenced.scan()
+        wanted.update(note.digest for note in await in_slices(blobs.restore_hold.unused_notes()))
+        return [digest for digest in wanted if not is_chunked(digest) and not blobs.has(digest)]
+
+    def _notes_by_gang(self) -> Steps[dict[_Gang, list[CommitNote]]]:
+        found: dict[_Gang, list[CommitNote]] = {gang: [] for gang, _ in self._missed}
+        for note in self._context.blobs.restore_hold.notes():
+            if job := job_of(self._context.state, note):
+                found.setdefault((job.id, committing_members(job, note.task)[0]), []).append(note)
+            yield
+        return found
+
+    async def _adopt_highest(self, gang: _Gang, notes: list[CommitNote]) -> None:
+        await asyncio.sleep(0)  # There may be thousands of tasks with nothing to wait for.
+        job, index = self._context.state.jobs.get(gang[0]), gang[1]
+        if job is None or not can_adopt(job, index):
+            return
+        known, versions = job.checkpoint_number(index), whole_versions(job, index, notes)
+        to_beat = 0 if await self._has_lost_current(job, index) else known
+        chosen: list[WholeVersion] = []
+        for version in versions:
+            if len(chosen) == KEPT_VERSIONS or (not chosen and version[0].version <= to_beat):
+                break
+            if all([await self._obtain(note.digest) for note in version]):
+                chosen.append(version)
+        if chosen:
+            await self._context.execute(AdoptCheckpoints(job.id, index, known, tuple(chosen), self._context.wall()))
+            log.info("task %d.%d goes on from version %d instead of %d", job.id, index, chosen[0][0].version, known)
+
+    async def _has_lost_current(self, job: Job, index: int) -> bool:
+        """Returns whether an archive that an attempt has missed is on no machine. If it is on one, it is obtained."""
+        current = [job.resumption.digest_for(each) for each in committing_members(job, index) if job.resumption]
+        obtained = [await self._obtain(digest) for digest in current if ((job.id, index), digest) in self._missed]
+        return not all(obtained) and not self.absent_hosts()
+
+    async def _obtain(self, digest: str) -> bool:
+        """Returns whether an archive can be read. A small one is brought to the masters, since no host serves those.
+
+        A large one gets its further copies as any blob that lacks some, once the state names it.
+        """
+        blobs = self._context.blobs
+        holders = blobs.hosts.holders(digest)
+        if is_chunked(digest):
+            blobs.freeing.note_read(digest)
+            return bool(holders) or not await blobs.on_no_master({digest})
+        if await blobs.on_no_master({digest}):
+            able = [link for link in holders if blobs.hosts.understands(link, Capability.COMMIT_NOTES)]
+            if not able:
+                return False
+            await random.choice(able).call(UploadCommit(digest), _UPLOAD_S)  # After a failure, another gets its turn.
+        await blobs.ensure_majority(digest)
+        return True
+
+
+async def _succeeds(step: Awaitable[object]) -> bool:
+    try:
+        await step
+    except _PASSING_ERRORS as error:
+        log.info("the search for checkpoints will be repeated: %s", error)
+        return False
+    return True

@@ -1,0 +1,70 @@
+"""What lets checkpoints outlive the log that they were committed to (docs/adr/0066). [pure]"""
+
+from __future__ import annotations
+
+from math import inf
+
+from msgspec import Struct
+
+HOLD_DAYS = 7
+HOLD_S = HOLD_DAYS * 86_400.0
+
+
+class Restore(Struct, frozen=True, array_like=True, gc=False):
+    """The last time that the cluster began anew from a saved state. Masters before 0.6 skip it, so no command's
+    outcome may depend on it."""
+
+    first_job: int  #: the first one that can have been submitted since
+    #: When the first host came back. Masters are restored one by one, so they cannot agree on an earlier time.
+    at: float | None = None
+
+    def after(self, seconds: float) -> float:
+        """Returns the time so long after the restore, which is never while no host is back."""
+        return inf if self.at is None else self.at + seconds
+
+
+class CommitNote(Struct, frozen=True, gc=False):
+    """Says that an archive is a committed version of a task. The members of a gang share `fence` and `committed_at`."""
+
+    job: int
+    task: int
+    identity: str  #: tells apart the tasks that have got the same numbers before and after a restore
+    version: int
+    digest: str
+    size_bytes: int
+    committed_at: float
+    fence: int
+    name: str = ""  #: This field and the next one describe a job that the restored state lacks.
+    user: str = ""
+
+    @property
+    def owner(self) -> tuple[int, int, str]:
+        """The task, among those of all restores."""
+        return self.job, self.task, self.identity
+
+    @property
+    def rank(self) -> tuple[int, float]:
+        """Orders the versions of a task by how far they have got."""
+        return self.version, self.committed_at
+
+
+class UnusedCheckpoint(Struct, frozen=True, kw_only=True):
+    """A task's newest checkpoint from before a restore, which no task of the restored cluster has."""
+
+    job: int
+    task: int
+    name: str
+    user: str
+    version: int
+    size_bytes: int
+    digest: str = ""  #: of its archive, which an administrator gets by GET /v1/blobs/DIGEST
+
+
+class HeldData(Struct, frozen=True, kw_only=True):
+    """What connected hosts have from before a restore, and the restored state does not name."""
+
+    until: float | None  #: None while no host is back, since the time counts from then
+    blobs: int
+    size_bytes: int  #: each blob once
+    absent_hosts: tuple[str, ...]  #: these may have more
+    checkpoints: tuple[UnusedCheckpoint, ...]  #: at most 100, the latest first

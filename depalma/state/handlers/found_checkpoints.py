@@ -1,0 +1,64 @@
+"""Gives tasks the checkpoints that were found after a restore. [pure]"""
+
+from __future__ import annotations
+
+from depalma.state.cluster_state import ClusterState
+from depalma.state.commands import AdoptCheckpoints, Applied, CommandRejected
+from depalma.state.handlers.validation import bad_digest, range_problem
+from depalma.state.jobs import Job
+from depalma.state.queue.gangs import committing_members, positions_with
+from depalma.state.resumption import KEPT_VERSIONS, TaskCheckpoints, Version
+from depalma.state.task_states import SUCCEEDED
+
+_LARGEST_NUMBER = 1 << 50
+
+
+def adopt_checkpoints(state: ClusterState, command: AdoptCheckpoints) -> Applied | CommandRejected:
+    """Replaces the versions of a task and its gang. Their attempts are ended, and the next ones get the first."""
+    job = state.jobs.get(command.job)
+    if job is None:
+        return CommandRejected("unknown_job", f"there is no job {command.job}")
+    if wrong := _problem(job, command):
+        return wrong
+    resumption = job.ensure_resumption()
+    for rank, member in enumerate(committing_members(job, command.task)):
+        notes = [version[rank] for version in command.versions]
+        current, *others = [Version(n.version, n.digest, n.size_bytes, n.committed_at, n.fence) for n in notes]
+        # This fence is above that of every live attempt, whose commits would bury the adopted version.
+        resumption.checkpoints[member] = TaskCheckpoints(current, others[0] if others else None, fence=state.version)
+    number = command.versions[0][0].version
+    reason = f"it goes on from version {number} of its checkpoint, which was found after a restore"
+    if marked := {index: reason for index in _running(job, command.task) if not job.is_cancelled(index)}:
+        resumption.requeuing = resumption.requeuing | marked
+    state.events.add("job.checkpoint_found", command.at, job=job.id, detail={"task": command.task, "version": number})
+    state.changes.jobs.add(job.id)
+    return Applied(None, state.version)
+
+
+def can_adopt(job: Job, index: int) -> bool:
+    """Returns whether a task may ever begin from another checkpoint. One that has failed can be retried."""
+    has_succeeded = any(job.states[position] == SUCCEEDED for position in positions_with(job, index))
+    return not (job.removed or has_succeeded) and (job.spec.restartable or not _running(job, index))
+
+
+def _running(job: Job, index: int) -> list[int]:
+    return [job.first + position for position in positions_with(job, index) if job.first + position in job.running]
+
+
+def _problem(job: Job, command: AdoptCheckpoints) -> CommandRejected | None:
+    if not job.has(command.task):
+        return CommandRejected("bad_field", job.no_such_task(command.task))
+    if not can_adopt(job, command.task) or job.checkpoint_number(command.task) != command.replaces:
+        return CommandRejected("stale_attempt", f"task {job.id}.{command.task} has gone on meanwhile")
+    for version in command.versions:
+        if [note.task for note in version] != committing_members(job, command.task):
+            return CommandRejected("bad_field", "a version needs one archive of each task that commits to it")
+        for note in version:
+            if wrong := (
+                bad_digest("digest", note.digest)
+                or range_problem("version", note.version, 1, _LARGEST_NUMBER)
+                or range_problem("size_bytes", note.size_bytes, 0, _LARGEST_NUMBER)
+                or range_problem("committed_at", note.committed_at, 0, _LARGEST_NUMBER)
+            ):
+                return wrong
+    return range_problem("the number of versions", len(command.versions), 1, KEPT_VERSIONS)

@@ -1,0 +1,175 @@
+"""All masters lose their disks while tasks commit checkpoints, and the cluster is restored from an older snapshot."""
+
+from __future__ import annotations
+
+import io
+import os
+import shutil
+import signal
+import tarfile
+import time
+import urllib.request
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from depalma import Client, LocalCluster, config
+from depalma.backup.master_directories import Additions, restore
+from depalma.model.restores import HOLD_S
+from depalma.state.cluster_state import ClusterState
+
+pytestmark = pytest.mark.timeout(240)
+
+SMALL_BYTES, MEDIUM_BYTES, LARGE_BYTES = 100, 1_200_000, 2_200_000
+#: Commits step after step up to the number in the file `limit`, and notes where it began and what was acknowledged.
+TRAINING = """
+step=$(cat ckpt/step 2>/dev/null || echo 0)
+echo $step >>$NOTES.$DEPALMA_TASK_INDEX.began
+while :; do
+    until [ $step -lt "$(cat $LIMIT)" ]; do sleep 0.1; done
+    step=$((step + 1))
+    echo $step >ckpt/step
+    head -c $BYTES /dev/urandom >ckpt/weights
+    depalmactl checkpoint || exit 1
+    echo $step >>$NOTES.$DEPALMA_TASK_INDEX.committed
+done
+"""
+
+
+class Lab:
+    def __init__(self, cluster: LocalCluster, client: Client, directory: Path) -> None:
+        self.cluster, self.client, self.directory = cluster, client, directory
+        self.file = cluster.directory / "cluster.yaml"
+        self.masters = [each.id for each in cluster.processes if each.role == "master"]
+        self.train_up_to(1)
+
+    def train_up_to(self, step: int) -> None:
+        (self.directory / "limit").write_text(str(step))
+
+    def train(self, name: str, size_bytes: int, **options: Any) -> Any:
+        env = {"NOTES": f"{self.directory}/{name}", "LIMIT": f"{self.directory}/limit", "BYTES": str(size_bytes)}
+        env["PATH"] = os.defpath
+        return self.client.command(["sh", "-c", TRAINING], name=name, checkpoint="ckpt", env=env, **options)
+
+    def steps(self, task: str, kind: str) -> list[int]:
+        file = self.directory / f"{task}.{kind}"
+        return list(map(int, file.read_text().split())) if file.exists() else []
+
+    def committed(self, *tasks: str) -> int:
+        return min(max(self.steps(task, "committed"), default=0) for task in tasks)
+
+    def lose_masters_and_reboot(self, *hosts: str) -> None:
+        for name in self.masters:
+            self.cluster.kill(name)
+        for name in self.masters:
+            shutil.rmtree(self.cluster.directory / name)
+        for agent in self.cluster.processes:  # Each waits some seconds for a master, so they all begin at once.
+            if agent.id in hosts:
+                os.kill(agent.pid, signal.SIGTERM)
+        for name in hosts:
+            self.cluster.kill(name, signal.SIGTERM, timeout_s=60)
+            (self.cluster.directory / name / "blobs" / "boot").write_text("an earlier boot")
+        self.train_up_to(0)
+
+    def start(self, *names: str) -> None:
+        for name in names:
+            self.cluster.restart(name, wait_s=0)
+
+    def step_in(self, digest: str) -> int:
+        headers = {"Authorization": f"Bearer {Path(self.cluster.token_file).read_text().strip()}"}
+        request = urllib.request.Request(f"{self.cluster.masters[0]}/v1/blobs/{digest}", headers=headers)
+        with urllib.request.urlopen(request) as answer, tarfile.open(fileobj=io.BytesIO(answer.read())) as archive:
+            return int(archive.extractfile("step").read())
+
+
+@pytest.fixture
+def cluster(fresh_cluster, request):
+    """The masters fetch medium checkpoints from the hosts, and have no room for large ones."""
+    return fresh_cluster(masters=getattr(request, "param", 1), agents=3, slots=4, settings={"max_blob_bytes": 2**21})
+
+
+@pytest.fixture
+def lab(cluster, client, tmp_path) -> Lab:
+    return Lab(cluster, client, tmp_path)
+
+
+@pytest.mark.parametrize("cluster", [3], indirect=True)
+def test_no_acknowledged_commit_is_lost_with_the_masters_and_the_producer(lab, cluster, client, ctl, wait_until):
+    ctl("group", "add", "first", "h1")
+    small = lab.train("small", SMALL_BYTES, group="first")
+    lab.train("medium", MEDIUM_BYTES, group="first")
+    lab.train("large", LARGE_BYTES, group="first")
+    lab.train("gang", SMALL_BYTES, array=2, gang=2)
+    tasks = "small.0", "medium.0", "large.0", "gang.0", "gang.1"
+    wait_until(lambda: lab.committed(*tasks))
+    ctl("group", "add", "first", "h2", "h3")
+    ctl("snapshot", "save", "saved.snap")
+    lab.train("later-small", SMALL_BYTES)
+    lab.train("later-large", LARGE_BYTES)
+    lab.train_up_to(1000)
+    wait_until(lambda: lab.committed(*tasks, "later-small.0", "later-large.0") >= 4)
+
+    lab.lose_masters_and_reboot("h1", "h2", "h3")
+    said = ctl("snapshot", "restore", "saved.snap", "-f", str(lab.file)).stderr
+    assert "is held there for 7 days" in said
+    lab.start(*lab.masters, "h2", "h3")
+    wait_until(lambda: client.storage().held_after_restore.absent_hosts == ("h1",))
+    assert "hosts are asked for checkpoints" in ctl("why", str(small.id)).stdout
+    ctl("host", "remove", "h1")
+
+    wait_until(lambda: all(len(lab.steps(task, "began")) > 1 for task in tasks))
+    for together in (["small.0"], ["medium.0"], ["large.0"], ["gang.0", "gang.1"]):
+        (began,) = {lab.steps(task, "began")[1] for task in together}
+        assert began - lab.committed(*together) in (0, 1), "a commit may have been noted, but not yet acknowledged"
+
+    held = client.storage().held_after_restore
+    assert held.until == pytest.approx(time.time() + HOLD_S, abs=240)
+    cluster.restart(cluster.leader(), wait_s=0)
+    again = wait_until(lambda: client.storage().held_after_restore, lambda now: not now.absent_hosts)
+    assert again.until == held.until
+    later, doctor = [each for each in again.checkpoints if "later" in each.name], ctl("doctor", code=None).stdout
+    assert len(later) == 2
+    for each in later:
+        assert each.digest in doctor
+        assert lab.step_in(each.digest) == each.version >= lab.committed(f"{each.name}.0")
+
+
+def test_a_late_host_brings_a_higher_version_to_a_task_that_has_gone_on(lab, cluster, ctl, wait_until):
+    def without_first_hosts(state: ClusterState) -> None:
+        """Hosts that had no agent at the time of the backup are not waited for, which spares this test a minute."""
+        state.hosts["h1"].facts = state.hosts["h2"].facts = None
+
+    cluster.kill("h3", signal.SIGTERM)
+    job = lab.train("small", SMALL_BYTES)
+    wait_until(lambda: lab.committed("small.0"))
+    ctl("snapshot", "save", "--blobs", "saved.snap")
+    lab.train_up_to(4)
+    wait_until(lambda: lab.committed("small.0") == 4)
+    lab.lose_masters_and_reboot("h1", "h2")
+    additions = Additions(amend=without_first_hosts)
+    restore(lab.directory / "saved.snap", config.load(lab.file), lab.masters, force=False, additions=additions)
+    lab.train_up_to(2)
+    lab.start("m1", "h3")
+    wait_until(lambda: lab.steps("small.0", "committed") == [1, 2, 3, 4, 2])
+
+    lab.start("h2")
+
+    assert wait_until(lambda: lab.steps("small.0", "began"), lambda steps: len(steps) == 3) == [0, 1, 4]
+    assert job.tasks()[0].checkpoint.version == 4
+
+
+def test_a_task_whose_newest_version_is_damaged_everywhere_gets_the_one_before(lab, cluster, ctl, wait_until):
+    lab.train_up_to(2)
+    jobs = lab.train("small", SMALL_BYTES), lab.train("large", LARGE_BYTES)
+    wait_until(lambda: lab.committed("small.0", "large.0") == 2)
+    ctl("snapshot", "save", "saved.snap")
+    digests = [job.tasks()[0].checkpoint.digest for job in jobs]
+    lab.lose_masters_and_reboot("h1", "h2", "h3")
+    for file in [file for digest in digests for file in cluster.directory.glob(f"h*/blobs/cache/{digest}")]:
+        file.write_bytes(bytes(file.stat().st_size))
+
+    ctl("snapshot", "restore", "saved.snap", "-f", str(lab.file))
+    lab.start("m1", "h1", "h2", "h3")
+
+    wait_until(lambda: [lab.steps(task, "began") for task in ("small.0", "large.0")], [[0, 1], [0, 1]].__eq__)

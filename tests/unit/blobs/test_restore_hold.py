@@ -1,0 +1,108 @@
+"""What a restore may need stays on masters and hosts, and everything else goes as usual."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import aiohttp
+import pytest
+
+from depalma.agent.checkpoints import note_orders
+from depalma.agent.files import blob_cache
+from depalma.agent.files.blob_cache import BlobCache
+from depalma.agent.files.blob_transfer import BlobTransfer
+from depalma.blobs.host_links import HostLink
+from depalma.leader.data_locations import DataLocations
+from depalma.model import HostFacts
+from depalma.model.blob_protocol import Call, Drop, Holdings, Reply
+from depalma.model.restores import HOLD_S, CommitNote
+from depalma.state import commands as c
+from tests.unit.blobs import test_blob_upkeep
+from tests.unit.blobs.test_blob_upkeep import Keeping
+
+HOUR_S = 3600.0
+
+
+@pytest.fixture
+async def host(tmp_path: Path) -> AsyncIterator[BlobTransfer]:
+    async with aiohttp.ClientSession() as http:
+        made = BlobTransfer(tmp_path / "host", http, list, 1000)
+        yield made
+        await made.close()
+
+
+@pytest.fixture
+async def leader(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Keeping]:
+    monkeypatch.setattr(test_blob_upkeep, "GRACE_S", 0.0)
+    made = Keeping(tmp_path / "master")
+    made.blobs.set_leadership(True, DataLocations())
+    yield made
+    await made.blobs.close()
+
+
+async def add(host: BlobTransfer, data: bytes, version: int = 0) -> str:
+    file = host.cache.directory.parent / "new"
+    file.write_bytes(data)
+    digest = (await host.adopt(file)).digest
+    host.spare(digest)
+    if version:
+        await host.cache.notes.add(CommitNote(1, 0, "", version, digest, len(data), 1.0, 1))
+    return digest
+
+
+def connect(leader: Keeping, host: BlobTransfer) -> None:
+    async def send(call: Call) -> None:
+        if isinstance(call.order, Drop):
+            host.cache.drop(call.order.digests)
+            link.answer(call.number, Reply())
+        else:
+            link.answer(call.number, await note_orders.carry_out(call.order, host))
+
+    link = HostLink("h1", send, lambda: None)
+    leader.blobs.hosts.receive(link, Holdings(host.cache.changes(everything=True), 0))
+
+
+@pytest.mark.parametrize(
+    ("ago_s", "release", "on_master", "on_host"),
+    [(HOLD_S - HOUR_S, "0.6.0", 1, 1), (HOUR_S, "0.5.0", 1, 2), (HOLD_S + HOUR_S, "0.6.0", 0, 0)],
+)
+async def test_a_restarted_leader_holds_what_is_older_than_the_restore(
+    leader: Keeping, host: BlobTransfer, ago_s: float, release: str, on_master: int, on_host: int
+) -> None:
+    restored_at = time.time() - ago_s
+    digests = [await leader.put(data) and await add(host, data) for data in (b"before", b"after")]
+    for file in leader.blobs.path(digests[0]), host.cache.directory / digests[0]:
+        os.utime(file, (restored_at - 1, restored_at - 1))
+    leader.machine.begin_anew("restored")
+    leader.do(c.AddHost("", "h1", (), {}, 0, 1, 0, 1.0))
+    facts = HostFacts(slots=1, cpus=1, memory_bytes=1, gpus=0, version=release, python="3.11", address="127.0.0.1")
+    leader.do(c.HostUp("h1", "first", facts, restored_at))
+    leader.machine.restore(list(leader.machine.snapshot()))
+    leader.do(c.HostUp("h1", "second", facts, time.time()))
+    connect(leader, host)
+
+    await leader.round()
+    await leader.blobs.restore_hold.ask_hosts()
+    await leader.round()
+
+    assert list(filter(leader.blobs.has, digests)) == digests[:on_master]
+    assert sorted(host.cache.changes(everything=True)) == sorted(digests[:on_host])
+
+
+@pytest.mark.parametrize("limit", ["bytes", "number"])
+async def test_the_newest_version_is_evicted_last(host: BlobTransfer, limit: str, monkeypatch) -> None:
+    _, newest, _ = await add(host, b"one", 1), await add(host, b"two", 2), await add(host, b"any")
+    if limit == "number":
+        monkeypatch.setattr(blob_cache, "MOST_CACHED", 0)
+    restarted = BlobCache(host.cache.directory.parents[1], 3 if limit == "bytes" else 1000)
+    restarted.evict()
+    assert os.listdir(restarted.directory) == os.listdir(restarted.directory.with_name("commits")) == [newest]
+
+
+async def test_a_damaged_note_costs_only_its_own_checkpoint(host: BlobTransfer) -> None:
+    damaged, sound = await add(host, b"one", 1), await add(host, b"two", 2)
+    (host.cache.directory.with_name("commits") / damaged).write_bytes(b"\0\xff")
+    assert [note.digest for note in BlobCache(host.cache.directory.parents[1], 1000).notes] == [sound]
