@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
+from depalma.ctl.commands.after_restore import hold_findings
 from depalma.ctl.commands.doctor_finding import Finding
 from depalma.ctl.commands.stored_bytes import next_to_go_text
 from depalma.ctl.render.text_format import count, listed, size
@@ -28,6 +29,7 @@ def storage_findings(session: CliSession) -> Iterator[Finding]:
             return
         raise
     yield from room_findings(storage)
+    yield from hold_findings(storage.get("held_after_restore"))
     for blob in storage["too_few_copies"][:_MOST_NAMED]:
         yield _too_few_copies(blob, storage["copies"])
     if len(storage["too_few_copies"]) > _MOST_NAMED:
