@@ -329,18 +329,22 @@ class HostCopies:
     # ------------------------------------------------------------ garbage collection
 
     async def collect(
-        self, referenced: Collection[str], grace_s: float, scan_all: Callable[[], Awaitable[Collection[str]]]
+        self,
+        referenced: Collection[str],
+        grace_s: float,
+        scan_all: Callable[[], Awaitable[Collection[str]]],
+        held: Callable[[], set[str]] = set,
     ) -> None:
         """Deletes from all hosts what this leader has seen unreferenced, and has not confirmed, for a grace period."""
         now_s = asyncio.get_running_loop().time()
         since = self._unreferenced_since
         since = {digest: since.get(digest, now_s) for digest in self._links.digests() if digest not in referenced}
         self._unreferenced_since = since
-        expired = {digest for digest, since_s in since.items() if now_s - since_s >= grace_s}
+        expired = {digest for digest, since_s in since.items() if now_s - since_s >= grace_s} - held()
         if not expired:
             return
         expired.difference_update(await scan_all())  # deleting does not rely on the incremental scan alone
-        await self.drop(expired, since.__contains__)
+        await self.drop(expired - held(), since.__contains__)
 
     async def drop(self, unreferenced: set[str], is_still_unused: Callable[[str], bool]) -> None:
         """Deletes blobs from all connected hosts."""

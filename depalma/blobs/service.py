@@ -36,6 +36,7 @@ from depalma.blobs.pulling import Holder, HttpBlobs, pull
 from depalma.blobs.readers import Readers
 from depalma.blobs.references import ReferencedBlobs
 from depalma.blobs.relay import Relay, relayed
+from depalma.blobs.restore_hold import RestoreHold
 from depalma.blobs.room import Room
 from depalma.blobs.shared_tasks import SharedTasks
 from depalma.blobs.store import BlobStore
@@ -108,6 +109,7 @@ class BlobService:
         self.plain_names = PlainNames(self)
         self.uploads = Uploads(self)
         self.freeing = Freeing(self)
+        self.restore_hold = RestoreHold(self)
         self.room = Room(self)
         self.ledger = Ledger(self)
         self.admission = Admission(self, grace_s)

@@ -106,7 +106,7 @@ class BlobUpkeep:
     async def _tend_hosts(self, referenced: set[str], on_no_master: set[str], grace_s: float) -> None:
         copies = self._blobs.copies
         await self._blobs.master_copies.review(on_no_master)
-        await copies.collect(referenced, grace_s, self.referenced.scan_all)
+        await copies.collect(referenced, grace_s, self.referenced.scan_all, self._blobs.restore_hold.on_hosts)
         await copies.remove_left_files(self.referenced.removed_jobs())  # A host may have been down during `rm`.
 
     async def _fetch(self, missing: set[str]) -> int:
@@ -151,6 +151,7 @@ class BlobUpkeep:
         if begin_s < self._blobs.held_until_s:
             return 0
         expired = [digest for digest, since in self._unreferenced.items() if since <= before_s]
+        expired = [digest for digest in expired if not self._blobs.restore_hold.holds_here(digest)]
         if expired:
             # Deleting cannot be undone, so it does not rely on the incremental scan alone.
             referenced = await self.referenced.scan_all()

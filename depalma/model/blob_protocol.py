@@ -7,6 +7,7 @@ from typing import NamedTuple
 from msgspec import Struct
 
 from depalma.model.manifests import MAX_MANIFEST_BYTES
+from depalma.model.restores import CommitNote
 
 MAX_MESSAGE_BYTES = 2 * MAX_MANIFEST_BYTES
 #: A request for long work is answered with `pending` after this time, and is then repeated.
@@ -171,6 +172,24 @@ class AskUse(_Message, frozen=True):
     digests: list[str]
 
 
+class NoteCommit(_Message, frozen=True):
+    """Sync a committed checkpoint and its note to disk. A small one is fetched if necessary."""
+
+    note: CommitNote
+
+
+class ListCommits(_Message, frozen=True):
+    """The reply has all `notes`, and as `older` the blobs that have been here for at least so long."""
+
+    age_s: float
+
+
+class UploadCommit(_Message, frozen=True):
+    """Send a small checkpoint to the masters."""
+
+    digest: str
+
+
 class MeasureFiles(_Message, frozen=True):
     """The reply has `files`."""
 
@@ -222,6 +241,9 @@ Order = (
     | Release
     | Drop
     | AskUse
+    | NoteCommit
+    | ListCommits
+    | UploadCommit
     | MeasureFiles
     | RemoveLeftFiles
     | PackLeftFiles
@@ -261,6 +283,8 @@ class Reply(_Message, frozen=True):
     files: FileSizes | None = None
     written: list[int] = []
     packed: Packed | None = None
+    notes: list[CommitNote] = []
+    older: list[str] = []
 
 
 class Holding(Struct, frozen=True, array_like=True, gc=False):

@@ -92,6 +92,7 @@ class Capability:
     STORAGE_HOLDS = LEVEL_0_6  #: a task that waits for room takes no resources, and a quota keeps tasks in the queue
     TASK_COPIES = LEVEL_0_6  #: `--like` takes a single task
     JOB_LOGINS = LEVEL_0_6  #: a job remembers the login that has submitted it for another user
+    COMMIT_NOTES = LEVEL_0_6  #: hosts note committed checkpoints, and a restored cluster adopts them
     JOB_CODE = LEVEL_0_6  #: GET /v1/jobs/{job}/code sends the snapshot, script and lock of a job
     ARCHIVED_CURVES = LEVEL_0_6  #: masters keep thinned curves, exchange them, and put them into backups
     RANKING = LEVEL_0_6  #: GET /v1/ranking compares the tasks of several jobs

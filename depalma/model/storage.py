@@ -7,6 +7,7 @@ from typing import Literal
 from msgspec import Struct
 
 from depalma.model.amounts import size_text
+from depalma.model.restores import HeldData
 
 #: The name of stored bytes in a quota.
 STORAGE = "storage_bytes"
@@ -105,6 +106,7 @@ class StorageView(Struct, frozen=True, kw_only=True):
     backlog_bytes: int = 0
     backlog_age_s: float = 0.0  #: for how long the oldest of them has been waiting under this leader
     awaiting_room: dict[str, int] = {}  #: by user, the ended tasks whose results wait for room
+    held_after_restore: HeldData | None = None
 
 
 class JobsRemoved(Struct, frozen=True, omit_defaults=True):

@@ -11,6 +11,7 @@ from functools import partial
 import aiohttp
 import msgspec
 
+from depalma.agent.checkpoints import note_orders
 from depalma.agent.files.blob_transfer import BlobTransfer, BlobUnavailable
 from depalma.agent.files.job_packer import JobPacker
 from depalma.agent.files.user_files import UserFiles
@@ -214,6 +215,8 @@ class BlobLink:
                 self._cache.drop(order.digests)
             case protocol.AskUse():
                 return Reply(in_use=list(filter(self._cache.is_in_use, order.digests)))
+            case protocol.NoteCommit() | protocol.ListCommits() | protocol.UploadCommit():
+                return await note_orders.carry_out(order, self._blobs)
             case protocol.MeasureFiles() if self._user_files:
                 return Reply(files=await self._user_files.sizes())
             case protocol.RemoveLeftFiles() if self._user_files:

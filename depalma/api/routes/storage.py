@@ -18,6 +18,7 @@ from depalma.event_loop import in_slices
 from depalma.model.blob_protocol import FileSizes
 from depalma.model.digests import is_chunked
 from depalma.model.lost_data import where_it_may_be
+from depalma.model.restores import HeldData
 from depalma.model.storage import HostedBlob, HostStorage, OldJob, StorageView, UserStorage
 from depalma.state.jobs import Job
 from depalma.state.queries.lasting_jobs import with_sources
@@ -54,7 +55,8 @@ async def show(api: Api, request: web.Request) -> web.StreamResponse:
     await api.services.blobs.ledger.refresh_if_cheap()
     old = await in_slices(_with_sizes(api, await api.services.blobs.room.next_to_go()))
     await api.services.blobs.master_copies.review()  # Otherwise data that was just removed would seem to be lost.
-    return api.reply(request, _storage_view(api, files, old))
+    held = await api.services.blobs.restore_hold.view()
+    return api.reply(request, _storage_view(api, files, old, held))
 
 
 def _with_sizes(api: Api, jobs: list[Job]) -> Steps[list[OldJob]]:
@@ -69,7 +71,7 @@ def _with_sizes(api: Api, jobs: list[Job]) -> Steps[list[OldJob]]:
     return old
 
 
-def _storage_view(api: Api, files: FileSizes, old: list[OldJob]) -> StorageView:
+def _storage_view(api: Api, files: FileSizes, old: list[OldJob], held: HeldData | None) -> StorageView:
     """Returns what the leader knows. It changes without a change of the replicated state."""
     blobs = api.services.blobs
     hosts = [
@@ -104,6 +106,7 @@ def _storage_view(api: Api, files: FileSizes, old: list[OldJob]) -> StorageView:
         backlog_bytes=sum(map(blobs.ledger.size, backlog)),
         backlog_age_s=round(blobs.master_copies.longest_wait_s(), 1),
         awaiting_room=dict(awaiting_room_by_user(api.state).most_common()),
+        held_after_restore=held,
     )
 
 
