@@ -19,6 +19,7 @@ from depalma.leader.context import LeaderContext
 from depalma.model.blob_protocol import UploadCommit
 from depalma.model.digests import is_chunked
 from depalma.model.features import Capability
+from depalma.model.lost_data import where_it_may_be
 from depalma.model.restores import HOLD_S, CommitNote
 from depalma.scheduler.pauses import ALL_TASKS, Pauses
 from depalma.state.commands import AdoptCheckpoints
@@ -65,6 +66,11 @@ class CheckpointSearch:
     def may_find_more(self) -> bool:
         """Returns whether it is too early to call a checkpoint lost."""
         return self._is_within(HOLD_S) and (self._searched != self._circumstances() or bool(self.absent_hosts()))
+
+    def reason(self) -> str:
+        """Returns why a job waits for the search, as the rest of a sentence about the job."""
+        waits = "waits for its checkpoint, whose newest version is looked for after a restore"
+        return f"{waits}; {where_it_may_be(absent)}" if (absent := self.absent_hosts()) else waits
 
     def note_missing(self, job: Job, index: int, digest: str) -> None:
         """Lets a task that could not get its checkpoint have a lower version, once all hosts have answered."""

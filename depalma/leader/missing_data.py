@@ -24,8 +24,6 @@ from depalma.state.jobs import Job
 from depalma.state.queries.data_names import DataName, data_name
 from depalma.state.queue.gangs import checkpoint_owner, positions_with
 
-_SEARCHING = "waits while the hosts are asked for checkpoints that are newer than the restored backup"
-
 
 class _Wait(NamedTuple):
     """The tasks of one job that wait for one blob."""
@@ -78,14 +76,12 @@ class MissingData:
     def reason(self, job: int) -> str:
         """Returns what tasks of a job wait for, as the rest of a sentence about the job; empty if none waits."""
         if job in self.search.paused_jobs:
-            return _SEARCHING
+            return self.search.reason()
         for (waiting_job, digest), wait in self._waits.items():
             if waiting_job == job:
                 absent = self._absent_hosts(digest)
                 if not absent and wait.checkpoint_of is not None and self.search.may_find_more():
-                    absent = self.search.absent_hosts()
-                    if not absent:
-                        return _SEARCHING
+                    return self.search.reason()
                 whereabouts = where_it_may_be(absent)
                 return f"waits for {wait.name.words}, which no connected machine has; {whereabouts}"
         return ""

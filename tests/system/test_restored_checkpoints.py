@@ -115,7 +115,7 @@ def test_no_acknowledged_commit_is_lost_with_the_masters_and_the_producer(lab, c
     assert "is held there for 7 days" in said
     lab.start(*lab.masters, "h2", "h3")
     wait_until(lambda: client.storage().held_after_restore.absent_hosts == ("h1",))
-    assert "hosts are asked for checkpoints" in ctl("why", str(small.id)).stdout
+    assert "is looked for after a restore" in ctl("why", str(small.id)).stdout
     ctl("host", "remove", "h1")
 
     wait_until(lambda: all(len(lab.steps(task, "began")) > 1 for task in tasks))
