@@ -4,7 +4,7 @@
     benchmarks/table.py        on an otherwise idle machine, as root (some hosts are network namespaces)
     benchmarks/table.py data_flow.py ports.py        measures only these, and leaves the other rows as they are
 
-It takes about 35 minutes, and 50 GB in the temporary directory.
+It takes about 45 minutes, and 50 GB in the temporary directory.
 Each JSON line of a benchmark that has the key `work` becomes a row (see `print_row` in rows.py).
 """
 
@@ -30,6 +30,8 @@ COMMANDS = (
     "shell_peers.py --tasks 2000 --rounds 1",
     "python_peers.py --only grid_search closure no_ops --rounds 1",
     "data_flow.py --rounds 3",
+    "real_links.py",
+    "real_links.py --hosts 16 --only results checkpoints",
     "transfers.py --megabytes 2000",
     "fan_out.py --megabytes 2000",
     "checkpoints.py",
