@@ -17,10 +17,12 @@ behind it. The rules of a planning round:
 8. What has just failed is passed over for a while, everywhere or on a host (`scheduler/pauses.py`).
 9. A short task may be queued ahead where its large arguments are, despite rule 3 (`scheduler/near_results.py`).
 10. Calls go to the kept workers of their pool first; idle ones yield to other jobs (`scheduler/kept_workers.py`).
+11. Within a job, a host first gets the calls whose results will meet its own (`scheduler/meeting_calls.py`).
 
 A round costs time in proportion to the tasks placed, plus a fraction of a microsecond for each connected host and for
 each job class (`state/queue/ready_jobs.py`) and user that comes first and may not start; of these, a class of gangs
-looks at each of its hosts. Each waiting task costs a look too. It does not depend on the length of the queue.
+looks at each of its hosts. Each waiting task costs a look too, as do the next calls of a job under rule 11. It does not
+depend on the length of the queue.
 """
 
 from __future__ import annotations
@@ -40,7 +42,8 @@ from depalma.scheduler.data_locality import data_of
 from depalma.scheduler.fair_share import UNKNOWN_S, FairShare, PriorityQueue, QueueCursor
 from depalma.scheduler.gangs import could_start, gang_command, hold, room_at
 from depalma.scheduler.lent_slots import keeping_slots, slots_by_host, waiting_tasks
-from depalma.scheduler.near_results import nearer_hosts
+from depalma.scheduler.meeting_calls import MeetingCalls, is_worth_grouping
+from depalma.scheduler.near_results import BYTES_PER_S, nearer_hosts
 from depalma.scheduler.pauses import ALL_TASKS, JobPauses
 from depalma.scheduler.placement import Choice, HostCandidate, HostOffer, HostPool, choice
 from depalma.scheduler.preemption import highest_preempting
@@ -78,12 +81,13 @@ def plan_in_steps(
     nested: bool = False,
     pauses: Mapping[int, JobPauses] | None = None,
     retirements: list[RetireWorkers] | None = None,
+    bytes_per_s: float = BYTES_PER_S,
 ) -> Steps[list[Assignment]]:
     """Returns the assignments of one round, at most `limit` tasks; changes nothing.
 
     `hosts`: those that are connected now. `mean_s`: how long tasks of a job take, for jobs where that is known.
     `nested`: the assignments will be proposed as `AssignNested`. The state must not change between the steps.
-    `retirements` gets the commands by which kept workers yield.
+    `retirements` gets the commands by which kept workers yield. `bytes_per_s`: how fast hosts fetch results.
     """
     if not state.ready or limit <= 0:
         return []
@@ -101,6 +105,7 @@ def plan_in_steps(
     state.ready.put_in_order()
     planning = _Round(state, pool, mean_s, now, limit)
     planning.pauses = pauses or {}
+    planning.bytes_per_s = bytes_per_s
     if waiting:
         yield from planning.serve_waiting(waiting, uncounted=nested)
     yield from planning.run(last_short)
@@ -151,10 +156,12 @@ class _Round:
         self.shut: set[JobClass] = set()  #: of which nothing more can be placed, for that or for another reason
         #: heaps of candidates that hold certain data
         self.near: dict[tuple[ResourceRequest, tuple[str, ...]], list[Choice]] = {}
+        self.meeting: dict[int, MeetingCalls | None] = {}  #: by job
         self.waiting_pools: set[str] = set()  #: whose calls have found no room: their workers do not yield
         self.ahead = False
         self.reserves = True  #: what finds no room keeps hosts from the jobs behind it
         self.pauses: Mapping[int, JobPauses] = {}
+        self.bytes_per_s = BYTES_PER_S
         self.passed: list[QueueCursor] = []  #: at jobs that found free slots only on hosts that they are kept from
         self.stages: list[list[AttemptRef]] = [[]]  #: all placed tasks, in the order of planning
 
@@ -488,6 +495,9 @@ class _Round:
         choices = self._choices(alternative)
         near = self._near(job, request, choices) if mean_s is None else []
         is_in_pipeline = job.sources is not None or job_id in self.state.dependents.results.by_job
+        meeting = self._meeting_calls(job) if is_in_pipeline else None
+        if meeting is not None and mean_s is not None:
+            choices = choices.copy()  # A host that this job passes over stays open to others.
         placed = 0
         position, positions = cursor.position, cursor.positions
         while placed < most and position >= 0:
@@ -498,14 +508,17 @@ class _Round:
             if candidate is None:
                 break
             is_queued = mean_s is not None
+            chosen = position if meeting is None else meeting.take(candidate.host.name, position, is_idle=not is_queued)
+            if chosen is None:
+                heappop(choices)
+                continue
             if is_in_pipeline:
-                nearer = self._nearer(job, position, alternative, candidate)
+                nearer = self._nearer(job, chosen, alternative, candidate)
                 if nearer is not None:
                     candidate, is_near = nearer, True
                     is_queued = is_queued or not self._has_room(request, None, nearer)
-                pool.last_host = candidate.host.name
-            history = histories.get(position) if histories else None
-            ref = (job_id, first + position, history.last + 1 if history else 1)
+            history = histories.get(chosen) if histories else None
+            ref = (job_id, first + chosen, history.last + 1 if history else 1)
             self.stages[-1].append(ref)
             candidate.used += slots
             if needs:
@@ -520,10 +533,21 @@ class _Round:
             else:
                 candidate.ahead_refs.append(ref)
             placed += 1
-            position = next(positions, -1)
+            if meeting is None:
+                position = next(positions, -1)
+            elif chosen == position:
+                position = next(filterfalse(meeting.taken.__contains__, positions), -1)
         cursor.position = position
         cursor.left -= placed
         return placed
+
+    def _meeting_calls(self, job: Job) -> MeetingCalls | None:
+        """Returns what chooses among the job's calls; None if they go in their order."""
+        if job.id in self.pauses or not self.reserves:  # Pauses and `serve_waiting` count on that order.
+            return None
+        if job.id not in self.meeting:
+            self.meeting[job.id] = MeetingCalls(self.state, job) if is_worth_grouping(job) else None
+        return self.meeting[job.id]
 
     def _nearer(
         self, job: Job, position: int, alternative: AlternativeHosts | JobClass, best: HostCandidate
@@ -540,7 +564,7 @@ class _Round:
                 return near.candidate
             # Its queue may be twice as long as others, which in a busy cluster are all full.
             is_soon = may_queue and self._has_room(request, mean_s / 2, near.candidate)
-            if is_soon and (self.ahead or near.is_worth_waiting(mean_s)):
+            if is_soon and (self.ahead or near.is_worth_waiting(mean_s, self.bytes_per_s)):
                 return near.candidate
         return None
 

@@ -5,13 +5,17 @@ This is not replicated. Agents tell a new leader what they have (blobs/host_link
 
 from __future__ import annotations
 
-from collections import OrderedDict, defaultdict
+from collections import OrderedDict, defaultdict, deque
 from collections.abc import Collection, Iterable
 
 from depalma.model.attachments import MOST_DIGESTS
+from depalma.scheduler.data_locality import LEAST_BYTES
+from depalma.scheduler.near_results import BYTES_PER_S
 
 #: The latest blobs of each host are remembered, up to this number.
 _BLOBS_PER_HOST = 2 * MOST_DIGESTS
+#: The rate of transfers is the median of so many, so that one slow host does not decide it.
+_TIMED_FETCHES = 15
 
 
 class DataLocations:
@@ -20,6 +24,15 @@ class DataLocations:
     def __init__(self) -> None:
         self._held: defaultdict[str, OrderedDict[str, None]] = defaultdict(OrderedDict)
         self._allowed: defaultdict[str, OrderedDict[str, None]] = defaultdict(OrderedDict)
+        self._rates: deque[float] = deque(maxlen=_TIMED_FETCHES)
+        self.bytes_per_s = BYTES_PER_S  #: how fast hosts have lately fetched large blobs
+
+    def note_fetch(self, size_bytes: int, seconds: float) -> None:
+        """Records how long a host took to fetch a blob."""
+        if size_bytes >= LEAST_BYTES:
+            # The rate has a limit, because a host that had most of the chunks already seems very fast.
+            self._rates.append(size_bytes / max(seconds, size_bytes / BYTES_PER_S))
+            self.bytes_per_s = sorted(self._rates)[len(self._rates) // 2]
 
     def of(self, host: str) -> Collection[str]:
         """Returns a live view of a host's digests: callers keep it for several rounds."""

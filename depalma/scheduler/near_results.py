@@ -1,7 +1,8 @@
 """Keeps the large results that tasks get as arguments from travelling. [pure]
 
 A task prefers the host that has most of their bytes, among hosts that are equally good otherwise. A short task may be
-queued there although another host has a free slot, if that takes less time than the transfer.
+queued there although another host has a free slot, if that takes less time than the transfer. The large results
+that its own will meet in a later call count like arguments.
 """
 
 from __future__ import annotations
@@ -17,31 +18,31 @@ from depalma.state.cluster_state import ClusterState
 from depalma.state.completions import FinishedTask
 from depalma.state.jobs import Job
 from depalma.state.queue.resource_requests import ResourceRequest
-from depalma.state.queue.sources import outcome_of
+from depalma.state.queue.sources import TaskId, outcome_of
 
 #: Only the first sources of a task are looked at. With more of them, most come from other hosts wherever it runs.
 MOST_SOURCES = 64
-#: What a transfer is taken to cost: a lab's gigabit network.
+#: The rate of a transfer, unless slower ones were measured: a lab's gigabit network.
 BYTES_PER_S = 100e6
-#: Programs mostly combine the results of neighbouring tasks, so this many of them are queued on the same host.
-NEIGHBOURS = 4
+#: A call with more sources, or a result with more readers, ties no calls together: most of the bytes travel anyway.
+MOST_PARTNERS = 8
 
 
 class NearHost(NamedTuple):
     """A host on which a task would save a transfer."""
 
     candidate: HostCandidate
-    saved_s: float
+    saved_bytes: int
 
-    def is_worth_waiting(self, mean_s: float) -> bool:
+    def is_worth_waiting(self, mean_s: float, bytes_per_s: float) -> bool:
         """Returns whether its turn would come there, behind tasks of this length, before its data is elsewhere."""
-        return self.candidate.used * mean_s < self.saved_s * self.candidate.limit
+        return self.candidate.used * mean_s < self.saved_bytes / bytes_per_s * self.candidate.limit
 
 
 def large_results(state: ClusterState, sources: tuple[Source, ...]) -> list[FinishedTask]:
     """Returns the outcomes of those sources whose results are worth going to."""
     outcomes = (outcome_of(state, source) for source in sources[:MOST_SOURCES])
-    return [one for one in outcomes if one is not None and _size_of(one) >= LEAST_BYTES]
+    return [one for one in outcomes if one is not None and size_of(one) >= LEAST_BYTES]
 
 
 def nearer_hosts(
@@ -52,11 +53,12 @@ def nearer_hosts(
     `fitting` are the bits of the hosts that fit the request.
     """
     bytes_by_host: Counter[str] = Counter()
-    for outcome in large_results(pool.state, job.sources.of_task(position)) if job.sources else ():
-        bytes_by_host[outcome.host] += _size_of(outcome)
+    call = TaskId(job.id, job.first + position)
+    for outcome in large_results(pool.state, sources_of(pool.state, call)) + partners_of(pool.state, call):
+        bytes_by_host[outcome.host] += size_of(outcome)
         if outcome.host != best.host.name and outcome.result and outcome.result.digest in best.holds:
-            bytes_by_host[best.host.name] += _size_of(outcome)
-    for name, size_bytes in (bytes_by_host or _with_neighbour(pool, job, position, best)).most_common():
+            bytes_by_host[best.host.name] += size_of(outcome)
+    for name, size_bytes in bytes_by_host.most_common():
         saved_bytes = size_bytes - bytes_by_host[best.host.name]
         if saved_bytes <= 0:
             return
@@ -65,24 +67,33 @@ def nearer_hosts(
             candidate = pool.candidate(number)
             is_as_good = choice(candidate, request)[:2] == choice(best, request)[:2]  # preferences and priority level
             if is_as_good and candidate.takes(request):
-                yield NearHost(candidate, saved_bytes / BYTES_PER_S)
+                yield NearHost(candidate, saved_bytes)
 
 
-def _with_neighbour(pool: HostPool, job: Job, position: int, best: HostCandidate) -> Counter[str]:
-    """Returns the host of the task before this one with the size of the job's latest results, if they are large."""
-    task = job.first + position
-    is_awaited = task in pool.state.dependents.results.by_job.get(job.id, ())
-    if not (is_awaited and position % NEIGHBOURS):
-        return Counter()
-    # Not the very latest alone: the last step of the previous round often returns something small.
-    latest = (job.outcome(job.done[-back]) for back in range(1, min(NEIGHBOURS, len(job.done)) + 1))
-    size_bytes = max((_size_of(each) for each in latest if each is not None), default=0)
-    if size_bytes < LEAST_BYTES:
-        return Counter()
-    before = job.running.get(task - 1) or job.outcome(task - 1)
-    host = before.host if before is not None else pool.last_host
-    return Counter({host: size_bytes} if host != best.host.name else {})
+def partners_of(state: ClusterState, call: TaskId) -> list[FinishedTask]:
+    """Returns the large results that this call's will meet in a later call."""
+    reader = reader_of(state, call)
+    return [] if reader is None else large_results(state, sources_of(state, reader))
 
 
-def _size_of(outcome: FinishedTask) -> int:
+def sources_of(state: ClusterState, call: TaskId) -> tuple[Source, ...]:
+    """Returns the tasks whose results a call gets."""
+    job = state.jobs[call.job]
+    return job.sources.of_task(call.task - job.first) if job.sources else ()
+
+
+def reader_of(state: ClusterState, call: TaskId) -> TaskId | None:
+    """Returns the first call that waits for the result of this one; None if there is none, or too many take part."""
+    waiters = state.dependents.results.by_job.get(call.job, {}).get(call.task, ())
+    if not 0 < len(waiters) <= MOST_PARTNERS:
+        return None
+    waiter = min(waiters)
+    job = state.jobs[waiter.job]
+    assert job.sources is not None
+    group = job.sources.groups[waiter.group]
+    return TaskId(job.id, job.first + group.first) if max(len(group.sources), group.count) <= MOST_PARTNERS else None
+
+
+def size_of(outcome: FinishedTask) -> int:
+    """Returns the bytes of a task's result."""
     return outcome.result.size_bytes if outcome.result is not None else 0

@@ -198,7 +198,6 @@ class HostPool:
         self.state = state
         self.offers = hosts
         self.made: dict[int, HostCandidate] = {}  #: by bit
-        self.last_host = ""  #: of the task of a pipeline that was placed last
         self.members = 0
         self.with_workers = 0  #: hosts that have kept workers
         self.reserved = 0

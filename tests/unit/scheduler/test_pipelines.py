@@ -50,18 +50,6 @@ def test_a_short_task_waits_for_its_host_if_that_is_faster_and_passes_nobody(
     assert len(results.state.hosts["h3"].attempts) == on_h3
 
 
-def test_neighbours_with_large_results_that_are_awaited_are_queued_on_one_host(results: Any) -> None:
-    job = results.submit(16, **CALL)
-    results.submit(**CALL, sources=(SourceGroup(0, 1, tuple(Source(task, job.id, task) for task in range(16))),))
-    results.assign((job.id, 0, 1))
-    results.finish((job.id, 0, 1), result=large(4))
-    results.assign((job.id, 1, 1))
-    results.finish((job.id, 1, 1), result=Payload(inline=b"one small result changes nothing"))
-    by_task = {ref[1]: host for host, ref in results.dispatch({job.id: 0.01}, ahead=100)}
-    assert all(by_task[task] == by_task[task - task % 4] for task in range(4, 16))
-    assert len(set(by_task.values())) == 3
-
-
 @pytest.mark.parametrize("option", ["prefer", "labels"])
 def test_what_the_job_asks_for_comes_before_its_data(results: Any, option: str) -> None:
     reader_of(results, 2, **{option: ("name=h1",)})
