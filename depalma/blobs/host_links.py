@@ -13,6 +13,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 from itertools import count
 from math import inf
 
+from depalma.blobs.chains import PEERS_AT_ONCE, Chains
 from depalma.blobs.errors import BadBlob, UnknownBlob, Unreachable, error_of
 from depalma.leader.data_locations import DataLocations
 from depalma.model.blob_protocol import (
@@ -35,8 +36,8 @@ from depalma.model.lost_data import where_it_may_be
 from depalma.model.manifests import Manifest
 from depalma.state.cluster_state import ClusterState
 
-#: A host fetches from so many others at once. After twice as many have failed, the masters relay.
-PEERS_AT_ONCE = 3
+#: After so many hosts have failed a reader, the masters relay.
+_MOST_FAILED_PEERS = 2 * PEERS_AT_ONCE
 #: How long an order that needs no disk may take.
 _ANSWER_S = 5.0
 #: A host that was out of reach or slow takes no part in the first copies of new blobs for this long.
@@ -134,7 +135,7 @@ class HostLinks:
         #: A closed link stays until its host is lost, to tell a blob that is out of reach from one that is gone.
         self._links: dict[str, HostLink] = {}
         self._by_digest: dict[str, dict[str, HostLink]] = {}
-        self._fetchers: dict[str, list[HostLink]] = {}  #: who is fetching a blob, in the order in which they began
+        self._chains: dict[str, Chains] = {}  #: of the blobs that are being fetched
         self._turns = count(1)
         self._connected = asyncio.Event()
         self._elected_s = time.monotonic()
@@ -165,6 +166,8 @@ class HostLinks:
         else:
             link.blobs[digest] = holding
             holders[link.host] = link
+            if digest in self._chains and (began_s := self._chains[digest].began_s.get(link.host)) is not None:
+                self.locations.note_fetch(holding.size_bytes, time.monotonic() - began_s)
             self.locations.add(link.host, digest)
         if link.is_durable(digest):
             self._durable.add(digest)
@@ -175,15 +178,16 @@ class HostLinks:
         self._stop_fetching(link, digest)
 
     def _stop_fetching(self, link: HostLink, digest: str) -> None:
-        others = [each for each in self._fetchers.pop(digest, ()) if each is not link]
-        if others:
-            self._fetchers[digest] = others
+        if (chains := self._chains.get(digest)) is not None:
+            chains.leave(link.host)
+            if not chains.sources:
+                del self._chains[digest]
 
     def _remove(self, host: str) -> None:
         link = self._links.pop(host, None)
         if link is not None:
             link.close()
-            for digest in [*link.blobs, *self._fetchers]:
+            for digest in [*link.blobs, *self._chains]:
                 self._note(link, digest, None)
 
     def hosts_changed(self, names: Collection[str]) -> None:
@@ -342,11 +346,11 @@ class HostLinks:
 
     # ------------------------------------------------------------ between hosts
 
-    async def introduce(self, host: str, digest: str, avoid: Collection[str]) -> list[Peer]:
-        """Returns hosts that now let `host` read a blob; none if it has to ask the masters.
+    async def introduce(self, host: str, digest: str, avoid: Collection[str], size_bytes: int = 0) -> list[Peer]:
+        """Returns hosts that now let `host` read a blob, its source first; none if it has to ask the masters.
 
-        Hosts that are still fetching the blob count too, so the masters send it only to the first. A host is never
-        sent to one that began after it, or they would wait for each other.
+        Hosts that are still fetching the blob count too, so the masters send it only to the first. `size_bytes` is
+        needed only while no host has all of it.
         """
         link = self.of(host)
         if link is None:
@@ -355,18 +359,18 @@ class HostLinks:
         holders = self.holders(digest)
         if len(holders) == 1 and holders[0].host in avoid:
             holders[0].shun()  # The leader now has to relay for it, so its next blobs may as well go to the masters.
-        fetchers = self._fetchers.setdefault(digest, [])
-        if link not in fetchers:
-            fetchers.append(link)
-        others = dict.fromkeys(holders + fetchers[: fetchers.index(link)])
-        usable = [other for other in others if other is not link and other.host not in avoid and self.of(other.host)]
-        if len(avoid) >= 2 * PEERS_AT_ONCE:
-            return []
+        chains = self._chains.setdefault(digest, Chains())
+        others = dict.fromkeys([*holders, *filter(None, map(self.of, chains.join(host, time.monotonic())))])
+        usable = [other for other in others if other is not link and other.host not in avoid]
+        if len(avoid) >= _MOST_FAILED_PEERS:
+            usable = []
         # A host whose owner is there serves only what no other host can.
         idle = [other for other in usable if self.state().hosts[other.host].presence is None]
-        chosen = sorted(idle or usable, key=lambda other: other.last_served)[:PEERS_AT_ONCE]
-        for other in chosen:
-            other.last_served = next(self._turns)
+        names = [other.host for other in sorted(idle or usable, key=lambda other: other.last_served)]
+        size_bytes = holders[0].blobs[digest].size_bytes if holders else size_bytes
+        chosen = [self._links[name] for name in chains.choose(host, names, size_bytes)]
+        if chosen:
+            chosen[0].last_served = next(self._turns)
         peers = await asyncio.gather(*(self._allow(other, link, digest) for other in chosen))
         return [peer for peer in peers if peer is not None]
 

@@ -1,4 +1,4 @@
-"""Fetches a chunked blob from several machines at once. Masters and hosts do it alike."""
+"""Reads chunked blobs from other machines. A master fetches one from several of them at once."""
 
 from __future__ import annotations
 

@@ -108,13 +108,13 @@ class Manifest:
         """Returns the chunks that hold the bytes from `begin` up to, but without, `end`."""
         return range(bisect_right(self._offsets, begin) - 1, bisect_left(self._offsets, end))
 
-    def batches(self, numbers: Iterable[int]) -> Iterator[list[int]]:
-        """Divides chunks into groups that each fit into one request."""
+    def batches(self, numbers: Iterable[int], most_bytes: int = BATCH_BYTES) -> Iterator[list[int]]:
+        """Divides chunks into groups that each fit into one request. Only a single chunk may exceed `most_bytes`."""
         batch: list[int] = []
         batch_bytes = 0
         for number in numbers:
             size_bytes = self._offsets[number + 1] - self._offsets[number]
-            if batch_bytes + size_bytes > BATCH_BYTES or len(batch) == BATCH_CHUNKS:
+            if (batch and batch_bytes + size_bytes > most_bytes) or len(batch) == BATCH_CHUNKS:
                 yield batch
                 batch, batch_bytes = [], 0
             batch.append(number)

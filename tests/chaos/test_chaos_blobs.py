@@ -63,18 +63,23 @@ def test_a_fetch_outlives_a_host_that_is_killed_while_it_sends(started: Started)
     cluster, client = started
     network, data = cluster.network, os.urandom(12 * MIB)
     stored = client.put(data)
-    doomed, survivor = keepers(cluster)
-    (third,) = set(HOSTS) - {doomed, survivor}
-    network.throttle(doomed, 2_000_000, queue_s=0.1)
-    before = network.sent_bytes(doomed)
+    before = {name: network.sent_bytes(name) for name in keepers(cluster)}
+    (third,) = set(HOSTS) - set(before)
+    for name in before:
+        network.throttle(name, 2_000_000, queue_s=0.1)
+
+    def sent_by(name: str) -> int:
+        return network.sent_bytes(name) - before[name]
 
     job = client.map(zlib.crc32, [stored], on_host=third)
-    wait_until(lambda: network.sent_bytes(doomed) > before + 200_000, within_s=60, what="it sends chunks")
+    wait_until(lambda: max(map(sent_by, before)) > 200_000, within_s=60, what="one sends chunks")
+    survivor, doomed = sorted(before, key=sent_by)
     cluster.kill(doomed)
     network.unthrottle(doomed)
+    network.unthrottle(survivor)
 
     assert list(job.results()) == [zlib.crc32(data)]
-    assert f"cannot be fetched from {doomed}" in cluster.log(third)
+    assert survivor in cluster.log(third).partition("was fetched from")[2]
     assert network.sent_bytes("m1") < 1.5 * len(data)
 
 

@@ -61,7 +61,7 @@ def test_data_outlives_a_power_cut_and_a_restore(needs: Callable[..., None], uns
             assert keepers(cluster) == ["h2", "h3"]
             client.unpause_host("h1")
             list(client.map(len, values, on_host="h1").results())  # into its cache, which is not synced
-            assert "was fetched from h2, h3" in cluster.log("h1")
+            assert any(f"was fetched from {host}" in cluster.log("h1") for host in ("h2", "h3"))
 
             cut_power(cluster, mounts)
             assert on_hosts not in map(Path.read_bytes, cluster.folder("h1").glob("blobs/cache/*"))

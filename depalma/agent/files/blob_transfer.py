@@ -18,11 +18,12 @@ import aiohttp
 import msgspec
 
 from depalma.agent.files.blob_cache import BlobCache, Cost, Derived
+from depalma.agent.files.chain_fetch import ChainFetch
 from depalma.agent.files.peers import Peers
 from depalma.agent.files.plain_blobs import BlobUnavailable, PlainBlobs
 from depalma.blobs.chunked_files import Reuse, read_manifest
 from depalma.blobs.errors import BadBlob, NoRoom, StoreFull, UnknownBlob, Unreachable
-from depalma.blobs.pulling import REQUESTS_AT_ONCE, HttpBlobs, pull
+from depalma.blobs.pulling import REQUESTS_AT_ONCE, HttpBlobs
 from depalma.blobs.shared_tasks import SharedTasks
 from depalma.files.chunking import manifest_of
 from depalma.model import Payload
@@ -79,6 +80,7 @@ class BlobTransfer:
         self._upload_turn = asyncio.Semaphore(_UPLOADS_AT_ONCE)
         self._fetch_turn = asyncio.Semaphore(_FETCHES_AT_ONCE)
         self._avoid_until: dict[str, float] = {}
+        self._bytes_per_s = 0.0  #: of the latest large fetch
         self.offer = self._plain.offer
 
     async def close(self) -> None:
@@ -170,15 +172,17 @@ class BlobTransfer:
             is_follower_usable = holders.follower in self._masters() and holders.follower not in failed
             url = holders.follower if is_follower_usable else leader
             used = {url: self._blobs_at(f"{url}/v1/blobs", ticket=holders.ticket)}
-        errors = await pull(self._files, digest, used, partial(self.cache.begin, reuse=reuse))
-        for name, error in errors.items():
+        fetch = ChainFetch(self._files, digest, used, self._bytes_per_s)
+        await fetch.run(partial(self.cache.begin, reuse=reuse))
+        self._bytes_per_s = fetch.bytes_per_s
+        for name, error in fetch.errors.items():
             log.info("blob %s cannot be fetched from %s: %s", digest[:12], name, error)
             failed.add(name)
             if isinstance(error, Unreachable) and holders.peers:
                 self._avoid_until[name] = time.monotonic() + _AVOID_S
         if self._files.sizes.get(digest, 0) >= CHUNKED_FROM_BYTES:
-            log.info("blob %s was fetched from %s", digest[:12], ", ".join(sorted(used.keys() - errors)))
-        return "; ".join(map(str, errors.values()))
+            log.info("blob %s was fetched from %s", digest[:12], ", ".join(sorted(fetch.senders)) or "this disk")
+        return "; ".join(map(str, fetch.errors.values()))
 
     async def ask_leader(self, path: str, question: object) -> Bytes:
         """Posts JSON to a route below /v1/agent, and returns the answer. Errors: BadBlob, UnknownBlob."""
