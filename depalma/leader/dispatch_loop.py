@@ -123,6 +123,7 @@ class DispatchLoop:
             ROUND_LIMIT,
             nested=nested,
             retirements=retirements,
+            bytes_per_s=self._sessions.orders.data_locations.bytes_per_s,
             pauses=self._sessions.review.pauses.by_job,
         )
         if not commands and context.state.ready.preempting:
