@@ -82,7 +82,7 @@ async def holders(api: Api, request: web.Request) -> web.StreamResponse:
         raise Problem("not_authorised", f"no task of host {host.name} needs blob {digest}")
     if not blobs.has(digest):
         await blobs.holders(digest)  # This raises if the blob is lost.
-    peers = await blobs.hosts.introduce(host.name, digest, wanted.avoid)
+    peers = await blobs.hosts.introduce(host.name, digest, wanted.avoid, blobs.store.chunked.sizes.get(digest, 0))
     follower = "" if peers else await blobs.follower_with(digest)
     return api.reply(request, Holders(peers, ticket_for(api, host.name, digest), follower))
 
