@@ -23,7 +23,7 @@ PURE = (
     "model/", "items.py", "accounting.py", "dispatcher.py", "scheduler/", "state/", "agent/core/",
     "agent/files/needs.py", "agent/projects/needs.py",
     "agent/host/load_history.py", "leader/leases.py", "leader/idle_jobs.py", "leader/code_lag.py",
-    "leader/failure_attribution.py", "leader/failure_causes.py",
+    "leader/failure_attribution.py", "leader/failure_causes.py", "blobs/chains.py",
     "consensus/append_filter.py", "consensus/replication.py", "consensus/messages.py", "consensus/envelope.py",
     "jobarchive/record.py", "jobarchive/usage.py", "jobarchive/search.py", "jobarchive/ranges.py",
     "history/recorder.py", "web/patches.py", "web/client_hello.py", "jobarchive/results.py",
