@@ -93,6 +93,7 @@ class MixedCluster:
         """Ends a process in order, as before an upgrade."""
         self._alive(name)
         (code,) = end_daemons([self._processes[name]], by)
+        del self._processes[name]
         told = f"{name} ({self.releases[name].name}) was told to stop"
         expected = EXIT_HANDED_OVER if by == signal.SIGUSR1 else 0
         assert code == expected, f"{told}, and ended with {code}; {self.tail(name)}"
