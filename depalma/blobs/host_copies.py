@@ -9,6 +9,7 @@ import asyncio
 import contextlib
 import hashlib
 import logging
+import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection
 from functools import lru_cache, partial
@@ -249,6 +250,7 @@ class HostCopies:
         finally:
             for link in receivers:
                 link.incoming_bytes -= size_bytes
+                self._links.last_transfer_s = time.monotonic()
         self._unreferenced_since.pop(digest, None)
         return bool(chosen) and all(confirmed) and all(map(self._still_counts, chosen))
 

@@ -140,7 +140,7 @@ class HostLinks:
         self._connected = asyncio.Event()
         self._elected_s = time.monotonic()
         self._durable: set[str] = set()
-        self.last_transfer_s = -inf  #: when a host or a client last began to move a blob
+        self.last_transfer_s = -inf  #: when a host or a client was last seen to move a blob
 
     def receive(self, link: HostLink, message: Holdings | Reply) -> None:
         """Handles a message of an agent. A link counts from its first holdings on."""

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 log = logging.getLogger(__name__)
 
-#: The backlog waits until no other transfer has begun for `_QUIET_S`, but for no longer than `_PATIENCE_S`.
+#: The backlog waits until no other transfer has been seen for `_QUIET_S`, but for no longer than `_PATIENCE_S`.
 _QUIET_S, _PATIENCE_S = 2.0, 30.0
 #: What has failed is left alone for this long: a blob that found no room, a follower, or its way to a host.
 _AGAIN_S = 60.0
