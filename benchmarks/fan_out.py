@@ -45,7 +45,7 @@ def measure(cluster: ChaosCluster, client: Client, megabytes: int) -> None:
         for _ in range(megabytes):
             file.write(os.urandom(1_000_000))
         began = time.monotonic()
-        payload = api_call.run(blobs.upload(file), client.request)
+        payload = api_call.run(blobs.upload(file, for_masters=True), client.request)
         print_row(f"upload of {megabytes} MB to three masters", "s", time.monotonic() - began)
     copies = [cluster.folder(name) / "blobs/chunked" / payload.digest for name in MASTERS]
     wait_until(lambda: all(map(Path.exists, copies)), within_s=600, what="all masters have it")

@@ -3,7 +3,7 @@
     python benchmarks/transfers.py [--megabytes 2000] [--only result]
 
 Three masters and two hosts have a network namespace each. The host h2 and the client are behind the delayed link. The
-data set and the checkpoint are synced on a majority of masters, while rsync syncs one copy.
+data set and the checkpoint are synced on two machines, while rsync syncs one copy.
 
 It needs root, rsync, OpenSSH, and twelve times the size as disk space. Run it with the Python of the `.venv` that
 bin/quickstart makes.
