@@ -543,7 +543,8 @@ class _Round:
 
     def _meeting_calls(self, job: Job) -> MeetingCalls | None:
         """Returns what chooses among the job's calls; None if they go in their order."""
-        if job.id in self.pauses or not self.reserves:  # Pauses and `serve_waiting` count on that order.
+        # Pauses and holds let only some of the queued calls start, and `serve_waiting` counts on their order.
+        if job.id in self.pauses or job.resumes_despite_hold or not self.reserves:
             return None
         if job.id not in self.meeting:
             self.meeting[job.id] = MeetingCalls(self.state, job) if is_worth_grouping(job) else None

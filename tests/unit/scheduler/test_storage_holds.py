@@ -16,6 +16,7 @@ from depalma.state.queries.verdict import verdict_of
 from depalma.state.steps import at_once
 from tests.unit.scheduler.test_kept_worker_dispatch import POOL
 from tests.unit.scheduler.test_lent_slots import child_of, dispatch, offers
+from tests.unit.scheduler.test_meeting_calls import submit_tree
 
 BOB_IS_OVER = (OVER_QUOTA, "user", "bob")
 
@@ -142,3 +143,14 @@ def test_past_the_quota_a_running_task_gets_its_children(bench):
     hold(bench, BOB_IS_OVER)
     child_of(bench, parent, 2, user="bob", outputs=("out",))
     assert dispatch(bench) == [(2, 0, 1), (2, 1, 1)]
+
+
+def test_a_pipeline_over_its_quota_resumes_the_call_that_had_begun_and_not_a_related_one(bench):
+    job = submit_tree(bench, [1, 2, 0, 3], user="bob", retries=1)
+    bench.assign((job.id, 0, 1))
+    bench.start((job.id, 0, 1))
+    bench.finish((job.id, 0, 1), outcome="failed")
+    hold(bench, BOB_IS_OVER)
+
+    assert dispatch(bench) == [(job.id, 0, 2)]
+    assert dispatch(bench) == []
