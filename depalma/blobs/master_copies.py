@@ -43,7 +43,7 @@ class MasterCopies:
     def __init__(self, blobs: BlobService) -> None:
         self._blobs, self._files = blobs, blobs.store.chunked
         self._links, self._copies = blobs.hosts, blobs.copies
-        self.backlog: dict[str, float] = {}  #: since when each blob has been waiting, in the order of their turns
+        self.backlog: dict[str, None] = {}  #: digests, in the order of their turns
         self._behind_since_s = 0.0  #: when the backlog was last empty
         self._patient: deque[str] = deque()
         self._urgent: deque[str] = deque()
@@ -125,6 +125,8 @@ class MasterCopies:
 
     def _review(self, referenced: set[str], lacking: set[str]) -> Generator[None, None, None]:
         copies, now_s = self._copies, time.monotonic()
+        if not self.backlog:
+            self._behind_since_s = now_s
         durable = self._links.durable_digests()
         # A host that is away cannot be told that the masters have its blob.
         unreleased = filter(copies.durable_holders, durable & self._files.sizes.keys())
@@ -142,9 +144,7 @@ class MasterCopies:
             if copies.count(digest) < len(copies.durable_holders(digest)):
                 urgent.append(digest)
             yield
-        if not self.backlog:
-            self._behind_since_s = now_s
-        self.backlog = {digest: self.backlog.get(digest, now_s) for digest in chosen if digest in copies.required}
+        self.backlog = dict.fromkeys(digest for digest in chosen if digest in copies.required)
         copies.repair(copies.required - self.backlog.keys())
         self._start_work(urgent, patient)
 
@@ -209,10 +209,9 @@ class MasterCopies:
         except (UnknownBlob, BadBlob, NoMajority, OSError) as error:
             log.info("blob %s stays on hosts for now: %s", digest[:12], error)
 
-    def longest_wait_s(self) -> float:
-        """Returns for how long the oldest blob of the backlog has been waiting under this leader."""
-        now_s = time.monotonic()
-        return now_s - min(self.backlog.values(), default=now_s)
+    def behind_for_s(self) -> float:
+        """Returns the time since the backlog was empty. Its blobs stay young when checkpoints replace each other."""
+        return time.monotonic() - self._behind_since_s if self.backlog else 0.0
 
     async def take_over_from(self, link: HostLink) -> None:
         """Returns when the masters have all that they can take from a host that is shutting down."""

@@ -11,6 +11,7 @@ blobs/freeing.py deletes superseded checkpoints and removed data sooner.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import time
 from collections.abc import Awaitable, Callable
@@ -28,6 +29,8 @@ _SHARE = 0.02
 #: Files that are deleted before other work of the event loop gets a turn.
 _FILES_AT_ONCE = 100
 _FETCHES = 4
+#: A blob that gives way to other transfers may take hours, and must not hold up the backup of everything else.
+_BACKUP_WAITS_S = 60.0
 
 
 class BlobUpkeep:
@@ -101,7 +104,9 @@ class BlobUpkeep:
         """Waits for the blobs of jobs that are on their way here: a result is acknowledged before its last copy."""
         await self.referenced.refresh()
         begun = self._blobs.store.chunked.part_sizes
-        await self._fetch({digest for digest in begun if digest in self._blobs.tasks and self.referenced.jobs(digest)})
+        arriving = {digest for digest in begun if digest in self._blobs.tasks and self.referenced.jobs(digest)}
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(self._fetch(arriving), _BACKUP_WAITS_S)
 
     async def _tend_hosts(self, referenced: set[str], on_no_master: set[str], grace_s: float) -> None:
         copies = self._blobs.copies

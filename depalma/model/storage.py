@@ -104,7 +104,7 @@ class StorageView(Struct, frozen=True, kw_only=True):
     next_to_go: tuple[OldJob, ...] = ()  #: the first old jobs that take room in a budget
     backlog_blobs: int = 0  #: those of the `blobs_on_hosts` that the masters are going to fetch
     backlog_bytes: int = 0
-    backlog_age_s: float = 0.0  #: for how long the oldest of them has been waiting under this leader
+    backlog_age_s: float = 0.0  #: since this leader last saw the backlog empty
     awaiting_room: dict[str, int] = {}  #: by user, the ended tasks whose results wait for room
     held_after_restore: HeldData | None = None
 

@@ -104,7 +104,7 @@ def _storage_view(api: Api, files: FileSizes, old: list[OldJob], held: HeldData 
         next_to_go=tuple(islice(in_budgets, _MOST_NEXT)),
         backlog_blobs=len(backlog),
         backlog_bytes=sum(map(blobs.ledger.size, backlog)),
-        backlog_age_s=round(blobs.master_copies.longest_wait_s(), 1),
+        backlog_age_s=round(blobs.master_copies.behind_for_s(), 1),
         awaiting_room=dict(awaiting_room_by_user(api.state).most_common()),
         held_after_restore=held,
     )

@@ -16,7 +16,7 @@ _MOST_NAMED = 10
 _MOST_USERS = 3
 #: A budget is nearly full, or full, when less than this part of it is left.
 _NEARLY_FULL, _FULL = 0.2, 0.05
-#: The masters are late if a blob has been waiting for them for this long.
+#: The masters are late if they have not caught up for this long.
 _LATE_S = 600.0
 
 
@@ -74,7 +74,7 @@ def _only_on_hosts(storage: dict[str, Any]) -> Iterator[Finding]:
             yield Finding("ok", "backlog", text)
         else:
             waited = count(int(storage["backlog_age_s"] // 60), "minute")
-            yield Finding("warn", "backlog", f"{text}; the oldest has been in no automatic backup for {waited}")
+            yield Finding("warn", "backlog", f"{text}; they and their backups have been behind for {waited}")
 
 
 def _of_budgets(storage: dict[str, Any]) -> Finding:

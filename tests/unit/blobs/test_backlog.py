@@ -5,6 +5,7 @@ from math import inf
 
 from depalma.agent.files.right_of_way import RightOfWay
 from depalma.blobs.backlog import Claims, Turn
+from depalma.ctl.commands.doctor_storage import room_findings
 
 MIB = 2**20
 
@@ -27,6 +28,14 @@ def test_a_share_limits_only_the_uploads_of_its_user():
     sizes = dict.fromkeys(["first", "second", "hers", "result"], MIB)
 
     assert list(claims.choose(sizes, (), 9 * MIB, lambda _: MIB)) == ["first", "hers", "result"]
+
+
+def test_doctor_warns_only_of_a_backlog_that_lasts():
+    storage = {"master_bytes": 0, "master_budget_bytes": 9 * MIB, "hosts": [], "blobs_on_hosts": 1}
+    storage |= {"backlog_blobs": 1, "backlog_bytes": MIB}
+
+    for age_s, status in ((5, "ok"), (700, "warn")):
+        assert [finding.status for finding in room_findings(storage | {"backlog_age_s": age_s})] == ["ok", status]
 
 
 async def test_a_batch_for_the_masters_waits_while_another_is_sent():
