@@ -14,6 +14,7 @@ import contextlib
 import os
 import select
 import signal
+import stat
 import struct
 from collections import deque
 from collections.abc import Iterable
@@ -23,6 +24,7 @@ from itertools import islice
 from depalma.agent.monitor import process_roles, process_tree
 from depalma.agent.monitor.namespaces import call
 from depalma.agent.monitor.process_roles import TaskProcess
+from depalma.files.open_writers import has_writer
 
 # See inotify(7). IN_MODIFY would wake the agent at every write, and a program that dies closes its files anyway.
 _IN_CLOSE_WRITE, _IN_MOVED_FROM, _IN_MOVED_TO, _IN_CREATE, _IN_DELETE = 0x8, 0x40, 0x80, 0x100, 0x200
@@ -87,12 +89,18 @@ def programs_among(pids: Iterable[int]) -> list[Program]:
     return [Program(one) for one in programs if _BYSTANDERS.isdisjoint((one.name, one.executable))]
 
 
+def _ran_at(programs: list[Program], change: int) -> bool:
+    return any(program.first_change <= change <= program.last_change for program in programs)
+
+
 @dataclass
 class _ChangedFile:
     """What has happened to a name since the last commit. Times are the numbers of the watch's events."""
 
     is_new: bool  #: the committed version cannot have it
+    first_change: int
     first_written: int = 0
+    deleted_at: int = 0
     last_change: int = 0
     is_gone: bool = False
 
@@ -154,7 +162,10 @@ class CrashWatch:
         """A save often fills its new directory before that is watched. Errors: OSError."""
         for name in os.listdir(path)[: _MOST_FILES - len(self._written_unseen)]:
             with contextlib.suppress(FileNotFoundError):
-                if os.lstat(os.path.join(path, name)).st_size:  # An empty file may await a program's output.
+                file = os.fsdecode(os.path.join(path, name))
+                status = os.lstat(file)
+                # An empty or open file may await a program's output.
+                if status.st_size and not (stat.S_ISREG(status.st_mode) and has_writer(file)):
                     self._written_unseen[watch, name] = self._last_change
 
     def add(self, programs: Iterable[Program]) -> None:
@@ -209,12 +220,14 @@ class CrashWatch:
                 program.last_change = self._events
 
     def _note_change(self, name: tuple[int, bytes], mask: int) -> None:
+        if mask & _IN_DELETE and name in self._changed:
+            self._changed[name].deleted_at = self._events
         if mask == _IN_DELETE | _IN_ISDIR and self._knows_older:
             return  # It was empty, and its files have had their own events.
         # The listing also lacks a file that was removed just before it, so it only judges the targets of moves.
         is_later = name[0] > self._last_older_watch or (bool(mask & _IN_MOVED_TO) and name not in self._older)
         is_new = bool(mask & _IN_CREATE) or (self._knows_older and is_later)
-        file = self._changed.get(name) or _ChangedFile(is_new, self._written_unseen.get(name, 0))
+        file = self._changed.get(name) or _ChangedFile(is_new, self._events, self._written_unseen.get(name, 0))
         if len(self._changed) < _MOST_FILES:
             self._changed[name] = file
         file.last_change, file.is_gone = self._events, bool(mask & (_IN_DELETE | _IN_MOVED_FROM))
@@ -261,10 +274,11 @@ class CrashWatch:
         # A program removes its old state once it has a new one. A script may do so to make room for the next save.
         removals = {file.last_change for file in files if file.is_gone and not file.is_new}
         saving_began = min((writer.first_change for writer in writers), default=began)
+        if removals:  # The committed state is gone, so the script must not delete its successor either.
+            saved = (file for file in files if _ran_at(writers, file.first_change))
+            removals |= {file.deleted_at for file in saved if file.deleted_at >= file.last_change}
         is_save_left = any(saving_began <= file.last_change < began and not file.is_gone for file in files)
-        return is_save_left and all(
-            any(writer.first_change <= removal <= writer.last_change for writer in writers) for removal in removals
-        )
+        return is_save_left and all(_ran_at(writers, removal) for removal in removals)
 
     def _is_suspect(self, program: Program) -> bool:
         if 0 < self._main_ended_at < program.ended_at:

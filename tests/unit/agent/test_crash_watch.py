@@ -127,6 +127,12 @@ def test_other_failures_do_not_count(line, tmp_path):
         ("./run ckpt/a/new 0 ckpt/old; ./run ckpt/a/score 3", False),
         ("./run ckpt/old 0; mkdir ckpt/a; ./run log 3 >ckpt/a/score", False),
         ("./run ckpt/new 0 ckpt/old; ./run log 0; rm ckpt/new; ./run ckpt/next 3", True),
+        ("./run ckpt/a/new 0 ckpt/old; ./run log 0; rm -r ckpt/a; ./run ckpt/b/new 3", True),
+        ("./run ckpt/a/new 0 ckpt/old; ./run log 0; rm -r ckpt/a; mkdir ckpt/b; ./run ckpt/b/new 3", True),
+        ("./run ckpt/new 0 ckpt/old >ckpt/log; ./run log 0; rm ckpt/new; ./run ckpt/next 3", True),
+        ("mkdir ckpt/a; ./run ckpt/new 0 ckpt/old; ./run log 0; rmdir ckpt/a; ./run ckpt/score 3", False),
+        ("./run ckpt/old 0; ./run ckpt/part 0; ./run log 0; rm ckpt/part; ./run ckpt/score 3", False),
+        ("./run ckpt/old 0; mkdir ckpt/a; (echo head; exec ./run log 3) >ckpt/a/score", False),
         ("./run log 0; mv ckpt former; mkdir ckpt; ./run ckpt/old 3", True),
     ],
 )
