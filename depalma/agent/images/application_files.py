@@ -20,6 +20,8 @@ _IMPLIED_FILES = {"npm": "package.json", "yarn": "package.json", "make": "Makefi
 _PATH = r"[\w./+$-]+"
 #: In shell code: a whole word without quotes, unless output is written to it.
 _PLAIN_WORD = r"(?a)(?<![^\s;&|(])(?<!>\s)[\w.][\w./+-]*(?![^\s;&|)<>])"
+#: For other programs, a script may be a configuration, as in `train --config resnet.py`.
+_INTERPRETER = r"(i?python|py|pypy|torchrun|deepspeed|R|Rscript|julia|node|perl|ruby|java)[\d.]*"
 _RUNS_ARGUMENTS = r'(?m)(^|;|&&|\bexec|\beval)[ \t]*"?\$\{?[@*]'
 _SCRIPT_HEAD_BYTES, _MAX_NAMES = 16 * 1024, 5
 
@@ -84,8 +86,8 @@ class ApplicationFiles:
         if re.search(_RUNS_ARGUMENTS, scripts):  # The script may extend PATH first.
             is_unknown = first[:1].isalpha() and not self._has(first) and first not in re.findall(_PATH, scripts)
             return is_program or is_unknown
-        is_interpreter = not self._programs and all(word.startswith("-") for word in words[1:])
-        return is_program or (is_interpreter and has_script)
+        is_script_first = has_script and (first.startswith("-") or os.path.isfile(command[0]))
+        return is_program or (is_script_first and _is_bare_interpreter(words))
 
     def _possible_paths(self, arguments: list[str]) -> set[str]:
         paths = {path for word in arguments for path in re.findall(_PATH, _before_cd(word))}
@@ -124,6 +126,12 @@ class ApplicationFiles:
             return word
         self._programs.add(os.path.normpath(word))
         return path
+
+
+def _is_bare_interpreter(words: list[str]) -> bool:
+    name = os.path.basename(words[0])
+    is_known = name in SHELLS or bool(re.fullmatch(_INTERPRETER, name))
+    return is_known and all(word.startswith("-") for word in words[1:])
 
 
 def _entry(path: str) -> str:

@@ -79,6 +79,9 @@ def test_the_jobs_outputs_and_directories_cover_the_images(files_for):
         ("./start", "load", ENTRIES),
         ("./start", "main.py", ENTRIES),
         ("tool", "./mine.csv model.pt", ENTRIES),
+        ("tool", "--config mine.py model.pt", ENTRIES),
+        ("python", "main.py mine.py", ENTRIES),
+        ("/usr/bin/python3.12", "-u mine.py results", set()),
     ],
 )
 def test_a_program_of_the_job_is_told_from_arguments_for_that_of_the_image(files_for, tmp_path, line, job, linked):
