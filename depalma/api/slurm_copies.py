@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from depalma.api.problems import Problem
 from depalma.model import JobSpec
 from depalma.model.arrays import indices_of
-from depalma.model.slurm_arrays import ARRAY_TAG, NODES_TAG
+from depalma.model.slurm_arrays import ARRAY_TAG, NODES_TAG, TAGGED_OPTIONS
 from depalma.model.typed_commands import has_script
 from depalma.state.jobs import Job
 
@@ -23,7 +23,13 @@ _SIGN_OF_SLURM = "SLURM_TASKS_PER_NODE"
 #: Begins the tags that the client makes of a script's #SBATCH lines.
 _TAG_PREFIX = "slurm-"
 _CPUS_OF_NODES = ("SLURM_CPUS_ON_NODE", "SLURM_JOB_CPUS_PER_NODE")
-_CPUS_PER_TASK = "SLURM_CPUS_PER_TASK"
+_TASKS = ("SLURM_NTASKS", "SLURM_NPROCS", "SLURM_NTASKS_PER_NODE")
+#: The variables that a copy does not inherit once it states this field or variable anew.
+_OUTDATED_BY = {
+    "cpus": (*_TASKS, "SLURM_CPUS_PER_TASK"),
+    "SLURM_NTASKS": _TASKS,
+    "memory_bytes": ("SLURM_MEM_PER_NODE", "SLURM_MEM_PER_CPU", "SLURM_MEM_PER_GPU"),
+}
 _ARRAY_FIELDS = frozenset({"count", "first_index", "indices"})
 #: The options that Slurm's variables and output files depend on, by their fields.
 _DESCRIBED = {
@@ -60,13 +66,15 @@ def fitted_to_prologue(job: Job, copy: JobSpec, asked: Mapping[str, Any]) -> tup
 
 def _with_inherited_options(earlier: JobSpec, copy: JobSpec, asked: Mapping[str, Any]) -> JobSpec:
     """Corrects the variables and tags of a script that is named again, which the client makes as for a new job."""
-    env, tags = dict(copy.env), copy.tags
+    stated = {*asked, *asked["env"]}
+    outdated = {name for cause in stated for name in _OUTDATED_BY.get(cause, ())} - stated
+    env, tags = {name: value for name, value in copy.env.items() if name not in outdated}, copy.tags
     if "cpus" not in asked and copy.hosts == earlier.hosts:
         env |= {name: earlier.env[name] for name in _CPUS_OF_NODES if name in earlier.env}
-    if copy.cpus != earlier.cpus and _CPUS_PER_TASK not in asked["env"]:
-        env.pop(_CPUS_PER_TASK, None)
-    if all(tag.startswith(_TAG_PREFIX) for tag in tags):
-        tags = (*(tag for tag in earlier.tags if not tag.startswith(_TAG_PREFIX)), *tags)
+    options = {tag.partition(":")[0] for tag in tags}.intersection(TAGGED_OPTIONS)
+    of_script = (_TAG_PREFIX, *(f"{option}:" for option in options))
+    if all(tag.startswith(of_script) for tag in tags):
+        tags = (*(tag for tag in earlier.tags if not tag.startswith(of_script)), *tags)
     return replace(copy, env=env, tags=tags)
 
 

@@ -17,7 +17,7 @@ from depalma.model import JobSpec, Payload, attachments
 from depalma.model.amounts import size_text
 from depalma.model.arrays import MAX_LISTED_INDICES, indices_of
 from depalma.model.jobs import Dependency
-from depalma.model.map_copies import has_places, headings_of, mapped_again, plain_argv
+from depalma.model.map_copies import drops_values, mapped_again, plain_argv
 from depalma.model.task_parameters import has_assignments
 from depalma.model.typed_commands import TypedCommand
 from depalma.state.cluster_state import ClusterState
@@ -106,7 +106,7 @@ async def with_mapped_command(
 def _rewritten(earlier: JobSpec, copy: JobSpec, command: TypedCommand, data: bytes, *, is_task: bool) -> JobSpec:
     arguments = [items.read(data, place).decode("utf-8", "surrogateescape") for place in range(items.count(data))]
     # Whoever writes a value in place of the `{}` of a single task does not want the former value appended.
-    if is_task and has_places(earlier.argv) and not has_places(command, headings_of(earlier.argv, arguments[0])):
+    if is_task and drops_values(command, earlier.argv, arguments[0]):
         return replace(copy, arguments=None)
     argv, rewritten = mapped_again(command, earlier.argv, arguments, indices_of(copy))
     if rewritten == arguments:

@@ -10,9 +10,19 @@ from depalma.model.task_parameters import has_assignments, headings_in, row_in
 from depalma.model.typed_commands import TypedCommand
 
 
-def has_places(command: TypedCommand, headings: Sequence[str] = ()) -> bool:
-    """Returns whether a command says where the values of a task go."""
-    return any(map(REPLACEMENT.search, _words(command, headings)))
+def drops_values(command: TypedCommand, earlier_argv: tuple[str, ...], argument: str) -> bool:
+    """Returns whether only the earlier command says where the values of a task go. Errors: TemplateError."""
+    if not any(map(REPLACEMENT.search, earlier_argv)):
+        return False
+    row, headings = row_in(earlier_argv, argument)[0], headings_of(earlier_argv, argument)
+    if not any(map(REPLACEMENT.search, _words(command, headings))):
+        return True  # Even the braces that `map` refuses are harmless then.
+    return not _template(command, [row], headings, literal_braces=_has_literal_braces(earlier_argv)).has_places
+
+
+def _has_literal_braces(argv: tuple[str, ...]) -> bool:
+    """Returns whether a map needed `--literal-braces`, without which no replacement string but `{}` is left."""
+    return plain_argv(argv) is None
 
 
 def plain_argv(command: TypedCommand) -> tuple[str, ...] | None:
@@ -31,7 +41,7 @@ def mapped_again(
     stored = [row_in(earlier_argv, argument) for argument in arguments]
     rows = [row for row, _ in stored]
     widest = arguments[rows.index(max(rows, key=len))]
-    literal_braces = plain_argv(earlier_argv) is None  # Otherwise `map` would have left no replacement string but `{}`.
+    literal_braces = _has_literal_braces(earlier_argv)
     template = _template(command, rows, headings_of(earlier_argv, widest), literal_braces=literal_braces)
     return tuple(template.argv(rows, _starter(command))), [
         template.argument(row, number or index + 1) for (row, number), index in zip(stored, indices, strict=True)

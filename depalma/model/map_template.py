@@ -79,7 +79,8 @@ class Template:
         self._is_shell_line = len(words) == 1 and bool(SHELL_CHARACTERS.search(words[0])) and not is_file
         if not literal_braces and (found := _UNSUPPORTED.search(" ".join(words))):
             raise TemplateError(f"{found[0]}: Perl expressions and those of --plus are not supported ({_AS_THEY_ARE})")
-        if not any(map(self._replacements, words)):
+        self.has_places = any(map(self._replacements, words))  #: it says where the values go
+        if not self.has_places:
             words = [words[0] + " {}"] if self._is_shell_line else [*words, "{}"]
         self._words = list(words)
         self._used = [match for word in words for match in self._replacements(word)]

@@ -7,6 +7,8 @@ from collections.abc import Iterable, Sequence
 
 NODES_TAG = "slurm-nodes:"
 ARRAY_TAG = "slurm-array:"
+#: The options that become tags such as `account:lab`.
+TAGGED_OPTIONS = ("partition", "account", "qos", "wckey", "comment")
 NOT_AN_ARRAY = "not an array (such as 0-15, 1,3,5, 0-15:4 or 0-99%10)"
 
 

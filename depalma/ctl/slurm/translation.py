@@ -32,7 +32,6 @@ _RENAMED = {
     "container-workdir": "--cwd",
 }
 _FLAGS = {"no-requeue": "--not-restartable", "hold": "--hold"}
-_TAGGED = ("partition", "account", "qos", "wckey", "comment")
 #: The cluster does not tell these of a job, so tags such as `slurm-constraint:avx` keep them for `squeue`.
 _REMEMBERED = ("dependency", "constraint", "licenses", "reservation", "nodelist", "exclude", "signal")
 _OLD_NAMES = {"workdir": "chdir", "tasks-per-node": "ntasks-per-node"}
@@ -166,7 +165,7 @@ class Translation:
                 self.arguments.append((0, words))  # first, so that the script's own --time beats a partition's
                 self._group = "".join(re.findall(r"--group[ =](\S+)", " ".join(words))) or self._group
                 del self._open[name]
-            if name in _TAGGED and value:
+            if name in slurm_arrays.TAGGED_OPTIONS and value:
                 self._add(name, "--tag", f"{name}:{value}"[:200])
 
     def _plain(self) -> None:

@@ -202,3 +202,34 @@ async def test_a_slurm_array_over_several_nodes_can_be_named_again(lab: Lab, ctl
     await write_script("#SBATCH --nodes=2")
     assert "give the array too" in await ctl("submit --like 2 t.sh", 5)
     assert "give the array too" in await ctl("submit --like 2 --hosts 2 -- true", 5)
+
+
+@pytest.mark.parametrize(("options", "pattern"), [("", "[0-9]{4}"), ("--literal-braces", "A{1}")])
+async def test_a_count_in_a_pattern_is_no_place_for_a_tasks_value(
+    lab: Lab, ctl: Ctl, options: str, pattern: str
+) -> None:
+    await ctl(f"map {options} -- grep -E {pattern} {{}} ::: a b")
+    await ctl(f"submit --like 2.1 -- grep -E {pattern} c")
+    assert (lab.newest().argv, lab.newest().arguments) == (("grep", "-E", pattern, "c"), None)
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [("-n 2", "-c 2"), ("-c 2", "-n 2"), ("--ntasks-per-node=2", "-n 1"), ("--mem=9M", "--mem-per-cpu=2M")],
+)
+async def test_an_edited_slurm_script_forgets_its_former_tasks(lab: Lab, ctl: Ctl, before: str, after: str) -> None:
+    await write_script(f"#SBATCH {before}")
+    await ctl("submit t.sh")
+    await write_script(f"#SBATCH {after}")
+    await ctl("submit --like 2 t.sh")
+    copied = set(lab.newest().env)
+    await ctl("submit t.sh")
+    assert copied == set(lab.newest().env)
+
+
+async def test_the_account_of_a_slurm_script_replaces_no_tag_of_the_user(lab: Lab, ctl: Ctl) -> None:
+    await write_script("#SBATCH --account=old")
+    await ctl("submit --tag mine t.sh")
+    await write_script("#SBATCH --account=new")
+    await ctl("submit --like 2 t.sh")
+    assert lab.newest().tags == ("mine", "account:new")
