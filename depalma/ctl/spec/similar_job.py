@@ -49,6 +49,7 @@ class Earlier(NamedTuple):
             and any("{" in word for word in (*command.words, *changes["argv"]))
         ):
             argument = self._first_argument(session)
+            _check_no_literal_heading(self.job, argument)
             command = command._replace(words=_without_headings(command.words, argument))
             changes = changes | {"argv": _without_headings(changes["argv"], argument)}
         body: dict[str, Any] = {"changes": changes}
@@ -60,6 +61,17 @@ class Earlier(NamedTuple):
     def _first_argument(self, session: CliSession) -> str:
         task = next(ids.tasks(session, self.job["id"], self.task, page_size=1))
         return str(session.get(f"/v1/tasks/{task['id']}/argument")["argument"])
+
+
+def _check_no_literal_heading(job: Mapping[str, Any], argument: str) -> None:
+    """Only `--literal-braces` leaves `{lr}` in the command of a map with such a column, and a copy would replace it."""
+    from depalma.model.map_template import with_positions
+    from depalma.model.task_parameters import headings_in
+
+    names = [heading for heading in headings_in(argument) if _NAME_IN_BRACES.fullmatch(f"{{{heading}}}")]
+    line = job.get("command_line") or job["command"]
+    if with_positions(line, names) != line:
+        raise click.UsageError(f"job {job['id']} has a column's name in literal braces; use `depalmactl map` again")
 
 
 def _without_headings(words: Sequence[str], argument: str) -> Sequence[str]:

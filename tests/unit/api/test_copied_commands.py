@@ -233,3 +233,8 @@ async def test_the_account_of_a_slurm_script_replaces_no_tag_of_the_user(lab: La
     await write_script("#SBATCH --account=new")
     await ctl("submit --like 2 t.sh")
     assert lab.newest().tags == ("mine", "account:new")
+
+
+async def test_a_literal_heading_is_not_replaced_in_silence(lab: Lab, ctl: Ctl) -> None:
+    await ctl("map --literal-braces --header : -- echo {lr} {} ::: lr 1")
+    assert "literal braces" in await ctl("submit --like 2 -- echo new {lr} {}", code=2)
