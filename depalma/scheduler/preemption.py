@@ -24,6 +24,7 @@ from depalma.state.queue.eligibility import may_start
 from depalma.state.queue.gpus import Taken
 from depalma.state.queue.ready_jobs import JobClass, PriorityLevel
 from depalma.state.queue.resource_requests import ResourceRequest, held
+from depalma.state.queue.storage_holds import resuming_positions
 from depalma.state.queue.user_shares import UserUsage
 
 #: Waiting tasks for which room is made at a time.
@@ -259,6 +260,8 @@ def _wanted(state: ClusterState, job_class: JobClass, most: int) -> Iterator[int
             job = state.jobs[number]
             limit = job.spec.max_running
             tasks = min(room, of_user, limit - len(job.running) if limit else job.queued)
+            if job.resumes_despite_hold:
+                tasks = min(tasks, len(resuming_positions(job)))
             if room <= 0 or of_user <= 0:
                 break
             room, of_user = room - tasks, of_user - tasks

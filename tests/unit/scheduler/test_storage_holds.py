@@ -154,3 +154,18 @@ def test_a_pipeline_over_its_quota_resumes_the_call_that_had_begun_and_not_a_rel
 
     assert dispatch(bench) == [(job.id, 0, 2)]
     assert dispatch(bench) == []
+
+
+def test_past_the_quota_room_is_made_only_for_the_tasks_that_go_on(bench):
+    urgent = bench.submit(5, user="bob", priority=9, preempt=True)
+    unstarted, training = dispatch(bench)
+    bench.start(training)
+    hold(bench, BOB_IS_OVER)
+    bench.finish(unstarted, outcome="returned")
+    bench.finish(training, outcome="moved")
+    other = bench.submit(2, user="ann")
+    bench.assign((other.id, 0, 1), (other.id, 1, 1))
+
+    (victim,) = (ref for each in preemptions(bench.state, offers(bench), ()) for ref in each.refs)
+    bench.finish(victim, outcome="moved")
+    assert dispatch(bench) == [(urgent.id, 1, 2)]
