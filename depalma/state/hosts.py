@@ -202,6 +202,8 @@ class Host:
         wanted = self.removing
         if self.drain is not None and not wanted:
             wanted = (self.drain.reason or "drained") + (f" (by {self.drain.by})" if self.drain.by else "")
+            if self.awaiting_room:
+                wanted += "; it waits until the store has room for the results of its ended tasks"
         if self.state == "up" and self.presence is not None and not wanted:
             step = _STEP_WORDS.get(self.presence.step)
             return self.presence.reason + (f"; tasks {step}" if step else "")
