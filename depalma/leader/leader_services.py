@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Iterable
 
 import msgspec
 
@@ -148,6 +149,7 @@ class LeaderServices:
                 # report took 20 ms for a job of 64,000 tasks.
                 if job_id not in self._killed:
                     self._killed.add(job_id)
+                    self._forget_warnings(job, job.running)
                     self._kill_cancelled(job_id)
             elif job.gangs:
                 self._end_gangs(job)
@@ -190,8 +192,18 @@ class LeaderServices:
             self._requeued_tasks[job.id] = job.resumption.requeuing
             self.sessions.orders.kill_requeued_tasks(job, self.sessions.by_host)
 
+    def _forget_warnings(self, job: Job, tasks: Iterable[int]) -> None:
+        """Lets cancelled tasks be told again. The end of their gang only warns them, which ends no wait for room."""
+        for task in tasks if job.gangs else ():
+            attempt = job.running[task]
+            if (session := self.sessions.by_host.get(attempt.host)) is not None:
+                session.killed.pop(((job.id, task, attempt.number), "cancelled"), None)
+
     def _end_gangs(self, job: Job) -> None:
         """Ends the remaining members of gangs of which one has failed."""
+        if job.cancelling and self._killed_tasks.get(job.id) is not job.cancelling:
+            self._killed_tasks[job.id] = job.cancelling
+            self._forget_warnings(job, job.cancelling)
         for (host, reason), refs in rest_of_gangs(job).items():
             session = self.sessions.by_host.get(host)
             if session is not None:
