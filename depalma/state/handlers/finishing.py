@@ -266,11 +266,7 @@ def _end_member(
             if job.states[position] == BLOCKED:
                 job.cancel_waiting([position], at, run.ending)
     back = (run.again if run.ending else decision.again) and not job.cancelled
-    if not run.ending and decision.code != SUCCEEDED:
-        run.ending = _why_gang_ends(job, attempt, report, decision.word)
-        run.again = decision.again
-        if back and decision.counts:
-            run.code = decision.code
+    _note_first_bad_end(job, attempt, report, decision)
     if back:
         job.requeue(report.task, attempt, report, decision.word, at, run.ending, wait=True)
         if report.has_unkept_checkpoint and state.feature_level >= Capability.GANG_FILES:
@@ -282,6 +278,20 @@ def _end_member(
         if run.again and not job.cancelled:
             _run_gang_again(state, job, number, run, at)
     return back
+
+
+def end_gang_before_report(state: ClusterState, job: Job, attempt: Attempt, report: Report) -> None:
+    """Lets the rest of a gang end for a member whose report may be days away."""
+    _note_first_bad_end(job, attempt, report, _decide(state, job, attempt, report))
+
+
+def _note_first_bad_end(job: Job, attempt: Attempt, report: Report, decision: _Decision) -> None:
+    run = job.gangs[gang_of(job, report.task)]
+    if not run.ending and decision.code != SUCCEEDED:
+        run.ending = _why_gang_ends(job, attempt, report, decision.word)
+        run.again = decision.again
+        if decision.again and decision.counts and not job.cancelled:
+            run.code = decision.code
 
 
 def _why_gang_ends(job: Job, attempt: Attempt, report: Report, word: str) -> str:
