@@ -409,7 +409,9 @@ class AgentSessions:
         for answer in idle_answers(state, frame.tasks):
             session.send(answer)
         if ended := newly_awaiting_room(state, session):
-            command = AwaitRoom(session.host, session.incarnation, ended, self._context.wall())
+            command = AwaitRoom(
+                session.host, session.incarnation, tuple(ended), self._context.wall(), tuple(ended.values())
+            )
             self._spawn(self._propose(session, command))
 
     def _without_consequences(self, session: AgentSession, frame: Reports) -> Reports:

@@ -24,10 +24,10 @@ def replace_samples(state: ClusterState, session: AgentSession, samples: tuple[T
             state.samples.setdefault(sample.job, {})[sample.task] = sample
 
 
-def newly_awaiting_room(state: ClusterState, session: AgentSession) -> tuple[AttemptRef, ...]:
-    """Returns the attempts that wait for room by a connection's samples, but not yet by the state."""
+def newly_awaiting_room(state: ClusterState, session: AgentSession) -> dict[AttemptRef, str]:
+    """Returns the outcomes of the attempts that wait for room by a connection's samples, but not yet by the state."""
     host = state.hosts.get(session.host)
     if host is None or state.feature_level < Capability.STORAGE_HOLDS:  # Agents tell them again when the level rises.
-        return ()
-    refs = ((sample.job, sample.task, sample.attempt) for sample in session.samples if sample.awaits_room)
-    return tuple(ref for ref in refs if ref in host.attempts and not host.attempts[ref].awaits_room)
+        return {}
+    ended = {(each.job, each.task, each.attempt): each.outcome for each in session.samples if each.awaits_room}
+    return {ref: ended[ref] for ref in ended if ref in host.attempts and not host.attempts[ref].awaits_room}

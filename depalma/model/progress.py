@@ -55,6 +55,7 @@ class TaskSample(Struct, frozen=True, array_like=True, gc=False):
     warnings: tuple[str, ...] = ()
     idle_s: float | None = None  #: for how long a member of a gang has been idle; asks for a `GangIdle`
     awaits_room: bool = False  #: it has ended, and the store has no room for its results or its last checkpoint
+    outcome: str = ""  #: how it has ended, if it has
 
 
 class AttemptCurves(Struct, array_like=True, gc=False):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -112,6 +113,38 @@ def test_a_call_that_waits_for_an_absent_host_leaves_its_slot_too(
     assert says_hello(client, "h1")
     cluster.restart("h2")
     assert call.wait(60).state == "succeeded"
+
+
+@pytest.mark.parametrize("then", ["room is made", "job is cancelled", "task is cancelled"])
+def test_the_rest_of_a_gang_ends_while_the_checkpoint_of_an_evicted_member_waits(
+    client: Client, add: Call, ctl: Call, wait_until: Call, tmp_path: Path, then: str
+) -> None:
+    add("on-masters")
+    add("on-hosts")
+    program = f"""
+import os, pathlib, signal
+if not os.path.exists("ckpt/state"):
+    signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
+    if os.environ["DEPALMA_TASK_INDEX"] == "0":
+        pathlib.Path("ckpt/state").write_bytes(os.urandom({2 * MIB}))
+        pathlib.Path("{tmp_path}/saved").touch()
+    signal.pause()
+"""
+    gang = client.command([sys.executable, "-c", program], hosts=2, checkpoint="ckpt", grace_s=2)
+    wait_until((tmp_path / "saved").exists)
+    evicted, other = (task.host for task in gang.tasks())
+    client.drain_host(evicted, deadline_s=0.1)
+    wait_until(gang.view, lambda view: view.waits_for_storage)
+    assert "until the store has room" in client.get(f"/v1/hosts/{evicted}")["reason"]
+    client.undrain_host(evicted)
+
+    assert says_hello(client, other)
+    if then.endswith("cancelled"):
+        ctl("cancel", str(gang.id) if then == "job is cancelled" else f"{gang.id}.0")
+        wait_until(gang.view, lambda view: not view.tasks.running, 30)
+    else:
+        client.remove_data("on-masters")
+        assert gang.wait(60).state == "succeeded"
 
 
 def test_a_user_past_the_quota_gets_no_new_task_under_any_leader_but_an_evicted_one_goes_on(

@@ -165,7 +165,9 @@ class ProgressTracker(AttemptListener):
         now = time.time()
         followed = {each.attempt.ref: each for each in self._sampler.running() if each.attempt.ref in self._followed}
         for ref in self._warnings.keys() - followed.keys():  # These wait for their inputs, or for their upload.
-            yield TaskSample(*ref, now, warnings=self._warnings[ref], awaits_room=self._core.attempts[ref].awaits_room)
+            awaits_room = self._core.attempts[ref].awaits_room
+            outcome = self._core.uploading[ref].outcome if ref in self._core.uploading else ""
+            yield TaskSample(*ref, now, warnings=self._warnings[ref], awaits_room=awaits_room, outcome=outcome)
         for ref, (attempt, _, running_s) in followed.items():
             record, since = self._followed[ref].record, now - running_s
             total_s = record.total_s()

@@ -16,6 +16,7 @@ class AwaitRoom(Command, frozen=True, tag="task.await_room"):
     incarnation: str
     tasks: tuple[AttemptRef, ...]
     at: float
+    outcomes: tuple[str, ...] = ()  #: how each of the `tasks` has ended
 
 
 class SetStorageHolds(Command, frozen=True, tag="order.hold_for_storage"):

@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+from depalma.model import Report
 from depalma.model.storage_holds import CAUSES, StorageHold
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import Applied, AwaitRoom, CommandRejected, SetStorageHolds, StartTasks
 from depalma.state.handlers.assigning import start_tasks
+from depalma.state.handlers.finishing import end_gang_before_report
 from depalma.state.handlers.host_lifecycle import refusal_for, unknown_host
 from depalma.state.handlers.validation import bad_field
 from depalma.state.queue.storage_holds import hold_of
 from depalma.state.steps import Steps
+
+#: What these outcomes mean for a gang does not depend on the rest of the report.
+_ENDS_GANG = ("moved", "timed_out")
 
 
 def await_room(state: ClusterState, command: AwaitRoom) -> Applied | CommandRejected:
@@ -20,6 +25,7 @@ def await_room(state: ClusterState, command: AwaitRoom) -> Applied | CommandReje
         return refusal or unknown_host(command.host)
     # An agent does not announce the start of a task that ends at once.
     start_tasks(state, StartTasks(host.name, host.incarnation, tuple((*ref, at) for ref in command.tasks), at))
+    outcomes = dict(zip(command.tasks, command.outcomes, strict=False))
     for ref in command.tasks:
         attempt = host.attempts.get(ref)
         if attempt is not None and not attempt.awaits_room:
@@ -27,6 +33,8 @@ def await_room(state: ClusterState, command: AwaitRoom) -> Applied | CommandReje
             host.release(ref, attempt, job.request_of(attempt), at)
             job.await_room(attempt)
             host.put(ref, attempt, job.request_of(attempt))
+            if job.gangs and outcomes.get(ref) in _ENDS_GANG:
+                end_gang_before_report(state, job, attempt, Report(*ref, outcomes[ref]))
             state.settle(job, at)
     state.changes.hosts.add(host.name)
     return Applied(None, state.version)

@@ -413,7 +413,9 @@ class Fuzzer(JobMakers, CodeMakers, JoinMakers, UsersMakers, WebhookMakers):
         )
         incarnation = self.incarnation(host)
         if kind == "storage" and self.rng.random() < 0.5:
-            return c.AwaitRoom(host, incarnation, tuple(self.live_refs(host)), self.bench.now)
+            refs = tuple(self.live_refs(host))
+            outcomes = tuple(("succeeded", "moved", "timed_out")[sum(ref) % 3] for ref in refs)
+            return c.AwaitRoom(host, incarnation, refs, self.bench.now, outcomes)
         if kind == "storage":
             users = self.rng.sample(["", "ann", "bob"], self.rng.randrange(2))
             return c.SetStorageHolds(tuple((self.rng.choice(CAUSES), "user", user) for user in users), self.bench.now)
