@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
+import contextlib
+
+from msgspec.structs import replace
+
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AdoptCheckpoints, Applied, CommandRejected
 from depalma.state.handlers.validation import bad_digest, range_problem
 from depalma.state.jobs import Job
+from depalma.state.queue.awaited_ends import end_of
 from depalma.state.queue.gangs import committing_members, positions_with
+from depalma.state.queue.inherited_checkpoints import NoCheckpoint, versions_for
 from depalma.state.resumption import KEPT_VERSIONS, TaskCheckpoints, Version
 from depalma.state.task_states import SUCCEEDED
 
@@ -20,19 +26,47 @@ def adopt_checkpoints(state: ClusterState, command: AdoptCheckpoints) -> Applied
         return CommandRejected("unknown_job", f"there is no job {command.job}")
     if wrong := _problem(job, command):
         return wrong
-    resumption = job.ensure_resumption()
+    resumption, inherited = job.ensure_resumption(), _inheritance(state, job, command.task)
     for rank, member in enumerate(committing_members(job, command.task)):
         notes = [version[rank] for version in command.versions]
         current, *others = [Version(n.version, n.digest, n.size_bytes, n.committed_at, n.fence) for n in notes]
         # This fence is above that of every live attempt, whose commits would bury the adopted version.
         resumption.checkpoints[member] = TaskCheckpoints(current, others[0] if others else None, fence=state.version)
-    number = command.versions[0][0].version
-    reason = f"it goes on from version {number} of its checkpoint, which was found after a restore"
-    if marked := {index: reason for index in _running(job, command.task) if not job.is_cancelled(index)}:
-        resumption.requeuing = resumption.requeuing | marked
-    state.events.add("job.checkpoint_found", command.at, job=job.id, detail={"task": command.task, "version": number})
-    state.changes.jobs.add(job.id)
+    _go_on(state, job, command.task, command.at)
+    for (heir, index), found in _inheritance(state, job, command.task).items():
+        _pass_on(state, state.jobs[heir], index, inherited.get((heir, index)), found, command.at)
     return Applied(None, state.version)
+
+
+def _go_on(state: ClusterState, job: Job, task: int, at: float) -> None:
+    resumption, number = job.ensure_resumption(), job.checkpoint_number(task)
+    reason = f"it goes on from version {number} of its checkpoint, which was found after a restore"
+    if marked := {index: reason for index in _running(job, task) if not job.is_cancelled(index)}:
+        resumption.requeuing = resumption.requeuing | marked
+    state.events.add("job.checkpoint_found", at, job=job.id, detail={"task": task, "version": number})
+    state.changes.jobs.add(job.id)
+
+
+def _inheritance(state: ClusterState, source: Job, task: int) -> dict[tuple[int, int], Version]:
+    """Returns what heirs (`--checkpoint DIR=job:N`) would get now, by job and task; nothing unless `task` has ended."""
+    found = {}
+    for heir in state.jobs.values() if end_of(source, task) else ():
+        for dependency in heir.spec.after:
+            if dependency.checkpoint and dependency.job == source.id:
+                with contextlib.suppress(NoCheckpoint):
+                    for index, version in versions_for(heir.spec, dependency, source).items():
+                        found[heir.id, index] = replace(version, left_by=0)
+    return found
+
+
+def _pass_on(state: ClusterState, heir: Job, index: int, inherited: Version | None, found: Version, at: float) -> None:
+    """Corrects an heir that inherited too early, because the restore ended an attempt that had in fact gone on."""
+    if inherited is None or heir.resumption is None or found.fence != inherited.fence:
+        return
+    kept = heir.resumption.checkpoints.get(index)
+    if kept and kept.newest == inherited and found.number > inherited.number and can_adopt(heir, index):
+        heir.resumption.checkpoints[index] = TaskCheckpoints(found, fence=state.version)
+        _go_on(state, heir, index, at)
 
 
 def can_adopt(job: Job, index: int) -> bool:

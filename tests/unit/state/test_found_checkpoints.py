@@ -89,3 +89,18 @@ def test_the_other_tasks_still_inherit_a_checkpoint(bench):
     bench.ok(commit(bench, first, "a"))
     end(bench, first, "succeeded")
     assert handed_out(heir) == "fa"
+
+
+@pytest.mark.parametrize(("is_of_retry", "expected"), [(False, "fb"), (True, "ab")])
+def test_an_heir_gets_what_the_attempt_went_on_to_commit_but_nothing_of_a_retry(bench, is_of_retry, expected):
+    first = bench.submit(checkpoint="ckpt", restartable=False)
+    heir = heir_of(bench, first, 2)
+    start(bench, first)
+    bench.ok(commit(bench, first, "a"))
+    fence = first.running[0].fence
+    end(bench, first, "lost")
+    start(bench, heir, 0, 1)
+    bench.ok(commit(bench, heir, "b", index=1))
+    bench.ok(adoption(bench, first, noted(first, "f", 9, fence=fence + is_of_retry)))
+    assert (handed_out(heir), list(heir.resumption.requeuing)) == (expected, [] if is_of_retry else [0])
+    bench.check_snapshot()
