@@ -67,6 +67,11 @@ class RestoreHold:
             held.update(link.blobs.keys() & self._found[link].digests if link in self._found else link.blobs)
         return held
 
+    def among(self, unreferenced: set[str]) -> set[str]:
+        """Returns those blobs that stay here or on hosts. Superseded and removed ones are freed despite the hold."""
+        on_hosts, lasting = self.on_hosts(), unreferenced - self._blobs.referenced.short_lived
+        return {digest for digest in lasting if digest in on_hosts or self.holds_here(digest)}
+
     async def ask_hosts(self) -> bool:
         """Asks the hosts that have connected since the last call. Returns whether all have answered."""
         links = self._blobs.hosts.connected()

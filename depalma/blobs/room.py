@@ -118,7 +118,8 @@ class Room:
         room[_DISK] = files.spare_bytes()
         # A reader, a backup or an election may delay the deletion of what was given up. No more jobs go meanwhile.
         awaiting_jobs = blobs.uploads.recent() - blobs.referenced.short_lived
-        for other in {*files.sizes, *blobs.hosts.digests()} - referenced - awaiting_jobs - {digest}:
+        given_up = {*files.sizes, *blobs.hosts.digests()} - referenced - awaiting_jobs - {digest}
+        for other in given_up - blobs.restore_hold.among(given_up):
             room.update(self._takes(other))
         machines = blobs.copies.usable_machines()
 

@@ -86,7 +86,8 @@ class Lab:
 @pytest.fixture
 def cluster(fresh_cluster, request):
     """The masters fetch medium checkpoints from the hosts, and have no room for large ones."""
-    return fresh_cluster(masters=getattr(request, "param", 1), agents=3, slots=4, settings={"max_blob_bytes": 2**21})
+    options = {"masters": 1, "agents": 3, "slots": 4, "settings": {"max_blob_bytes": 2**21}}
+    return fresh_cluster(**options | getattr(request, "param", {}))
 
 
 @pytest.fixture
@@ -94,7 +95,7 @@ def lab(cluster, client, tmp_path) -> Lab:
     return Lab(cluster, client, tmp_path)
 
 
-@pytest.mark.parametrize("cluster", [3], indirect=True)
+@pytest.mark.parametrize("cluster", [{"masters": 3}], indirect=True)
 def test_no_acknowledged_commit_is_lost_with_the_masters_and_the_producer(lab, cluster, client, ctl, wait_until):
     ctl("group", "add", "first", "h1")
     small = lab.train("small", SMALL_BYTES, group="first")
@@ -173,3 +174,46 @@ def test_a_task_whose_newest_version_is_damaged_everywhere_gets_the_one_before(l
     lab.start("m1", "h1", "h2", "h3")
 
     wait_until(lambda: [lab.steps(task, "began") for task in ("small.0", "large.0")], [[0, 1], [0, 1]].__eq__)
+
+
+ROOM_FOR_TWO = {"agents": 2, "settings": {"max_blob_bytes": 2**21, "host_data_bytes": 5 * LARGE_BYTES // 2}}
+
+
+@pytest.mark.parametrize("cluster", [ROOM_FOR_TWO], indirect=True)
+def test_old_results_make_room_beside_held_data(lab, cluster, client, ctl, wait_until):
+    def produce() -> Any:
+        return client.command(["sh", "-c", f"head -c {LARGE_BYTES} /dev/urandom >model"], outputs=["model"]).wait(30)
+
+    def ended_long_ago(state: ClusterState) -> None:
+        state.jobs[old.id].finished_at -= 40 * 86_400
+
+    old = produce()
+    ctl("snapshot", "save", "saved.snap")
+    produce()
+    lab.lose_masters_and_reboot("h1", "h2")
+    additions = Additions(amend=ended_long_ago)
+    restore(lab.directory / "saved.snap", config.load(lab.file), lab.masters, force=False, additions=additions)
+    lab.start("m1", "h1", "h2")
+    wait_until(client.storage, lambda store: store.next_to_go and not store.held_after_restore.absent_hosts)
+
+    assert produce().state == "succeeded"
+    assert client.job(old.id).view().archived
+    assert client.storage().held_after_restore.size_bytes >= LARGE_BYTES
+
+
+@pytest.mark.parametrize("cluster", [{"agents": 1}], indirect=True)
+def test_a_host_runs_an_attempt_whose_number_it_had_before_the_restore(lab, cluster, ctl, wait_until):
+    job = lab.train("small", SMALL_BYTES)
+    wait_until(lambda: lab.committed("small.0"))
+    ctl("snapshot", "save", "saved.snap")
+    cluster.kill("h1", signal.SIGTERM)
+    lab.start("h1")
+    lab.train_up_to(2)
+    wait_until(lambda: lab.committed("small.0") == 2)
+    lab.lose_masters_and_reboot("h1")
+
+    ctl("snapshot", "restore", "saved.snap", "-f", str(lab.file))
+    lab.start("m1", "h1")
+
+    wait_until(lambda: lab.steps("small.0", "began"), [0, 1, 2].__eq__)
+    assert job.view().state == "running"

@@ -26,14 +26,17 @@ def advise_on_hosts(session: CliSession, only_on_hosts: Sequence[str]) -> None:
     )
 
 
-def hold_findings(held: dict[str, Any] | None) -> Iterator[Finding]:
+def hold_findings(held: dict[str, Any] | None, *, lacks_room: bool) -> Iterator[Finding]:
     """Yields what is held and until when, given `held_after_restore` of /v1/storage."""
     if held is None:
         return
     until = f"until {moment(held['until'])}" if held["until"] else f"for {HOLD_DAYS} days after the first host is back"
     if held["blobs"]:
         amount = f"{count(held['blobs'], 'blob')} ({size(held['size_bytes'])})"
-        yield Finding("ok", "restore", f"hosts hold {amount} that the restored state does not name, {until}")
+        text = f"hosts hold {amount} that the restored state does not name, {until}"
+        if lacks_room:
+            text += "; they take room that no command frees, so remove other data or raise host_data_bytes"
+        yield Finding("warn" if lacks_room else "ok", "restore", text)
     if absent := listed(held["absent_hosts"], limit=_MOST_NAMED):
         yield Finding("warn", "restore", f"newer checkpoints may be on {absent}; they are looked for {until}")
     for each in held["checkpoints"][:_MOST_NAMED]:

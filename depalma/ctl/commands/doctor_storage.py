@@ -29,7 +29,7 @@ def storage_findings(session: CliSession) -> Iterator[Finding]:
             return
         raise
     yield from room_findings(storage)
-    yield from hold_findings(storage.get("held_after_restore"))
+    yield from hold_findings(storage.get("held_after_restore"), lacks_room=bool(storage.get("awaiting_room")))
     for blob in storage["too_few_copies"][:_MOST_NAMED]:
         yield _too_few_copies(blob, storage["copies"])
     if len(storage["too_few_copies"]) > _MOST_NAMED:
