@@ -21,7 +21,8 @@ _PATH = r"[\w./+$-]+"
 #: In shell code: a whole word without quotes, unless output is written to it.
 _PLAIN_WORD = r"(?a)(?<![^\s;&|(])(?<!>\s)[\w.][\w./+-]*(?![^\s;&|)<>])"
 #: For other programs, a script may be a configuration, as in `train --config resnet.py`.
-_INTERPRETER = r"(i?python|py|pypy|torchrun|deepspeed|R|Rscript|julia|node|perl|ruby|java)[\d.]*"
+_INTERPRETER = r"(\w*python|py|pypy|torchrun|deepspeed|R|Rscript|julia|node|perl|ruby|java)[\d.]*"
+_LAUNCHERS = frozenset({"uv run", "accelerate launch", "spark-submit", "blender", "pvbatch", "pytest"})
 _RUNS_ARGUMENTS = r'(?m)(^|;|&&|\bexec|\beval)[ \t]*"?\$\{?[@*]'
 _SCRIPT_HEAD_BYTES, _MAX_NAMES = 16 * 1024, 5
 
@@ -129,9 +130,10 @@ class ApplicationFiles:
 
 
 def _is_bare_interpreter(words: list[str]) -> bool:
-    name = os.path.basename(words[0])
-    is_known = name in SHELLS or bool(re.fullmatch(_INTERPRETER, name))
-    return is_known and all(word.startswith("-") for word in words[1:])
+    """Returns whether the words end with an interpreter and its flags, as `tini -- python -u` does."""
+    names = [os.path.basename(word) for word in words if not word.startswith("-")]
+    endings = (" ".join(names[-1:]), " ".join(names[-2:]))
+    return any(name in SHELLS or name in _LAUNCHERS or re.fullmatch(_INTERPRETER, name) for name in endings)
 
 
 def _entry(path: str) -> str:

@@ -82,6 +82,11 @@ def test_the_jobs_outputs_and_directories_cover_the_images(files_for):
         ("tool", "--config mine.py model.pt", ENTRIES),
         ("python", "main.py mine.py", ENTRIES),
         ("/usr/bin/python3.12", "-u mine.py results", set()),
+        ("pvpython", "mine.py --out results", set()),
+        ("spark-submit", "mine.py --out results", set()),
+        ("uv run --frozen", "mine.py --out results", set()),
+        ("tini -- python3", "mine.py --out results", set()),
+        ("tool run", "mine.py model.pt", ENTRIES),
     ],
 )
 def test_a_program_of_the_job_is_told_from_arguments_for_that_of_the_image(files_for, tmp_path, line, job, linked):
