@@ -45,7 +45,8 @@ def fitted_to_prologue(job: Job, copy: JobSpec, asked: Mapping[str, Any]) -> tup
         if not has_new_array and _is_array(earlier) and earlier.arguments is None:
             why = f"this Slurm script does not state the array or the nodes of job {job.id}"
             raise Problem("bad_field", f"{why}; add them to it, or give --like {job.id} with --array or --hosts")
-        return _with_inherited_options(earlier, copy, asked), ""
+        copy = _with_inherited_options(earlier, copy, asked)
+        return copy, _warning_of_fewer_tasks(job, copy)
     if _SIGN_OF_SLURM not in earlier.env:
         return copy, ""
 
@@ -90,6 +91,14 @@ def _is_part_of(earlier: JobSpec, copy: JobSpec) -> bool:
     if not (earlier.indices or copy.indices):
         wanted = (*wanted[:1], *wanted[-1:])  # These ranges may have millions of indices.
     return all(index in known for index in wanted)
+
+
+def _warning_of_fewer_tasks(job: Job, copy: JobSpec) -> str:
+    """The number may have come from `sbatch -n`, so even an unchanged script can lose it."""
+    tasks = job.spec.env.get("SLURM_NTASKS", "1")
+    if tasks == "1" or "SLURM_NTASKS" in copy.env:
+        return ""
+    return f"this copy does not inherit --ntasks={tasks} from job {job.id}; to keep that, add it to the #SBATCH lines"
 
 
 def _warning(earlier: JobSpec, copy: JobSpec) -> str:

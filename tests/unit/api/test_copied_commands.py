@@ -238,3 +238,10 @@ async def test_the_account_of_a_slurm_script_replaces_no_tag_of_the_user(lab: La
 async def test_a_literal_heading_is_not_replaced_in_silence(lab: Lab, ctl: Ctl) -> None:
     await ctl("map --literal-braces --header : -- echo {lr} {} ::: lr 1")
     assert "literal braces" in await ctl("submit --like 2 -- echo new {lr} {}", code=2)
+
+
+async def test_a_copy_says_that_it_lacks_the_former_number_of_tasks(lab: Lab, ctl: Ctl) -> None:
+    await write_script("#SBATCH -c 1")
+    await ctl("sbatch -n 2 t.sh")
+    assert "--ntasks=2" in await ctl("submit --like 2 t.sh")
+    assert "--ntasks" not in await ctl("submit --like 3 t.sh")
