@@ -220,17 +220,20 @@ class CrashWatch:
                 program.last_change = self._events
 
     def _note_change(self, name: tuple[int, bytes], mask: int) -> None:
-        if mask & _IN_DELETE and name in self._changed:
-            self._changed[name].deleted_at = self._events
         if mask == _IN_DELETE | _IN_ISDIR and self._knows_older:
+            if name in self._changed:
+                self._changed[name].deleted_at = self._events
             return  # It was empty, and its files have had their own events.
         # The listing also lacks a file that was removed just before it, so it only judges the targets of moves.
         is_later = name[0] > self._last_older_watch or (bool(mask & _IN_MOVED_TO) and name not in self._older)
         is_new = bool(mask & _IN_CREATE) or (self._knows_older and is_later)
-        file = self._changed.get(name) or _ChangedFile(is_new, self._events, self._written_unseen.get(name, 0))
+        written = self._written_unseen.get(name, 0)
+        file = self._changed.get(name) or _ChangedFile(is_new, written or self._events, written)
         if len(self._changed) < _MOST_FILES:
             self._changed[name] = file
         file.last_change, file.is_gone = self._events, bool(mask & (_IN_DELETE | _IN_MOVED_FROM))
+        if mask & _IN_DELETE:
+            file.deleted_at = self._events
         if mask & (_IN_CLOSE_WRITE | _IN_MOVED_TO):
             file.first_written = file.first_written or self._events
         if not file.is_new:

@@ -133,6 +133,7 @@ def test_other_failures_do_not_count(line, tmp_path):
         ("mkdir ckpt/a; ./run ckpt/new 0 ckpt/old; ./run log 0; rmdir ckpt/a; ./run ckpt/score 3", False),
         ("./run ckpt/old 0; ./run ckpt/part 0; ./run log 0; rm ckpt/part; ./run ckpt/score 3", False),
         ("./run ckpt/old 0; mkdir ckpt/a; (echo head; exec ./run log 3) >ckpt/a/score", False),
+        ("./run ckpt/a/new 0 ckpt/old; ./run log 0; rm ckpt/a/new; ./run ckpt/b/new 3", True),
         ("./run log 0; mv ckpt former; mkdir ckpt; ./run ckpt/old 3", True),
     ],
 )
