@@ -23,6 +23,7 @@ import pytest
 
 from depalma import Client, JobHandle
 from depalma.errors import HostMismatch, Rejected
+from depalma.history.database import STEPS
 from depalma.local.forked_daemons import DaemonForkServer
 from depalma.model.isolation import Isolation
 from tests.compat.answers import FINAL, ON_ITS_HOST, answer, differences, settled
@@ -123,6 +124,8 @@ def all_is_there(cluster: StoredCluster, reads: dict[str, Any]) -> None:
     if "/v1/schedules" in reads:
         _forget_what_is_due(reads["/v1/schedules"])
     reads = {path: settled(path, before) for path, before in reads.items() if not _has_expired(path, before)}
+    for path in filter(_is_thinned, reads):
+        reads[path]["body"].pop("queued", None)
     with ThreadPoolExecutor(4) as readers:
         answers = readers.map(lambda path: answer(cluster, path), reads)
         found = [each for path, now in zip(reads, answers, strict=True) for each in differences(reads[path], now, path)]
@@ -132,6 +135,12 @@ def all_is_there(cluster: StoredCluster, reads: dict[str, Any]) -> None:
 def _has_expired(path: str, before: dict[str, Any]) -> bool:
     """The audit log is kept for a year, and no setting changes that."""
     return path.startswith("/v1/audit") and before["body"]["entries"][0]["at"] < time.time() - 365 * 86_400
+
+
+def _is_thinned(path: str) -> bool:
+    """After two days, the history has the length of the queue only as a mean over longer steps."""
+    at = path.partition("/v1/history/moment?at=")[2]
+    return bool(at) and float(at) < time.time() - 0.9 * STEPS[1]
 
 
 def _forget_what_is_due(before: dict[str, Any]) -> None:
