@@ -18,9 +18,11 @@ from pathlib import Path
 from typing import Any
 
 import click
+import msgspec
 import pytest
 from playwright.sync_api import Browser, Locator, Page, expect
 
+from depalma.client import blobs
 from depalma.ctl.main import cli
 from tests.browser.driver import COMPLETE, call, chromium, sign_in, visit
 from tests.browser.lab import VIEWS, Lab
@@ -1109,12 +1111,17 @@ def test_the_page_outlives_the_leader_that_served_it_and_keeps_what_is_typed(own
 
 def test_data_with_too_few_copies_is_named(page: Page, lab: Lab) -> None:
     """This comes last, because afterwards neither host can be drained."""
-    job = lab.submit("large", "sh", "-c", "head -c 3000000 /dev/urandom > b.bin; echo small > a.txt", outputs=["*"])
-    visit(page, f"/jobs/{job}")
-    expect(page.locator("main")).to_contain_text("is kept on h1, h2")
+    opened = lab.submit("large", "sh", "-c", "head -c 3000000 /dev/urandom > b.bin; echo small > a.txt", outputs=["*"])
+    visit(page, f"/jobs/{opened}")
     expect(page.locator(".preview")).to_have_text("small")
+    # The masters keep what they have opened for a preview, so this job has an input instead.
+    with lab.cluster.client() as client:
+        stdin = msgspec.to_builtins(client._run(blobs.upload(os.urandom(3_000_000))))
+    job = lab.submit("reader", stdin=stdin)
+    visit(page, f"/jobs/{job}")
+    expect(page.locator("main")).to_contain_text("is kept on h1, h2 instead of the masters")
 
     lab.call("POST", "/v1/hosts/h2/drain", {})
 
     page.locator(".alerts p", has_text="too few copies").get_by_role("link").click()
-    expect(row(page, "1 of 2").get_by_role("link").first).to_have_text(str(job))
+    expect(row(page, "1 of 2").get_by_role("link", name=str(job), exact=True)).to_be_visible()
