@@ -33,7 +33,7 @@ from depalma.leader.leases import Leases
 from depalma.leader.report_batches import in_parts
 from depalma.leader.samples import newly_awaiting_room, replace_samples
 from depalma.leader.suspensions import Suspensions
-from depalma.leader.task_messages import TaskMessages, frames_of, warns_gangs
+from depalma.leader.task_messages import TaskMessages, frames_of
 from depalma.model import AttemptRef, Load, Report, protocol
 from depalma.model.features import Capability
 from depalma.model.lease import RENEWALS
@@ -85,7 +85,6 @@ from depalma.state.commands import (
 )
 from depalma.state.handlers.code import MAX_TEXT
 from depalma.state.jobs import Attempt, Job
-from depalma.state.queue.gangs import rest_of_gangs
 
 log = logging.getLogger(__name__)
 
@@ -309,12 +308,7 @@ class AgentSessions:
             self.orders.send_changes(state.jobs[job], {session.host: session})
             self.orders.kill_cancelled_tasks(state.jobs[job], {session.host: session})
             self.orders.kill_requeued_tasks(state.jobs[job], {session.host: session})
-        for job in {ref[0] for ref in counted if state.jobs[ref[0]].gangs}:
-            for (host, reason), refs in rest_of_gangs(state.jobs[job]).items():
-                if host == session.host:
-                    self.orders.kill(
-                        session, refs, outcome="cancelled", reason=reason, warn=warns_gangs(state.jobs[job])
-                    )
+            self.orders.kill_rest_of_gangs(state.jobs[job], {session.host: session})
         # Entries that the agent has applied without a recorded acknowledgement are sent again, to be acknowledged
         # again.
         session.code_sent = min(hello.code_index, state.hosts[session.host].code_index)

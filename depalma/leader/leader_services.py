@@ -26,7 +26,6 @@ from depalma.leader.kept_workers import unneeded_workers
 from depalma.leader.leases import Leases
 from depalma.leader.retention import JobRetention
 from depalma.leader.storage_holds import keep_storage_holds
-from depalma.leader.task_messages import warns_gangs
 from depalma.leader.timers import keep_time
 from depalma.leader.webhook_delivery import WebhookDeliveries
 from depalma.model import AttemptRef
@@ -47,7 +46,6 @@ from depalma.state.commands import (
     SubmitJob,
 )
 from depalma.state.jobs import Job
-from depalma.state.queue.gangs import rest_of_gangs
 
 log = logging.getLogger(__name__)
 
@@ -204,10 +202,7 @@ class LeaderServices:
         if job.cancelling and self._killed_tasks.get(job.id) is not job.cancelling:
             self._killed_tasks[job.id] = job.cancelling
             self._forget_warnings(job, job.cancelling)
-        for (host, reason), refs in rest_of_gangs(job).items():
-            session = self.sessions.by_host.get(host)
-            if session is not None:
-                self.sessions.orders.kill(session, refs, outcome="cancelled", reason=reason, warn=warns_gangs(job))
+        self.sessions.orders.kill_rest_of_gangs(job, self.sessions.by_host)
 
     # ------------------------------------------------------------ hosts
 

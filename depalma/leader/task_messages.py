@@ -29,7 +29,7 @@ from depalma.scheduler.data_locality import data_of
 from depalma.security.tokens import task_token
 from depalma.state.cluster_state import ClusterState
 from depalma.state.jobs import Attempt, Job
-from depalma.state.queue.gangs import checkpoint_owner, gang_of
+from depalma.state.queue.gangs import checkpoint_owner, gang_of, rest_of_gangs
 from depalma.state.steps import at_once
 
 log = logging.getLogger(__name__)
@@ -151,6 +151,15 @@ class TaskMessages:
         """Does the same for the tasks that are to be queued again."""
         if job.resumption is not None:
             self._kill_tasks(job, job.resumption.requeuing, "moved", sessions)
+
+    def kill_rest_of_gangs(self, job: Job, sessions: Mapping[str, AgentSession]) -> None:
+        """Does the same for the remaining members of gangs that end. Unless they are cancelled, they are warned: the
+        checkpoint of an evicted member counts only if the others save theirs too."""
+        for (host, reason), refs in rest_of_gangs(job).items():
+            if host in sessions:
+                warned = [ref for ref in refs if job.spec.checkpoint and not job.is_cancelled(ref[1])]
+                self.kill(sessions[host], warned, outcome="cancelled", reason=reason, warn=True)
+                self.kill(sessions[host], refs, outcome="cancelled", reason=reason)  # It skips the warned ones.
 
     def _kill_tasks(
         self, job: Job, reasons: dict[int, str], outcome: str, sessions: Mapping[str, AgentSession]
@@ -285,12 +294,6 @@ class TaskMessages:
         if len(argument) <= _ARGUMENT_LIMIT_BYTES:
             return replace(bare, argument=argument)
         return replace(bare, argument_blob=payload.digest, argument_item=position)
-
-
-def warns_gangs(job: Job) -> bool:
-    """Returns whether the rest of a gang is warned before it is ended: the checkpoint of an evicted member counts only
-    if the others save theirs too."""
-    return bool(job.spec.checkpoint) and not job.cancelled and not job.cancelling
 
 
 def _bare(state: ClusterState, job: Job, ref: AttemptRef, attempt: Attempt) -> Assignment:

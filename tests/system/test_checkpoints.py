@@ -104,6 +104,23 @@ def test_all_members_of_an_evicted_gang_are_warned(client, evict):
     assert [job.logs(0), job.logs(1)] == ["0\n", "1\n"]
 
 
+def test_a_gang_is_warned_while_another_one_is_being_cancelled(client, ctl, wait_until, tmp_path):
+    outlasts_its_cancel = f"trap '' TERM; echo ready; until [ -e {tmp_path}/go ]; do sleep 0.05; done; exit"
+    line = f"if [ $DEPALMA_TASK_INDEX -ge 2 ]; then {outlasts_its_cancel}; fi; "
+    line += f"trap 'echo $DEPALMA_GANG_RANK >ckpt/a; exit 0' USR1{IDLE}"
+    job = shell(client, SHOW_OR + line, signal="USR1@100", array=4, gang=2, grace_s=100)
+    wait_until(job.tasks, lambda tasks: all(task.state == "running" and job.logs(task.index) for task in tasks))
+    ctl("cancel", f"{job.id}.2")
+    host = job.tasks()[0].host
+
+    ctl("host", "drain", host, "--deadline", "0")
+    wait_until(lambda: job.view().tasks.queued == 2)
+    client.undrain_host(host)
+    (tmp_path / "go").touch()
+
+    assert [job.wait(60).logs(0), job.logs(1)] == ["0\n", "1\n"]
+
+
 def test_the_owner_gets_the_host_after_the_stopped_task_has_saved(ctl, client, wait_until):
     job = shell(client, f"{SHOW_OR}trap 'echo saved >ckpt/a; exit 0' USR1{IDLE}", signal="USR1@100")
     host = wait_until(job.tasks, lambda tasks: tasks[0].state == "running" and job.logs())[0].host
