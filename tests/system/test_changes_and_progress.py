@@ -70,8 +70,9 @@ def test_a_schedule_whose_jobs_are_too_large_is_told_so(ctl):
     assert "No host can ever run the jobs of this schedule: it needs 64 CPUs" in said
 
 
-def test_large_inputs_are_named(client, tmp_path):
-    (tmp_path / "weights").write_bytes(os.urandom(3 << 20))
+@pytest.mark.parametrize("size_mib", [3, 9])
+def test_large_inputs_are_named(client, tmp_path, size_mib):
+    (tmp_path / "weights").write_bytes(os.urandom(size_mib << 20))
     job = client.command(["true"], inputs=[f"{tmp_path}/weights=weights"])
     assert job.wait(60).view().asked.inputs == ("weights",)
 

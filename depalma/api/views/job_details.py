@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from functools import lru_cache
+from functools import lru_cache, partial
 from itertools import islice
 from pathlib import Path
 
@@ -14,10 +14,13 @@ from msgspec.structs import replace
 from depalma import archive
 from depalma.api.context import Api, now
 from depalma.api.views.caches import CACHES, dependencies_of
+from depalma.blobs.errors import BadBlob, UnknownBlob
+from depalma.blobs.pulling import Holder
 from depalma.event_loop import in_slices
 from depalma.files import task_files
 from depalma.files.names import escaped
 from depalma.model import JobSpec, JobView, Payload
+from depalma.model.digests import is_chunked
 from depalma.model.jobs import OPTIONS
 from depalma.model.typed_commands import command_line, has_script
 from depalma.model.views import Asked, AskedOption
@@ -37,6 +40,9 @@ _LISTED_OPTIONS = [
     for option in OPTIONS.values()
     if option.label and option.field not in _WITH_OWN_ROWS and audience_of(JobSpec, option.field) <= Audience.READERS
 ]
+_HOST_ANSWERS_S = 2.0
+_REMEMBERED_ARCHIVES = 256
+_names_on_hosts: dict[str, tuple[str, ...]] = {}  #: by the digest of their archive
 
 
 async def with_details(api: Api, request: web.Request, job: Job, view: JobView) -> JobView:
@@ -74,18 +80,37 @@ def _asked(spec: JobSpec, inputs: tuple[str, ...]) -> Asked:
 
 
 async def _input_names(api: Api, inputs: Payload | None) -> tuple[str, ...]:
-    """Returns the first names, if this master has the archive. A view must not wait for a transfer."""
+    """Returns the first names. A view waits for no transfer, so of a host's archive it reads only the beginning."""
     blobs = api.services.blobs
-    if inputs is None or not blobs.has(inputs.digest):
+    if inputs is None:
         return ()
-    return await asyncio.to_thread(_names_in, blobs.path(inputs.digest))
+    digest = inputs.digest
+    if blobs.has(digest):
+        return await asyncio.to_thread(_names_in_file, blobs.path(digest))
+    if digest not in _names_on_hosts and is_chunked(digest) and blobs.hosts.holders(digest):
+        with suppress(TimeoutError, UnknownBlob, BadBlob):
+            reading = blobs.tasks.run(("names", digest), partial(_read_names, blobs.hosts.holders(digest)[0], digest))
+            await asyncio.wait_for(reading, _HOST_ANSWERS_S)
+    return _names_on_hosts.get(digest, ())
 
 
-@lru_cache(maxsize=256)
-def _names_in(path: Path) -> tuple[str, ...]:
+async def _read_names(holder: Holder, digest: str) -> None:
+    manifest = await holder.manifest(digest)
+    beginning = await holder.read(digest, next(manifest.batches(range(len(manifest))), []))
+    _names_on_hosts[digest] = await asyncio.to_thread(_names_in, bytes(beginning))
+    if len(_names_on_hosts) > _REMEMBERED_ARCHIVES:
+        del _names_on_hosts[next(iter(_names_on_hosts))]
+
+
+@lru_cache(maxsize=_REMEMBERED_ARCHIVES)
+def _names_in_file(path: Path) -> tuple[str, ...]:
+    return _names_in(path)
+
+
+def _names_in(source: Path | bytes) -> tuple[str, ...]:
     names, read_bytes = [], 0
     with suppress(archive.ArchiveError, OSError):  # its tasks will say what is wrong with it
-        for name, size_bytes, _ in islice(archive.files_in(path, task_files.LIMITS), _LISTED_FILES):
+        for name, size_bytes, _ in islice(archive.files_in(source, task_files.LIMITS), _LISTED_FILES):
             if not name.startswith(".depalma/"):
                 names.append(escaped(name))
             read_bytes += size_bytes
