@@ -458,7 +458,8 @@ class Agent:
             if not (core.connected and (core.is_unanswered(farewell) or core.pending or core.provisional)):
                 break
             await asyncio.sleep(0.02)
-        await self._blob_link.hand_over()
+        if self._monitor_ready.is_set():  # Otherwise the agent is still starting, and may have no link yet.
+            await self._blob_link.hand_over()
         self._exit.set()
 
     async def _end_monitor(self) -> None:
