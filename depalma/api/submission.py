@@ -102,7 +102,7 @@ async def _require_attachments(payload: Payload, field: str, blobs: BlobService)
 
 
 async def prepare_payload(payload: Payload, field: str, blobs: BlobService) -> Payload:
-    """Returns the payload with its size; a large inline one becomes a blob, a digest must be on a majority of masters.
+    """Returns the payload with its size; a large inline one becomes a blob, a digest must name a durable blob.
 
     Errors: Problem bad_field, unknown_blob; NoMajority.
     """

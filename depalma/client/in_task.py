@@ -25,7 +25,7 @@ _AGENT_AWAY_S = 600.0
 
 
 def checkpoint() -> None:
-    """Commits the task's checkpoint directory, and returns when a majority of masters has it on disk.
+    """Commits the task's checkpoint directory, and returns when it is on the disks of several machines.
 
     Call it when the files are complete and closed. While no leader can be reached, it waits. Outside a task it does
     nothing, so that the same program runs on a laptop. Errors: CheckpointFailed; the former version then still holds.

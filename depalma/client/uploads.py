@@ -79,7 +79,7 @@ _NONE = Uploaded()
 
 
 def upload_attachments(pickles: Iterable[bytes], confirmed: Confirmed | None = None) -> ApiCall[Uploaded]:
-    """Returns when a majority of masters has the attachments of these pickles. Errors: Rejected (too_large)."""
+    """Returns when the attachments of these pickles are stored durably. Errors: Rejected (too_large)."""
     packed = [one for one in pickles if isinstance(one, Packed) and (one.code is not None or one.blobs)]
     if not packed:
         return _NONE

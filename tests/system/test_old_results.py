@@ -192,6 +192,8 @@ def test_the_oldest_results_make_room_in_a_full_store(
 
     jobs.append(train(client))
     assert gone(client, jobs) == jobs[2:3], "on the masters"
+    # A leader counts the budget by its own files, and the third master gets its copies a moment later.
+    wait_until(lambda: len(list(cluster.directory.glob("m?/blobs/chunked/" + "?" * 64))) == 3 * 3)
     first_leader = cluster.leader()
     cluster.kill(first_leader)
     jobs.append(train(client))

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
-
 from msgspec.structs import replace
 
 from depalma.state.cluster_state import ClusterState
@@ -53,9 +51,12 @@ def _inheritance(state: ClusterState, source: Job, task: int) -> dict[tuple[int,
     for heir in state.jobs.values() if end_of(source, task) else ():
         for dependency in heir.spec.after:
             if dependency.checkpoint and dependency.job == source.id:
-                with contextlib.suppress(NoCheckpoint):
-                    for index, version in versions_for(heir.spec, dependency, source).items():
-                        found[heir.id, index] = replace(version, left_by=0)
+                try:
+                    versions = versions_for(heir.spec, dependency, source)
+                except NoCheckpoint:
+                    continue
+                for index, version in versions.items():
+                    found[heir.id, index] = replace(version, left_by=0)
     return found
 
 
