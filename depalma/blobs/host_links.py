@@ -288,15 +288,16 @@ class HostLinks:
     # ------------------------------------------------------------ for clients and masters
 
     def ticket_holders(self, digest: str, avoid: Collection[str] = (), *, spare_owners: bool) -> list[HostLink]:
-        """Returns the hosts from which a blob can be read with a ticket, the next to serve first.
-
-        A host whose owner is there serves only what no other host can, and with `spare_owners` nothing.
-        """
+        """Returns the hosts from which a blob can be read with a ticket, the next to serve first."""
         usable = [
             link
             for link in self.holders(digest)
             if link.host not in avoid and self.understands(link, Capability.DIRECT_TRANSFERS)
         ]
+        return self._in_turn(usable, spare_owners=spare_owners)
+
+    def _in_turn(self, usable: list[HostLink], *, spare_owners: bool) -> list[HostLink]:
+        """A host whose owner is there serves only what no other host can, and with `spare_owners` nothing."""
         idle = [link for link in usable if self.state().hosts[link.host].presence is None]
         return sorted(idle if idle or spare_owners else usable, key=lambda link: link.last_served)
 
@@ -364,9 +365,7 @@ class HostLinks:
         usable = [other for other in others if other is not link and other.host not in avoid]
         if len(avoid) >= _MOST_FAILED_PEERS:
             usable = []
-        # A host whose owner is there serves only what no other host can.
-        idle = [other for other in usable if self.state().hosts[other.host].presence is None]
-        names = [other.host for other in sorted(idle or usable, key=lambda other: other.last_served)]
+        names = [other.host for other in self._in_turn(usable, spare_owners=False)]
         size_bytes = holders[0].blobs[digest].size_bytes if holders else size_bytes
         chosen = [self._links[name] for name in chains.choose(host, names, size_bytes)]
         if chosen:

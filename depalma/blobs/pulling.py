@@ -126,6 +126,16 @@ async def receive_batch(body: aiohttp.StreamReader, size_bytes: int, standstill_
     return buffer[:filled]
 
 
+async def first_manifest(digest: str, holders: Mapping[str, Holder], errors: dict[str, Exception]) -> Manifest | None:
+    """Returns a blob's manifest from the first holder that has it, and adds the failures before that to `errors`."""
+    for name, holder in holders.items():
+        try:
+            return await holder.manifest(digest)
+        except (UnknownBlob, BadBlob) as error:
+            errors[name] = error
+    return None
+
+
 async def pull(
     files: ChunkedFiles,
     digest: str,
@@ -137,13 +147,8 @@ async def pull(
     `begin` makes room for the blob and calls `files.begin`. Errors: NoRoom, BadBlob.
     """
     errors: dict[str, Exception] = {}
-    for name, holder in holders.items():
-        try:
-            manifest = await holder.manifest(digest)
-            break
-        except (UnknownBlob, BadBlob) as error:
-            errors[name] = error
-    else:
+    manifest = await first_manifest(digest, holders, errors)
+    if manifest is None:
         return errors
     # Every machine fetches in ascending order, so a holder that is itself still fetching has the early chunks first.
     batches = deque(manifest.batches(await begin(manifest)))

@@ -17,7 +17,7 @@ from depalma.blobs.host_links import HostLink
 from depalma.event_loop import in_slices
 from depalma.model.blob_protocol import ListCommits
 from depalma.model.features import Capability
-from depalma.model.restores import HOLD_S, CommitNote, HeldData, UnusedCheckpoint
+from depalma.model.restores import HOLD_S, CommitNote, HeldData, UnusedCheckpoint, highest_of_each_task
 from depalma.state.queries.noted_versions import is_unused
 from depalma.state.steps import Steps
 
@@ -105,7 +105,7 @@ class RestoreHold:
     def unused_notes(self) -> Steps[list[CommitNote]]:
         """Returns the highest version of each task if the state lacks it, for the tasks that have committed last."""
         unused = []
-        for note in {note.owner: note for note in sorted(self.notes(), key=lambda note: note.rank)}.values():
+        for note in highest_of_each_task(self.notes()):
             if is_unused(self._blobs.state(), note):
                 unused.append(note)
             yield

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from math import inf
 
 from msgspec import Struct
@@ -46,6 +47,11 @@ class CommitNote(Struct, frozen=True, gc=False):
     def rank(self) -> tuple[int, float]:
         """Orders the versions of a task by how far they have got."""
         return self.version, self.committed_at
+
+
+def highest_of_each_task(notes: Iterable[CommitNote]) -> list[CommitNote]:
+    """Returns one note for each task: that of its highest version."""
+    return list({note.owner: note for note in sorted(notes, key=lambda note: note.rank)}.values())
 
 
 class UnusedCheckpoint(Struct, frozen=True, kw_only=True):

@@ -13,7 +13,7 @@ import msgspec
 from depalma.blobs.chunked_files import manifest_path
 from depalma.files.durable import replace_file, sync_to_disk
 from depalma.model.digests import is_chunked
-from depalma.model.restores import CommitNote
+from depalma.model.restores import CommitNote, highest_of_each_task
 
 log = logging.getLogger(__name__)
 
@@ -77,5 +77,5 @@ class NoteFiles:
 
     def newest(self, most_tasks: int) -> set[str]:
         """Returns the blob with the highest version of each task, for the tasks that have committed last."""
-        highest = {note.owner: note for note in sorted(self, key=lambda note: note.rank)}
-        return {note.digest for note in sorted(highest.values(), key=lambda note: -note.committed_at)[:most_tasks]}
+        highest = highest_of_each_task(self)
+        return {note.digest for note in sorted(highest, key=lambda note: -note.committed_at)[:most_tasks]}

@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 
 from depalma.blobs.chunked_files import ChunkedFiles
 from depalma.blobs.errors import BadBlob, NoRoom, UnknownBlob
-from depalma.blobs.pulling import REQUESTS_AT_ONCE, Holder
+from depalma.blobs.pulling import REQUESTS_AT_ONCE, Holder, first_manifest
 from depalma.files.buffers import recycle
 from depalma.model.manifests import BATCH_BYTES, CHUNKED_FROM_BYTES, Manifest
 
@@ -48,7 +48,7 @@ class ChainFetch:
 
     async def run(self, begin: Callable[[Manifest], Awaitable[list[int]]]) -> None:
         """Returns when the blob is complete or all holders have failed. `begin` and errors: as `pulling.pull`."""
-        manifest = await self._manifest()
+        manifest = await first_manifest(self._digest, self._holders, self.errors)
         if manifest is None:
             return
         wanted_bytes = max(CHUNKED_FROM_BYTES, manifest.size_bytes // _BATCHES, int(self.bytes_per_s * _BATCH_S))
@@ -65,14 +65,6 @@ class ChainFetch:
         if (size_bytes := manifest.size_of(numbers)) >= CHUNKED_FROM_BYTES:
             self.bytes_per_s = size_bytes / (time.monotonic() - began_s)
         await self._files.finish(self._digest)
-
-    async def _manifest(self) -> Manifest | None:
-        for name, holder in self._holders.items():
-            try:
-                return await holder.manifest(self._digest)
-            except (UnknownBlob, BadBlob) as error:
-                self.errors[name] = error
-        return None
 
     async def _read_all(self, source: str) -> None:
         """Reads in ascending order, as the source itself does, until nothing is missing or it fails."""
