@@ -346,7 +346,7 @@ def test_the_images_samples_do_not_join_the_jobs_inputs_in_silence(client, image
         return client.command([IMAGE_COMMAND], image=app, inputs=[tmp_path / "mine.csv"]).wait(100)
 
     assert run_after("true").logs() == "mine\n"
-    assert "the task sees the image's sample.csv," in run_after("true sample.csv").logs(stream="stderr")
+    assert "the task sees the image's sample.csv\n" in run_after("true sample.csv").logs(stream="stderr")
 
 
 def test_a_declared_output_does_not_begin_with_the_images_file(client, image, tmp_path):

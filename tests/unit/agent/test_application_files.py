@@ -24,10 +24,12 @@ def files_for(tmp_path, monkeypatch):
 @pytest.mark.parametrize(
     ("line", "job", "linked"),
     [
-        ("tool --saved-model model.pt", "", ENTRIES),
-        ("tool --out=results/new.csv", "", ENTRIES),
-        ("tool", "test model.pt", ENTRIES),
+        ("tool --saved-model model.pt", "", {"model.pt"}),
+        ("tool --out=results/new.csv", "", {"results"}),
+        ("python main.py", "", ENTRIES),
+        ("python -m main", "", ENTRIES),
         ("uvicorn main:app", "", ENTRIES),
+        ("conda run -n main", "", set()),
         ("./start", "", ENTRIES),
         ("./start", "ls results", {"model.pt"}),
         ("tool mine.csv", "", set()),
@@ -38,15 +40,14 @@ def test_a_named_entry_brings_links_and_the_task_says_what_it_sees(files_for, li
     files = files_for(line, job)
     files.link_here([])
     assert set(os.listdir()) == linked
-    (warning,) = files.warnings()
+    warning = "\n".join(files.warnings())
     assert ("sees the image's" if linked else "do not lead to the image's") in warning
     assert "model.pt" in warning
 
 
-def test_a_plain_wrapper_of_the_jobs_program_brings_neither_links_nor_warnings(files_for):
-    files = files_for("tini --", "ls model.pt")
-    assert not files.named
-    assert not files.warnings()
+def test_the_missing_file_that_the_job_names_is_reported_first(files_for):
+    (warning,) = files_for("tini --", "ls model.pt").warnings()
+    assert "do not lead to the image's model.pt, main.py" in warning
 
 
 @pytest.mark.parametrize("before", ["--config", "--export-weights", "--input=a", "--output=a", "--save;", "--save\n"])
@@ -67,31 +68,12 @@ def test_the_jobs_outputs_and_directories_cover_the_images(files_for):
 
 
 @pytest.mark.parametrize(
-    ("line", "job", "linked"),
-    [
-        ("sh -c", "A=results;ls", set()),
-        ("sh", "-c ls;results", set()),
-        ("python -u", "mine.py --out results", set()),
-        ("./start", "activated-tool --out results", {"model.pt"}),
-        ("python main.py", "sh mine.py", {"main.py"}),
-        ("python main.py", "sort", ENTRIES),
-        ("python main.py", "mine.py", ENTRIES),
-        ("./start", "load", ENTRIES),
-        ("./start", "main.py", ENTRIES),
-        ("tool", "./mine.csv model.pt", ENTRIES),
-        ("tool", "--config mine.py model.pt", ENTRIES),
-        ("python", "main.py mine.py", ENTRIES),
-        ("/usr/bin/python3.12", "-u mine.py results", set()),
-        ("pvpython", "mine.py --out results", set()),
-        ("spark-submit", "mine.py --out results", set()),
-        ("uv run --frozen", "mine.py --out results", set()),
-        ("tini -- python3", "mine.py --out results", set()),
-        ("tool run", "mine.py model.pt", ENTRIES),
-    ],
+    ("line", "linked"),
+    [("sh -c", set()), ("python", set()), ("launcher", set()), ("./start", {"model.pt"}), ("python main.py", ENTRIES)],
 )
-def test_a_program_of_the_job_is_told_from_arguments_for_that_of_the_image(files_for, tmp_path, line, job, linked):
+@pytest.mark.parametrize("job", ["-W ignore mine.py --out results", "main.py model.pt", "sort"])
+def test_the_words_of_the_job_do_not_change_the_links(files_for, tmp_path, line, job, linked):
     (tmp_path / "job/mine.py").touch()
-    (tmp_path / "job/mine.csv").touch(0o755)  # All files from a Windows share are executable.
     files_for(line, job).link_here([])
     assert set(filter(os.path.islink, os.listdir())) == linked
 
