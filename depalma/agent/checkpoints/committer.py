@@ -100,7 +100,7 @@ class Committer(AttemptListener):
                 return ""
             # By the checkpoint exit code, the script itself says that the files are complete.
             if not report.exit_code or report.exit_code != attempt.job.spec.checkpoint_exit_code:
-                self._check_no_crash(ref, has_succeeded=report.outcome == "succeeded")
+                await self._check_no_crash(attempt, directory, has_succeeded=report.outcome == "succeeded")
             await self._commit(attempt, directory, _now_ns(), at_exit=True)
         except CheckpointFailed as error:
             return printable(str(error))
@@ -108,13 +108,14 @@ class Committer(AttemptListener):
             self._runner.emit(WarnUser(ref, AWAITS_ROOM, ""))
         return ""
 
-    def _check_no_crash(self, ref: AttemptRef, *, has_succeeded: bool = False) -> None:
-        """Errors: CheckpointFailed. A task that has succeeded never resumes, so new files only get a warning."""
-        can_do_harm = not has_succeeded or self._attempt(ref).may_have_checkpoint
-        if can_do_harm and (problem := self._crashes.problem(ref, ignores_new_files=has_succeeded)):
-            raise CheckpointFailed(problem)
-        if has_succeeded and (problem := self._crashes.problem(ref)):
-            self._runner.emit(WarnUser(ref, "new checkpoint files", f"the checkpoint has new files, but {problem}"))
+    async def _check_no_crash(
+        self, attempt: LocalAttempt, directory: CheckpointDirectory, *, has_succeeded: bool
+    ) -> None:
+        if not has_succeeded:
+            self._crashes.check(attempt.ref)
+        elif self._crashes.has_suspects(attempt.ref):
+            present = {file.name for file in await asyncio.to_thread(directory.listing)}
+            self._crashes.check_last_state(attempt, self._staging.committed_names(attempt.ref), present)
 
     async def check_other_rank(self, ref: AttemptRef) -> None:
         """Warns if an ended attempt of a rank other than 0 has left checkpoint files."""
@@ -205,7 +206,7 @@ class Committer(AttemptListener):
         if await self._is_unchanged(attempt, directory, before):
             return False
         await asyncio.to_thread(directory.check_closed)
-        self._check_no_crash(attempt.ref)
+        self._crashes.check(attempt.ref)
         self._crashes.accept_changes(attempt.ref)
         await self._commit(attempt, directory, _now_ns(), expected=before)
         return True

@@ -64,13 +64,13 @@ class CheckpointDirectory(NamedTuple):
         with self._opened() as path:
             return not content_hashes.changed(hashes, scratch_walk.readable(path))
 
-    def directories(self) -> Iterator[str]:
-        """Yields its own path and those of the directories below it. Each is valid until the next is asked for."""
+    def directories(self) -> Iterator[tuple[str, str]]:
+        """Yields the names and paths of itself and its directories. A path is valid until the next is asked for."""
         with self._opened() as path:
-            yield path
+            yield os.curdir, path
             for entry in scratch_walk.walk(path, os.path.realpath(path)):
                 if entry.is_directory and not entry.problem:
-                    yield entry.path
+                    yield entry.name, entry.path
 
     def check_closed(self) -> None:
         """Returns if no file is open for writing: a writer that only pauses has not finished."""

@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
+from collections.abc import Set
 
 from depalma.agent.attempt_listener import AttemptListener, Running
 from depalma.agent.checkpoints.crash_watch import CrashWatch, programs_among
 from depalma.agent.checkpoints.directory import CheckpointDirectory
 from depalma.agent.core.agent_core import AgentCore
-from depalma.agent.core.events import LocalAttempt
+from depalma.agent.core.events import LocalAttempt, WarnUser
 from depalma.agent.monitor import messages as msg
 from depalma.agent.monitor import process_tree
 from depalma.agent.runner import Runner
@@ -36,9 +37,29 @@ class ScriptCrashes(AttemptListener):
         self._pollers: dict[AttemptRef, deque[int]] = {}
         self._in_thread = asyncio.Lock()  #: A watch must not be closed while a thread adds directories to it.
 
-    def problem(self, ref: AttemptRef, *, ignores_new_files: bool = False) -> str:
-        """Returns which failure may have left an attempt's directory half written; empty if none is known."""
-        return self._watches[ref].problem(ignores_new_files=ignores_new_files) if ref in self._watches else ""
+    def has_suspects(self, ref: AttemptRef) -> bool:
+        """Returns whether a program of an attempt has failed after an uncommitted change."""
+        return ref in self._watches and bool(self._watches[ref].suspects())
+
+    def check(self, ref: AttemptRef) -> None:
+        """Returns unless a crash may have left an attempt's directory half written. Errors: CheckpointFailed."""
+        if ref in self._watches and (crashes := self._watches[ref].crashes()):
+            raise CheckpointFailed(crashes[0].problem())
+
+    def check_last_state(self, attempt: LocalAttempt, committed: Set[str], present: Set[str]) -> None:
+        """Does the same for an attempt that has succeeded. It never resumes, so only a lost state is an error.
+
+        `committed` has the files of its last version, and `present` those that it has left.
+        """
+        watch = self._watches.get(attempt.ref)
+        if watch is None:
+            return
+        for crash in watch.crashes():
+            if attempt.may_have_checkpoint and not watch.has_spared_state(crash, committed, present):
+                raise CheckpointFailed(crash.problem())
+        if suspects := watch.suspects():
+            text = f"the checkpoint has new files, but {suspects[0].problem()}"
+            self._runner.emit(WarnUser(attempt.ref, "new checkpoint files", text))
 
     def accept_changes(self, ref: AttemptRef) -> None:
         """Notes that an attempt's directory is complete as it is now."""
@@ -84,12 +105,12 @@ class ScriptCrashes(AttemptListener):
             if not (programs and scratch and (watch := self._watch_of(attempt, main_pid=pids[0]))):
                 return
             watch.add(programs)
-            if watch.has_new_directories:
+            if watch.directories.has_new_directories:
                 directory = CheckpointDirectory(scratch, attempt.job.spec.checkpoint)
                 try:
-                    await asyncio.to_thread(watch.watch_directories, directory.directories())
+                    await asyncio.to_thread(watch.directories.watch, directory.directories())
                 except CheckpointFailed:  # The task has removed the directory, and may make it again.
-                    watch.has_new_directories = True
+                    watch.directories.has_new_directories = True
 
     def _watch_of(self, attempt: LocalAttempt, main_pid: int) -> CrashWatch | None:
         if attempt.ref not in self._watches and len(self._watches) < _MOST_WATCHES:

@@ -152,6 +152,11 @@ class StagingDirectory:
         """Notes that an ended attempt has no uncommitted files, so that they are not read again. Does not block."""
         self._committed[ref] = self._committed.get(ref, _NOTHING_COMMITTED)._replace(hashes={})
 
+    def committed_names(self, ref: AttemptRef) -> set[str]:
+        """Returns the files of an attempt's last checkpoint, within its directory; none if they are not known."""
+        committed = self._committed.get(ref, _NOTHING_COMMITTED)
+        return {name.removeprefix(f"{committed.directory}/") for name, *_ in committed.versions}
+
     def looks_committed(self, ref: AttemptRef, name: str, files: Iterable[FileState]) -> bool:
         """Returns whether names, sizes and times are those of the version that an attempt got or committed last."""
         committed = self._committed.get(ref)

@@ -40,7 +40,7 @@ sys.exit(int(sys.argv[1]))
 """
 
 
-def problem_after(line, directory, **options):
+def problem_after(line, directory, *, has_succeeded=False):
     (directory / "ckpt/deep").mkdir(parents=True)
     (directory / "ckpt/old").touch()
     for name, text in {"run": PROGRAM, "helper": HELPER}.items():
@@ -53,14 +53,18 @@ def problem_after(line, directory, **options):
         subprocess.Popen(argv, cwd=directory, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE) as script,
         contextlib.closing(CrashWatch(script.pid, checkpoint_exit_code=85)) as watch,
     ):
-        watch.watch_directories(CheckpointDirectory(str(directory), "ckpt").directories())
+        watch.directories.watch(CheckpointDirectory(str(directory), "ckpt").directories())
         for waiting in script.stdout:
             watch.add(programs_among([script.pid, *(pid for pid, _ in process_tree.descendants(script.pid))]))
-            if watch.has_new_directories:
-                watch.watch_directories(CheckpointDirectory(str(directory), "ckpt").directories())
+            if watch.directories.has_new_directories:
+                watch.directories.watch(CheckpointDirectory(str(directory), "ckpt").directories())
             os.kill(int(waiting), signal.SIGUSR1)
         script.wait()
-        return watch.problem(**options)
+        present = {file.name for file in CheckpointDirectory(str(directory), "ckpt").listing()}
+        for crash in watch.crashes():
+            if not (has_succeeded and watch.has_spared_state(crash, {"old"}, present)):
+                return crash.problem()
+        return ""
 
 
 @pytest.mark.parametrize(
@@ -130,7 +134,7 @@ def test_other_failures_do_not_count(line, tmp_path):
         ("./run ckpt/a/new 0 ckpt/old; ./run log 0; rm -r ckpt/a; ./run ckpt/b/new 3", True),
         ("./run ckpt/a/new 0 ckpt/old; ./run log 0; rm -r ckpt/a; mkdir ckpt/b; ./run ckpt/b/new 3", True),
         ("./run ckpt/new 0 ckpt/old >ckpt/log; ./run log 0; rm ckpt/new; ./run ckpt/next 3", True),
-        ("mkdir ckpt/a; ./run ckpt/new 0 ckpt/old; ./run log 0; rmdir ckpt/a; ./run ckpt/score 3", False),
+        ("./run ckpt/old 0 >ckpt/log; ./run log 3 >>ckpt/log", False),
         ("./run ckpt/old 0; ./run ckpt/part 0; ./run log 0; rm ckpt/part; ./run ckpt/score 3", False),
         ("./run ckpt/old 0; mkdir ckpt/a; (echo head; exec ./run log 3) >ckpt/a/score", False),
         ("./run ckpt/a/new 0 ckpt/old; ./run log 0; rm ckpt/a/new; ./run ckpt/b/new 3", True),
@@ -138,4 +142,4 @@ def test_other_failures_do_not_count(line, tmp_path):
     ],
 )
 def test_new_files_are_told_from_committed_ones(line, counts, tmp_path):
-    assert bool(problem_after(line, tmp_path, ignores_new_files=True)) == counts
+    assert bool(problem_after(line, tmp_path, has_succeeded=True)) == counts

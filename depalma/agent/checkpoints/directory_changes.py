@@ -1,0 +1,82 @@
+"""What has happened in a checkpoint directory since its last commit, and whether a failure has spared the saved state.
+
+Times are the numbers of a `CrashWatch`'s events, and 0 stands for none. Paths are relative to the directory.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Collection, Iterator, Set
+from dataclasses import dataclass
+from typing import Literal
+
+#: The directory itself. Its removal also stands for changes that could not be followed.
+TOP = "."
+_MOST_PATHS = 10_000
+
+Change = Literal["made file", "made directory", "written", "removed"]
+
+
+@dataclass
+class _Entry:
+    #: Since when it may hold a state. A new file does so once it is closed, since a shell opens `>file` in advance.
+    filled_at: int | None
+    changed_at: int = 0
+    removed_at: int = 0
+
+    def is_newer_than(self, time: int) -> bool:
+        return self.filled_at is None or self.filled_at > time
+
+
+class DirectoryChanges:
+    """A change of a directory counts for all that is below it, because a new one is watched only a little later."""
+
+    def __init__(self) -> None:
+        self._entries: dict[str, _Entry] = {}
+
+    def note(self, path: str, change: Change, time: int) -> None:
+        """Notes a change. A move is the removal of one path, and the writing of another."""
+        if path not in self._entries and len(self._entries) >= _MOST_PATHS:
+            path, change = TOP, "removed"
+        if path not in self._entries:
+            # What was not seen to be made may be as old as its directory.
+            assumed = next((above.filled_at for above in self._along(path)), 0)
+            self._entries[path] = _Entry({"made file": None, "made directory": time}.get(change, assumed))
+        entry = self._entries[path]
+        entry.changed_at = time
+        if change == "written" and entry.filled_at is None:
+            entry.filled_at = time
+        if change == "removed":
+            entry.removed_at = time
+
+    def has_whole_state(self, committed: Set[str], present: Set[str], saves: Collection[range], began: int) -> bool:
+        """Returns whether a state lies beside the files of a failed program, whose writing `began` at that time.
+
+        `committed` has the files of the last version, if they are known, and `present` those of now. `saves` are the
+        times in which earlier programs wrote that then succeeded.
+        """
+        if committed and committed <= present and all(self._changed_at(path) < began for path in committed):
+            return True
+
+        # Many programs give each state a new name, and remove the old one. A script may do the latter before a save.
+        def is_in_save(time: int) -> bool:
+            return any(time in save for save in saves)
+
+        if not any(is_in_save(self._changed_at(path)) for path in present):
+            return False
+        if not all(any(entry.removed_at for entry in self._along(path)) for path in committed - present):
+            return False  # It went before the watch began.
+        saved_at = max(save[-1] for save in saves)
+        older = [entry for entry in self._entries.values() if not entry.is_newer_than(saved_at)]
+        removals = [entry.removed_at for entry in older if entry.removed_at]
+        return all(entry.changed_at < began for entry in older) and all(map(is_in_save, removals))
+
+    def _changed_at(self, path: str) -> int:
+        return max((entry.changed_at for entry in self._along(path)), default=0)
+
+    def _along(self, path: str) -> Iterator[_Entry]:
+        """Yields what is noted of a path and of the directories above it."""
+        if path in self._entries:
+            yield self._entries[path]
+        if path != TOP:
+            yield from self._along(os.path.dirname(path) or TOP)
