@@ -547,7 +547,7 @@ class _Round:
         if job.id in self.pauses or job.resumes_despite_hold or not self.reserves:
             return None
         if job.id not in self.meeting:
-            self.meeting[job.id] = MeetingCalls(self.state, job) if is_worth_grouping(job) else None
+            self.meeting[job.id] = MeetingCalls(self.state, job, self.pool.offers) if is_worth_grouping(job) else None
         return self.meeting[job.id]
 
     def _nearer(

@@ -19,6 +19,7 @@ from depalma.blobs.host_links import HostLink, HostLinks
 from depalma.blobs.shared_tasks import SharedTasks
 from depalma.model.blob_protocol import Drop, FileSizes, Keep, MeasureFiles, Release, RemoveLeftFiles
 from depalma.model.features import Capability
+from depalma.scheduler.near_results import meeting_hosts
 from depalma.state.hosts import Host
 
 log = logging.getLogger(__name__)
@@ -141,6 +142,8 @@ class HostCopies:
         if self.count(digest) < self.safe and holders and all(link.is_shunned for link in holders):
             return []
         start = _place_in_ring(holders[0].host if holders else digest)
+        # If the blob is a result, a copy there spares the call that reads it a fetch.
+        near = meeting_hosts(state, holders[0].host) if holders else ()
 
         def is_usable(link: HostLink) -> bool:
             is_idle = digest in link.blobs or state.hosts[link.host].presence is None
@@ -149,7 +152,7 @@ class HostCopies:
         def rank(link: HostLink) -> tuple[object, ...]:
             place = _place_in_ring(link.host)
             work = not link.is_durable(digest), digest not in link.blobs
-            return work, link.is_beside_leader, link.incoming_bytes, place < start, place
+            return work, link.is_beside_leader, link.incoming_bytes, link.host not in near, place < start, place
 
         ranked = sorted(filter(is_usable, self._links.connected()), key=rank)
         found = self._one_for_each_machine(ranked, digest, size_bytes)

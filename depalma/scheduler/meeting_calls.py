@@ -10,11 +10,21 @@ Nothing is remembered between rounds, since the state tells where each call ran 
 from __future__ import annotations
 
 from collections import Counter, deque
+from collections.abc import Mapping
 from typing import NamedTuple
 
 from depalma.model.sources import Source
 from depalma.scheduler.data_locality import LEAST_BYTES
-from depalma.scheduler.near_results import MOST_PARTNERS, large_results, partners_of, reader_of, size_of, sources_of
+from depalma.scheduler.near_results import (
+    MOST_PARTNERS,
+    bytes_on_hosts,
+    large_results,
+    partners_of,
+    reader_of,
+    size_of,
+    sources_of,
+)
+from depalma.scheduler.placement import HostOffer
 from depalma.state.cluster_state import ClusterState
 from depalma.state.jobs import Job
 from depalma.state.queue.sources import TaskId
@@ -47,10 +57,11 @@ def is_worth_grouping(job: Job) -> bool:
 class MeetingCalls:
     """The queued calls of one job during one round."""
 
-    def __init__(self, state: ClusterState, job: Job) -> None:
+    def __init__(self, state: ClusterState, job: Job, offers: Mapping[str, HostOffer]) -> None:
         self.taken: set[int] = set()  #: positions
         self._state = state
         self._job = job
+        self._offers = offers
         self._piles: dict[str, list[_Call]] = {}  #: by host; none is empty
         self._new_families: deque[list[_Call]] = deque()
         self._meeting_hosts: dict[tuple[TaskId, int], str] = {}
@@ -106,9 +117,7 @@ class MeetingCalls:
     def _home(self, path: list[TaskId], sources: tuple[Source, ...]) -> tuple[str, int]:
         """Returns where the first call of a path belongs, and its distance. The host is empty in a new family."""
         if arguments := large_results(self._state, sources):
-            bytes_by_host: Counter[str] = Counter()
-            for outcome in arguments + partners_of(self._state, path[0]):
-                bytes_by_host[outcome.host] += size_of(outcome)
+            bytes_by_host = bytes_on_hosts(arguments + partners_of(self._state, path[0]), self._offers)
             return bytes_by_host.most_common(1)[0][0], 0
         for distance, reader in enumerate(path[1:], 1):
             if host := self._meeting_host(reader, distance):

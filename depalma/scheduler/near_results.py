@@ -2,18 +2,19 @@
 
 A task prefers the host that has most of their bytes, among hosts that are equally good otherwise. A short task may be
 queued there although another host has a free slot, if that takes less time than the transfer. The large results
-that its own will meet in a later call count like arguments.
+that its own will meet in a later call count like arguments, and its own durable copy goes to their hosts.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
+from itertools import islice
 from typing import NamedTuple
 
 from depalma.model.sources import Source
 from depalma.scheduler.data_locality import LEAST_BYTES
-from depalma.scheduler.placement import HostCandidate, HostPool, choice
+from depalma.scheduler.placement import HostCandidate, HostOffer, HostPool, choice
 from depalma.state.cluster_state import ClusterState
 from depalma.state.completions import FinishedTask
 from depalma.state.jobs import Job
@@ -52,12 +53,9 @@ def nearer_hosts(
 
     `fitting` are the bits of the hosts that fit the request.
     """
-    bytes_by_host: Counter[str] = Counter()
     call = TaskId(job.id, job.first + position)
-    for outcome in large_results(pool.state, sources_of(pool.state, call)) + partners_of(pool.state, call):
-        bytes_by_host[outcome.host] += size_of(outcome)
-        if outcome.host != best.host.name and outcome.result and outcome.result.digest in best.holds:
-            bytes_by_host[best.host.name] += size_of(outcome)
+    results = large_results(pool.state, sources_of(pool.state, call)) + partners_of(pool.state, call)
+    bytes_by_host = bytes_on_hosts(results, pool.offers, best.host.name)
     for name, size_bytes in bytes_by_host.most_common():
         saved_bytes = size_bytes - bytes_by_host[best.host.name]
         if saved_bytes <= 0:
@@ -68,6 +66,30 @@ def nearer_hosts(
             is_as_good = choice(candidate, request)[:2] == choice(best, request)[:2]  # preferences and priority level
             if is_as_good and candidate.takes(request):
                 yield NearHost(candidate, saved_bytes)
+
+
+def bytes_on_hosts(results: list[FinishedTask], offers: Mapping[str, HostOffer], *others: str) -> Counter[str]:
+    """Returns how many of these bytes the hosts that made them, and some others, have made or have a copy of."""
+    found: Counter[str] = Counter()
+    for outcome in results:
+        found[outcome.host] += size_of(outcome)
+    for name in dict.fromkeys([*islice(found, MOST_PARTNERS), *others]):
+        holds = offers[name].holds if name in offers else ()
+        copied = (one for one in results if one.host != name and one.result and one.result.digest in holds)
+        found[name] += sum(map(size_of, copied))
+    return found
+
+
+def meeting_hosts(state: ClusterState, host: str) -> set[str]:
+    """Returns the hosts of the calls whose results will meet those of a host's oldest attempts."""
+    found = set()
+    for job_id, task, _ in islice(state.hosts[host].attempts, MOST_PARTNERS):
+        reader = reader_of(state, TaskId(job_id, task))
+        for source in sources_of(state, reader) if reader else ():
+            job = state.jobs.get(source.job)
+            if job is not None and (attempt := job.running.get(source.task) or job.outcome(source.task)):
+                found.add(attempt.host)
+    return found - {host}
 
 
 def partners_of(state: ClusterState, call: TaskId) -> list[FinishedTask]:

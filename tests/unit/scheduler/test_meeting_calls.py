@@ -12,6 +12,7 @@ from depalma.leader.data_locations import DataLocations
 from depalma.model import Payload
 from depalma.model.sources import SAME_SUBMISSION, Source, SourceGroup
 from depalma.scheduler.meeting_calls import SPAN
+from depalma.scheduler.near_results import meeting_hosts
 from depalma.state.jobs import Job
 from tests.unit.state.pipeline_makers import CALL, large
 
@@ -113,3 +114,22 @@ def test_a_short_call_waits_for_its_data_if_fetches_are_slow(bench: Any, fetches
     (planned,) = plan(bench.state, offers, {job.id: 0.2}, bench.now, bench.term, 9, bytes_per_s=locations.bytes_per_s)
 
     assert planned.host == host
+
+
+@pytest.mark.parametrize("has_both", ["h1", "h2"])
+def test_a_result_is_copied_to_its_partner_and_their_reader_runs_there(bench: Any, has_both: str) -> None:
+    add_hosts(bench, 3)
+    job = submit_tree(bench, [0, 1])
+    bench.assign((job.id, 0, 1), host="h1")
+    assert not meeting_hosts(bench.state, "h1")
+    bench.assign((job.id, 1, 1), host="h2")
+    assert meeting_hosts(bench.state, "h1") == {"h2"}
+    bench.finish((job.id, 0, 1), host="h1", result=large(0))
+    assert meeting_hosts(bench.state, "h2") == {"h1"}
+    bench.finish((job.id, 1, 1), host="h2", result=large(1))
+    holds = {has_both: {large(0).digest, large(1).digest}}
+    offers = {name: HostOffer(f"{name}-1", 1, holds=holds.get(name, ())) for name in bench.state.hosts}
+
+    (planned,) = plan(bench.state, offers, {}, bench.now, bench.term, 9)
+
+    assert planned.host == has_both
