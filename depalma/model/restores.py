@@ -9,6 +9,8 @@ from msgspec import Struct
 
 HOLD_DAYS = 7
 HOLD_S = HOLD_DAYS * 86_400.0
+#: After this time, a full store may take the room of all that is held, except checkpoints.
+FIRM_HOLD_S = 86_400.0
 
 
 class Restore(Struct, frozen=True, array_like=True, gc=False):
