@@ -1,8 +1,10 @@
 """Lets an entry point such as `python main.py` find its files when the task does not start where the image expects.
 
-Only the image's words decide what is linked, since nothing tells whether a job's word is a program, an input or an
-output. The task says which of the image's files it sees. This runs in the launcher, inside the image and in the task's
-working directory.
+An *application* of the image may open any of its neighbours, so all of them are linked. A *wrapper* only prepares the
+job's own program, which would take them for the job's files, so only what it names is linked. The job's words name
+nothing, since they may mean inputs or outputs. The task says which of the image's files it sees.
+
+This runs in the launcher, inside the image and in the task's working directory.
 """
 
 from __future__ import annotations
@@ -21,9 +23,11 @@ _IMPLIED_FILES = {"npm": "package.json", "yarn": "package.json", "make": "Makefi
 _PATH = r"[\w./+$-]+"
 #: In shell code: a whole word without quotes, unless output is written to it.
 _PLAIN_WORD = r"(?a)(?<![^\s;&|(])(?<!>\s)[\w.][\w./+-]*(?![^\s;&|)<>])"
-#: `python -m tool`, `celery -A tool`, `flask --app tool` and `uvicorn tool:app`.
-_MODULE = r"""(?<!\S)(?:-m|-A|--app)[ =]["']?([\w.]+)|([\w.]+):[^\W\d]"""
-_RUNS_ARGUMENTS = r'(?m)(^|;|&&|\bexec|\beval)[ \t]*"?\$\{?[@*]'
+#: `python -m tool`, `import tool`, `celery -A tool`, `flask --app tool`, `uvicorn tool:app` and `gunicorn tool.wsgi`.
+_MODULE = r"""(?<![\w-])(?:-[uOBs]*m\s*|(?:import|from|-A|--app)[\s=]+)["']?([\w.]+)|([\w.]+):[^\W\d]|(\w+\.[\w.]+)"""
+_ALL_ARGUMENTS = r"\$\{?[@*]"
+#: Of a shell's `case`: its labels and its code.
+_BRANCH = r"(?s)(?:\bin|;;)\s+([^)\n]+)\)(.*?)(?=;;|\besac)"
 _SCRIPT_HEAD_BYTES, _MAX_NAMES = 16 * 1024, 5
 
 
@@ -41,35 +45,44 @@ class ApplicationFiles:
         self._job_paths = set(map(os.path.normpath, re.findall(_PATH, " ".join(job_command))))
 
         scripts = [_shell_script(self._find(word)) for word in re.findall(_PATH, " ".join(self.words))]
-        self._is_wrapper = bool(job_command) and any(re.search(_RUNS_ARGUMENTS, script) for script in scripts)
         line, script_text = " ".join(map(_before_cd, words[1:])), "\n".join(map(_before_cd, scripts))
+        text = "\n".join([*self._programs, line, script_text])
+        self._code = self._code_in(f"{os.path.basename(words[0])} {text}")
+
+        shell_code = "\n".join([*scripts, *([] if text_position(words) is None else words)]).strip()
+        commands = re.split(r"[\n;]|&&|\|\|", shell_code)
+        passes_on = any(re.search(_ALL_ARGUMENTS, one) and not self._code_in(one) for one in commands)
+        may_wrap = bool(job_command) and not self._code_in(line) and (passes_on or not shell_code)
+        # Many scripts are both: they start the application for `train`, and run `python mine.py` as it is.
+        runs_job = may_wrap and self._is_command(job_command[0], shell_code)
+        self._is_wrapper = runs_job or (may_wrap and not self._code)
+        self._may_miss_files = not (runs_job and passes_on)
+        self.has_modules = bool(self._modules(text)) and not self._is_wrapper
+
         # A script's messages have many words like `data`, so a directory counts there only as a path.
         in_scripts = [path for path in re.findall(_PATH, script_text) if "/" in path or not self._has(f"{path}/")]
-        paths = {*re.findall(_PATH, line), *in_scripts, *(() if self._is_wrapper else self._programs)}
-        implied = {_IMPLIED_FILES[name] for name in _IMPLIED_FILES.keys() & {*paths, os.path.basename(words[0])}}
-        modules = self._modules(f"{line}\n{script_text}")
-        self.has_modules = bool(modules) and not self._is_wrapper
-        self._code = {os.path.normpath(path) for path in paths if self._is_program(path)} | implied | modules
+        paths = {*re.findall(_PATH, line), *in_scripts, *self._modules(text)}
+        paths |= self._code - self._programs if self._is_wrapper else self._code | self._programs
         #: the relative paths that begin with an entry of the directory
-        self.named = {path for path in map(os.path.normpath, paths | self._code) if _entry(path) in self._entries}
+        self.named = {path for path in map(os.path.normpath, paths) if _entry(path) in self._entries}
 
     def link_here(self, outputs: Collection[str]) -> None:
         """Links the entries that are needed, unless the job has them or is to write them. Errors: OSError."""
         written = {os.path.normpath(path) for path in outputs if os.path.isfile(f"{self._directory}/{path}")}
         absent = self._entries - set(os.listdir()) - written
         named = absent & set(map(_entry, self.named))
-        runs_code = self._programs or named & set(map(_entry, self._code))
-        # The image's code may open any of its neighbours. Behind a wrapper, the job would take them for its own files.
-        needs_all = runs_code and not self._is_wrapper
-        self._links = [*sorted(named), *sorted(absent - named if needs_all else ())][:MAX_ENTRIES]
+        programs = self._code.union(filter(self._is_program, self.named))
+        needs_all = not self._is_wrapper and (self._programs or named & set(map(_entry, programs)))
+        self._links = [*sorted(named), *_telling_first(absent - named if needs_all else ())][:MAX_ENTRIES]
         for name in self._links:
             os.symlink(os.path.join(self._directory, name), name)
 
     def warnings(self) -> list[str]:
         """Returns what the user should know, once any links have been made."""
         named = self.named | {path for path in self._job_paths if _entry(path) in self._entries}
-        others = () if self._directory == "/" else self._entries - named - self._programs
-        paths = filter(self._has, [*sorted(named - self._programs), *sorted(others)])
+        may_miss_others = self._may_miss_files and (self._directory != "/" or self.named)
+        others = self._entries - named - self._programs if may_miss_others else ()
+        paths = filter(self._has, [*sorted(named - self._programs), *_telling_first(others)])
         programs = [path for path in sorted(self._programs) if path in self.named or os.path.lexists(path)]
         unseen = [path for path in paths if _entry(path) not in self._links]
         taken = [path for path in programs if _entry(path) not in self._links]
@@ -80,6 +93,24 @@ class ApplicationFiles:
         }
         return [sentence.format(_listed(names)) for sentence, names in sentences.items() if names]
 
+    def _code_in(self, text: str) -> set[str]:
+        """Returns the application's code that a text names. Shell scripts and `.venv/bin/python` are none."""
+        words = re.findall(_PATH, text)
+        programs = {
+            os.path.normpath(word)
+            for word in words
+            if (word in self._programs or self._is_program(word))
+            and not _shell_script(f"{self._directory}/{word}")
+            and (word.endswith(_SCRIPT_ENDINGS) or "/bin/" not in os.path.normpath(word))
+        }
+        implied = {_IMPLIED_FILES[name] for name in _IMPLIED_FILES.keys() & words}
+        return programs | self._modules(text) | (implied & self._entries)
+
+    def _is_command(self, word: str, shell_code: str) -> bool:
+        """Returns whether the job's first word is a program, and no subcommand of the same name."""
+        branches = [code for labels, code in re.findall(_BRANCH, shell_code) if word in re.findall(_PATH, labels)]
+        return word != "test" and not any(map(self._code_in, branches)) and _is_code(self._find(word))
+
     def _modules(self, text: str) -> set[str]:
         names = ["".join(groups).replace(".", "/") for groups in re.findall(_MODULE, text)]
         paths = (name + end for name in names for end in (".py", "/__init__.py", "/__main__.py"))
@@ -87,7 +118,8 @@ class ApplicationFiles:
 
     def _is_program(self, word: str) -> bool:
         path = f"{self._directory}/{word}"
-        return os.path.isfile(path) and (word.endswith(_SCRIPT_ENDINGS) or ("/" in word and _is_code(path)))
+        is_here = not os.path.isabs(word) and os.path.isfile(path)
+        return is_here and (word.endswith(_SCRIPT_ENDINGS) or ("/" in word and _is_code(path)))
 
     def _has(self, path: str) -> bool:
         return os.path.exists(f"{self._directory}/{path}")
@@ -99,7 +131,8 @@ class ApplicationFiles:
     def _resolved(self, words: list[str], position: int) -> str:
         word = words[position]
         if position != text_position(words):
-            is_run = not position or os.path.basename(words[position - 1]) in SHELLS
+            before = os.path.basename(words[position - 1])
+            is_run = not position or before in SHELLS or before.startswith("python")
             return self._program(word, is_run=is_run) if position or "/" in word else word
         text = _before_cd(word)
         return re.sub(_PLAIN_WORD, lambda match: shlex.quote(self._program(match[0])), text) + word[len(text) :]
@@ -116,6 +149,11 @@ class ApplicationFiles:
 
 def _entry(path: str) -> str:
     return path.partition("/")[0]
+
+
+def _telling_first(names: Collection[str]) -> list[str]:
+    """A warning has room for few names, so those like `.gitignore` and `LICENSE` come last."""
+    return sorted(names, key=lambda name: (not name[0].islower(), name))
 
 
 def _listed(names: list[str]) -> str:

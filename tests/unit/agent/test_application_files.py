@@ -72,10 +72,36 @@ def test_the_jobs_outputs_and_directories_cover_the_images(files_for):
     [("sh -c", set()), ("python", set()), ("launcher", set()), ("./start", {"model.pt"}), ("python main.py", ENTRIES)],
 )
 @pytest.mark.parametrize("job", ["-W ignore mine.py --out results", "main.py model.pt", "sort"])
-def test_the_words_of_the_job_do_not_change_the_links(files_for, tmp_path, line, job, linked):
+def test_the_paths_of_the_job_bring_no_links(files_for, tmp_path, line, job, linked):
     (tmp_path / "job/mine.py").touch()
     files_for(line, job).link_here([])
     assert set(filter(os.path.islink, os.listdir())) == linked
+
+
+DISPATCHER = 'case $1 in train) python main.py;; "sort"|test) python main.py;; *) exec "$@"; esac'
+
+
+@pytest.mark.parametrize(
+    ("script", "line", "job", "has_all"),
+    [
+        ('exec conda run -n base "$@"', "./start", "ls", False),
+        ('exec bash -c "$*"', "sh start", "activated-tool", False),
+        ("A=1", """sh -c '. ./start && exec "$@"' --""", "ls", False),
+        ("", "./main.py", "ls", False),
+        ("", "./main.py", "mine.csv", True),
+        ("", "python model.pt", "mine.csv", True),
+        ("", "python -um main", "ls", True),
+        ("", "python -c 'import main'", "", True),
+        ('exec "$@"', "./start python main.py", "ls", True),
+        ('exec python main.py "$@"', "./start", "sort", True),
+        ('tool "$1"', "./start", "mine.csv", True),
+        *((DISPATCHER, "./start", job, job != "ls") for job in ("train", "test", "sort", "ls")),
+    ],
+)
+def test_an_application_gets_its_neighbours_and_a_wrapper_does_not(files_for, tmp_path, script, line, job, has_all):
+    (tmp_path / "app/start").write_text(f"#!/bin/sh\n{script}")
+    files_for(line, job).link_here([])
+    assert os.path.islink("results") == has_all
 
 
 def test_the_script_of_a_shell_needs_no_ending(files_for, tmp_path):
