@@ -16,9 +16,8 @@ from depalma.blobs.file_ages import was_written_before
 from depalma.blobs.host_links import HostLink
 from depalma.event_loop import in_slices
 from depalma.model.blob_protocol import ListCommits
-from depalma.model.digests import is_chunked
 from depalma.model.features import Capability
-from depalma.model.restores import FIRM_HOLD_S, HOLD_S, CommitNote, HeldData, UnusedCheckpoint, highest_of_each_task
+from depalma.model.restores import HOLD_S, CommitNote, HeldData, UnusedCheckpoint, highest_of_each_task
 from depalma.state.queries.noted_versions import is_unused
 from depalma.state.steps import Steps
 
@@ -73,22 +72,6 @@ class RestoreHold:
         on_hosts, lasting = self.on_hosts(), unreferenced - self._blobs.referenced.short_lived
         return {digest for digest in lasting if digest in on_hosts or self.holds_here(digest)}
 
-    async def give_way(self) -> bool:
-        """Frees the large blobs that are no checkpoints, after their firm hold. Returns whether there were any."""
-        blobs = self._blobs
-        if not self._is_on() or time.time() < self._after_restore(FIRM_HOLD_S):
-            return False
-        referenced = await blobs.referenced.scan()
-        if blobs.hosts.awaited() or not self._found.keys() >= set(blobs.hosts.connected()):
-            return False  # Only the hosts know which blobs are checkpoints.
-        needed = referenced | blobs.uploads.recent() | {note.digest for note in self.notes()}
-        spare = self.among({*blobs.store.chunked.sizes, *filter(is_chunked, blobs.hosts.digests())} - needed)
-        if spare:
-            log.warning("the store is full, so %d blobs that were held after the restore are deleted", len(spare))
-            blobs.referenced.short_lived.update(spare)
-            await blobs.freeing.free_now()
-        return bool(spare)
-
     async def ask_hosts(self) -> bool:
         """Asks the hosts that have connected since the last call. Returns whether all have answered."""
         links = self._blobs.hosts.connected()
@@ -133,9 +116,11 @@ class RestoreHold:
         blobs, restore = self._blobs, self._blobs.state().restore
         if restore is None or not self._is_on():
             return None
-        held = self.on_hosts() - await blobs.referenced.scan()
+        referenced = await blobs.referenced.scan()
+        held, here = self.on_hosts() - referenced, blobs.store.chunked.sizes
         links = blobs.hosts.connected()
         sizes = {digest: link.blobs[digest].size_bytes for link in links for digest in held.intersection(link.blobs)}
+        sizes |= {digest: here[digest] for digest in self.among(here.keys() - referenced)}
         return HeldData(
             until=None if restore.at is None else restore.after(HOLD_S),
             blobs=len(sizes),

@@ -63,8 +63,6 @@ class Room:
     async def make_in_store(self, digest: str, size_bytes: int, *, may_use_masters: bool) -> bool:
         """Makes room for a blob on the masters or on enough hosts. Returns whether another try is worthwhile."""
         async with self._turn:
-            if await self._blobs.restore_hold.give_way():
-                return True
             candidates = await self._candidates()
             if not candidates:
                 return False

@@ -9,8 +9,6 @@ from msgspec import Struct
 
 HOLD_DAYS = 7
 HOLD_S = HOLD_DAYS * 86_400.0
-#: After this time, a full store may take the room of all that is held, except checkpoints.
-FIRM_HOLD_S = 86_400.0
 
 
 class Restore(Struct, frozen=True, array_like=True, gc=False):
@@ -69,7 +67,7 @@ class UnusedCheckpoint(Struct, frozen=True, kw_only=True):
 
 
 class HeldData(Struct, frozen=True, kw_only=True):
-    """What connected hosts have from before a restore, and the restored state does not name."""
+    """What the leader and the connected hosts have from before a restore, and the restored state does not name."""
 
     until: float | None  #: None while no host is back, since the time counts from then
     blobs: int

@@ -73,8 +73,8 @@ def test_a_schedule_whose_jobs_are_too_large_is_told_so(ctl):
 @pytest.mark.parametrize("size_mib", [3, 9])
 def test_large_inputs_are_named(client, tmp_path, size_mib):
     (tmp_path / "weights").write_bytes(os.urandom(size_mib << 20))
-    job = client.command(["true"], inputs=[f"{tmp_path}/weights=weights"])
-    assert job.wait(60).view().asked.inputs == ("weights",)
+    job = client.command(["true"], inputs=[f"{tmp_path}/weights=first", f"{tmp_path}/weights=second"])
+    assert job.wait(60).view().asked.inputs == ("first", "second")
 
 
 def test_logs_does_not_advise_waiting_for_a_task_that_will_never_start(client, ctl):

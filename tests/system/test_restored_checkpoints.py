@@ -16,7 +16,7 @@ import pytest
 
 from depalma import Client, LocalCluster, config
 from depalma.backup.master_directories import Additions, restore
-from depalma.model.restores import FIRM_HOLD_S, HOLD_S, Restore
+from depalma.model.restores import HOLD_S
 from depalma.state.cluster_state import ClusterState
 
 pytestmark = pytest.mark.timeout(240)
@@ -199,30 +199,6 @@ def test_old_results_make_room_beside_held_data(lab, cluster, client, ctl, wait_
     assert produce().state == "succeeded"
     assert client.job(old.id).view().archived
     assert client.storage().held_after_restore.size_bytes >= LARGE_BYTES
-
-
-@pytest.mark.parametrize("cluster", [ROOM_FOR_TWO], indirect=True)
-def test_after_a_day_a_full_store_takes_the_room_of_held_data_except_checkpoints(lab, cluster, client, ctl, wait_until):
-    def produce(name: str, **options: Any) -> Any:
-        return client.command(["sh", "-c", f"head -c {LARGE_BYTES} /dev/urandom >{name}"], **options).wait(30)
-
-    def restored_yesterday(state: ClusterState) -> None:
-        state.restore = Restore(first_job=1, at=time.time() - FIRM_HOLD_S)
-
-    ctl("snapshot", "save", "saved.snap")
-    checkpoint = produce("ckpt/weights", checkpoint="ckpt").tasks()[0].checkpoint
-    produce("model", outputs=["model"])
-    lab.lose_masters_and_reboot("h1", "h2")
-    for file in cluster.directory.glob("h*/blobs/**/*"):
-        os.utime(file, (time.time() - 2 * FIRM_HOLD_S,) * 2)
-    additions = Additions(amend=restored_yesterday)
-    restore(lab.directory / "saved.snap", config.load(lab.file), lab.masters, force=False, additions=additions)
-    lab.start("m1", "h1", "h2")
-    held = wait_until(lambda: client.storage().held_after_restore, lambda now: not now.absent_hosts)
-    assert held.size_bytes >= 2 * LARGE_BYTES
-
-    assert produce("model", outputs=["model"]).state == "succeeded"
-    assert [each.digest for each in client.storage().held_after_restore.checkpoints] == [checkpoint.digest]
 
 
 @pytest.mark.parametrize("cluster", [{"agents": 1}], indirect=True)

@@ -96,7 +96,11 @@ async def _input_names(api: Api, inputs: Payload | None) -> tuple[str, ...]:
 
 async def _read_names(holder: Holder, digest: str) -> None:
     manifest = await holder.manifest(digest)
-    beginning = await holder.read(digest, next(manifest.batches(range(len(manifest))), []))
+    beginning = bytearray()
+    for batch in manifest.batches(range(len(manifest))):
+        beginning += await holder.read(digest, batch)
+        if len(beginning) > _LISTED_BYTES:
+            break
     _names_on_hosts[digest] = await asyncio.to_thread(_names_in, bytes(beginning))
     if len(_names_on_hosts) > _REMEMBERED_ARCHIVES:
         del _names_on_hosts[next(iter(_names_on_hosts))]

@@ -22,7 +22,7 @@ def advise_on_hosts(session: CliSession, only_on_hosts: Sequence[str]) -> None:
         )
     session.narrate(
         "tasks go on from the newest checkpoints that are found on hosts; other data that is newer than the backup "
-        f"is held there for {HOLD_DAYS} days (for one day if the store gets full), and `depalmactl doctor` shows it"
+        f"is held there for {HOLD_DAYS} days, and `depalmactl doctor` shows it"
     )
 
 
@@ -33,12 +33,9 @@ def hold_findings(held: dict[str, Any] | None, *, lacks_room: bool) -> Iterator[
     until = f"until {moment(held['until'])}" if held["until"] else f"for {HOLD_DAYS} days after the first host is back"
     if held["blobs"]:
         amount = f"{count(held['blobs'], 'blob')} ({size(held['size_bytes'])})"
-        text = f"hosts hold {amount} that the restored state does not name, {until}"
+        text = f"masters and hosts hold {amount} that the restored state does not name, {until}"
         if lacks_room:
-            text += (
-                "; all but the checkpoints make room a day after the restore; "
-                "to get room now, remove other data or raise host_data_bytes"
-            )
+            text += "; no command frees them, so remove other data, or raise master_data_bytes or host_data_bytes"
         yield Finding("warn" if lacks_room else "ok", "restore", text)
     if absent := listed(held["absent_hosts"], limit=_MOST_NAMED):
         yield Finding("warn", "restore", f"newer checkpoints may be on {absent}; they are looked for {until}")

@@ -15,6 +15,7 @@ from depalma.agent.files import blob_cache
 from depalma.agent.files.blob_cache import BlobCache
 from depalma.agent.files.blob_transfer import BlobTransfer
 from depalma.blobs.host_links import HostLink
+from depalma.files.chunking import manifest_of
 from depalma.leader.data_locations import DataLocations
 from depalma.model import HostFacts
 from depalma.model.blob_protocol import Call, Drop, Holdings, Reply
@@ -90,6 +91,14 @@ async def test_a_restarted_leader_holds_what_is_older_than_the_restore(
 
     assert list(filter(leader.blobs.has, digests)) == digests[:on_master]
     assert sorted(host.cache.changes(everything=True)) == sorted(digests[:on_host])
+
+
+async def test_what_only_the_masters_hold_is_shown(leader: Keeping, tmp_path: Path) -> None:
+    (tmp_path / "result").write_bytes(b"large")
+    await leader.blobs.store.chunked.adopt(tmp_path / "result", manifest_of(b"large"))
+    leader.machine.begin_anew("restored")
+    held = await leader.blobs.restore_hold.view()
+    assert (held.blobs, held.size_bytes) == (1, 5)
 
 
 @pytest.mark.parametrize("limit", ["bytes", "number"])

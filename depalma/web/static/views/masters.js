@@ -83,7 +83,7 @@ function Held({ until, blobs, size_bytes: bytes, absent_hosts: absent, checkpoin
   const rows = checkpoints.map((each, id) => ({ id, ...each }));
   const amount = `${count(blobs, "blob")} (${size(bytes)})`;
   const sentences = [
-    until && `Until ${dateTime(until)}, hosts hold ${amount} that the restored state does not name.`,
+    until && `Until ${dateTime(until)}, masters and hosts hold ${amount} that the restored state does not name.`,
     absent.length > 0 && `Checkpoints that are newer than the backup may be on ${absent.join(", ")}.`,
   ];
   return html`
