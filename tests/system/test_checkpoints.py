@@ -375,6 +375,26 @@ def test_after_a_hidden_crash_only_the_script_itself_can_commit(client, wait_unt
     assert (job.wait(60).checkpoint(tmp_path / "got") / "a").read_text() == "mended\n"
 
 
+#: Only the file's time changes while the first interval passes, so it is never quiet and never written again.
+CRASHES_SLOWLY = """
+import depalma, pathlib, time
+state = pathlib.Path("ckpt/a")
+state.write_text("whole")
+depalma.checkpoint()
+state.write_text("half")
+for _ in range(90):
+    state.touch()
+    time.sleep(0.1)
+exit(3)
+"""
+
+
+@needs_exit_codes
+def test_an_interval_without_a_commit_forgives_no_crash(client, tmp_path):
+    job = python_in_script(client, CRASHES_SLOWLY, "train | tee log", checkpoint_every_s=8).wait(60)
+    assert (job.state, (job.checkpoint(tmp_path / "got") / "a").read_text()) == ("failed", "whole")
+
+
 def test_a_helper_that_is_killed_with_its_script_has_not_crashed(client):
     helper = "mkfifo up; timeout 100 sh -c ': >up; sleep 100' & : <up"
     job = shell(client, f"{helper}; echo 1 >ckpt/a; depalmactl checkpoint; echo 2 >ckpt/a").wait(60)

@@ -206,8 +206,6 @@ class Committer(AttemptListener):
         if await self._is_unchanged(attempt, directory, before):
             return False
         await asyncio.to_thread(directory.check_closed)
-        self._crashes.check(attempt.ref)
-        self._crashes.accept_changes(attempt.ref)
         await self._commit(attempt, directory, _now_ns(), expected=before)
         return True
 
@@ -239,13 +237,16 @@ class Committer(AttemptListener):
         expected: Listing | None = None,
         at_exit: bool = False,
     ) -> None:
-        """Errors: CheckpointFailed."""
+        """`expected`: the files before the quiet time of an unrequested commit. Errors: CheckpointFailed."""
         commits = self._of(attempt)
         archive = self._runner.root / "blobs" / "out" / f"{name_of(attempt.ref)}.checkpoint"
         async with commits.one_at_a_time:
             files = await asyncio.to_thread(directory.listing)
-            if expected is not None and files != expected:
-                raise NotReady(f"{min(files ^ expected).name!r} does not stop changing")
+            if expected is not None:
+                if files != expected:
+                    raise NotReady(f"{min(files ^ expected).name!r} does not stop changing")
+                self._crashes.check(attempt.ref)
+                self._crashes.accept_changes(attempt.ref)
             # Every member of a gang has to commit, even if one of them writes the state of all.
             all_commit = attempt.argument.gang and not attempt.job.spec.hosts
             if not files and not all_commit:

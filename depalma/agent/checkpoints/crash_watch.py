@@ -49,6 +49,7 @@ class Program:
         # Times are the numbers of the watch's events, and 0 stands for none.
         self.first_change = self.last_change = 0  #: of the directory, while the program ran
         self.ended_at = 0
+        self.later_change = 0  #: before the next program, as in `program | gzip >state` or `program; cp new state`
         self.exit_code: int | None = None  #: negative for a signal
 
     def has_failed(self) -> bool:
@@ -68,9 +69,12 @@ class Program:
             "if that failure is expected, run `depalmactl checkpoint` after it"
         )
 
+    def _has_launched(self, other: Program) -> bool:
+        return any(above == self.process and not above.is_shell for above in other.process.ancestors())
+
     def excuses(self, failed: Program) -> bool:
         """Returns whether this program has gone well, and may be the real writer or a second try."""
-        is_same_command = failed.process in self.process.ancestors() or self.process in failed.process.ancestors()
+        is_same_command = self._has_launched(failed) or failed._has_launched(self)
         if is_same_command or self.has_failed() or (self.is_in_background and self.exit_code):
             return False
         if failed.is_in_background or not self.is_in_background:
@@ -80,9 +84,13 @@ class Program:
         return self.last_change > failed.last_change
 
 
-def programs_among(pids: Iterable[int]) -> list[Program]:
-    """Returns the programs of the scripts among the processes of a task, except the bystanders. Blocks."""
-    programs = filter(process_roles.is_run_by_script, process_roles.look_at(pids))
+def programs_among(pids: Iterable[int], script: TaskProcess | None = None) -> list[Program]:
+    """Returns the programs of the scripts among the processes of a task, except the bystanders. Blocks.
+
+    The outermost `script` counts once it has become a program, as `bash -c` does for its last command.
+    """
+    processes = process_roles.look_at(pids)
+    programs = (one for one in processes if process_roles.is_run_by_script(one) or (one == script and not one.is_shell))
     return [Program(one) for one in programs if _BYSTANDERS.isdisjoint((one.name, one.executable))]
 
 
@@ -103,6 +111,8 @@ class CrashWatch:
             self._epoll.register(fd, select.EPOLLIN | select.EPOLLET)
         self._by_pidfd: dict[int, Program] = {}  #: those whose exit code is not known yet
         self._ended: deque[Program] = deque(maxlen=_MOST_ENDED)
+        self._last_ended: Program | None = None  #: until the next change, or until the next program is seen
+        self.script: TaskProcess | None = None  #: the outermost one
         self._changes = DirectoryChanges()
         self._events = 0
         self._last_change = self._accepted_change = self._main_ended_at = 0  #: numbers of events
@@ -116,10 +126,12 @@ class CrashWatch:
         self.take_events()  # Earlier changes are not theirs.
         known = {program.process for program in self._by_pidfd.values()}
         for program in programs:
+            if shells := [above for above in program.process.ancestors() if above.is_shell]:
+                self.script = shells[-1]
             if program.process not in known and len(self._by_pidfd) < _MOST_RUNNING:
                 with contextlib.suppress(OSError):  # It has ended meanwhile.
                     pidfd = process_tree.open_pidfd(program.process.pid)
-                    self._by_pidfd[pidfd] = program
+                    self._by_pidfd[pidfd], self._last_ended = program, None
                     self._epoll.register(pidfd, select.EPOLLIN | select.EPOLLET)
 
     def take_events(self) -> None:
@@ -131,7 +143,8 @@ class CrashWatch:
             elif fd == self._main_pidfd:
                 self._main_ended_at = self._main_ended_at or self._events
             elif not self._by_pidfd[fd].ended_at:  # A second event comes when the process is reaped.
-                self._by_pidfd[fd].ended_at = self._events
+                self._last_ended = self._by_pidfd[fd]
+                self._last_ended.ended_at = self._events
         for pidfd, program in list(self._by_pidfd.items()):
             if program.ended_at and (status := program.process.wait_status(pidfd)) is not None:
                 code = os.waitstatus_to_exitcode(status)
@@ -139,13 +152,15 @@ class CrashWatch:
                 self._epoll.unregister(pidfd)
                 os.close(pidfd)
                 del self._by_pidfd[pidfd]
-                if program.last_change:
+                if program.last_change or program.has_failed():
                     self._ended.append(program)
 
     def _take_changes(self) -> None:
         for path, change in self.directories.read():
             self._changes.note(path, change, self._events)
         self._last_change = self._events
+        if self._last_ended is not None:
+            self._last_ended.later_change, self._last_ended = self._events, None
         for program in self._by_pidfd.values():
             if not program.ended_at:
                 program.first_change = program.first_change or self._events
@@ -158,31 +173,36 @@ class CrashWatch:
         self._changes = DirectoryChanges()
 
     def suspects(self) -> list[Program]:
-        """Returns the failed programs that ran during an uncommitted change."""
+        """Returns the failed programs that ran during an uncommitted change, or just before one."""
         self.take_events()
         return list(filter(self._is_suspect, self._ended))
 
     def crashes(self) -> list[Program]:
-        """Returns those suspects that no other program excuses."""
-        suspects = self.suspects()
+        """Returns those suspects that have probably written, and that no other program excuses."""
+        suspects = list(filter(self._has_written, self.suspects()))
         programs = [*self._ended, *self._by_pidfd.values()]
         return [suspect for suspect in suspects if not any(other.excuses(suspect) for other in programs)]
 
     def has_spared_state(self, crash: Program, committed: Set[str], present: Set[str]) -> bool:
         """Returns whether a whole state lies beside its files. `DirectoryChanges` explains the sets."""
+        earlier = (one for one in self._ended if self._accepted_change < one.last_change < crash.first_change)
         saves = [
-            range(program.first_change, program.last_change + 1)
-            for program in self._ended
-            if program.last_change < crash.first_change and not program.has_failed() and program.process.name != "rm"
+            # If it wrote before the last commit too, the unchanged files are its own.
+            range(one.first_change if one.first_change > self._accepted_change else 0, one.last_change + 1)
+            for one in earlier
+            if not one.has_failed() and one.process.name != "rm"
         ]
         return self._changes.has_whole_state(committed, present, saves, crash.first_change)
 
     def _is_suspect(self, program: Program) -> bool:
         if 0 < self._main_ended_at < program.ended_at:
             return False  # The monitor has killed it as a leftover or, after a signal, judges its exit itself.
-        if program.is_in_background and program.last_change < self._last_change:
-            return False  # The writing has gone on without it.
-        return program.has_failed() and program.last_change > self._accepted_change
+        return program.has_failed() and max(program.last_change, program.later_change) > self._accepted_change
+
+    def _has_written(self, program: Program) -> bool:
+        if program.is_in_background and program.last_change < self._last_change:  # The writing has gone on without it.
+            return self._changes.was_last_overwritten_in(range(program.first_change, program.last_change + 1))
+        return program.last_change > self._accepted_change
 
     def close(self) -> None:
         """Gives the descriptors back. Blocks for some milliseconds."""

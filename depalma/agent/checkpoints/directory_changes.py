@@ -21,11 +21,13 @@ Change = Literal["made file", "made directory", "written", "removed"]
 class _Entry:
     #: Since when it may hold a state. A new file does so once it is closed, since a shell opens `>file` in advance.
     filled_at: int | None
+    first_change: int
     changed_at: int = 0
     removed_at: int = 0
 
-    def is_newer_than(self, time: int) -> bool:
-        return self.filled_at is None or self.filled_at > time
+    def is_newer_than(self, time: int, *, knows_committed: bool) -> bool:
+        # The target of a move seems to have been there from the start. Only the committed names tell otherwise.
+        return self.filled_at is None or (self.filled_at or (self.first_change if knows_committed else 0)) > time
 
 
 class DirectoryChanges:
@@ -41,7 +43,7 @@ class DirectoryChanges:
         if path not in self._entries:
             # What was not seen to be made may be as old as its directory.
             assumed = next((above.filled_at for above in self._along(path)), 0)
-            self._entries[path] = _Entry({"made file": None, "made directory": time}.get(change, assumed))
+            self._entries[path] = _Entry({"made file": None, "made directory": time}.get(change, assumed), time)
         entry = self._entries[path]
         entry.changed_at = time
         if change == "written" and entry.filled_at is None:
@@ -49,13 +51,19 @@ class DirectoryChanges:
         if change == "removed":
             entry.removed_at = time
 
+    def was_last_overwritten_in(self, times: range) -> bool:
+        """Returns whether a file from before the last commit has had its last change in this time."""
+        return any(entry.filled_at == 0 and entry.changed_at in times for entry in self._entries.values())
+
     def has_whole_state(self, committed: Set[str], present: Set[str], saves: Collection[range], began: int) -> bool:
         """Returns whether a state lies beside the files of a failed program, whose writing `began` at that time.
 
         `committed` has the files of the last version, if they are known, and `present` those of now. `saves` are the
         times in which earlier programs wrote that then succeeded.
         """
-        if committed and committed <= present and all(self._changed_at(path) < began for path in committed):
+        if any(self._changed_at(path) >= began for path in committed):
+            return False
+        if committed and committed <= present:
             return True
 
         # Many programs give each state a new name, and remove the old one. A script may do the latter before a save.
@@ -64,10 +72,11 @@ class DirectoryChanges:
 
         if not any(is_in_save(self._changed_at(path)) for path in present):
             return False
-        if not all(any(entry.removed_at for entry in self._along(path)) for path in committed - present):
-            return False  # It went before the watch began.
-        saved_at = max(save[-1] for save in saves)
-        older = [entry for entry in self._entries.values() if not entry.is_newer_than(saved_at)]
+        for path in committed - present:
+            if not any(entry.removed_at and is_in_save(entry.removed_at) for entry in self._along(path)):
+                return False
+        saved_at, entries = max(save[-1] for save in saves), self._entries.values()
+        older = [entry for entry in entries if not entry.is_newer_than(saved_at, knows_committed=bool(committed))]
         removals = [entry.removed_at for entry in older if entry.removed_at]
         return all(entry.changed_at < began for entry in older) and all(map(is_in_save, removals))
 

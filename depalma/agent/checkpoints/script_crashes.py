@@ -38,13 +38,14 @@ class ScriptCrashes(AttemptListener):
         self._in_thread = asyncio.Lock()  #: A watch must not be closed while a thread adds directories to it.
 
     def has_suspects(self, ref: AttemptRef) -> bool:
-        """Returns whether a program of an attempt has failed after an uncommitted change."""
+        """Returns whether a program of an attempt has failed around an uncommitted change."""
         return ref in self._watches and bool(self._watches[ref].suspects())
 
     def check(self, ref: AttemptRef) -> None:
         """Returns unless a crash may have left an attempt's directory half written. Errors: CheckpointFailed."""
         if ref in self._watches and (crashes := self._watches[ref].crashes()):
             raise CheckpointFailed(crashes[0].problem())
+        self._warn_of_suspects(ref)
 
     def check_last_state(self, attempt: LocalAttempt, committed: Set[str], present: Set[str]) -> None:
         """Does the same for an attempt that has succeeded. It never resumes, so only a lost state is an error.
@@ -57,9 +58,12 @@ class ScriptCrashes(AttemptListener):
         for crash in watch.crashes():
             if attempt.may_have_checkpoint and not watch.has_spared_state(crash, committed, present):
                 raise CheckpointFailed(crash.problem())
-        if suspects := watch.suspects():
+        self._warn_of_suspects(attempt.ref)
+
+    def _warn_of_suspects(self, ref: AttemptRef) -> None:
+        if ref in self._watches and (suspects := self._watches[ref].suspects()):
             text = f"the checkpoint has new files, but {suspects[0].problem()}"
-            self._runner.emit(WarnUser(attempt.ref, "new checkpoint files", text))
+            self._runner.emit(WarnUser(ref, "new checkpoint files", text))
 
     def accept_changes(self, ref: AttemptRef) -> None:
         """Notes that an attempt's directory is complete as it is now."""
@@ -95,11 +99,13 @@ class ScriptCrashes(AttemptListener):
         if followed and process_tree.tells_exits():
             processes = await self._sampler.processes()
             for attempt in followed:
-                if attempt.ref in processes and len(pids := processes[attempt.ref].own) > 1:
+                pids = processes[attempt.ref].own if attempt.ref in processes else []
+                if len(pids) > 1 or (pids and attempt.ref in self._watches):
                     await self._follow(attempt, pids)
 
     async def _follow(self, attempt: LocalAttempt, pids: list[int]) -> None:
-        programs = await asyncio.to_thread(programs_among, pids)
+        script = self._watches[attempt.ref].script if attempt.ref in self._watches else None
+        programs = await asyncio.to_thread(programs_among, pids, script)
         async with self._in_thread:
             scratch = self._runner.scratch_of(attempt)
             if not (programs and scratch and (watch := self._watch_of(attempt, main_pid=pids[0]))):

@@ -40,7 +40,7 @@ sys.exit(int(sys.argv[1]))
 """
 
 
-def problem_after(line, directory, *, has_succeeded=False):
+def problem_after(line, directory, *, has_succeeded=False, with_warnings=False):
     (directory / "ckpt/deep").mkdir(parents=True)
     (directory / "ckpt/old").touch()
     for name, text in {"run": PROGRAM, "helper": HELPER}.items():
@@ -55,13 +55,15 @@ def problem_after(line, directory, *, has_succeeded=False):
     ):
         watch.directories.watch(CheckpointDirectory(str(directory), "ckpt").directories())
         for waiting in script.stdout:
-            watch.add(programs_among([script.pid, *(pid for pid, _ in process_tree.descendants(script.pid))]))
+            watch.add(
+                programs_among([script.pid, *(pid for pid, _ in process_tree.descendants(script.pid))], watch.script)
+            )
             if watch.directories.has_new_directories:
                 watch.directories.watch(CheckpointDirectory(str(directory), "ckpt").directories())
             os.kill(int(waiting), signal.SIGUSR1)
         script.wait()
         present = {file.name for file in CheckpointDirectory(str(directory), "ckpt").listing()}
-        for crash in watch.crashes():
+        for crash in watch.suspects() if with_warnings else watch.crashes():
             if not (has_succeeded and watch.has_spared_state(crash, {"old"}, present)):
                 return crash.problem()
         return ""
@@ -73,6 +75,7 @@ def problem_after(line, directory, *, has_succeeded=False):
         "./run ckpt/a 3 | cat | tee log",
         "./run ckpt/deep/a -9",
         "./run ckpt/a 3 & wait",
+        "./run ckpt/old 3 & wait; ./run log 0; echo >ckpt/done",
         "./run ckpt/a 3; echo >ckpt/done",
         "./run ckpt/a 3; ./run plot 0",
         "./run ckpt/a 0; ./run ckpt/a 3",
@@ -89,6 +92,7 @@ def test_a_hidden_crash_of_the_writer_is_found(line, tmp_path):
     "line",
     [
         "./run ckpt/a 85",
+        "./run ckpt/baseline 3; exec ./run ckpt/old 0",
         "./run ckpt/a -15",
         "./run ckpt/a 3 || ./run ckpt/a 0",
         "./run ckpt/a 0; ./run plot 3",
@@ -111,6 +115,7 @@ def test_other_failures_do_not_count(line, tmp_path):
     [
         ("./run ckpt/old 0; ./run log 3 >ckpt/score", False),
         ("./run ckpt/new 0; ./run ckpt/old 3", True),
+        ("./run ckpt/new 0 ckpt/old; ./run ckpt/score 3; ./run log 0; mv log ckpt/", False),
         # `./run log 0` lets the watch take the earlier events by themselves, as an agent that is not busy does.
         ("./run ckpt/new 3; ./run log 0; mv ckpt/new ckpt/old", True),
         ("./run ckpt/new 3; ./run log 0; rm ckpt/old", True),
@@ -143,3 +148,15 @@ def test_other_failures_do_not_count(line, tmp_path):
 )
 def test_new_files_are_told_from_committed_ones(line, counts, tmp_path):
     assert bool(problem_after(line, tmp_path, has_succeeded=True)) == counts
+
+
+@pytest.mark.parametrize(
+    ("line", "warns"),
+    [
+        ("./run ckpt/old 3; ./run ckpt/plot 0", True),
+        ("./run state 3; cp state ckpt/old", True),
+        ("./run download 3; ./run ckpt/old 0", False),
+    ],
+)
+def test_a_doubtful_failure_gets_a_warning(line, warns, tmp_path):
+    assert bool(problem_after(line, tmp_path, with_warnings=True)) == warns

@@ -59,6 +59,7 @@ def test_a_state_that_went_before_the_watch_began_is_missed():
     changes.note("settings", "written", 1)
     changes.note("new", "made file", 2)
     assert not changes.has_whole_state({"old"}, {"settings", "new"}, [range(1, 2)], began=2)
+    assert not changes.has_whole_state({"new"}, {"settings", "new"}, [range(1, 2)], began=2)
 
 
 def test_more_changes_than_can_be_followed_excuse_nothing():
