@@ -17,7 +17,7 @@ from collections.abc import Collection
 from depalma.agent.images.entry_point import SHELLS, text_position
 from depalma.agent.monitor.image_roots import MAX_ENTRIES, NOT_OF_APPLICATION
 
-_SCRIPT_ENDINGS = (".py", ".sh", ".R", ".r", ".jl", ".js", ".mjs", ".pl", ".rb", ".jar")
+_SCRIPT_ENDINGS = (".py", ".sh", ".R", ".r", ".jl", ".js", ".mjs", ".pl", ".rb", ".jar", ".dll")
 #: Programs that read a file in their working directory without naming it.
 _IMPLIED_FILES = {"npm": "package.json", "yarn": "package.json", "make": "Makefile", "snakemake": "Snakefile"}
 _PATH = r"[\w./+$-]+"
@@ -25,7 +25,11 @@ _PATH = r"[\w./+$-]+"
 _PLAIN_WORD = r"(?a)(?<![^\s;&|(])(?<!>\s)[\w.][\w./+-]*(?![^\s;&|)<>])"
 #: `python -m tool`, `import tool`, `celery -A tool`, `flask --app tool`, `uvicorn tool:app` and `gunicorn tool.wsgi`.
 _MODULE = r"""(?<![\w-])(?:-[uOBs]*m\s*|(?:import|from|-A|--app)[\s=]+)["']?([\w.]+)|([\w.]+):[^\W\d]|(\w+\.[\w.]+)"""
-_ALL_ARGUMENTS = r"\$\{?[@*]"
+_PYTHON_SCRIPT = r"\bpython[\d.]*(?: -u)? +(\w[\w./-]*)"
+#: A command that gets all of a script's arguments, and does more than print them.
+_PASSES_ARGUMENTS = r"(?!\s*(echo|printf)\b).*\$\{?[@*]"
+#: That of `$(cd ... && pwd)` does not last.
+_CD = r"(?<![^\s;&(])(?<!\$\()(?<!\$\( )(?:cd|pushd)\s"
 #: Of a shell's `case`: its labels and its code.
 _BRANCH = r"(?s)(?:\bin|;;)\s+([^)\n]+)\)(.*?)(?=;;|\besac)"
 _SCRIPT_HEAD_BYTES, _MAX_NAMES = 16 * 1024, 5
@@ -42,21 +46,15 @@ class ApplicationFiles:
         self._links: list[str] = []
         #: the image's words, with absolute paths for its programs
         self.words = [self._resolved(words, position) for position in range(len(words))]
-        self._job_paths = set(map(os.path.normpath, re.findall(_PATH, " ".join(job_command))))
+        self._job_paths = self._within_entries(re.findall(_PATH, " ".join(job_command)))
 
-        scripts = [_shell_script(self._find(word)) for word in re.findall(_PATH, " ".join(self.words))]
+        scripts = self._scripts()
         line, script_text = " ".join(map(_before_cd, words[1:])), "\n".join(map(_before_cd, scripts))
         text = "\n".join([*self._programs, line, script_text])
         self._code = self._code_in(f"{os.path.basename(words[0])} {text}")
 
-        shell_code = "\n".join([*scripts, *([] if text_position(words) is None else words)]).strip()
-        commands = re.split(r"[\n;]|&&|\|\|", shell_code)
-        passes_on = any(re.search(_ALL_ARGUMENTS, one) and not self._code_in(one) for one in commands)
-        may_wrap = bool(job_command) and not self._code_in(line) and (passes_on or not shell_code)
-        # Many scripts are both: they start the application for `train`, and run `python mine.py` as it is.
-        runs_job = may_wrap and self._is_command(job_command[0], shell_code)
-        self._is_wrapper = runs_job or (may_wrap and not self._code)
-        self._may_miss_files = not (runs_job and passes_on)
+        self._changes_directory = any(re.search(_CD, code) for code in [*words, *scripts])
+        self._is_wrapper = bool(job_command) and self._wraps(job_command[0], words, scripts)
         self.has_modules = bool(self._modules(text)) and not self._is_wrapper
 
         # A script's messages have many words like `data`, so a directory counts there only as a path.
@@ -64,7 +62,9 @@ class ApplicationFiles:
         paths = {*re.findall(_PATH, line), *in_scripts, *self._modules(text)}
         paths |= self._code - self._programs if self._is_wrapper else self._code | self._programs
         #: the relative paths that begin with an entry of the directory
-        self.named = {path for path in map(os.path.normpath, paths) if _entry(path) in self._entries}
+        self.named = self._within_entries(paths)
+        #: whether the task may write its results into the image's directory
+        self.may_be_written = bool(self.named or self._job_paths or self._changes_directory)
 
     def link_here(self, outputs: Collection[str]) -> None:
         """Links the entries that are needed, unless the job has them or is to write them. Errors: OSError."""
@@ -79,19 +79,42 @@ class ApplicationFiles:
 
     def warnings(self) -> list[str]:
         """Returns what the user should know, once any links have been made."""
-        named = self.named | {path for path in self._job_paths if _entry(path) in self._entries}
-        may_miss_others = self._may_miss_files and (self._directory != "/" or self.named)
+        named = self.named | self._job_paths
+        may_miss_others = self._directory != "/" or self.named or self._programs
         others = self._entries - named - self._programs if may_miss_others else ()
         paths = filter(self._has, [*sorted(named - self._programs), *_telling_first(others)])
         programs = [path for path in sorted(self._programs) if path in self.named or os.path.lexists(path)]
         unseen = [path for path in paths if _entry(path) not in self._links]
         taken = [path for path in programs if _entry(path) not in self._links]
+        left = [os.getcwd()] if self._changes_directory else []
         sentences = {
             "beside the job's files, the task sees the image's {}": self._links,
-            "the task starts outside of the image's directory, so relative paths do not lead to the image's {}": unseen,
+            "where the task starts, relative paths do not lead to the image's {}": unseen,
             "the command takes {} from the image, and not from where the task starts": taken,
+            "the entry point may change its directory, and relative paths then miss the job's files in {}": left,
         }
         return [sentence.format(_listed(names)) for sentence, names in sentences.items() if names]
+
+    def _within_entries(self, paths: Collection[str]) -> set[str]:
+        return {path for path in map(os.path.normpath, paths) if _entry(path) in self._entries}
+
+    def _scripts(self) -> list[str]:
+        """Returns the text of the shell scripts that the words name, and of those that these name by relative paths."""
+        scripts = [_shell_script(self._find(word)) for word in re.findall(_PATH, " ".join(self.words))]
+        inner = {word for script in scripts for word in re.findall(_PATH, _before_cd(script)) if self._is_program(word)}
+        return [*scripts, *(_shell_script(f"{self._directory}/{word}") for word in sorted(inner))]
+
+    def _wraps(self, first_word: str, words: list[str], scripts: list[str]) -> bool:
+        """Returns whether the image's words run a command of the job that begins with this word."""
+        has_inline_code = text_position(words) is not None
+        if not has_inline_code and self._code_in(" ".join(words[1:])):
+            return False
+        shell_code = "\n".join([*scripts, *(words if has_inline_code else [])]).strip()
+        passing = [one for one in re.split(r"[\n;]|&&|\|\|", shell_code) if re.match(_PASSES_ARGUMENTS, one)]
+        if shell_code and all(map(self._code_in, passing)):
+            return False
+        # Many scripts are both: they start the application for `train`, and run `python mine.py` as it is.
+        return not self._code or self._is_command(first_word, shell_code)
 
     def _code_in(self, text: str) -> set[str]:
         """Returns the application's code that a text names. Shell scripts and `.venv/bin/python` are none."""
@@ -101,15 +124,17 @@ class ApplicationFiles:
             for word in words
             if (word in self._programs or self._is_program(word))
             and not _shell_script(f"{self._directory}/{word}")
-            and (word.endswith(_SCRIPT_ENDINGS) or "/bin/" not in os.path.normpath(word))
+            and not re.search("env/bin/|/bin/python", word)
         }
+        programs |= set(filter(self._has, re.findall(_PYTHON_SCRIPT, text)))
         implied = {_IMPLIED_FILES[name] for name in _IMPLIED_FILES.keys() & words}
         return programs | self._modules(text) | (implied & self._entries)
 
     def _is_command(self, word: str, shell_code: str) -> bool:
         """Returns whether the job's first word is a program, and no subcommand of the same name."""
-        branches = [code for labels, code in re.findall(_BRANCH, shell_code) if word in re.findall(_PATH, labels)]
-        return word != "test" and not any(map(self._code_in, branches)) and _is_code(self._find(word))
+        branches = re.findall(_BRANCH, shell_code)
+        chosen = [code for labels, code in branches if labels == "*" or word in re.findall(_PATH, labels)]
+        return word != "test" and not any(map(self._code_in, chosen[:1])) and _is_code(self._find(word))
 
     def _modules(self, text: str) -> set[str]:
         names = ["".join(groups).replace(".", "/") for groups in re.findall(_MODULE, text)]
@@ -161,7 +186,7 @@ def _listed(names: list[str]) -> str:
 
 
 def _before_cd(text: str) -> str:
-    return re.split(r"(?<![^\s;&(])(?:cd|pushd)\s", text)[0]
+    return re.split(_CD, text)[0]
 
 
 def _head(path: str) -> str:

@@ -180,7 +180,7 @@ def _with_application_files(
     if here == directory:  # crun too starts `./start.sh` by an absolute path, which the script finds in $0.
         return [os.path.join(here, words[0]), *words[1:]] if "/" in words[0] else words
     files = ApplicationFiles(directory, os.get_exec_path(variables), words, job_command)
-    if files.named and not os.path.islink(f"{launch.changes}/{KEPT_NOTE}"):  # A word may name a file to be written.
+    if files.may_be_written and not os.path.islink(f"{launch.changes}/{KEPT_NOTE}"):
         _note(launch, KEPT_NOTE, os.path.realpath(launch.working_directory))
     if files.named and directory != _UNCOVERED and _is_within(here, [scratch]):  # No user's directory gets links.
         _note(launch, LINKED_NOTE, os.path.relpath(here, scratch))

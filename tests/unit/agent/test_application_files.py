@@ -94,14 +94,27 @@ DISPATCHER = 'case $1 in train) python main.py;; "sort"|test) python main.py;; *
         ("", "python -c 'import main'", "", True),
         ('exec "$@"', "./start python main.py", "ls", True),
         ('exec python main.py "$@"', "./start", "sort", True),
+        ('echo "with $@"; exec python main.py "$@"', "./start", "sort", True),
+        ('case $1 in sh) exec "$@";; *) python main.py "$@";; esac', "./start", "sort", True),
+        ('here=$(cd .; pwd); python model.pt "$@"', "./start", "mine.csv", True),
+        ("", """sh -c 'python main.py && exec "$@"' --""", "ls", False),
         ('tool "$1"', "./start", "mine.csv", True),
         *((DISPATCHER, "./start", job, job != "ls") for job in ("train", "test", "sort", "ls")),
     ],
 )
 def test_an_application_gets_its_neighbours_and_a_wrapper_does_not(files_for, tmp_path, script, line, job, has_all):
     (tmp_path / "app/start").write_text(f"#!/bin/sh\n{script}")
-    files_for(line, job).link_here([])
+    files = files_for(line, job)
+    files.link_here([])
     assert os.path.islink("results") == has_all
+    assert any("do not lead" in warning for warning in files.warnings()) != has_all
+
+
+def test_a_script_that_leaves_the_jobs_files_says_so_and_keeps_its_results(files_for, tmp_path):
+    (tmp_path / "app/start").write_text('#!/bin/sh\ncd /app; exec "$@"')
+    files = files_for("./start", "ls")
+    assert files.may_be_written
+    assert files.warnings()[-1].endswith(f"miss the job's files in {tmp_path}/job")
 
 
 def test_the_script_of_a_shell_needs_no_ending(files_for, tmp_path):
