@@ -395,6 +395,16 @@ def test_an_interval_without_a_commit_forgives_no_crash(client, tmp_path):
     assert (job.state, (job.checkpoint(tmp_path / "got") / "a").read_text()) == ("failed", "whole")
 
 
+@needs_exit_codes
+def test_the_warning_of_a_doubtful_save_outlasts_a_move(client, evict):
+    crashes = "import depalma; depalma.checkpoint(); exit(3)"
+    line = f"{SHOW_OR}trap 'exit 0' USR1; echo whole >ckpt/a; train; echo half >ckpt/a{IDLE}"
+    job = python_in_script(client, crashes, line, signal="USR1@100")
+    evict(job)
+    assert (job.logs(), attempts(job)) == ("half\n", ["moved", "succeeded"])
+    assert "a program had failed in an earlier attempt" in str(job.tasks()[0])
+
+
 def test_a_helper_that_is_killed_with_its_script_has_not_crashed(client):
     helper = "mkfifo up; timeout 100 sh -c ': >up; sleep 100' & : <up"
     job = shell(client, f"{helper}; echo 1 >ckpt/a; depalmactl checkpoint; echo 2 >ckpt/a").wait(60)

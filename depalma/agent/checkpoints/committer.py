@@ -79,7 +79,7 @@ class Committer(AttemptListener):
                 if await self._has_uncommitted_files(ref, self._live_directory(attempt)):
                     self._warn_of_unkept_files(attempt)
                 return ""
-            self._crashes.accept_changes(ref)
+            self._crashes.accept_changes(ref, is_requested=True)
             # The state recognises a repeated request by the time at which the task first asked. A time in the future
             # is not believed, since it would make all later commits look like repeats.
             await self._commit(attempt, self._live_directory(attempt), min(asked_ns, _now_ns()))
@@ -97,6 +97,7 @@ class Committer(AttemptListener):
             report = self._core.uploading[ref]
             if report.outcome == "succeeded" and not await self._has_uncommitted_files(ref, directory):
                 self._staging.note_verified(ref)
+                self._crashes.warn_of_suspects(ref)
                 return ""
             # By the checkpoint exit code, the script itself says that the files are complete.
             if not report.exit_code or report.exit_code != attempt.job.spec.checkpoint_exit_code:
@@ -246,7 +247,7 @@ class Committer(AttemptListener):
                 if files != expected:
                     raise NotReady(f"{min(files ^ expected).name!r} does not stop changing")
                 self._crashes.check(attempt.ref)
-                self._crashes.accept_changes(attempt.ref)
+                self._crashes.accept_changes(attempt.ref, is_requested=False)
             # Every member of a gang has to commit, even if one of them writes the state of all.
             all_commit = attempt.argument.gang and not attempt.job.spec.hosts
             if not files and not all_commit:

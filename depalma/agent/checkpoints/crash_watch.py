@@ -35,6 +35,8 @@ _BYSTANDERS = frozenset(
         "ts", "logger", "pv", "gzip", "xz", "zstd",
     ]
 )  # fmt: skip
+#: These may bring a crashed save into the directory.
+_COPIERS = frozenset(["cp", "mv", "rsync", "tar", "zip", "dd"])
 
 
 class Program:
@@ -49,7 +51,7 @@ class Program:
         # Times are the numbers of the watch's events, and 0 stands for none.
         self.first_change = self.last_change = 0  #: of the directory, while the program ran
         self.ended_at = 0
-        self.later_change = 0  #: before the next program, as in `program | gzip >state` or `program; cp new state`
+        self.later_change = 0  #: the next one, if no other program explains it, as in `program; cp new state`
         self.exit_code: int | None = None  #: negative for a signal
 
     def has_failed(self) -> bool:
@@ -111,11 +113,12 @@ class CrashWatch:
             self._epoll.register(fd, select.EPOLLIN | select.EPOLLET)
         self._by_pidfd: dict[int, Program] = {}  #: those whose exit code is not known yet
         self._ended: deque[Program] = deque(maxlen=_MOST_ENDED)
-        self._last_ended: Program | None = None  #: until the next change, or until the next program is seen
         self.script: TaskProcess | None = None  #: the outermost one
         self._changes = DirectoryChanges()
         self._events = 0
         self._last_change = self._accepted_change = self._main_ended_at = 0  #: numbers of events
+        self._confirmed_change = 0  #: the last one before a commit that the task has asked for
+        self._last_in_foreground = 0  #: when a program in the foreground was last known to run
 
     def fileno(self) -> int:
         """Returns a descriptor that is readable when `take_events` has to be called."""
@@ -131,20 +134,21 @@ class CrashWatch:
             if program.process not in known and len(self._by_pidfd) < _MOST_RUNNING:
                 with contextlib.suppress(OSError):  # It has ended meanwhile.
                     pidfd = process_tree.open_pidfd(program.process.pid)
-                    self._by_pidfd[pidfd], self._last_ended = program, None
+                    self._by_pidfd[pidfd] = program
                     self._epoll.register(pidfd, select.EPOLLIN | select.EPOLLET)
 
     def take_events(self) -> None:
         """Notes the changes and the ends of programs since the last call."""
         for fd, _ in self._epoll.poll(0):
             self._events += 1
+            if any(not (one.ended_at or one.is_in_background) for one in self._by_pidfd.values()):
+                self._last_in_foreground = self._events
             if fd == self.directories.descriptor:
                 self._take_changes()
             elif fd == self._main_pidfd:
                 self._main_ended_at = self._main_ended_at or self._events
             elif not self._by_pidfd[fd].ended_at:  # A second event comes when the process is reaped.
-                self._last_ended = self._by_pidfd[fd]
-                self._last_ended.ended_at = self._events
+                self._by_pidfd[fd].ended_at = self._events
         for pidfd, program in list(self._by_pidfd.items()):
             if program.ended_at and (status := program.process.wait_status(pidfd)) is not None:
                 code = os.waitstatus_to_exitcode(status)
@@ -152,28 +156,36 @@ class CrashWatch:
                 self._epoll.unregister(pidfd)
                 os.close(pidfd)
                 del self._by_pidfd[pidfd]
-                if program.last_change or program.has_failed():
+                # One failure since the last change is enough for a warning. Many would displace a crash.
+                is_first_failure = program.has_failed() and not any(map(Program.has_failed, self._ended_since_change()))
+                if program.last_change or is_first_failure:
                     self._ended.append(program)
 
     def _take_changes(self) -> None:
         for path, change in self.directories.read():
             self._changes.note(path, change, self._events)
+        running = [program for program in self._by_pidfd.values() if not program.ended_at]
+        if all(program.is_in_background or program.process.name in _COPIERS for program in running):
+            for program in self._ended_since_change():
+                program.later_change = self._events
         self._last_change = self._events
-        if self._last_ended is not None:
-            self._last_ended.later_change, self._last_ended = self._events, None
-        for program in self._by_pidfd.values():
-            if not program.ended_at:
-                program.first_change = program.first_change or self._events
-                program.last_change = self._events
+        for program in running:
+            program.first_change = program.first_change or self._events
+            program.last_change = self._events
 
-    def accept_changes(self) -> None:
-        """Notes that the directory is complete as it is now."""
+    def _ended_since_change(self) -> list[Program]:
+        return [one for one in (*self._ended, *self._by_pidfd.values()) if one.ended_at > self._last_change]
+
+    def accept_changes(self, *, is_requested: bool) -> None:
+        """Notes that the directory is committed as it is now. Only a request proves that it is complete."""
         self.take_events()
         self._accepted_change = self._last_change
+        if is_requested:
+            self._confirmed_change = self._last_change
         self._changes = DirectoryChanges()
 
     def suspects(self) -> list[Program]:
-        """Returns the failed programs that ran during an uncommitted change, or just before one."""
+        """Returns the failed programs that ran during a change or just before it, since the last request."""
         self.take_events()
         return list(filter(self._is_suspect, self._ended))
 
@@ -197,11 +209,13 @@ class CrashWatch:
     def _is_suspect(self, program: Program) -> bool:
         if 0 < self._main_ended_at < program.ended_at:
             return False  # The monitor has killed it as a leftover or, after a signal, judges its exit itself.
-        return program.has_failed() and max(program.last_change, program.later_change) > self._accepted_change
+        return program.has_failed() and max(program.last_change, program.later_change) > self._confirmed_change
 
     def _has_written(self, program: Program) -> bool:
         if program.is_in_background and program.last_change < self._last_change:  # The writing has gone on without it.
-            return self._changes.was_last_overwritten_in(range(program.first_change, program.last_change + 1))
+            was_awaited = self._last_in_foreground < program.ended_at  # as in `program | tee log & wait`
+            its_changes = range(program.first_change, program.last_change + 1)
+            return was_awaited and self._changes.was_last_overwritten_in(its_changes)
         return program.last_change > self._accepted_change
 
     def close(self) -> None:

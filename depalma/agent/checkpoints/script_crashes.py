@@ -11,7 +11,7 @@ from depalma.agent.attempt_listener import AttemptListener, Running
 from depalma.agent.checkpoints.crash_watch import CrashWatch, programs_among
 from depalma.agent.checkpoints.directory import CheckpointDirectory
 from depalma.agent.core.agent_core import AgentCore
-from depalma.agent.core.events import LocalAttempt, WarnUser
+from depalma.agent.core.events import DOUBTFUL_CHECKPOINT, LocalAttempt, WarnUser
 from depalma.agent.monitor import messages as msg
 from depalma.agent.monitor import process_tree
 from depalma.agent.runner import Runner
@@ -38,14 +38,14 @@ class ScriptCrashes(AttemptListener):
         self._in_thread = asyncio.Lock()  #: A watch must not be closed while a thread adds directories to it.
 
     def has_suspects(self, ref: AttemptRef) -> bool:
-        """Returns whether a program of an attempt has failed around an uncommitted change."""
+        """Returns whether a program of an attempt has failed around a change of its directory."""
         return ref in self._watches and bool(self._watches[ref].suspects())
 
     def check(self, ref: AttemptRef) -> None:
         """Returns unless a crash may have left an attempt's directory half written. Errors: CheckpointFailed."""
         if ref in self._watches and (crashes := self._watches[ref].crashes()):
             raise CheckpointFailed(crashes[0].problem())
-        self._warn_of_suspects(ref)
+        self.warn_of_suspects(ref)
 
     def check_last_state(self, attempt: LocalAttempt, committed: Set[str], present: Set[str]) -> None:
         """Does the same for an attempt that has succeeded. It never resumes, so only a lost state is an error.
@@ -58,17 +58,18 @@ class ScriptCrashes(AttemptListener):
         for crash in watch.crashes():
             if attempt.may_have_checkpoint and not watch.has_spared_state(crash, committed, present):
                 raise CheckpointFailed(crash.problem())
-        self._warn_of_suspects(attempt.ref)
+        self.warn_of_suspects(attempt.ref)
 
-    def _warn_of_suspects(self, ref: AttemptRef) -> None:
+    def warn_of_suspects(self, ref: AttemptRef) -> None:
+        """Warns if a failure may have damaged what is committed."""
         if ref in self._watches and (suspects := self._watches[ref].suspects()):
-            text = f"the checkpoint has new files, but {suspects[0].problem()}"
-            self._runner.emit(WarnUser(ref, "new checkpoint files", text))
+            text = f"the checkpoint is committed, but {suspects[0].problem()}"
+            self._runner.emit(WarnUser(ref, DOUBTFUL_CHECKPOINT, text))
 
-    def accept_changes(self, ref: AttemptRef) -> None:
-        """Notes that an attempt's directory is complete as it is now."""
+    def accept_changes(self, ref: AttemptRef, *, is_requested: bool) -> None:
+        """Notes that an attempt's directory is committed as it is now."""
         if ref in self._watches:
-            self._watches[ref].accept_changes()
+            self._watches[ref].accept_changes(is_requested=is_requested)
 
     def note_poll(self, attempt: LocalAttempt, pid: int) -> None:
         """Notes a process to which `should_stop()` returns False."""

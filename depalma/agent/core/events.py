@@ -253,6 +253,8 @@ class Ending(Event, frozen=True):
 
 #: The topic of the warning that a rank has written checkpoint files which are not kept.
 UNKEPT_CHECKPOINT = "unkept checkpoint"
+#: The topic of the warning that files were committed although a program of the script had failed.
+DOUBTFUL_CHECKPOINT = "doubtful checkpoint"
 #: The topic of the warning that an ended attempt has for as long as it waits for room in the store.
 AWAITS_ROOM = "room"
 

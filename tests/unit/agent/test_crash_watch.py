@@ -8,6 +8,7 @@ import sys
 
 import pytest
 
+from depalma.agent.checkpoints import crash_watch
 from depalma.agent.checkpoints.crash_watch import CrashWatch, programs_among
 from depalma.agent.checkpoints.directory import CheckpointDirectory
 from depalma.agent.monitor import process_tree
@@ -75,7 +76,7 @@ def problem_after(line, directory, *, has_succeeded=False, with_warnings=False):
         "./run ckpt/a 3 | cat | tee log",
         "./run ckpt/deep/a -9",
         "./run ckpt/a 3 & wait",
-        "./run ckpt/old 3 & wait; ./run log 0; echo >ckpt/done",
+        "./run ckpt/old 3 & wait; ./run log 0 & wait; echo >ckpt/done",
         "./run ckpt/a 3; echo >ckpt/done",
         "./run ckpt/a 3; ./run plot 0",
         "./run ckpt/a 0; ./run ckpt/a 3",
@@ -92,6 +93,7 @@ def test_a_hidden_crash_of_the_writer_is_found(line, tmp_path):
     "line",
     [
         "./run ckpt/a 85",
+        "./run ckpt/old 3 & wait; ./run state 0; cp state ckpt/",
         "./run ckpt/baseline 3; exec ./run ckpt/old 0",
         "./run ckpt/a -15",
         "./run ckpt/a 3 || ./run ckpt/a 0",
@@ -155,8 +157,14 @@ def test_new_files_are_told_from_committed_ones(line, counts, tmp_path):
     [
         ("./run ckpt/old 3; ./run ckpt/plot 0", True),
         ("./run state 3; cp state ckpt/old", True),
+        ("./run state 3; ./run plot 0; cp state ckpt/old", True),
         ("./run download 3; ./run ckpt/old 0", False),
     ],
 )
 def test_a_doubtful_failure_gets_a_warning(line, warns, tmp_path):
     assert bool(problem_after(line, tmp_path, with_warnings=True)) == warns
+
+
+def test_many_later_failures_do_not_displace_a_crash(tmp_path, monkeypatch):
+    monkeypatch.setattr(crash_watch, "_MOST_ENDED", 2)
+    assert "exited with 3" in problem_after("./run ckpt/old 3; for each in 1 2 3; do ./run plot 4; done", tmp_path)
