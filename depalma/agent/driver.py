@@ -277,6 +277,7 @@ class Agent:
             on_evicted=lambda digest: self.deliver(ev.Evicted(BlobNeed(digest))),
             has_sandboxes=(self._root / "people").exists,
         )
+        self._blobs.cache.running_tasks = lambda: {(job, task) for job, task, _ in self._core.attempts}
         self._homes = Homes(self._root, self._blobs.cache, partial(needs_home, self._core))
         user_files = UserFiles(self._runner.output.root, self._homes)
         self._blob_link = BlobLink(self._host.name, self._blobs, self._http, self._trust, user_files)

@@ -18,7 +18,7 @@ from depalma.event_loop import in_slices
 from depalma.model.blob_protocol import ListCommits
 from depalma.model.features import Capability
 from depalma.model.restores import HOLD_S, CommitNote, HeldData, UnusedCheckpoint, highest_of_each_task
-from depalma.state.queries.noted_versions import is_unused
+from depalma.state.queries.noted_versions import is_unused, job_of
 from depalma.state.steps import Steps
 
 if TYPE_CHECKING:
@@ -45,6 +45,7 @@ class RestoreHold:
     def __init__(self, blobs: BlobService) -> None:
         self._blobs = blobs
         self._found: dict[HostLink, _Found] = {}
+        self._on_followers: set[str] = set()  #: the noted archives that only they have
 
     def _after_restore(self, seconds: float) -> float:
         restore = self._blobs.state().restore
@@ -99,16 +100,31 @@ class RestoreHold:
         return sorted(host.name for host in hosts if host.facts and self._blobs.hosts.of(host.name) not in self._found)
 
     def notes(self) -> set[CommitNote]:
-        """Returns the commits from before the restore whose archives the hosts still have."""
-        return {note for link, found in self._found.items() for note in found.notes if note.digest in link.blobs}
+        """Returns the commits from before the restore. Their hosts may have evicted the archives."""
+        return {note for found in self._found.values() for note in found.notes}
+
+    def has_archive(self, note: CommitNote) -> bool:
+        """Returns whether a master or a connected host is known to have it."""
+        digest = note.digest
+        return bool(self._blobs.hosts.holders(digest)) or digest in self._on_followers or self._blobs.has(digest)
+
+    async def ask_followers(self) -> None:
+        """Looks for the noted archives that no other machine has. Errors: Unreachable."""
+        lacking = {note.digest for note in self.notes() if not self.has_archive(note)}
+        self._on_followers |= lacking - await self._blobs.on_no_master(lacking)
 
     def unused_notes(self) -> Steps[list[CommitNote]]:
-        """Returns the highest version of each task if the state lacks it, for the tasks that have committed last."""
-        unused = []
-        for note in highest_of_each_task(self.notes()):
-            if is_unused(self._blobs.state(), note):
-                unused.append(note)
+        """Returns the highest version of each task if the state lacks it, for the tasks that have committed last.
+
+        One without an archive counts only if the state has its task. Other jobs may have been deleted long ago.
+        """
+        candidates = []
+        for note in self.notes():
+            state = self._blobs.state()
+            if is_unused(state, note) and (job_of(state, note) is not None or self.has_archive(note)):
+                candidates.append(note)
             yield
+        unused = highest_of_each_task(candidates)
         return heapq.nlargest(_MOST_LISTED, unused, key=lambda note: note.committed_at)
 
     async def view(self) -> HeldData | None:
@@ -126,11 +142,13 @@ class RestoreHold:
             blobs=len(sizes),
             size_bytes=sum(sizes.values()),
             absent_hosts=tuple(self.absent_hosts()),
-            checkpoints=tuple(_shown(note) for note in await in_slices(self.unused_notes())),
+            checkpoints=tuple(
+                _shown(note, is_missing=not self.has_archive(note)) for note in await in_slices(self.unused_notes())
+            ),
         )
 
 
-def _shown(note: CommitNote) -> UnusedCheckpoint:
+def _shown(note: CommitNote, *, is_missing: bool) -> UnusedCheckpoint:
     return UnusedCheckpoint(
         job=note.job,
         task=note.task,
@@ -139,4 +157,5 @@ def _shown(note: CommitNote) -> UnusedCheckpoint:
         version=note.version,
         size_bytes=note.size_bytes,
         digest=note.digest,
+        is_missing=is_missing,
     )

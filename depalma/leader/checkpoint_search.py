@@ -6,17 +6,19 @@ The search is repeated whenever hosts come or go, and by each new leader, for as
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import random
 from collections.abc import Awaitable
 from math import inf
 
+from depalma.blobs.errors import NoRoom
 from depalma.blobs.service import BadBlob, NoMajority, UnknownBlob
 from depalma.consensus import NotLeader, OutcomeUnknown
 from depalma.errors import Rejected
 from depalma.event_loop import in_slices, sleep_aligned
 from depalma.leader.context import LeaderContext
-from depalma.model.blob_protocol import UploadCommit
+from depalma.model.blob_protocol import Keep, UploadCommit
 from depalma.model.digests import is_chunked
 from depalma.model.features import Capability
 from depalma.model.lost_data import where_it_may_be
@@ -110,11 +112,22 @@ class CheckpointSearch:
         is_complete = await hold.ask_hosts()
         if context.state.feature_level < AdoptCheckpoints.since:
             return is_complete and not hold.notes()  # The backup is from before an upgrade, so the level will rise.
+        is_complete &= await _succeeds(hold.ask_followers())
         for gang, notes in (await in_slices(self._notes_by_gang())).items():
             is_complete &= await _succeeds(self._adopt_highest(gang, notes))
         for digest in await self._wanted_on_masters():
             is_complete &= await _succeeds(self._obtain(digest))
+        for note in await in_slices(hold.unused_notes()):
+            is_complete &= await _succeeds(self._keep_on_hosts(note))
         return is_complete
+
+    async def _keep_on_hosts(self, note: CommitNote) -> None:
+        """Hosts have only cached what the lost masters had fetched, and would evict it despite the hold."""
+        blobs = self._context.blobs
+        if is_chunked(note.digest) and not blobs.has(note.digest):
+            for link in blobs.hosts.holders(note.digest):
+                with contextlib.suppress(NoRoom):  # Its budget is taken by durable copies.
+                    await link.call(Keep(note.digest, note.size_bytes), _UPLOAD_S)
 
     async def _wanted_on_masters(self) -> list[str]:
         """Returns the small archives that the backup names but lacks, and those that an administrator may download."""

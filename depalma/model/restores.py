@@ -64,6 +64,7 @@ class UnusedCheckpoint(Struct, frozen=True, kw_only=True):
     version: int
     size_bytes: int
     digest: str = ""  #: of its archive, which an administrator gets by GET /v1/blobs/DIGEST
+    is_missing: bool = False  #: it was committed, but its archive is not found
 
 
 class HeldData(Struct, frozen=True, kw_only=True):

@@ -201,6 +201,57 @@ def test_old_results_make_room_beside_held_data(lab, cluster, client, ctl, wait_
     assert client.storage().held_after_restore.size_bytes >= LARGE_BYTES
 
 
+SMALL_CACHE = {"agents": 1, "settings": {"host_data_bytes": 5 * LARGE_BYTES // 2}}
+
+
+def commit_once(client) -> str:
+    job = client.command(["sh", "-c", f"head -c {LARGE_BYTES} /dev/urandom >ckpt/weights"], checkpoint="ckpt")
+    return job.wait(30).tasks()[0].checkpoint.digest
+
+
+@pytest.mark.parametrize("cluster", [SMALL_CACHE], indirect=True)
+def test_other_jobs_crowd_out_neither_a_running_tasks_version_nor_a_held_one(lab, cluster, client, ctl, wait_until):
+    lab.train("long", LARGE_BYTES)
+    ctl("snapshot", "save", "saved.snap")
+    lab.train_up_to(3)
+    wait_until(lambda: lab.committed("long.0") == 3)
+    *_, held = [commit_once(client) for _ in range(3)]
+    lab.lose_masters_and_reboot("h1")
+    ctl("snapshot", "restore", "saved.snap", "-f", str(lab.file))
+    lab.start("m1", "h1")
+
+    assert wait_until(lambda: lab.steps("long.0", "began")[1:]) == [3]
+    for _ in range(3):
+        commit_once(client)
+    assert [each.digest for each in client.storage().held_after_restore.checkpoints] == [held]
+
+
+@pytest.mark.parametrize("is_disk_lost", [False, True])
+@pytest.mark.parametrize("cluster", [SMALL_CACHE], indirect=True)
+def test_an_evicted_version_is_found_on_the_masters_or_named_as_lost(
+    lab, cluster, client, ctl, wait_until, is_disk_lost
+):
+    lab.train_up_to(0)
+    job = lab.train("long", LARGE_BYTES)
+    ctl("snapshot", "save", "saved.snap")
+    lab.train_up_to(2)
+    wait_until(lambda: lab.committed("long.0") == 2)
+    ctl("cancel", str(job.id))
+    digest = job.wait(30).tasks()[0].checkpoint.digest
+    for _ in range(3):
+        commit_once(client)
+    assert not (cluster.directory / "h1/blobs/cache" / digest).exists()
+    lab.train_up_to(0)
+    cluster.kill("m1")
+    if is_disk_lost:
+        shutil.rmtree(cluster.directory / "m1")
+    ctl("snapshot", "restore", "saved.snap", "-f", str(lab.file), "--force")
+    lab.start("m1")
+
+    assert wait_until(lambda: lab.steps("long.0", "began")[1:]) == [0 if is_disk_lost else 2]
+    assert ("it is on no connected machine" in ctl("doctor", code=None).stdout) == is_disk_lost
+
+
 @pytest.mark.parametrize("cluster", [{"agents": 1}], indirect=True)
 def test_a_host_runs_an_attempt_whose_number_it_had_before_the_restore(lab, cluster, ctl, wait_until):
     job = lab.train("small", SMALL_BYTES)

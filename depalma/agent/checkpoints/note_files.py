@@ -1,4 +1,7 @@
-"""The notes that say which blobs of this host are committed checkpoints: one file for each blob, named like it."""
+"""The notes that say which blobs of this host are committed checkpoints: one file for each blob, named like it.
+
+The note of a task's newest version outlives its eviction, since the masters may still have that blob.
+"""
 
 from __future__ import annotations
 
@@ -19,23 +22,26 @@ log = logging.getLogger(__name__)
 
 #: Many tasks can commit the same bytes, such as the members of a gang with an empty directory.
 _MOST_OF_ONE_BLOB = 2_000
+_EVICTED, _MOST_EVICTED = ".evicted", 1_000
 
 
 class NoteFiles:
-    """A blob that has a note is synced to disk. `cache` is the directory of the blobs."""
+    """A blob in `by_digest` is synced to disk. `cache` is the directory of the blobs."""
 
     def __init__(self, cache: Path) -> None:
         self._cache = cache
         self._directory = cache.with_name("commits")
         self.by_digest: dict[str, list[CommitNote]] = {}
+        self._evicted: dict[str, list[CommitNote]] = {}
         self._writing = asyncio.Lock()
         for file in self._directory.glob("*"):
             self._load(file)
 
     def _load(self, file: Path) -> None:
         try:
-            if (self._cache / file.name).exists():
-                self.by_digest[file.name] = msgspec.json.decode(file.read_bytes(), type=list[CommitNote])
+            if file.suffix == _EVICTED or (not file.suffix and (self._cache / file.name).exists()):
+                notes = self._evicted if file.suffix else self.by_digest
+                notes[file.stem] = msgspec.json.decode(file.read_bytes(), type=list[CommitNote])
             else:
                 file.unlink()
         except (OSError, ValueError, msgspec.DecodeError) as error:
@@ -68,6 +74,20 @@ class NoteFiles:
                 sync_to_disk(parent)
         replace_file(self._directory / digest, msgspec.json.encode(notes))
         sync_to_disk(self._directory)
+
+    def keep_beyond_blob(self, digest: str) -> None:
+        """Keeps the notes of a blob that is about to be evicted, in place of the oldest such ones."""
+        with contextlib.suppress(OSError):
+            (self._directory / digest).rename(self._directory / f"{digest}{_EVICTED}")
+            self._evicted[digest] = self.by_digest.pop(digest)
+            if len(self._evicted) > _MOST_EVICTED:
+                oldest = min(self._evicted, key=lambda each: self._evicted[each][-1].committed_at)
+                del self._evicted[oldest]
+                (self._directory / f"{oldest}{_EVICTED}").unlink()
+
+    def of_evicted(self) -> list[CommitNote]:
+        """Returns the notes that have outlived their blobs."""
+        return [note for notes in self._evicted.values() for note in notes]
 
     def remove(self, digest: str) -> None:
         """Forgets a blob that is gone."""

@@ -25,7 +25,7 @@ async def carry_out(order: NoteCommit | ListCommits | UploadCommit, blobs: BlobT
                 await cache.notes.add(note)
         case ListCommits(age_s):
             older = await asyncio.to_thread(written_before, cache.directory, time.time() - age_s)
-            return Reply(notes=list(cache.notes), older=older)
+            return Reply(notes=[*cache.notes, *cache.notes.of_evicted()], older=older)
         case UploadCommit(digest) if is_digest(digest):
             await _upload(digest, blobs)
     return Reply()

@@ -33,18 +33,17 @@ def hold_findings(held: dict[str, Any] | None, *, lacks_room: bool) -> Iterator[
     until = f"until {moment(held['until'])}" if held["until"] else f"for {HOLD_DAYS} days after the first host is back"
     if held["blobs"]:
         amount = f"{count(held['blobs'], 'blob')} ({size(held['size_bytes'])})"
-        text = f"masters and hosts hold {amount} that the restored state does not name, {until}"
+        text = f"masters and hosts hold at least {amount} that the restored state does not name, {until}"
         if lacks_room:
             text += "; no command frees them, so remove other data, or raise master_data_bytes or host_data_bytes"
         yield Finding("warn" if lacks_room else "ok", "restore", text)
     if absent := listed(held["absent_hosts"], limit=_MOST_NAMED):
         yield Finding("warn", "restore", f"newer checkpoints may be on {absent}; they are looked for {until}")
-    for each in held["checkpoints"][:_MOST_NAMED]:
+    for each in sorted(held["checkpoints"], key=lambda each: not each["is_missing"])[:_MOST_NAMED]:
         about = listed(filter(None, (each["name"], each["user"], size(each["size_bytes"]))))
         what = f"version {each['version']} of the former task {each['job']}.{each['task']} ({about})"
         how = f": GET /v1/blobs/{each['digest']}" if each["digest"] else ""
-        yield Finding(
-            "warn", "restore", clean(f"no task goes on from {what}; an administrator can fetch it {until}{how}")
-        )
+        where = "it is on no connected machine" if each["is_missing"] else f"an administrator can fetch it {until}{how}"
+        yield Finding("warn", "restore", clean(f"no task goes on from {what}; {where}"))
     if len(held["checkpoints"]) > _MOST_NAMED:
         yield Finding("warn", "restore", "more checkpoints are held; the web UI lists them")

@@ -111,6 +111,16 @@ async def test_the_newest_version_is_evicted_last(host: BlobTransfer, limit: str
     assert os.listdir(restarted.directory) == os.listdir(restarted.directory.with_name("commits")) == [newest]
 
 
+async def test_a_full_disk_takes_even_a_running_tasks_version_but_not_its_note(host: BlobTransfer) -> None:
+    newest = await add(host, bytes(2000), 1)
+    host.cache.running_tasks = lambda: {(1, 0)}
+    host.cache.evict()
+    assert os.listdir(host.cache.directory) == [newest]
+    host.cache.evict(is_short=lambda: True)
+    restarted = BlobCache(host.cache.directory.parents[1], 1000)
+    assert (os.listdir(restarted.directory), [note.digest for note in restarted.notes.of_evicted()]) == ([], [newest])
+
+
 async def test_a_damaged_note_costs_only_its_own_checkpoint(host: BlobTransfer) -> None:
     damaged, sound = await add(host, b"one", 1), await add(host, b"two", 2)
     (host.cache.directory.with_name("commits") / damaged).write_bytes(b"\0\xff")

@@ -76,14 +76,14 @@ const UNUSED_CHECKPOINTS = [
   { title: "User", class: "named", cell: ({ user }) => user },
   { title: "Version", class: "figure", cell: ({ version }) => number(version) },
   { title: "Size", class: "figure", cell: (each) => size(each.size_bytes) },
-  { title: "Blob", class: "fill prose muted", cell: ({ digest }) => digest || NOTHING },
+  { title: "Blob", class: "fill prose muted", cell: (each) => (each.is_missing ? "not found" : each.digest || NOTHING) },
 ];
 
 function Held({ until, blobs, size_bytes: bytes, absent_hosts: absent, checkpoints }) {
   const rows = checkpoints.map((each, id) => ({ id, ...each }));
   const amount = `${count(blobs, "blob")} (${size(bytes)})`;
   const sentences = [
-    until && `Until ${dateTime(until)}, masters and hosts hold ${amount} that the restored state does not name.`,
+    until && `Until ${dateTime(until)}, masters and hosts hold at least ${amount} that the restored state does not name.`,
     absent.length > 0 && `Checkpoints that are newer than the backup may be on ${absent.join(", ")}.`,
   ];
   return html`
