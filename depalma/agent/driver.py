@@ -20,6 +20,7 @@ import depalma
 from depalma.agent import known_masters
 from depalma.agent.checkpoints.committer import Committer
 from depalma.agent.checkpoints.feature import CheckpointFeature
+from depalma.agent.checkpoints.needed_versions import NeededVersions
 from depalma.agent.checkpoints.script_crashes import ScriptCrashes
 from depalma.agent.checkpoints.task_requests import TaskRequests
 from depalma.agent.code.code_directory import CodeDirectory
@@ -277,7 +278,6 @@ class Agent:
             on_evicted=lambda digest: self.deliver(ev.Evicted(BlobNeed(digest))),
             has_sandboxes=(self._root / "people").exists,
         )
-        self._blobs.cache.running_tasks = lambda: {(job, task) for job, task, _ in self._core.attempts}
         self._homes = Homes(self._root, self._blobs.cache, partial(needs_home, self._core))
         user_files = UserFiles(self._runner.output.root, self._homes)
         self._blob_link = BlobLink(self._host.name, self._blobs, self._http, self._trust, user_files)
@@ -323,6 +323,8 @@ class Agent:
         self._task_access = TaskAccessServer(sampler, core, self._finder.ordered, self._trust)
         crashes = ScriptCrashes(core, runner, sampler)
         self._committer = Committer(core, runner, self._staging, self._blobs, crashes, session.send)
+        self._needed_versions = NeededVersions(core, self._blobs.cache.notes, self._committer.stored_archives)
+        self._blobs.cache.needed_checkpoints = self._needed_versions.digests
         self._rendezvous = Rendezvous(core, lambda: (self._host.host, session.address), session.send, self.deliver)
         self._task_requests = TaskRequests(core, self._committer, crashes, self._task_access, self.deliver)
         self._owner_watch = OwnerWatch(self._root, self.deliver, session.send)
@@ -800,6 +802,7 @@ class Agent:
                 for listener in self._sampler.listeners:
                     listener.welcomed(frame)
                 self._environments.welcomed(frame)
+                self._needed_versions.welcomed()
                 self._blob_link.welcomed(url, self._core.incarnation, frame.feature_level)
                 self._meter.period_s = meter_period_s(frame.heartbeat_s)
                 self._welcome = frame

@@ -36,12 +36,14 @@ async def note_on_hosts(blobs: BlobService, note: CommitNote, producer: str) -> 
     # After an election, the connections for blobs come a moment later.
     if blobs.hosts.of(producer) is None or len(blobs.hosts.connected()) == 1:
         await blobs.hosts.wait_for_hosts()
-    links = blobs.hosts.holders(note.digest) if is_chunked(note.digest) else _with_peer(blobs, note, producer)
+    links = set(blobs.hosts.holders(note.digest) if is_chunked(note.digest) else ())
+    if len(links) < 2 or blobs.hosts.of(producer) not in links:  # Even a note alone leads to the masters' copy.
+        links.update(_with_peer(blobs, note, producer))
     await asyncio.gather(*(tell(link) for link in links if blobs.hosts.understands(link, Capability.COMMIT_NOTES)))
 
 
 def _with_peer(blobs: BlobService, note: CommitNote, producer: str) -> list[HostLink]:
-    """Returns the hosts for a small archive. A task keeps its peer, and different tasks get different ones."""
+    """Returns the producer and another host. A task keeps its peer, and different tasks get different ones."""
     machines, hosts = blobs.copies.usable_machines(), blobs.state().hosts
     others = [
         name

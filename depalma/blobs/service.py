@@ -553,14 +553,10 @@ class BlobService:
         asked, silent = sorted(lacking), set[str]()
 
         async def ask(peer: str, some: list[str]) -> None:
-            answer = None
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(_HEAD_TIMEOUT.total):
-                    answer = await self.ask_peer(peer, HELD_PATH, msgspec.msgpack.encode({"digests": some}))
-            if answer is None:
+            held = await self._held_by(peer, some)
+            if held is None:
                 silent.add(peer)
-                return
-            for digest in msgspec.msgpack.decode(answer, type=list[str]):
+            for digest in held or ():
                 self._note_holder(digest, peer)
                 lacking.discard(digest)
 
@@ -569,6 +565,17 @@ class BlobService:
         if lacking and len(silent) >= self._majority:
             raise Unreachable(f"the masters {', '.join(sorted(silent))} do not answer")
         return lacking
+
+    async def _held_by(self, peer: str, digests: list[str]) -> list[str] | None:
+        answer = None
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(_HEAD_TIMEOUT.total):
+                answer = await self.ask_peer(peer, HELD_PATH, msgspec.msgpack.encode({"digests": digests}))
+        return None if answer is None else msgspec.msgpack.decode(answer, type=list[str])
+
+    async def answering_masters(self) -> set[str]:
+        """Returns the other masters that say which blobs they have."""
+        return {peer for peer in list(self._peers) if await self._held_by(peer, []) is not None}
 
     async def follower_with(self, digest: str) -> str:
         """Returns the base URL of another master that has a blob of this one; empty if there is none."""

@@ -1,6 +1,6 @@
 """After a restore, gives each task the highest version of its checkpoint that can be had (docs/adr/0066).
 
-The search is repeated whenever hosts come or go, and by each new leader, for as long as the hold on deletions lasts.
+The search is repeated whenever hosts or masters come or go, and by each new leader, while the hold on deletions lasts.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from depalma.model.blob_protocol import Keep, UploadCommit
 from depalma.model.digests import is_chunked
 from depalma.model.features import Capability
 from depalma.model.lost_data import where_it_may_be
-from depalma.model.restores import HOLD_S, CommitNote
+from depalma.model.restores import HOLD_S, CommitNote, highest_of_each_task
 from depalma.scheduler.pauses import ALL_TASKS, Pauses
 from depalma.state.commands import AdoptCheckpoints
 from depalma.state.handlers.found_checkpoints import can_adopt
@@ -38,6 +38,7 @@ log = logging.getLogger(__name__)
 _AWAIT_HOSTS_S = 60.0
 _UPLOAD_S = 10.0
 _AFTER_FAILURE_S = 2.0
+_MASTERS_EVERY_S = 5.0
 _PASSING_ERRORS = (BadBlob, UnknownBlob, NoMajority, OSError, NotLeader, OutcomeUnknown, Rejected)
 
 _Gang = tuple[int, int]  #: a job, and the first of the tasks that commit together
@@ -51,6 +52,7 @@ class CheckpointSearch:
         self._pauses = pauses
         self.paused_jobs: set[int] = set()
         self._missed: set[tuple[_Gang, str]] = set()  #: the archives that attempts could not get
+        self._masters: set[str] = set()  #: the others that answer; a late one may bring the only copy of a version
         self._searched: object = None  #: the circumstances of the last search that had no error
 
     def _is_within(self, seconds: float) -> bool:
@@ -58,8 +60,8 @@ class CheckpointSearch:
         return restore is not None and self._context.wall() < restore.after(seconds)
 
     def _circumstances(self) -> object:
-        state = self._context.state
-        return set(self._context.blobs.hosts.connected()), set(state.hosts), state.feature_level, len(self._missed)
+        state, links = self._context.state, set(self._context.blobs.hosts.connected())
+        return links, self._masters, set(state.hosts), state.feature_level, len(self._missed)
 
     def absent_hosts(self) -> list[str]:
         """Returns the hosts that may yet bring checkpoints."""
@@ -90,7 +92,11 @@ class CheckpointSearch:
 
     async def run(self) -> None:
         """Searches until the hold has ended."""
+        ask_masters_s = -inf
         while self._is_within(HOLD_S):
+            if self._context.clock() >= ask_masters_s:
+                self._masters = await self._context.blobs.answering_masters()
+                ask_masters_s = self._context.clock() + _MASTERS_EVERY_S
             circumstances = self._circumstances()
             if circumstances != self._searched:
                 if await self._search():
@@ -117,7 +123,9 @@ class CheckpointSearch:
             is_complete &= await _succeeds(self._adopt_highest(gang, notes))
         for digest in await self._wanted_on_masters():
             is_complete &= await _succeeds(self._obtain(digest))
-        for note in await in_slices(hold.unused_notes()):
+        referenced = await context.blobs.referenced.scan()
+        in_state = [note for note in highest_of_each_task(hold.notes()) if note.digest in referenced]
+        for note in in_state + await in_slices(hold.unused_notes()):
             is_complete &= await _succeeds(self._keep_on_hosts(note))
         return is_complete
 

@@ -1,4 +1,4 @@
-"""Puts the checkpoints that agents have uploaded into the log."""
+"""Puts the checkpoints that agents have uploaded into the log, and has hosts note them."""
 
 from __future__ import annotations
 
@@ -9,14 +9,20 @@ from depalma.blobs.commit_notes import note_on_hosts
 from depalma.blobs.service import BadBlob, NoMajority, UnknownBlob
 from depalma.consensus import NotLeader, OutcomeUnknown
 from depalma.errors import Rejected
+from depalma.event_loop import in_slices
 from depalma.leader.agent_session import AgentSession
 from depalma.leader.context import LeaderContext
+from depalma.model.digests import is_chunked
 from depalma.model.features import Capability
 from depalma.model.protocol import CheckpointAnswer, CheckpointStored
+from depalma.model.restores import CommitNote
 from depalma.state.commands import CommitCheckpoint
-from depalma.state.queries.noted_versions import whole_versions
+from depalma.state.queries.noted_versions import note_of, whole_versions
+from depalma.state.steps import Steps
 
 log = logging.getLogger(__name__)
+
+_RESUMED_EVERY_S = 3.0
 
 
 async def commit_checkpoint(context: LeaderContext, session: AgentSession, frame: CheckpointStored) -> None:
@@ -51,3 +57,32 @@ async def _note_version(context: LeaderContext, command: CommitCheckpoint) -> No
     if any(note.task == index and note.digest == command.checkpoint.digest for note in newest):
         hosts = {note: job.running[note.task].host if note.task in job.running else command.host for note in newest}
         await asyncio.gather(*(note_on_hosts(context.blobs, note, host) for note, host in hosts.items()))
+
+
+async def note_resumed_versions(context: LeaderContext) -> None:
+    """Has the new host of each moved task note its version, since the former one may never come back."""
+    noted: set[tuple[CommitNote, str]] = set()
+    while True:
+        await asyncio.sleep(_RESUMED_EVERY_S)
+        if context.state.feature_level >= Capability.COMMIT_NOTES:
+            resumed = await in_slices(_resumed_versions(context))
+            for note, host in resumed - noted:
+                await note_on_hosts(context.blobs, note, host)
+            noted = resumed
+
+
+def _resumed_versions(context: LeaderContext) -> Steps[set[tuple[CommitNote, str]]]:
+    """Returns each version that an attempt goes on from, with the attempt's host, once that has fetched it."""
+    resumed = set()
+    for link in context.blobs.hosts.connected():
+        host = context.state.hosts.get(link.host)
+        for (job_id, index, number), attempt in host.attempts.items() if host else ():
+            job = context.state.jobs.get(job_id) if number > 1 else None
+            kept = job.resumption.checkpoints.get(index) if job and job.resumption else None
+            version = kept.current if kept else None
+            if job is None or version is None or version.fence == attempt.fence:
+                continue
+            if version.digest in link.blobs or not is_chunked(version.digest):
+                resumed.add((note_of(job, index, version), link.host))
+        yield
+    return resumed

@@ -16,6 +16,7 @@ from depalma.consensus import MembershipRefused, NotLeader, OutcomeUnknown
 from depalma.errors import Rejected
 from depalma.event_loop import sleep_aligned
 from depalma.leader.agent_sessions import AgentSessions
+from depalma.leader.checkpoints import note_resumed_versions
 from depalma.leader.code_lag import LaggingHosts
 from depalma.leader.context import LeaderContext
 from depalma.leader.dispatch_loop import DispatchLoop
@@ -92,6 +93,7 @@ class LeaderServices:
             asyncio.create_task(self._add_listed_hosts(), name="hosts of the cluster file"),
             asyncio.create_task(self._record_masters(), name="masters"),
             asyncio.create_task(checkpoint_search.run(), name="checkpoints after a restore"),
+            asyncio.create_task(note_resumed_versions(self._context), name="notes of resumed versions"),
         ]
         if self._context.config.settings.smtp:
             from depalma.leader.mail import keep_mail_going

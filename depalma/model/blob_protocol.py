@@ -173,7 +173,7 @@ class AskUse(_Message, frozen=True):
 
 
 class NoteCommit(_Message, frozen=True):
-    """Sync a committed checkpoint and its note to disk. A small one is fetched if necessary."""
+    """Sync the note of a committed checkpoint to disk, and its archive if it is here. A small one is fetched."""
 
     note: CommitNote
 

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from msgspec import Struct
 
+#: How many commits a member may be ahead of the slowest one of its gang. Their archives have to be kept meanwhile.
+MAX_PENDING = 16
+
 
 class CommitRequest(Struct, frozen=True, tag="commit"):
     """A task asks its agent to commit its checkpoint directory."""

@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 
 from depalma import Client, LocalCluster, config
+from depalma.agent.files.blob_cache import BlobCache
 from depalma.backup.master_directories import Additions, restore
 from depalma.model.restores import HOLD_S
 from depalma.state.cluster_state import ClusterState
@@ -268,3 +269,62 @@ def test_a_host_runs_an_attempt_whose_number_it_had_before_the_restore(lab, clus
 
     wait_until(lambda: lab.steps("small.0", "began"), [0, 1, 2].__eq__)
     assert job.view().state == "running"
+
+
+@pytest.mark.parametrize("cluster", [SMALL_CACHE], indirect=True)
+@pytest.mark.parametrize("options", [{}, {"gang": 3}], ids=["array", "gang"])
+def test_versions_beyond_the_budget_outlast_their_attempts(lab, ctl, wait_until, options):
+    lab.train("long", LARGE_BYTES, array=3, **options)
+    tasks = "long.0", "long.1", "long.2"
+    ctl("snapshot", "save", "saved.snap")
+    for step in 1, 2, 3:
+        lab.train_up_to(step)
+        wait_until(lambda step=step: lab.committed(*tasks) == step)
+    lab.lose_masters_and_reboot("h1")
+    ctl("snapshot", "restore", "saved.snap", "-f", str(lab.file))
+    lab.start("h1", "m1")
+
+    assert [wait_until(lambda task=task: lab.steps(task, "began")[1:]) for task in tasks] == [[3]] * 3
+
+
+@pytest.mark.parametrize("cluster", [{"agents": 2}], indirect=True)
+def test_a_moved_task_finds_its_version_without_its_former_host(lab, cluster, client, ctl, wait_until):
+    cluster.kill("h2", signal.SIGTERM)
+    lab.train_up_to(0)
+    lab.train("long", MEDIUM_BYTES)
+    ctl("snapshot", "save", "saved.snap")
+    lab.train_up_to(2)
+    wait_until(lambda: lab.committed("long.0") == 2)
+    cluster.kill("h1", signal.SIGTERM)
+    lab.start("h2")
+    wait_until(lambda: lab.steps("long.0", "began")[1:] and any(cluster.directory.glob("h2/blobs/commits/*")))
+    lab.lose_masters_and_reboot("h2")
+    ctl("snapshot", "restore", "saved.snap", "-f", str(lab.file))
+    lab.start("m1", "h2")
+    ctl("host", "remove", "h1")
+
+    assert wait_until(lambda: lab.steps("long.0", "began")[2:]) == [2]
+
+
+@pytest.mark.parametrize("cluster", [SMALL_CACHE | {"masters": 3}], indirect=True)
+def test_a_late_master_brings_the_only_copy(lab, cluster, client, ctl, wait_until):
+    lab.train_up_to(0)
+    job = lab.train("long", LARGE_BYTES)
+    ctl("snapshot", "save", "saved.snap")
+    lab.train_up_to(1)
+    wait_until(lambda: lab.committed("long.0"))
+    ctl("cancel", str(job.id))
+    digest = job.wait(30).tasks()[0].checkpoint.digest
+    wait_until(lambda: any((cluster.directory / "m3/blobs").rglob(digest)))
+    for name in ("h1", *lab.masters):
+        cluster.kill(name)
+    for name in "m1", "m2":
+        shutil.rmtree(cluster.directory / name)
+    BlobCache(cluster.directory / "h1", 1).evict(is_short=lambda: True)
+    lab.train_up_to(0)
+    ctl("snapshot", "restore", "saved.snap", "-f", str(lab.file), "--force")
+    lab.start("m1", "m2", "h1")
+    assert wait_until(lambda: lab.steps("long.0", "began")[1:]) == [0]
+
+    lab.start("m3")
+    assert wait_until(lambda: lab.steps("long.0", "began")[2:]) == [1]

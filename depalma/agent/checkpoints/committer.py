@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 import logging
 import time
+from collections import deque
 from collections.abc import Callable
 
 from depalma.agent.attempt_listener import AttemptListener, Running
@@ -24,7 +25,7 @@ from depalma.agent.runner import Runner
 from depalma.errors import CheckpointFailed
 from depalma.files.names import left_out_text
 from depalma.model import AttemptRef
-from depalma.model.checkpoints import Checkpoint
+from depalma.model.checkpoints import MAX_PENDING, Checkpoint
 from depalma.model.path_claims import linked_in_checkpoint
 from depalma.model.protocol import CheckpointAnswer, CheckpointStored, FromAgent
 
@@ -48,6 +49,7 @@ class _Commits:
         self.one_at_a_time = asyncio.Lock()
         self.compare_at_s = 0.0  #: when files that look unchanged are next read, for a commit at an interval
         self.answers: asyncio.Queue[CheckpointAnswer] = asyncio.Queue()
+        self.stored: deque[Checkpoint] = deque(maxlen=MAX_PENDING)  #: the last ones that the leader has taken
 
 
 class Committer(AttemptListener):
@@ -155,6 +157,10 @@ class Committer(AttemptListener):
         except CheckpointFailed as error:
             # A directory that cannot be read, or has become a link, may hold a newer state. The commit names the cause.
             return not isinstance(error.__cause__, FileNotFoundError)
+
+    def stored_archives(self) -> set[str]:
+        """Returns the last archives of each attempt, among them all that wait for the rest of a gang."""
+        return {checkpoint.digest for commits in self._commits.values() for checkpoint in commits.stored}
 
     def take_answer(self, answer: CheckpointAnswer) -> None:
         """Takes the leader's answer to a commit."""
@@ -304,6 +310,7 @@ class Committer(AttemptListener):
                 answer = await self._ask_leader(attempt, checkpoint)
                 problem = answer.problem
                 if not problem:
+                    self._of(attempt).stored.append(checkpoint)
                     return
                 if not answer.upload_again:
                     raise CheckpointFailed(problem)

@@ -1,6 +1,6 @@
 """The notes that say which blobs of this host are committed checkpoints: one file for each blob, named like it.
 
-The note of a task's newest version outlives its eviction, since the masters may still have that blob.
+A note of a task's newest version can also be here without its blob, since the masters may still have that.
 """
 
 from __future__ import annotations
@@ -22,6 +22,8 @@ log = logging.getLogger(__name__)
 
 #: Many tasks can commit the same bytes, such as the members of a gang with an empty directory.
 _MOST_OF_ONE_BLOB = 2_000
+#: The newest checkpoints of so many tasks are evicted late.
+_MOST_TASKS = 1_000
 _EVICTED, _MOST_EVICTED = ".evicted", 1_000
 
 
@@ -51,15 +53,34 @@ class NoteFiles:
         return (note for notes in self.by_digest.values() for note in notes)
 
     async def add(self, note: CommitNote) -> None:
-        """Returns when the note and its blob, which the caller has pinned, are on disk. Errors: OSError."""
-        if note.digest not in self.by_digest:
+        """Returns when the note is on disk, and its blob if that is here. The caller pins it. Errors: OSError."""
+        has_blob = (self._cache / note.digest).exists()
+        if has_blob and note.digest not in self.by_digest:
             await asyncio.to_thread(self._sync_blob, note.digest)
+        by_digest, ending = (self.by_digest, "") if has_blob else (self._evicted, _EVICTED)
         async with self._writing:
-            known = self.by_digest.get(note.digest, [])
+            known = by_digest.get(note.digest, [])
             if note not in known:
                 notes = [*known, note][-_MOST_OF_ONE_BLOB:]
-                await asyncio.to_thread(self._write, note.digest, notes)
-                self.by_digest[note.digest] = notes
+                await asyncio.to_thread(self._write, note.digest + ending, notes)
+                by_digest[note.digest] = notes
+                self._forget_superseded(note)
+                self._limit_evicted()
+
+    def _forget_superseded(self, newest: CommitNote) -> None:
+        """The version before the newest one stays, since another member of a gang may lack the newest."""
+        for digest, notes in list(self._evicted.items()):
+            if all(note.owner == newest.owner and note.version < newest.version - 1 for note in notes):
+                self._forget_evicted(digest)
+
+    def _limit_evicted(self) -> None:
+        if len(self._evicted) > _MOST_EVICTED:
+            self._forget_evicted(min(self._evicted, key=lambda digest: self._evicted[digest][-1].committed_at))
+
+    def _forget_evicted(self, digest: str) -> None:
+        del self._evicted[digest]
+        with contextlib.suppress(OSError):
+            (self._directory / f"{digest}{_EVICTED}").unlink()
 
     def _sync_blob(self, digest: str) -> None:
         sync_to_disk(self._cache / digest)
@@ -67,12 +88,12 @@ class NoteFiles:
             sync_to_disk(manifest_path(self._cache / digest))
         sync_to_disk(self._cache)
 
-    def _write(self, digest: str, notes: list[CommitNote]) -> None:
+    def _write(self, name: str, notes: list[CommitNote]) -> None:
         if not self._directory.exists():
             self._directory.mkdir(mode=0o700)
             for parent in self._directory.parents[:2]:
                 sync_to_disk(parent)
-        replace_file(self._directory / digest, msgspec.json.encode(notes))
+        replace_file(self._directory / name, msgspec.json.encode(notes))
         sync_to_disk(self._directory)
 
     def keep_beyond_blob(self, digest: str) -> None:
@@ -80,13 +101,10 @@ class NoteFiles:
         with contextlib.suppress(OSError):
             (self._directory / digest).rename(self._directory / f"{digest}{_EVICTED}")
             self._evicted[digest] = self.by_digest.pop(digest)
-            if len(self._evicted) > _MOST_EVICTED:
-                oldest = min(self._evicted, key=lambda each: self._evicted[each][-1].committed_at)
-                del self._evicted[oldest]
-                (self._directory / f"{oldest}{_EVICTED}").unlink()
+            self._limit_evicted()
 
     def of_evicted(self) -> list[CommitNote]:
-        """Returns the notes that have outlived their blobs."""
+        """Returns the notes that are here without their blobs."""
         return [note for notes in self._evicted.values() for note in notes]
 
     def remove(self, digest: str) -> None:
@@ -95,7 +113,7 @@ class NoteFiles:
             with contextlib.suppress(OSError):  # The next start tries again.
                 (self._directory / digest).unlink()
 
-    def newest(self, most_tasks: int) -> set[str]:
+    def newest(self) -> set[str]:
         """Returns the blob with the highest version of each task, for the tasks that have committed last."""
         highest = highest_of_each_task(self)
-        return {note.digest for note in sorted(highest, key=lambda note: -note.committed_at)[:most_tasks]}
+        return {note.digest for note in sorted(highest, key=lambda note: -note.committed_at)[:_MOST_TASKS]}

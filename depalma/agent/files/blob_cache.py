@@ -1,8 +1,8 @@
 """The blobs on this host, in `blobs/cache`, and the disk budget that they share with what is made from them.
 
 Most are a cache. Those with a file `DIGEST.kept` are durable: they are among the `copies` that the cluster relies on,
-and are never evicted. The newest checkpoint of a task goes late, since a restore may find it nowhere else. While
-the task runs here, it goes only if the disk is full.
+and are never evicted. The newest checkpoint of a task goes late, since a restore may find it nowhere else. Some
+go only if the disk is full (checkpoints/needed_versions.py).
 """
 
 from __future__ import annotations
@@ -29,12 +29,9 @@ from depalma.files.durable import sync_to_disk
 from depalma.model.blob_protocol import Holding
 from depalma.model.digests import is_chunked, is_digest
 from depalma.model.manifests import Manifest
-from depalma.model.restores import highest_of_each_task
 
 #: Plain blobs are limited by their number, because they are too small to ever reach the budget.
 MOST_CACHED = 1_000
-#: The newest checkpoints of so many tasks are evicted late, and do not count towards that number.
-_MOST_CHECKPOINTS = 1_000
 #: The only copy of a result may exceed the budget for this long, or it would be gone before anybody could fetch it.
 _FRESH_S = 60.0
 #: So much of the disk, but at most a twentieth, is left to the owner unless running tasks need it.
@@ -80,7 +77,7 @@ class BlobCache:
         self.notes = NoteFiles(self.directory)
         self.chunked = ChunkedFiles(self.directory, synced=False, on_change=self.note_file)
         self.derived: list[Callable[[], Iterable[Derived]]] = []
-        self.running_tasks: Callable[[], Collection[tuple[int, int]]] = tuple  #: each by its job and index
+        self.needed_checkpoints: Callable[[], set[str]] = self.notes.newest
         self.has_news = asyncio.Event()  #: set when `changes` has something that other hosts may wait for
         self.durable = {path.stem for path in self.directory.glob("*.kept")} & self.chunked.sizes.keys()
         self.chunked.maybe_unwritten = self.chunked.sizes.keys() - self.durable
@@ -257,31 +254,28 @@ class BlobCache:
         if excess_bytes <= 0 and not is_short():
             return
         candidates = [(Cost.FETCH_AND_UNPACK, each) for each in derived]
-        checkpoints = self.notes.newest(_MOST_CHECKPOINTS)
-        of_running = self._checkpoints_of_running()
-        staying = self.durable if room_bytes or is_short() else self.durable | of_running
+        checkpoints, needed = self.notes.newest(), self.needed_checkpoints()
         for digest, entry in self._entries.items():
             is_fresh_result = entry.cost is Cost.COMPUTE and time.time() - entry.used_at < _FRESH_S
-            if digest not in staying and not is_fresh_result:
-                remove = partial(self._remove, digest, keeps_notes=digest in checkpoints or digest in of_running)
+            if digest not in self.durable and digest not in needed and not is_fresh_result:
+                remove = partial(self._remove, digest, keeps_notes=digest in checkpoints)
                 # With a higher cost, the checkpoints of jobs that ended long ago would crowd out the data sets.
                 cost = Cost.FETCH_AND_UNPACK if digest in checkpoints else entry.cost
-                candidate = Derived(digest, entry.size_bytes, entry.used_at, remove)
-                candidates.append((Cost.COMPUTE if digest in of_running else cost, candidate))
+                candidates.append((cost, Derived(digest, entry.size_bytes, entry.used_at, remove)))
         for _, candidate in sorted(candidates, key=lambda pair: (pair[0], pair[1].used_at)):
             if excess_bytes <= 0 and not is_short():
                 return
             if candidate.remove():
                 excess_bytes -= candidate.size_bytes
-
-    def _checkpoints_of_running(self) -> set[str]:
-        running = self.running_tasks()
-        return {note.digest for note in highest_of_each_task(self.notes) if (note.job, note.task) in running}
+        for digest in sorted((needed - self.durable) & self._entries.keys(), key=lambda d: self._entries[d].used_at):
+            with contextlib.suppress(OSError):
+                if is_short() or (room_bytes and self.chunked.spare_bytes() < room_bytes):
+                    self._remove(digest, keeps_notes=True)
 
     def _limit_plain_blobs(self) -> None:
         if len(self._entries) - len(self.chunked.sizes) > MOST_CACHED:
-            counted = self._entries.keys() - self.chunked.sizes - self.notes.newest(_MOST_CHECKPOINTS)
-            counted -= self._checkpoints_of_running()
+            counted = self._entries.keys() - self.chunked.sizes - self.notes.newest()
+            counted -= self.needed_checkpoints()
             excess = len(counted) - MOST_CACHED
             for digest in sorted(counted, key=lambda d: self._entries[d].used_at):
                 if excess <= 0:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from depalma.model import Report
+from depalma.model.checkpoints import MAX_PENDING
 from depalma.model.features import Capability
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import Applied, CommandRejected, CommitCheckpoint
@@ -10,9 +11,6 @@ from depalma.state.handlers.validation import bad_digest, range_problem
 from depalma.state.jobs import Attempt, Job
 from depalma.state.queue.gangs import checkpoint_owner, committing_members, gang_of
 from depalma.state.resumption import TaskCheckpoints
-
-#: How many commits a member may be ahead of the slowest one of its gang. Their archives have to be kept meanwhile.
-MAX_PENDING = 16
 
 
 def commit_checkpoint(state: ClusterState, command: CommitCheckpoint) -> Applied | CommandRejected:

@@ -107,14 +107,15 @@ async def test_the_newest_version_is_evicted_last(host: BlobTransfer, limit: str
     if limit == "number":
         monkeypatch.setattr(blob_cache, "MOST_CACHED", 0)
     restarted = BlobCache(host.cache.directory.parents[1], 3 if limit == "bytes" else 1000)
+    restarted.needed_checkpoints = set
     restarted.evict()
     assert os.listdir(restarted.directory) == os.listdir(restarted.directory.with_name("commits")) == [newest]
 
 
 async def test_a_full_disk_takes_even_a_running_tasks_version_but_not_its_note(host: BlobTransfer) -> None:
     newest = await add(host, bytes(2000), 1)
-    host.cache.running_tasks = lambda: {(1, 0)}
-    host.cache.evict()
+    host.cache.needed_checkpoints = lambda: {newest}
+    host.cache.evict(room_bytes=5000)
     assert os.listdir(host.cache.directory) == [newest]
     host.cache.evict(is_short=lambda: True)
     restarted = BlobCache(host.cache.directory.parents[1], 1000)
@@ -125,3 +126,10 @@ async def test_a_damaged_note_costs_only_its_own_checkpoint(host: BlobTransfer) 
     damaged, sound = await add(host, b"one", 1), await add(host, b"two", 2)
     (host.cache.directory.with_name("commits") / damaged).write_bytes(b"\0\xff")
     assert [note.digest for note in BlobCache(host.cache.directory.parents[1], 1000).notes] == [sound]
+
+
+async def test_notes_without_archives_do_not_pile_up(host: BlobTransfer) -> None:
+    for version in range(1, 6):
+        await host.cache.notes.add(CommitNote(1, 0, "", version, manifest_of(bytes(version)).digest, 1, 1.0, 1))
+    restarted = BlobCache(host.cache.directory.parents[1], 1000)
+    assert sorted(note.version for note in restarted.notes.of_evicted()) == [4, 5]

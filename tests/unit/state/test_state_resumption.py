@@ -3,9 +3,8 @@
 import pytest
 
 from depalma.model import JobSpec, Report
-from depalma.model.checkpoints import Checkpoint
+from depalma.model.checkpoints import MAX_PENDING, Checkpoint
 from depalma.state import commands as c
-from depalma.state.handlers.checkpoints import MAX_PENDING
 from depalma.state.queries.views import task_view
 from depalma.state.snapshot.new_cluster import blobs_of
 
