@@ -33,7 +33,9 @@ async def commit_checkpoint(context: LeaderContext, session: AgentSession, frame
     try:
         # An outage may lie between the upload and this frame, and blobs that nothing refers to are deleted.
         await context.blobs.ensure_majority(frame.checkpoint.digest)
-        command = CommitCheckpoint(session.host, frame.attempt, frame.fence, frame.checkpoint, context.wall())
+        command = CommitCheckpoint(
+            session.host, frame.attempt, frame.fence, frame.checkpoint, context.wall(), frame.warnings
+        )
         await context.execute(command)
         await _note_version(context, command)
         # The answer waits for this, so that the next version does not find a superseded one in its way.

@@ -89,7 +89,7 @@ class Capability:
     TASK_FILES = LEVEL_0_6  #: a job takes the files of single tasks, or of a job that need not succeed
     LASTING_RESULTS = LEVEL_0_6  #: age alone deletes no result, and `--keep` exempts a job
     GANG_FILES = LEVEL_0_6  #: a member of a gang reports the outputs that it lacks, and checkpoint files that are lost
-    DOUBTFUL_CHECKPOINTS = LEVEL_0_6  #: the warning of a hidden failure outlasts its attempt
+    CHECKPOINT_WARNINGS = LEVEL_0_6  #: the warnings about a commit outlast its attempt
     STORAGE_HOLDS = LEVEL_0_6  #: a task that waits for room takes no resources, and a quota keeps tasks in the queue
     TASK_COPIES = LEVEL_0_6  #: `--like` takes a single task
     JOB_LOGINS = LEVEL_0_6  #: a job remembers the login that has submitted it for another user

@@ -180,6 +180,7 @@ class CheckpointStored(Frame, frozen=True, tag="checkpoint"):
     attempt: AttemptRef
     fence: int
     checkpoint: Checkpoint
+    warnings: tuple[str, ...] = ()  #: about its files, since 0.6; a repeat may bring new ones
 
 
 class RendezvousOffer(Frame, frozen=True, tag="rendezvous_offer"):

@@ -41,7 +41,6 @@ class Report(Struct, frozen=True, array_like=True, gc=False):
     #: of a gang's member: the positions in its job's `outputs` of the names that it has not written; since 0.6
     unwritten_outputs: tuple[int, ...] = ()
     has_unkept_checkpoint: bool = False  #: it has written checkpoint files, but only rank 0's are kept; since 0.6
-    has_doubtful_checkpoint: bool = False  #: it has committed files although a program had failed; since 0.6
 
 
 #: `error_code` of a task: which of its limits ended it, or what of its files or peers could not be had.

@@ -67,7 +67,6 @@ class AttemptHistory(Struct, gc=False, array_like=True):
     setbacks: Setbacks = NO_SETBACKS
     quick_losses: int = 0  #: attempts in a row whose host was lost soon after their start
     has_unkept_checkpoint: bool = False  #: the report of some attempt has said so
-    has_doubtful_checkpoint: bool = False  #: likewise
 
     def add(self, past: PastAttempt) -> None:
         """Appends an attempt; one is forgotten for it, and the output of one before that."""

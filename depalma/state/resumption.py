@@ -11,6 +11,7 @@ from depalma.model.checkpoints import Checkpoint, CheckpointView
 #: After so many attempts in a row have failed from one version, the next ones get the other.
 FAILURES_PER_VERSION = 2
 KEPT_VERSIONS = 2
+MOST_WARNINGS = 4
 
 
 class Version(Struct, frozen=True, array_like=True, gc=False):
@@ -31,10 +32,17 @@ class TaskCheckpoints(Struct, array_like=True, gc=False):
     current: Version | None = None  #: what the next attempt gets
     other: Version | None = None
     failures: int = 0  #: of attempts that began with `current`
-    #: Of the attempt that has committed last, which the next two fields are about. No earlier attempt may commit.
+    #: Of the attempt that has committed last, which the next three fields are about. No earlier attempt may commit.
     fence: int = 0
     last_taken_ns: int = -1
     pending: list[Checkpoint] = []  #: oldest first; they count once the rest of its gang has committed too
+    warnings: tuple[str, ...] = ()  #: about the files of its last commit
+    earlier_warnings: tuple[str, ...] = ()  #: about the versions that attempts have gone on from
+
+    def warnings_before(self, fence: int) -> tuple[str, ...]:
+        """Returns the warnings about the versions that have led to the start of the attempt with this fence."""
+        of_other_attempt = self.warnings if fence != self.fence else ()
+        return tuple(dict.fromkeys(self.earlier_warnings + of_other_attempt))[:MOST_WARNINGS]
 
     @property
     def newest(self) -> Version | None:

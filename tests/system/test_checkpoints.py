@@ -402,7 +402,16 @@ def test_the_warning_of_a_doubtful_save_outlasts_a_move(client, evict):
     job = python_in_script(client, crashes, line, signal="USR1@100")
     evict(job)
     assert (job.logs(), attempts(job)) == ("half\n", ["moved", "succeeded"])
-    assert "a program had failed in an earlier attempt" in str(job.tasks()[0])
+    assert "in an earlier attempt: the checkpoint is committed, but" in str(job.tasks()[0])
+
+
+def test_the_warning_of_left_out_files_outlasts_a_retry_and_later_commits(client, ctl):
+    first = "echo 1 >ckpt/a; ln -s /etc/passwd ckpt/model; depalmactl checkpoint; exit 3"
+    job = shell(client, f"if [ -e ckpt/a ]; then echo 2 >ckpt/a; else {first}; fi").wait(60)
+    ctl("retry", str(job.id))
+    task = client.job(job.id).wait(60).tasks()[0]
+    assert task.state == "succeeded"
+    assert "in an earlier attempt: left out of the checkpoint: " in str(task)
 
 
 def test_a_helper_that_is_killed_with_its_script_has_not_crashed(client):

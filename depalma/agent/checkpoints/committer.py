@@ -17,7 +17,7 @@ from depalma.agent.attempt_listener import AttemptListener, Running
 from depalma.agent.checkpoints.directory import CheckpointDirectory, Listing, NotReady
 from depalma.agent.checkpoints.script_crashes import ScriptCrashes
 from depalma.agent.core.agent_core import AgentCore
-from depalma.agent.core.events import AWAITS_ROOM, UNKEPT_CHECKPOINT, LocalAttempt, WarnUser
+from depalma.agent.core.events import AWAITS_ROOM, DOUBTFUL_CHECKPOINT, UNKEPT_CHECKPOINT, LocalAttempt, WarnUser
 from depalma.agent.files.blob_transfer import BlobTransfer, BlobUnavailable, NoRoomYet
 from depalma.agent.files.staging import StagingDirectory, name_of
 from depalma.agent.host.host_facts import printable
@@ -39,6 +39,7 @@ _MOST_REFUSALS = 5
 _QUIET_PART, _LEAST_QUIET_S, _MOST_QUIET_S = 0.25, 0.05, 10.0
 #: How often the directory of a rank other than 0 is looked at.
 _OTHER_RANK_EVERY_S = 5.0
+_LEFT_OUT = "checkpoint files"  #: the topic of a warning
 _EMPTY = "the directory {!r} is empty; write to $DEPALMA_CHECKPOINT"
 
 
@@ -185,6 +186,7 @@ class Committer(AttemptListener):
         while self._runs(attempt):
             if time.monotonic() < due_s - quiet_s:
                 await asyncio.sleep(quiet_s)
+                await self._report_late_failure(attempt)
                 continue
             problem = ""
             try:
@@ -197,6 +199,17 @@ class Committer(AttemptListener):
                 due_s, problem = time.monotonic() + every_s + quiet_s, str(error)
             if problem and self._runs(attempt):
                 self._warn(attempt, problem)
+            await self._report_late_failure(attempt)
+
+    async def _report_late_failure(self, attempt: LocalAttempt) -> None:
+        """Repeats the last commit with a warning if a program that wrote its files has failed since."""
+        commits = self._of(attempt)
+        async with commits.one_at_a_time:
+            is_warned = DOUBTFUL_CHECKPOINT in attempt.warnings
+            if commits.stored and not is_warned and self._crashes.may_have_committed_crash(attempt.ref):
+                self._crashes.warn_of_suspects(attempt.ref)
+                with contextlib.suppress(CheckpointFailed):  # The attempt has ended.
+                    await self._ask_leader(attempt, commits.stored[-1])
 
     async def _commit_if_quiet(self, attempt: LocalAttempt, quiet_s: float) -> bool:
         """Watches the files for a moment, and commits them if they stay as they are. Returns whether it did."""
@@ -265,6 +278,7 @@ class Committer(AttemptListener):
                 )
                 if not at_exit and not self._runs(attempt):  # the scratch directory may be the next task's by now
                     raise CheckpointFailed("the task has ended")
+                self._runner.emit(WarnUser(attempt.ref, _LEFT_OUT, left_out_text("the checkpoint", left_out)))
                 blob = await self._blobs.adopt(archive)
                 await self._store_or_discard(attempt, Checkpoint(blob.digest, blob.size_bytes, taken_ns, at_exit))
                 self._blobs.spare(blob.digest)  # the task has the files themselves
@@ -276,7 +290,6 @@ class Committer(AttemptListener):
                     archive.unlink()
             self._staging.note_committed(attempt.ref, directory.name, files, hashes)
             self._warn(attempt, "")
-            self._runner.emit(WarnUser(attempt.ref, "checkpoint files", left_out_text("the checkpoint", left_out)))
 
     async def _store_or_discard(self, attempt: LocalAttempt, checkpoint: Checkpoint) -> None:
         cache = self._blobs.cache
@@ -326,7 +339,8 @@ class Committer(AttemptListener):
         while True:
             self._attempt(attempt.ref)
             if self._core.connected:
-                self._send(CheckpointStored(attempt.ref, attempt.argument.fence, checkpoint))
+                warnings = tuple(filter(None, map(attempt.warnings.get, (DOUBTFUL_CHECKPOINT, _LEFT_OUT))))
+                self._send(CheckpointStored(attempt.ref, attempt.argument.fence, checkpoint, warnings))
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(_AGAIN_S):
                     answer = await answers.get()

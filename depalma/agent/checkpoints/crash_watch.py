@@ -15,7 +15,6 @@ import contextlib
 import os
 import select
 import signal
-from collections import deque
 from collections.abc import Iterable, Set
 
 from depalma.agent.checkpoints.directory_changes import DirectoryChanges
@@ -51,7 +50,7 @@ class Program:
         # Times are the numbers of the watch's events, and 0 stands for none.
         self.first_change = self.last_change = 0  #: of the directory, while the program ran
         self.ended_at = 0
-        self.later_change = 0  #: the next one, if no other program explains it, as in `program; cp new state`
+        self.later_change = 0  #: one that no other program explains, as in `program; cp new state`
         self.exit_code: int | None = None  #: negative for a signal
 
     def has_failed(self) -> bool:
@@ -112,12 +111,12 @@ class CrashWatch:
         for fd in (self.directories.descriptor, self._main_pidfd):
             self._epoll.register(fd, select.EPOLLIN | select.EPOLLET)
         self._by_pidfd: dict[int, Program] = {}  #: those whose exit code is not known yet
-        self._ended: deque[Program] = deque(maxlen=_MOST_ENDED)
+        self._ended: list[Program] = []
         self.script: TaskProcess | None = None  #: the outermost one
         self._changes = DirectoryChanges()
         self._events = 0
         self._last_change = self._accepted_change = self._main_ended_at = 0  #: numbers of events
-        self._confirmed_change = 0  #: the last one before a commit that the task has asked for
+        self._requested_at = 0  #: when the task last asked for a commit
         self._last_in_foreground = 0  #: when a program in the foreground was last known to run
 
     def fileno(self) -> int:
@@ -156,38 +155,46 @@ class CrashWatch:
                 self._epoll.unregister(pidfd)
                 os.close(pidfd)
                 del self._by_pidfd[pidfd]
-                # One failure since the last change is enough for a warning. Many would displace a crash.
-                is_first_failure = program.has_failed() and not any(map(Program.has_failed, self._ended_since_change()))
-                if program.last_change or is_first_failure:
-                    self._ended.append(program)
+                if program.last_change or program.has_failed():
+                    self._remember(program)
+
+    def _remember(self, program: Program) -> None:
+        """To make room, it forgets a program that has not written, or the oldest one, but never the first failure."""
+        self._ended.append(program)
+        if len(self._ended) > _MOST_ENDED:
+            first_failure = next((one for one in self._ended if one.has_failed() and one.last_change), None)
+            others = [one for one in self._ended if one is not first_failure]
+            self._ended.remove(min(others, key=lambda one: one.last_change))
 
     def _take_changes(self) -> None:
         for path, change in self.directories.read():
             self._changes.note(path, change, self._events)
         running = [program for program in self._by_pidfd.values() if not program.ended_at]
         if all(program.is_in_background or program.process.name in _COPIERS for program in running):
-            for program in self._ended_since_change():
-                program.later_change = self._events
+            for program in (*self._ended, *self._by_pidfd.values()):
+                if program.ended_at > self._requested_at:
+                    program.later_change = self._events
         self._last_change = self._events
         for program in running:
             program.first_change = program.first_change or self._events
             program.last_change = self._events
-
-    def _ended_since_change(self) -> list[Program]:
-        return [one for one in (*self._ended, *self._by_pidfd.values()) if one.ended_at > self._last_change]
 
     def accept_changes(self, *, is_requested: bool) -> None:
         """Notes that the directory is committed as it is now. Only a request proves that it is complete."""
         self.take_events()
         self._accepted_change = self._last_change
         if is_requested:
-            self._confirmed_change = self._last_change
+            self._requested_at = self._events
         self._changes = DirectoryChanges()
 
     def suspects(self) -> list[Program]:
         """Returns the failed programs that ran during a change or just before it, since the last request."""
         self.take_events()
         return list(filter(self._is_suspect, self._ended))
+
+    def has_accepted_suspect(self) -> bool:
+        """Returns whether a suspect's last change came before the last commit."""
+        return any(0 < suspect.last_change <= self._accepted_change for suspect in self.suspects())
 
     def crashes(self) -> list[Program]:
         """Returns those suspects that have probably written, and that no other program excuses."""
@@ -209,7 +216,7 @@ class CrashWatch:
     def _is_suspect(self, program: Program) -> bool:
         if 0 < self._main_ended_at < program.ended_at:
             return False  # The monitor has killed it as a leftover or, after a signal, judges its exit itself.
-        return program.has_failed() and max(program.last_change, program.later_change) > self._confirmed_change
+        return program.has_failed() and max(program.last_change, program.later_change) > self._requested_at
 
     def _has_written(self, program: Program) -> bool:
         if program.is_in_background and program.last_change < self._last_change:  # The writing has gone on without it.

@@ -41,6 +41,10 @@ class ScriptCrashes(AttemptListener):
         """Returns whether a program of an attempt has failed around a change of its directory."""
         return ref in self._watches and bool(self._watches[ref].suspects())
 
+    def may_have_committed_crash(self, ref: AttemptRef) -> bool:
+        """Returns whether all changes of some failed program are in the last commit."""
+        return ref in self._watches and self._watches[ref].has_accepted_suspect()
+
     def check(self, ref: AttemptRef) -> None:
         """Returns unless a crash may have left an attempt's directory half written. Errors: CheckpointFailed."""
         if ref in self._watches and (crashes := self._watches[ref].crashes()):

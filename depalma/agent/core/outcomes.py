@@ -110,6 +110,4 @@ def with_notes(attempt: LocalAttempt, report: Report, feature_level: int) -> Rep
         report = msgspec.structs.replace(report, warnings=tuple(attempt.warnings.values()))
     if ev.UNKEPT_CHECKPOINT in attempt.warnings and feature_level >= Capability.GANG_FILES:
         report = msgspec.structs.replace(report, has_unkept_checkpoint=True)
-    if ev.DOUBTFUL_CHECKPOINT in attempt.warnings and feature_level >= Capability.DOUBTFUL_CHECKPOINTS:
-        report = msgspec.structs.replace(report, has_doubtful_checkpoint=True)
     return report

@@ -12,10 +12,10 @@ from __future__ import annotations
 import os
 import re
 import shlex
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 
 from depalma.agent.images.entry_point import SHELLS, text_position
-from depalma.agent.monitor.image_roots import MAX_ENTRIES, NOT_OF_APPLICATION
+from depalma.agent.monitor.image_roots import MAX_COPIES, MAX_ENTRIES, NOT_OF_APPLICATION
 
 _SCRIPT_ENDINGS = (".py", ".sh", ".R", ".r", ".jl", ".js", ".mjs", ".pl", ".rb", ".jar", ".dll")
 #: Programs that read a file in their working directory without naming it.
@@ -30,6 +30,7 @@ _PYTHON_SCRIPT = r"\bpython[\d.]*(?: -u)? +(\w[\w./-]*)"
 _PASSES_ARGUMENTS = r"(?!\s*(echo|printf)\b).*\$\{?[@*]"
 #: That of `$(cd ... && pwd)` does not last.
 _CD = r"(?<![^\s;&(])(?<!\$\()(?<!\$\( )(?:cd|pushd)\s"
+_SOURCED = r"""(?<!\S)(?:source|\.)\s+["']?(/[\w./+-]+)"""
 #: Of a shell's `case`: its labels and its code.
 _BRANCH = r"(?s)(?:\bin|;;)\s+([^)\n]+)\)(.*?)(?=;;|\besac)"
 _SCRIPT_HEAD_BYTES, _MAX_NAMES = 16 * 1024, 5
@@ -44,6 +45,7 @@ class ApplicationFiles:
         self._entries = set(names) - (NOT_OF_APPLICATION if directory == "/" else set())
         self._programs: set[str] = set()  #: the paths that have been made absolute
         self._links: list[str] = []
+        self.copies: list[str] = []  #: those of them for which a copy stands in
         #: the image's words, with absolute paths for its programs
         self.words = [self._resolved(words, position) for position in range(len(words))]
         self._job_paths = self._within_entries(re.findall(_PATH, " ".join(job_command)))
@@ -53,7 +55,8 @@ class ApplicationFiles:
         text = "\n".join([*self._programs, line, script_text])
         self._code = self._code_in(f"{os.path.basename(words[0])} {text}")
 
-        self._changes_directory = any(re.search(_CD, code) for code in [*words, *scripts])
+        sourced = [_shell_script(self._find(path)) for path in re.findall(_SOURCED, script_text)]
+        self._changes_directory = any(re.search(_CD, code) for code in [*words, *scripts, *sourced])
         self._is_wrapper = bool(job_command) and self._wraps(job_command[0], words, scripts)
         self.has_modules = bool(self._modules(text)) and not self._is_wrapper
 
@@ -66,16 +69,22 @@ class ApplicationFiles:
         #: whether the task may write its results into the image's directory
         self.may_be_written = bool(self.named or self._job_paths or self._changes_directory)
 
-    def link_here(self, outputs: Collection[str]) -> None:
-        """Links the entries that are needed, unless the job has them or is to write them. Errors: OSError."""
+    def link_here(self, outputs: Collection[str], copy_here: Callable[[str], bool] = lambda _: False) -> None:
+        """Links or copies the entries that are needed, unless the job has them or writes them. Errors: OSError."""
         written = {os.path.normpath(path) for path in outputs if os.path.isfile(f"{self._directory}/{path}")}
         absent = self._entries - set(os.listdir()) - written
         named = absent & set(map(_entry, self.named))
         programs = self._code.union(filter(self._is_program, self.named))
         needs_all = not self._is_wrapper and (self._programs or named & set(map(_entry, programs)))
         self._links = [*sorted(named), *_telling_first(absent - named if needs_all else ())][:MAX_ENTRIES]
-        for name in self._links:
-            os.symlink(os.path.join(self._directory, name), name)
+        # Code finds its neighbours by its real path, so that stays in the image.
+        with_code, of_outputs = set(map(_entry, programs | self._programs)), self._within_entries(outputs)
+        for name in sorted(self._links, key=lambda name: name not in map(_entry, of_outputs)):
+            path = os.path.join(self._directory, name)
+            if name not in with_code and len(self.copies) < MAX_COPIES and copy_here(path):
+                self.copies.append(name)
+            else:
+                os.symlink(path, name)
 
     def warnings(self) -> list[str]:
         """Returns what the user should know, once any links have been made."""
@@ -87,8 +96,10 @@ class ApplicationFiles:
         unseen = [path for path in paths if _entry(path) not in self._links]
         taken = [path for path in programs if _entry(path) not in self._links]
         left = [os.getcwd()] if self._changes_directory else []
+        directories = [name for name in self._links if name not in self.copies and os.path.isdir(name)]
         sentences = {
             "beside the job's files, the task sees the image's {}": self._links,
+            "these directories are symbolic links, which tar, find and cp -r do not follow: {}": directories,
             "where the task starts, relative paths do not lead to the image's {}": unseen,
             "the command takes {} from the image, and not from where the task starts": taken,
             "the entry point may change its directory, and relative paths then miss the job's files in {}": left,

@@ -83,7 +83,7 @@ class ExecTask(Command, frozen=True, tag="task.visit"):
 
 class CommitCheckpoint(Command, frozen=True, tag="task.checkpoint"):
     """Records a checkpoint whose archive a majority has. Refused unless the attempt with this fence lives on the host.
-    Repeating it changes nothing."""
+    Repeating it changes only the warnings."""
 
     since = Capability.CHECKPOINTS
 
@@ -92,6 +92,7 @@ class CommitCheckpoint(Command, frozen=True, tag="task.checkpoint"):
     fence: int
     checkpoint: Checkpoint
     at: float
+    warnings: tuple[str, ...] = ()  #: about its files; they count from `Capability.CHECKPOINT_WARNINGS` on
 
 
 class AdoptCheckpoints(Command, frozen=True, tag="task.adopt_checkpoints"):

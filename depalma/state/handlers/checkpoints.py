@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from depalma.model import Report
 from depalma.model.checkpoints import MAX_PENDING
 from depalma.model.features import Capability
@@ -10,7 +12,9 @@ from depalma.state.commands import Applied, CommandRejected, CommitCheckpoint
 from depalma.state.handlers.validation import bad_digest, range_problem
 from depalma.state.jobs import Attempt, Job
 from depalma.state.queue.gangs import checkpoint_owner, committing_members, gang_of
-from depalma.state.resumption import TaskCheckpoints
+from depalma.state.resumption import MOST_WARNINGS, TaskCheckpoints
+
+_WARNING_CHARACTERS = 1000
 
 
 def commit_checkpoint(state: ClusterState, command: CommitCheckpoint) -> Applied | CommandRejected:
@@ -30,7 +34,10 @@ def commit_checkpoint(state: ClusterState, command: CommitCheckpoint) -> Applied
     if index in job.running and job.running[index].fence < own.fence:
         return CommandRejected("stale_attempt", "the task starts again from a version that was found after a restore")
     if own.fence != command.fence:
+        own.earlier_warnings = own.warnings_before(command.fence)
         own.fence, own.last_taken_ns, own.pending = command.fence, -1, []
+    if checkpoint.taken_ns >= own.last_taken_ns and state.feature_level >= Capability.CHECKPOINT_WARNINGS:
+        own.warnings = tuple(text[:_WARNING_CHARACTERS] for text in command.warnings[:MOST_WARNINGS])
     if checkpoint.taken_ns <= own.last_taken_ns:
         return Applied(None, state.version)  # a repeat, which may even have been overtaken by a newer checkpoint
     if len(own.pending) >= MAX_PENDING and not checkpoint.at_exit:
@@ -66,6 +73,14 @@ def _make_version(gang: list[TaskCheckpoints], at: float, attempt: int | None) -
     elif not any(member.pending[0].at_exit for member in gang):
         for member in gang:
             member.add(member.pending.pop(0), at, left_by=None if attempt is None else 0)
+
+
+def with_earlier_warnings(job: Job, attempt: Attempt, report: Report) -> Report:
+    """Adds the warnings about the versions that an attempt has built on, since users read only the last report."""
+    kept = job.resumption.checkpoints.get(report.task) if job.resumption else None
+    texts = kept.warnings_before(attempt.fence) if kept else ()
+    earlier = [f"in an earlier attempt: {text}" for text in texts if text not in report.warnings]
+    return replace(report, warnings=(*earlier, *report.warnings)) if earlier else report
 
 
 def note_failure(job: Job, index: int, attempt: Attempt, report: Report) -> None:

@@ -112,8 +112,8 @@ def finish_tasks(state: ClusterState, command: FinishTasks) -> Steps[Applied | C
             # A program that asks to be queued again often exits at once, before its agent has heard of that.
             reason = job.resumption.requeuing[report.task]
             report = replace(report, outcome="moved", error=reason, error_code="", result=None, outputs=None)
-        if job.histories:
-            report = _with_earlier_doubt(job, report)
+        if job.resumption is not None:
+            report = checkpoints.with_earlier_warnings(job, attempt, report)
         if report.outcome == "succeeded" and not job.gangs:  # by far the most
             job.finish_task(report.task, SUCCEEDED, attempt, report, at)
             ended.append(ref)
@@ -127,17 +127,6 @@ def finish_tasks(state: ClusterState, command: FinishTasks) -> Steps[Applied | C
             yield
     yield from endings.publish(state, host, at)
     return Applied(FinishOutcome(tuple(recorded), tuple(stale)), state.version)
-
-
-def _with_earlier_doubt(job: Job, report: Report) -> Report:
-    """Adds a warning if an earlier attempt has committed doubtful files. That attempt's own warnings went with it."""
-    history = job.histories.get(report.task - job.first)
-    if history is None or not history.has_doubtful_checkpoint:
-        return report
-    warning = (
-        "its checkpoint may have been half written: a program had failed in an earlier attempt, and the script went on"
-    )
-    return replace(report, warnings=(warning, *report.warnings))
 
 
 def lose_attempts(
@@ -234,8 +223,6 @@ def _end_attempt(
         job.finish_task(index, decision.code, attempt, report, at)
     if again and decision.word != "returned":
         job.histories[index - job.first].quick_losses = quick_losses
-        if report.has_doubtful_checkpoint and state.feature_level >= Capability.DOUBTFUL_CHECKPOINTS:
-            job.histories[index - job.first].has_doubtful_checkpoint = True
     endings.note((job.id, index, attempt.number), decision, again=again)
 
 

@@ -158,6 +158,7 @@ def test_new_files_are_told_from_committed_ones(line, counts, tmp_path):
         ("./run ckpt/old 3; ./run ckpt/plot 0", True),
         ("./run state 3; cp state ckpt/old", True),
         ("./run state 3; ./run plot 0; cp state ckpt/old", True),
+        ("./run state 3; ./run ckpt/plot 0; ./run log 0; cp state ckpt/old", True),
         ("./run download 3; ./run ckpt/old 0", False),
     ],
 )
@@ -168,3 +169,9 @@ def test_a_doubtful_failure_gets_a_warning(line, warns, tmp_path):
 def test_many_later_failures_do_not_displace_a_crash(tmp_path, monkeypatch):
     monkeypatch.setattr(crash_watch, "_MOST_ENDED", 2)
     assert "exited with 3" in problem_after("./run ckpt/old 3; for each in 1 2 3; do ./run plot 4; done", tmp_path)
+
+
+def test_many_later_writers_do_not_displace_a_warning(tmp_path, monkeypatch):
+    monkeypatch.setattr(crash_watch, "_MOST_ENDED", 2)
+    line = "./run ckpt/old 3; for each in 1 2 3; do ./run ckpt/plot 0; done"
+    assert "exited with 3" in problem_after(line, tmp_path, with_warnings=True)
