@@ -56,6 +56,7 @@ from depalma.leader.known_masters import known_masters, urls
 from depalma.leader.leader_services import LeaderServices
 from depalma.leader.rates import Rates
 from depalma.leader.retention import JobRetention
+from depalma.loop_errors import error_in
 from depalma.model import MasterAddress
 from depalma.model.views import BackupView
 from depalma.scheduler.placement import HostOffer
@@ -532,14 +533,14 @@ async def serve(config: ClusterConfig, secrets: Secrets, master_id: str, *, join
 
 def _unhandled(master: Master, context: dict[str, object]) -> None:
     """Stops the master after an unexpected error in a callback or a task; the other masters take over."""
-    error = context.get("exception")
+    error = error_in(context)
     message = str(context.get("message"))
     if isinstance(error, OSError) and error.errno in _SHORTAGES:
         # asyncio accepts connections again a second later; open ones keep working.
         log.warning("%s: %s; new connections wait", message, error)
     elif isinstance(error, ConnectionError | TimeoutError):
         log.info("%s: %s", message, error)
-    elif isinstance(error, BaseException):
+    elif error is not None:
         master.fail(error)
     else:
         log.warning("event loop: %s", message)

@@ -8,7 +8,7 @@ import os
 import secrets
 import time
 from collections import deque
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Callable, Coroutine
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -94,6 +94,7 @@ from depalma.agent.task_access import TaskAccessServer
 from depalma.agent.terminals.feature import TerminalFeature
 from depalma.config import ClusterConfig, HostConfig, secrets_folder
 from depalma.files import pause_file
+from depalma.loop_errors import error_in
 from depalma.model import AttemptRef
 from depalma.model.features import Capability
 from depalma.model.isolation import Isolation
@@ -127,15 +128,6 @@ _HAND_OVER_S = 6.0
 _LOCK_WAIT_S = 15.0
 _MONITOR_START_S = 10.0
 _TELL_IDLE_S = 1.0
-
-
-def is_failure(context: Mapping[str, Any]) -> bool:
-    """Returns whether the event loop reports an error: what it reports without an exception is only a remark.
-
-    aiohttp remarks "Unclosed connection" when a connection is given up half way, which happens when several masters are
-    asked at once and another one answers first.
-    """
-    return isinstance(context.get("exception"), BaseException)
 
 
 class Agent:
@@ -584,7 +576,7 @@ class Agent:
 
     def _failed(self, _: object, context: dict[str, Any]) -> None:
         """Handles an unexpected error: the state may be wrong, so the agent exits, and may be started again."""
-        if not is_failure(context):
+        if error_in(context) is None:
             log.warning("event loop: %s", context["message"])
             return
         log.error("a part of the agent failed, it ends: %s", context["message"], exc_info=context.get("exception"))

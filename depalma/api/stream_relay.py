@@ -67,6 +67,6 @@ async def _relay(api: Api, user: web.WebSocketResponse, agent: web.WebSocketResp
             each.cancel()
         await asyncio.wait(directions)
     # The answer to a close frame shows that all messages before it have arrived.
-    closing = asyncio.gather(user.close(), agent.close(), return_exceptions=True)
     with contextlib.suppress(TimeoutError):
-        await asyncio.wait_for(closing, SILENT_S)
+        async with asyncio.timeout(SILENT_S):
+            await asyncio.gather(user.close(), agent.close(), return_exceptions=True)

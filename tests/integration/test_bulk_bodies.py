@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import random
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -61,10 +62,12 @@ class Port:
         with closing(HttpConnection.to(self.url, self.trust, timeout_s=30)) as connection:
             await asyncio.to_thread(talk, connection)
 
-    async def join(self, talk: Callable[[Socket, Socket], Awaitable[None]]) -> None:
+    async def join(self, talk: Callable[[Socket, Socket], Awaitable[None]], **options) -> None:
         async def connect() -> None:
             async with asyncio.timeout(60), aiohttp.ClientSession(self.url) as http:
-                ends = await asyncio.gather(*(http.ws_connect("/relay", ssl=verifying(self.trust)) for _ in range(2)))
+                ends = await asyncio.gather(
+                    *(http.ws_connect("/relay", ssl=verifying(self.trust), **options) for _ in range(2))
+                )
                 sockets = [raw for end in ends if (raw := end.get_extra_info("socket")) is not None]
                 await talk(*ends)
                 await asyncio.gather(*(end.close() for end in ends))
@@ -164,6 +167,24 @@ async def test_a_slow_reader_stops_the_writer_and_a_cancelled_relay_cuts_both(po
             assert end.closed
 
     await port.join(talk)
+
+
+async def test_a_relay_that_is_cancelled_while_it_closes_reports_no_error(port: Port) -> None:
+    """So it goes when an agent dies just after a request. An error in the event loop would stop the master."""
+    main, reported = asyncio.get_running_loop(), []
+    main.set_exception_handler(lambda _, context: reported.append(context["message"]))
+
+    async def talk(one: Socket, other: Socket) -> None:
+        await one.close()
+        assert (await other.receive()).type is aiohttp.WSMsgType.CLOSE
+        main.call_soon_threadsafe(port.relay.cancel)
+        await wait_until(port.relay.done, "the end of the relay")
+
+    await port.join(talk, autoclose=False)
+    with pytest.raises(asyncio.CancelledError):
+        await port.relay
+    gc.collect()  # A future reports its unread error when it is freed.
+    assert not reported
 
 
 async def test_a_silent_relay_ends(port: Port, monkeypatch: pytest.MonkeyPatch) -> None:
