@@ -685,6 +685,7 @@ class Agent:
     async def _upload(self, action: ev.Upload) -> None:
         try:
             await self._committer.check_other_rank(action.attempt)
+            await self._committer.report_late_failure(action.attempt)
             problem = await self._committer.at_exit(action.attempt) if action.checkpoint else ""
             await self._task_data.upload(action, problem)
         finally:

@@ -134,6 +134,9 @@ def save(
         merging.replace_files(fetched, target)
     finally:
         shutil.rmtree(workplace, ignore_errors=True)
+    if Part.CHECKPOINT in parts:
+        for warning in task["checkpoint"].get("warnings", ()):
+            warn(f"task {task['id']}: {warning}")
     if is_running:
         warn(f"task {task['id']} is still running: these are its files as they are now")
     elif number != task["attempt"]:

@@ -6,6 +6,7 @@ import os
 import shutil
 import sys
 import tempfile
+import warnings
 from collections.abc import Sequence
 from pathlib import Path
 from typing import IO
@@ -78,6 +79,8 @@ def fetch_checkpoint(task: str, directory: str | os.PathLike[str] | None, *, for
     view = yield from _view_of(task)
     if view.checkpoint is None:
         raise Rejected(f"task {task} has no committed checkpoint", code="no_checkpoint")
+    for warning in view.checkpoint.warnings:
+        warnings.warn(f"task {task}: {warning}", stacklevel=2)
     archive = Payload(digest=view.checkpoint.digest, size_bytes=view.checkpoint.size_bytes)
     return (yield from fetch_archive(archive, directory, force=force))
 

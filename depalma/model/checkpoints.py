@@ -50,3 +50,4 @@ class CheckpointView(Struct, frozen=True, kw_only=True):
     #: False if the task went on after this commit, and what it had in the end was not committed. None if that is not
     #: known, for a version that was committed while a master was older than 0.5.
     is_last_state: bool | None = None
+    warnings: tuple[str, ...] = ()  #: about its files, and those of the versions that it builds on

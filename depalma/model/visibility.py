@@ -132,7 +132,7 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
     TaskFailure: _seen_by(
         readers="task state cause exit_code signal host command argument named_argument stderr stderr_file"
     ),
-    CheckpointView: _seen_by(readers="version committed_at size_bytes digest resumes_from is_last_state"),
+    CheckpointView: _seen_by(readers="version committed_at size_bytes digest resumes_from is_last_state warnings"),
     UnusedCheckpoint: _seen_by(everybody="job task name user version size_bytes is_missing", readers="digest"),
     LeftoverFiles: _seen_by(readers="count size_bytes names"),
     Outage: _seen_by(everybody="task host silent_since moves_at runs_again advice"),

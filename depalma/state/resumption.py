@@ -41,8 +41,12 @@ class TaskCheckpoints(Struct, array_like=True, gc=False):
 
     def warnings_before(self, fence: int) -> tuple[str, ...]:
         """Returns the warnings about the versions that have led to the start of the attempt with this fence."""
-        of_other_attempt = self.warnings if fence != self.fence else ()
-        return tuple(dict.fromkeys(self.earlier_warnings + of_other_attempt))[:MOST_WARNINGS]
+        return self.earlier_warnings if fence == self.fence else self.all_warnings
+
+    @property
+    def all_warnings(self) -> tuple[str, ...]:
+        """What anybody who goes on from the last commit should know."""
+        return tuple(dict.fromkeys(self.earlier_warnings + self.warnings))[:MOST_WARNINGS]
 
     @property
     def newest(self) -> Version | None:
@@ -80,6 +84,7 @@ class TaskCheckpoints(Struct, array_like=True, gc=False):
             digest=newest.digest,
             resumes_from=self.current.number,
             is_last_state=None if newest.left_by is None else has_committed_all or newest.left_by == last_attempt,
+            warnings=self.all_warnings,
         )
 
 

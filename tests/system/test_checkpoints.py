@@ -405,13 +405,29 @@ def test_the_warning_of_a_doubtful_save_outlasts_a_move(client, evict):
     assert "in an earlier attempt: the checkpoint is committed, but" in str(job.tasks()[0])
 
 
-def test_the_warning_of_left_out_files_outlasts_a_retry_and_later_commits(client, ctl):
+def test_the_warning_of_left_out_files_outlasts_a_retry_and_later_commits(client, ctl, tmp_path):
     first = "echo 1 >ckpt/a; ln -s /etc/passwd ckpt/model; depalmactl checkpoint; exit 3"
     job = shell(client, f"if [ -e ckpt/a ]; then echo 2 >ckpt/a; else {first}; fi").wait(60)
     ctl("retry", str(job.id))
     task = client.job(job.id).wait(60).tasks()[0]
     assert task.state == "succeeded"
     assert "in an earlier attempt: left out of the checkpoint: " in str(task)
+    heir = client.command(["true"], checkpoint=f"ckpt=job:{job.id}").wait(60)
+    assert "in an earlier attempt: left out of the checkpoint: " in str(heir.tasks()[0])
+    with pytest.warns(UserWarning, match="left out of the checkpoint: "):
+        heir.checkpoint(tmp_path / "got")
+
+
+@needs_exit_codes
+def test_a_retry_is_warned_of_a_save_whose_program_failed_after_the_commit(client, wait_until, tmp_path):
+    gate = tmp_path / "gate"
+    os.mkfifo(gate)
+    lingers = f"import depalma; depalma.checkpoint(); open('ckpt/a', 'w').write('half'); open('{gate}'); exit(3)"
+    line = f"set -o pipefail; {SHOW_OR}echo whole >ckpt/a; train | tee log"
+    job = python_in_script(client, lingers, line, checkpoint_every_s=8, retries=1)
+    wait_until(lambda: job.view().checkpoint, lambda newest: newest and newest.version == 2)
+    gate.write_text("")
+    assert "in an earlier attempt: the checkpoint is committed, but" in str(job.wait(60).tasks()[0])
 
 
 def test_a_helper_that_is_killed_with_its_script_has_not_crashed(client):
@@ -437,7 +453,8 @@ def test_a_failed_program_that_has_only_added_files_costs_no_final_checkpoint(cl
     evaluation = "import depalma; depalma.checkpoint(); open('ckpt/score', 'w').close(); exit(3)"
     job = python_in_script(client, evaluation, "echo whole >ckpt/a; train || true").wait(60)
     assert job.state == "succeeded"
-    assert sorted(path.name for path in job.checkpoint(tmp_path / "got").iterdir()) == ["a", "score"]
+    with pytest.warns(UserWarning, match="half written"):
+        assert sorted(path.name for path in job.checkpoint(tmp_path / "got").iterdir()) == ["a", "score"]
     assert "exited with 3" in str(job.tasks()[0])
 
 
@@ -458,7 +475,8 @@ def test_a_hidden_failure_is_only_warned_of_if_no_version_can_be_replaced(client
     line = f"[ -e ckpt/log ] || {{ echo old >ckpt/log; exit 85; }}; {LOGGED_FAILURE}"
     resumed = python_in_script(client, FAILS_WHEN_SEEN, line, checkpoint_exit_code=85)
     assert (first.wait(60).state, resumed.wait(60).state) == ("succeeded", "failed")
-    assert (first.checkpoint(tmp_path / "got") / "log").read_text() == "a\nb\n"
+    with pytest.warns(UserWarning, match="half written"):
+        assert (first.checkpoint(tmp_path / "got") / "log").read_text() == "a\nb\n"
     assert "exited with 3" in str(first.tasks()[0])
 
 

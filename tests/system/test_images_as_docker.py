@@ -355,17 +355,9 @@ def test_a_declared_output_does_not_begin_with_the_images_file(client, image, tm
     assert files_of(job, tmp_path) == {"sample.csv": "model\n"}
 
 
-@pytest.mark.parametrize(
-    ("line", "kept"),
-    [
-        ("find saved -type f | sort >list", {"saved/a": "1\n", "list": "saved/a\nsaved/state\n"}),
-        ("mv saved final", {"final/a": "1\n", "final/state": ""}),
-        ("cat /app/saved/a >/app/saved/state; rm saved/a", {"saved/state": "1\n"}),
-    ],
-)
-def test_a_small_directory_of_the_image_is_an_ordinary_one(client, image, tmp_path, line, kept):
-    app = image("workingdir=/app", cmd=shell(f"echo 1 >saved/a; {line}"))
-    assert files_of(client.command([IMAGE_COMMAND], image=app, outputs=["*.csv"]), tmp_path) == kept
+def test_a_linked_directory_can_be_replaced_in_the_image(client, image, tmp_path):
+    app = image("workingdir=/app", cmd=shell("rm -r /app/saved && mkdir /app/saved && echo 1 >saved/a"))
+    assert files_of(client.command([IMAGE_COMMAND], image=app, outputs=["*.csv"]), tmp_path) == {"saved/a": "1\n"}
 
 
 def test_logins_in_the_home_directory_are_not_kept(client, image, tmp_path):

@@ -186,7 +186,7 @@ class Committer(AttemptListener):
         while self._runs(attempt):
             if time.monotonic() < due_s - quiet_s:
                 await asyncio.sleep(quiet_s)
-                await self._report_late_failure(attempt)
+                await self.report_late_failure(attempt.ref)
                 continue
             problem = ""
             try:
@@ -199,16 +199,17 @@ class Committer(AttemptListener):
                 due_s, problem = time.monotonic() + every_s + quiet_s, str(error)
             if problem and self._runs(attempt):
                 self._warn(attempt, problem)
-            await self._report_late_failure(attempt)
+            await self.report_late_failure(attempt.ref)
 
-    async def _report_late_failure(self, attempt: LocalAttempt) -> None:
+    async def report_late_failure(self, ref: AttemptRef) -> None:
         """Repeats the last commit with a warning if a program that wrote its files has failed since."""
-        commits = self._of(attempt)
+        attempt, commits = self._core.attempts.get(ref), self._commits.get(ref)
+        if not (attempt and commits and self._crashes.may_have_committed_crash(ref)):
+            return
         async with commits.one_at_a_time:
-            is_warned = DOUBTFUL_CHECKPOINT in attempt.warnings
-            if commits.stored and not is_warned and self._crashes.may_have_committed_crash(attempt.ref):
-                self._crashes.warn_of_suspects(attempt.ref)
-                with contextlib.suppress(CheckpointFailed):  # The attempt has ended.
+            if commits.stored and DOUBTFUL_CHECKPOINT not in attempt.warnings:
+                self._crashes.warn_of_suspects(ref)
+                with contextlib.suppress(CheckpointFailed):  # The attempt is gone.
                     await self._ask_leader(attempt, commits.stored[-1])
 
     async def _commit_if_quiet(self, attempt: LocalAttempt, quiet_s: float) -> bool:

@@ -4,6 +4,9 @@ An *application* of the image may open any of its neighbours, so all of them are
 job's own program, which would take them for the job's files, so only what it names is linked. The job's words name
 nothing, since they may mean inputs or outputs. The task says which of the image's files it sees.
 
+A linked directory is no perfect stand-in, and the task says so. A copy that is mounted over the original would be a
+worse one: the original could not be removed, and would follow the copy when that is renamed.
+
 This runs in the launcher, inside the image and in the task's working directory.
 """
 
@@ -12,14 +15,16 @@ from __future__ import annotations
 import os
 import re
 import shlex
-from collections.abc import Callable, Collection
+from collections.abc import Collection
 
 from depalma.agent.images.entry_point import SHELLS, text_position
-from depalma.agent.monitor.image_roots import MAX_COPIES, MAX_ENTRIES, NOT_OF_APPLICATION
+from depalma.agent.monitor.image_roots import MAX_ENTRIES, NOT_OF_APPLICATION
 
 _SCRIPT_ENDINGS = (".py", ".sh", ".R", ".r", ".jl", ".js", ".mjs", ".pl", ".rb", ".jar", ".dll")
 #: Programs that read a file in their working directory without naming it.
 _IMPLIED_FILES = {"npm": "package.json", "yarn": "package.json", "make": "Makefile", "snakemake": "Snakefile"}
+#: Files that only make Git keep their directory.
+_PLACEHOLDERS = (".gitkeep", ".gitignore", ".keep")
 _PATH = r"[\w./+$-]+"
 #: In shell code: a whole word without quotes, unless output is written to it.
 _PLAIN_WORD = r"(?a)(?<![^\s;&|(])(?<!>\s)[\w.][\w./+-]*(?![^\s;&|)<>])"
@@ -45,7 +50,6 @@ class ApplicationFiles:
         self._entries = set(names) - (NOT_OF_APPLICATION if directory == "/" else set())
         self._programs: set[str] = set()  #: the paths that have been made absolute
         self._links: list[str] = []
-        self.copies: list[str] = []  #: those of them for which a copy stands in
         #: the image's words, with absolute paths for its programs
         self.words = [self._resolved(words, position) for position in range(len(words))]
         self._job_paths = self._within_entries(re.findall(_PATH, " ".join(job_command)))
@@ -69,22 +73,23 @@ class ApplicationFiles:
         #: whether the task may write its results into the image's directory
         self.may_be_written = bool(self.named or self._job_paths or self._changes_directory)
 
-    def link_here(self, outputs: Collection[str], copy_here: Callable[[str], bool] = lambda _: False) -> None:
-        """Links or copies the entries that are needed, unless the job has them or writes them. Errors: OSError."""
+    def link_here(self, outputs: Collection[str]) -> None:
+        """Links the entries that are needed, unless the job has them or is to write them. Errors: OSError."""
         written = {os.path.normpath(path) for path in outputs if os.path.isfile(f"{self._directory}/{path}")}
         absent = self._entries - set(os.listdir()) - written
         named = absent & set(map(_entry, self.named))
         programs = self._code.union(filter(self._is_program, self.named))
         needs_all = not self._is_wrapper and (self._programs or named & set(map(_entry, programs)))
-        self._links = [*sorted(named), *_telling_first(absent - named if needs_all else ())][:MAX_ENTRIES]
-        # Code finds its neighbours by its real path, so that stays in the image.
-        with_code, of_outputs = set(map(_entry, programs | self._programs)), self._within_entries(outputs)
-        for name in sorted(self._links, key=lambda name: name not in map(_entry, of_outputs)):
+        for name in [*sorted(named), *_telling_first(absent - named if needs_all else ())][:MAX_ENTRIES]:
             path = os.path.join(self._directory, name)
-            if name not in with_code and len(self.copies) < MAX_COPIES and copy_here(path):
-                self.copies.append(name)
+            # An empty directory is meant for results, which `tar` would not find behind a link. An application gets
+            # a link all the same, since it may reach the directory by the path of its own code too.
+            if not needs_all and not name.startswith(".") and _is_empty_tree(path):
+                for directory, _, _ in os.walk(path):
+                    os.mkdir(os.path.relpath(directory, self._directory))
             else:
                 os.symlink(path, name)
+                self._links.append(name)
 
     def warnings(self) -> list[str]:
         """Returns what the user should know, once any links have been made."""
@@ -96,15 +101,18 @@ class ApplicationFiles:
         unseen = [path for path in paths if _entry(path) not in self._links]
         taken = [path for path in programs if _entry(path) not in self._links]
         left = [os.getcwd()] if self._changes_directory else []
-        directories = [name for name in self._links if name not in self.copies and os.path.isdir(name)]
+        directories = list(filter(os.path.isdir, self._links))
         sentences = {
             "beside the job's files, the task sees the image's {}": self._links,
-            "these directories are symbolic links, which tar, find and cp -r do not follow: {}": directories,
+            "these directories are symbolic links, so tar, find, cp -r, mv and rm miss their files: {}; "
+            "they are real ones with --cwd {directory}": directories,
             "where the task starts, relative paths do not lead to the image's {}": unseen,
             "the command takes {} from the image, and not from where the task starts": taken,
             "the entry point may change its directory, and relative paths then miss the job's files in {}": left,
         }
-        return [sentence.format(_listed(names)) for sentence, names in sentences.items() if names]
+        return [
+            sentence.format(_listed(names), directory=self._directory) for sentence, names in sentences.items() if names
+        ]
 
     def _within_entries(self, paths: Collection[str]) -> set[str]:
         return {path for path in map(os.path.normpath, paths) if _entry(path) in self._entries}
@@ -185,6 +193,14 @@ class ApplicationFiles:
 
 def _entry(path: str) -> str:
     return path.partition("/")[0]
+
+
+def _is_empty_tree(path: str) -> bool:
+    """Returns whether this is a directory of the image with nothing but empty directories and placeholders."""
+    if os.path.islink(path) or os.path.ismount(path) or not os.path.isdir(path):
+        return False
+    with os.scandir(path) as entries:
+        return all(entry.name in _PLACEHOLDERS or _is_empty_tree(entry.path) for entry in entries)
 
 
 def _telling_first(names: Collection[str]) -> list[str]:

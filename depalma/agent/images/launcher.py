@@ -20,11 +20,9 @@ if __name__ == "__main__":  # Started isolated (-I -S): the package is found abo
 
 from depalma.agent.images import entry_point
 from depalma.agent.images.application_files import ApplicationFiles
-from depalma.agent.images.directory_copies import copy_here
 from depalma.agent.images.etc_files import EtcFiles, home_of
 from depalma.agent.monitor import namespaces, scratch_links
 from depalma.agent.monitor.image_roots import (
-    COPIED_NOTE,
     HOME_NOTE,
     KEPT_NOTE,
     LAUNCH,
@@ -186,9 +184,7 @@ def _with_application_files(
         _note(launch, KEPT_NOTE, os.path.realpath(launch.working_directory))
     if files.named and directory != _UNCOVERED and _is_within(here, [scratch]):  # No user's directory gets links.
         _note(launch, LINKED_NOTE, os.path.relpath(here, scratch))
-        files.link_here(launch.outputs, copy_here)
-        for number, name in enumerate(files.copies):
-            _note(launch, COPIED_NOTE.format(number), name)
+        files.link_here(launch.outputs)
     elif files.has_modules:
         variables["PYTHONPATH"] = f"{variables.get('PYTHONPATH', '')}:{directory}".lstrip(":")
     for warning in files.warnings():

@@ -13,12 +13,10 @@ from collections.abc import Callable, Iterator
 from itertools import islice
 
 from depalma.agent.monitor.image_roots import (
-    COPIED_NOTE,
     HOME_NOTE,
     KEPT_NOTE,
     LINKED_NOTE,
     LOWER,
-    MAX_COPIES,
     MAX_ENTRIES,
     NOT_OF_APPLICATION,
     ROOT_SUFFIX,
@@ -58,7 +56,6 @@ class ImageChanges:
             return
         if linked:
             self._remove_links(kept, target)
-            self._remove_unchanged_copies(kept, target)
         if not self._is_plain_directory(written):
             return
         _prune(written)
@@ -111,27 +108,6 @@ class ImageChanges:
             with contextlib.suppress(OSError):  # The job has its own entry of this name.
                 if os.readlink(f"{target}/{entry.name}") == os.path.join(directory, entry.name):
                     os.unlink(f"{target}/{entry.name}")
-
-    def _remove_unchanged_copies(self, directory: str, target: str) -> None:
-        """Leaves only the task's own work in the directories of which it has got copies."""
-        source = os.path.normpath(self._lower + directory)
-        copied = {self._note(COPIED_NOTE.format(number)) for number in range(MAX_COPIES)}
-        for top in _entries(source):
-            if top.name not in copied:
-                continue
-            for original in reversed([top, *_walk(top.path, lambda _: True)]):
-                copy = target + original.path.removeprefix(source)
-                if self._is_plain_directory(os.path.dirname(copy)):
-                    _remove_if_unchanged(copy, original)
-
-
-def _remove_if_unchanged(copy: str, original: os.DirEntry[str]) -> None:
-    with contextlib.suppress(OSError):  # The copy is gone, or is a directory with new files.
-        now, before = os.lstat(copy), original.stat(follow_symlinks=False)
-        if stat.S_ISDIR(before.st_mode):
-            os.rmdir(copy)
-        elif (now.st_size, now.st_mtime_ns) == (before.st_size, before.st_mtime_ns):
-            os.unlink(copy)
 
 
 def lost_files_warning(files: list[str]) -> str:

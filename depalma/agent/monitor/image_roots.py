@@ -11,11 +11,9 @@ UPPER = "upper"  #: what the task has written
 PID_NOTE = "pid"  #: the id of the task's first process
 KEPT_NOTE = "kept"  #: the directory of the image whose new and changed files are kept
 LINKED_NOTE = "linked"  #: the directory of the task that has got links to the entries of that directory
-COPIED_NOTE = "copied{}"  #: numbered from 0: an entry of which it has got a copy instead
 HOME_NOTE = "home"  #: the home directory of the task
 #: The most entries of a directory that the launcher links, and that the monitor looks at.
 MAX_ENTRIES = 2000
-MAX_COPIES = 20
 
 #: In the image: all that Depalma adds.
 OWN_DIRECTORY = "/.depalma"

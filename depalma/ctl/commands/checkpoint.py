@@ -63,6 +63,8 @@ def fetch_checkpoints(
             raise Failure(f"{task['id']}: {error}", code="not_unpacked") from error
         if newest.get("is_last_state") is False:
             session.warn(clean(_not_last_text(task)))
+        for warning in newest.get("warnings", ()):
+            session.warn(clean(f"task {task['id']}: {warning}"))
         rows.append({"task": task["id"], "directory": str(target), **newest})
     if not rows:
         why = "it is in the archive only" if view.get("archived") else "none was committed, or it is not yours"
@@ -86,4 +88,4 @@ def checkpoint_text(view: Row) -> str | None:
         text += ", before the end of the task"
     if newest["resumes_from"] != newest["version"]:
         text += f"; attempts kept failing from it, so version {newest['resumes_from']} is used"
-    return text
+    return "; ".join([text, *map(clean, newest.get("warnings", ()))])

@@ -28,8 +28,11 @@ def adopt_checkpoints(state: ClusterState, command: AdoptCheckpoints) -> Applied
     for rank, member in enumerate(committing_members(job, command.task)):
         notes = [version[rank] for version in command.versions]
         current, *others = [Version(n.version, n.digest, n.size_bytes, n.committed_at, n.fence) for n in notes]
+        warnings = resumption.checkpoints.get(member, TaskCheckpoints()).all_warnings
         # This fence is above that of every live attempt, whose commits would bury the adopted version.
-        resumption.checkpoints[member] = TaskCheckpoints(current, others[0] if others else None, fence=state.version)
+        resumption.checkpoints[member] = TaskCheckpoints(
+            current, others[0] if others else None, fence=state.version, earlier_warnings=warnings
+        )
     _go_on(state, job, command.task, command.at)
     for (heir, index), found in _inheritance(state, job, command.task).items():
         _pass_on(state, state.jobs[heir], index, inherited.get((heir, index)), found, command.at)
@@ -66,7 +69,9 @@ def _pass_on(state: ClusterState, heir: Job, index: int, inherited: Version | No
         return
     kept = heir.resumption.checkpoints.get(index)
     if kept and kept.newest == inherited and found.number > inherited.number and can_adopt(heir, index):
-        heir.resumption.checkpoints[index] = TaskCheckpoints(found, fence=state.version)
+        heir.resumption.checkpoints[index] = TaskCheckpoints(
+            found, fence=state.version, earlier_warnings=kept.all_warnings
+        )
         _go_on(state, heir, index, at)
 
 

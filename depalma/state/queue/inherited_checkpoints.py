@@ -27,8 +27,11 @@ class NoCheckpoint(Exception):
 def inherit(job: Job, dependency: Dependency, source: Job) -> None:
     """Gives the tasks their first versions, unless a retry or a restore has left them some. Errors: NoCheckpoint."""
     if job.resumption is None or len(job.resumption.checkpoints) < job.spec.count // (job.spec.hosts or 1):
-        for index, version in versions_for(job.spec, dependency, source).items():
-            job.ensure_resumption().checkpoints.setdefault(index, TaskCheckpoints(replace(version, left_by=0)))
+        versions, origins = versions_for(job.spec, dependency, source), _origins(job.spec, dependency, source)
+        for index, version in versions.items():
+            warnings = source.ensure_resumption().checkpoints[origins[index]].all_warnings
+            inherited = TaskCheckpoints(replace(version, left_by=0), earlier_warnings=warnings)
+            job.ensure_resumption().checkpoints.setdefault(index, inherited)
 
 
 def versions_for(spec: JobSpec, dependency: Dependency, source: Job) -> dict[int, Version]:

@@ -104,3 +104,11 @@ def test_an_heir_gets_what_the_attempt_went_on_to_commit_but_nothing_of_a_retry(
     bench.ok(adoption(bench, first, noted(first, "f", 9, fence=fence + is_of_retry)))
     assert (handed_out(heir), list(heir.resumption.requeuing)) == (expected, [] if is_of_retry else [0])
     bench.check_snapshot()
+
+
+def test_a_found_version_keeps_the_warnings_of_the_backup(bench):
+    job = bench.submit(checkpoint="ckpt")
+    start(bench, job)
+    bench.ok(replace(commit(bench, job, "a"), warnings=("a file is left out",)))
+    bench.ok(adoption(bench, job, noted(job, "f", 9)))
+    assert job.resumption.checkpoints[0].all_warnings == ("a file is left out",)
