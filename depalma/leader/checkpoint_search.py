@@ -1,5 +1,6 @@
 """After a restore, gives each task the highest version of its checkpoint that can be had (docs/adr/0066).
 
+It also keeps hosts from evicting other data that the backup names but lacks.
 The search is repeated whenever hosts or masters come or go, and by each new leader, while the hold on deletions lasts.
 """
 
@@ -9,10 +10,11 @@ import asyncio
 import contextlib
 import logging
 import random
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Iterable
 from math import inf
 
 from depalma.blobs.errors import NoRoom
+from depalma.blobs.host_links import HostLink
 from depalma.blobs.service import BadBlob, NoMajority, UnknownBlob
 from depalma.consensus import NotLeader, OutcomeUnknown
 from depalma.errors import Rejected
@@ -118,6 +120,8 @@ class CheckpointSearch:
         is_complete = await hold.ask_hosts()
         if context.state.feature_level < AdoptCheckpoints.since:
             return is_complete and not hold.notes()  # The backup is from before an upgrade, so the level will rise.
+        # Checkpoints are left for later, since the search may replace them.
+        is_complete &= await self._keep_named_data(except_for={note.digest for note in hold.notes()})
         is_complete &= await _succeeds(hold.ask_followers())
         for gang, notes in (await in_slices(self._notes_by_gang())).items():
             is_complete &= await _succeeds(self._adopt_highest(gang, notes))
@@ -126,16 +130,30 @@ class CheckpointSearch:
         referenced = await context.blobs.referenced.scan()
         in_state = [note for note in highest_of_each_task(hold.notes()) if note.digest in referenced]
         for note in in_state + await in_slices(hold.unused_notes()):
-            is_complete &= await _succeeds(self._keep_on_hosts(note))
-        return is_complete
+            for link in context.blobs.hosts.holders(note.digest):
+                is_complete &= await _succeeds(self._keep_on_host(link, [note.digest]))
+        return await self._keep_named_data() and is_complete
 
-    async def _keep_on_hosts(self, note: CommitNote) -> None:
-        """Hosts have only cached what the lost masters had fetched, and would evict it despite the hold."""
+    async def _keep_named_data(self, except_for: Iterable[str] = ()) -> bool:
+        """Has the hosts keep what the state names and the leader lacks. Returns whether all have answered."""
         blobs = self._context.blobs
-        if is_chunked(note.digest) and not blobs.has(note.digest):
-            for link in blobs.hosts.holders(note.digest):
+        named = blobs.referenced.durable(await blobs.referenced.scan())
+        wanted = named.difference(except_for)
+
+        def lacks_copies(digest: str) -> bool:
+            return not blobs.has(digest) and blobs.copies.count(digest) < blobs.copies.safe
+
+        links = blobs.hosts.connected()
+        orders = [self._keep_on_host(link, filter(lacks_copies, wanted.intersection(link.blobs))) for link in links]
+        return all(await asyncio.gather(*map(_succeeds, orders)))
+
+    async def _keep_on_host(self, link: HostLink, digests: Iterable[str]) -> None:
+        """A host has only cached what the lost masters had fetched, and would evict it despite the hold."""
+        blobs = self._context.blobs
+        for digest in filter(is_chunked, digests):
+            if digest in link.blobs and not (link.is_durable(digest) or blobs.has(digest)):
                 with contextlib.suppress(NoRoom):  # Its budget is taken by durable copies.
-                    await link.call(Keep(note.digest, note.size_bytes), _UPLOAD_S)
+                    await link.call(Keep(digest, link.blobs[digest].size_bytes), _UPLOAD_S)
 
     async def _wanted_on_masters(self) -> list[str]:
         """Returns the small archives that the backup names but lacks, and those that an administrator may download."""

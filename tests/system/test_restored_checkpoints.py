@@ -328,3 +328,19 @@ def test_a_late_master_brings_the_only_copy(lab, cluster, client, ctl, wait_unti
 
     lab.start("m3")
     assert wait_until(lambda: lab.steps("long.0", "began")[2:]) == [1]
+
+
+@pytest.mark.parametrize("cluster", [{"agents": 2, "settings": {"host_data_bytes": 5 * LARGE_BYTES}}], indirect=True)
+def test_new_work_evicts_no_result_that_the_backup_lacks(lab, cluster, client, ctl, wait_until):
+    job = client.map(os.urandom, [LARGE_BYTES] * 4)
+    expected = list(map(hash, job.results()))
+    ctl("snapshot", "save", "saved.snap")
+    wait_until(lambda: not any(host.kept_bytes for host in client.storage().hosts))
+    cluster.kill("m1")
+    shutil.rmtree(cluster.directory / "m1")
+    ctl("snapshot", "restore", "saved.snap", "-f", str(lab.file))
+    lab.start("m1")
+    wait_until(lambda: not client.storage().held_after_restore.absent_hosts)
+    fills = ["sh", "-c", f"head -c {LARGE_BYTES} /dev/urandom >ckpt/weights"]
+    assert client.command(fills, checkpoint="ckpt", array=6).wait(60).state == "succeeded"
+    assert list(map(hash, client.job(job.id).results())) == expected
