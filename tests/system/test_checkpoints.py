@@ -367,6 +367,13 @@ def test_a_script_does_not_hide_a_crash_at_the_normal_end(ctl, client, tmp_path)
 
 
 @needs_exit_codes
+def test_the_checkpoint_exit_code_after_a_hidden_crash_commits_with_a_warning(client):
+    job = python_in_script(client, CRASHES_IN_ITS_SAVE, f"{SHOW_OR}train | tee log; exit 85", checkpoint_exit_code=85)
+    assert job.wait(60).logs() == "half"
+    assert "exited with 3" in job.view().checkpoint.warnings[0]
+
+
+@needs_exit_codes
 def test_after_a_hidden_crash_only_the_script_itself_can_commit(client, wait_until, tmp_path):
     line = f"train; until [ -e {tmp_path}/go ]; do sleep 0.05; done; depalmactl checkpoint; echo mended >ckpt/a"
     job = python_in_script(client, CRASHES_IN_ITS_SAVE, line, checkpoint_every_s=1)

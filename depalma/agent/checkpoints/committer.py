@@ -103,7 +103,9 @@ class Committer(AttemptListener):
                 self._crashes.warn_of_suspects(ref)
                 return ""
             # By the checkpoint exit code, the script itself says that the files are complete.
-            if not report.exit_code or report.exit_code != attempt.job.spec.checkpoint_exit_code:
+            if report.exit_code and report.exit_code == attempt.job.spec.checkpoint_exit_code:
+                self._crashes.warn_of_suspects(ref)
+            else:
                 await self._check_no_crash(attempt, directory, has_succeeded=report.outcome == "succeeded")
             await self._commit(attempt, directory, _now_ns(), at_exit=True)
         except CheckpointFailed as error:

@@ -88,4 +88,6 @@ def checkpoint_text(view: Row) -> str | None:
         text += ", before the end of the task"
     if newest["resumes_from"] != newest["version"]:
         text += f"; attempts kept failing from it, so version {newest['resumes_from']} is used"
-    return "; ".join([text, *map(clean, newest.get("warnings", ()))])
+    in_own_rows = "\n".join(view.get("warnings", ()))
+    warnings = [clean(warning) for warning in newest.get("warnings", ()) if warning not in in_own_rows]
+    return "; ".join([text, *warnings])
