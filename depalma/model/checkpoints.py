@@ -39,6 +39,13 @@ class Checkpoint(Struct, frozen=True, array_like=True, gc=False):
     at_exit: bool = False  #: taken after the task had exited
 
 
+class CommitWarning(Struct, frozen=True, array_like=True, gc=False):
+    """What a user should know about the files of a commit."""
+
+    topic: str
+    text: str
+
+
 class CheckpointView(Struct, frozen=True, kw_only=True):
     """The newest committed checkpoint of a task."""
 

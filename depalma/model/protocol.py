@@ -12,7 +12,7 @@ from msgspec import Struct
 
 from depalma.model import AttemptRef, HostFacts, JobSpec, Load, LoadHistory, ProcessView, Report
 from depalma.model.cards import Card
-from depalma.model.checkpoints import Checkpoint
+from depalma.model.checkpoints import Checkpoint, CommitWarning
 from depalma.model.code_tree import CodeEntry
 from depalma.model.environments import FailureKind, Platform
 from depalma.model.features import (
@@ -180,7 +180,7 @@ class CheckpointStored(Frame, frozen=True, tag="checkpoint"):
     attempt: AttemptRef
     fence: int
     checkpoint: Checkpoint
-    warnings: tuple[str, ...] = ()  #: about its files, since 0.6; a repeat may bring new ones
+    warnings: tuple[CommitWarning, ...] = ()  #: about its files, since 0.6; a repeat may bring new ones
 
 
 class RendezvousOffer(Frame, frozen=True, tag="rendezvous_offer"):

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from msgspec import Struct
 
-from depalma.model.checkpoints import Checkpoint, CheckpointView
+from depalma.model.checkpoints import Checkpoint, CheckpointView, CommitWarning
 
 #: After so many attempts in a row have failed from one version, the next ones get the other.
 FAILURES_PER_VERSION = 2
@@ -36,17 +36,19 @@ class TaskCheckpoints(Struct, array_like=True, gc=False):
     fence: int = 0
     last_taken_ns: int = -1
     pending: list[Checkpoint] = []  #: oldest first; they count once the rest of its gang has committed too
-    warnings: tuple[str, ...] = ()  #: about the files of its last commit
-    earlier_warnings: tuple[str, ...] = ()  #: about the versions that attempts have gone on from
+    warnings: tuple[CommitWarning, ...] = ()  #: about the files of its last commit
+    earlier_warnings: tuple[CommitWarning, ...] = ()  #: about the versions that attempts have gone on from
 
-    def warnings_before(self, fence: int) -> tuple[str, ...]:
+    def warnings_before(self, fence: int) -> tuple[CommitWarning, ...]:
         """Returns the warnings about the versions that have led to the start of the attempt with this fence."""
         return self.earlier_warnings if fence == self.fence else self.all_warnings
 
     @property
-    def all_warnings(self) -> tuple[str, ...]:
-        """What anybody who goes on from the last commit should know."""
-        return tuple(dict.fromkeys(self.earlier_warnings + self.warnings))[:MOST_WARNINGS]
+    def all_warnings(self) -> tuple[CommitWarning, ...]:
+        """What anybody who goes on from the last commit should know. The latest warning of each topic always stays."""
+        warnings = self.earlier_warnings + self.warnings
+        latest = {warning.topic: warning for warning in warnings}
+        return tuple(dict.fromkeys([*latest.values(), *warnings]))[:MOST_WARNINGS]
 
     @property
     def newest(self) -> Version | None:
@@ -84,7 +86,7 @@ class TaskCheckpoints(Struct, array_like=True, gc=False):
             digest=newest.digest,
             resumes_from=self.current.number,
             is_last_state=None if newest.left_by is None else has_committed_all or newest.left_by == last_attempt,
-            warnings=self.all_warnings,
+            warnings=tuple(warning.text for warning in self.all_warnings),
         )
 
 

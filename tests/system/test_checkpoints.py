@@ -1,6 +1,7 @@
 """Checkpoints, warnings and ranges of memory on a real cluster, whose hosts share no directory."""
 
 import os
+import shlex
 import shutil
 import signal
 import sys
@@ -426,15 +427,17 @@ def test_the_warning_of_left_out_files_outlasts_a_retry_and_later_commits(client
 
 
 @needs_exit_codes
-def test_a_retry_is_warned_of_a_save_whose_program_failed_after_the_commit(client, wait_until, tmp_path):
+@pytest.mark.parametrize("has_script", [True, False])
+def test_a_retry_is_warned_of_a_save_whose_program_failed_after_the_commit(client, wait_until, tmp_path, has_script):
     gate = tmp_path / "gate"
     os.mkfifo(gate)
     lingers = f"import depalma; depalma.checkpoint(); open('ckpt/a', 'w').write('half'); open('{gate}'); exit(3)"
-    line = f"set -o pipefail; {SHOW_OR}echo whole >ckpt/a; train | tee log"
+    program = "train | tee log" if has_script else shlex.join(["exec", sys.executable, "-c", lingers])
+    line = f"set -o pipefail; {SHOW_OR}echo whole >ckpt/a; {program}"
     job = python_in_script(client, lingers, line, checkpoint_every_s=8, retries=1)
     wait_until(lambda: job.view().checkpoint, lambda newest: newest and newest.version == 2)
     gate.write_text("")
-    assert "in an earlier attempt: the checkpoint is committed, but" in str(job.wait(60).tasks()[0])
+    assert "in an earlier attempt: the checkpoint" in str(job.wait(60).tasks()[0])
 
 
 def test_a_helper_that_is_killed_with_its_script_has_not_crashed(client):

@@ -360,6 +360,11 @@ def test_a_linked_directory_can_be_replaced_in_the_image(client, image, tmp_path
     assert files_of(client.command([IMAGE_COMMAND], image=app, outputs=["*.csv"]), tmp_path) == {"saved/a": "1\n"}
 
 
+def test_a_job_with_files_that_starts_in_the_image_is_warned(client, image):
+    job = client.command(["true"], image=image(), cwd="/app", checkpoint="ckpt").wait(100)
+    assert "its checkpoint is in $DEPALMA_CHECKPOINT" in job.logs(stream="stderr")
+
+
 def test_logins_in_the_home_directory_are_not_kept(client, image, tmp_path):
     job = client.command(shell("echo password >~/.netrc; echo 1 >score"), image=image("workingdir=/root"))
     assert files_of(job, tmp_path) == {"score": "1\n"}

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import math
 import time
 from collections import deque
 from collections.abc import Callable
@@ -25,7 +26,7 @@ from depalma.agent.runner import Runner
 from depalma.errors import CheckpointFailed
 from depalma.files.names import left_out_text
 from depalma.model import AttemptRef
-from depalma.model.checkpoints import MAX_PENDING, Checkpoint
+from depalma.model.checkpoints import MAX_PENDING, Checkpoint, CommitWarning
 from depalma.model.path_claims import linked_in_checkpoint
 from depalma.model.protocol import CheckpointAnswer, CheckpointStored, FromAgent
 
@@ -39,6 +40,8 @@ _MOST_REFUSALS = 5
 _QUIET_PART, _LEAST_QUIET_S, _MOST_QUIET_S = 0.25, 0.05, 10.0
 #: How often the directory of a rank other than 0 is looked at.
 _OTHER_RANK_EVERY_S = 5.0
+#: A program may take so long to exit after its save has raised an error, as when a library uploads its logs first.
+_SLOW_EXIT_S = 60.0
 _LEFT_OUT = "checkpoint files"  #: the topic of a warning
 _EMPTY = "the directory {!r} is empty; write to $DEPALMA_CHECKPOINT"
 
@@ -49,6 +52,7 @@ class _Commits:
     def __init__(self) -> None:
         self.one_at_a_time = asyncio.Lock()
         self.compare_at_s = 0.0  #: when files that look unchanged are next read, for a commit at an interval
+        self.unrequested_at_s = -math.inf  #: of the last commit, if that was one at an interval
         self.answers: asyncio.Queue[CheckpointAnswer] = asyncio.Queue()
         self.stored: deque[Checkpoint] = deque(maxlen=MAX_PENDING)  #: the last ones that the leader has taken
 
@@ -206,13 +210,21 @@ class Committer(AttemptListener):
     async def report_late_failure(self, ref: AttemptRef) -> None:
         """Repeats the last commit with a warning if a program that wrote its files has failed since."""
         attempt, commits = self._core.attempts.get(ref), self._commits.get(ref)
-        if not (attempt and commits and self._crashes.may_have_committed_crash(ref)):
+        if not (attempt and commits and attempt.job.spec.checkpoint_every_s):
             return
         async with commits.one_at_a_time:
-            if commits.stored and DOUBTFUL_CHECKPOINT not in attempt.warnings:
+            if not commits.stored or DOUBTFUL_CHECKPOINT in attempt.warnings:
+                return
+            report = self._core.uploading.get(ref)
+            if self._crashes.may_have_committed_crash(ref):
                 self._crashes.warn_of_suspects(ref)
-                with contextlib.suppress(CheckpointFailed):  # The attempt is gone.
-                    await self._ask_leader(attempt, commits.stored[-1])
+            elif report and report.outcome == "failed" and time.monotonic() < commits.unrequested_at_s + _SLOW_EXIT_S:
+                text = "the checkpoint may be half written: the task failed just after --checkpoint-every had taken it"
+                self._runner.emit(WarnUser(ref, DOUBTFUL_CHECKPOINT, text))
+            else:
+                return
+            with contextlib.suppress(CheckpointFailed):  # The attempt is gone.
+                await self._ask_leader(attempt, commits.stored[-1])
 
     async def _commit_if_quiet(self, attempt: LocalAttempt, quiet_s: float) -> bool:
         """Watches the files for a moment, and commits them if they stay as they are. Returns whether it did."""
@@ -292,6 +304,7 @@ class Committer(AttemptListener):
                 with contextlib.suppress(OSError):
                     archive.unlink()
             self._staging.note_committed(attempt.ref, directory.name, files, hashes)
+            commits.unrequested_at_s = -math.inf if expected is None else time.monotonic()
             self._warn(attempt, "")
 
     async def _store_or_discard(self, attempt: LocalAttempt, checkpoint: Checkpoint) -> None:
@@ -342,7 +355,8 @@ class Committer(AttemptListener):
         while True:
             self._attempt(attempt.ref)
             if self._core.connected:
-                warnings = tuple(filter(None, map(attempt.warnings.get, (DOUBTFUL_CHECKPOINT, _LEFT_OUT))))
+                topics = filter(attempt.warnings.get, (DOUBTFUL_CHECKPOINT, _LEFT_OUT))
+                warnings = tuple(CommitWarning(topic, attempt.warnings[topic]) for topic in topics)
                 self._send(CheckpointStored(attempt.ref, attempt.argument.fence, checkpoint, warnings))
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(_AGAIN_S):

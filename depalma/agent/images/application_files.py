@@ -35,6 +35,8 @@ _PYTHON_SCRIPT = r"\bpython[\d.]*(?: -u)? +(\w[\w./-]*)"
 _PASSES_ARGUMENTS = r"(?!\s*(echo|printf)\b).*\$\{?[@*]"
 #: That of `$(cd ... && pwd)` does not last.
 _CD = r"(?<![^\s;&(])(?<!\$\()(?<!\$\( )(?:cd|pushd)\s"
+#: Commands that would take the link of a given name, where they mean the files behind it.
+_TAKES_LINK = r"""\b(?:tar\s[^\n;|&]*(?<!-C)|(?:find|mv|cp|rm)(?: +-\S+)*) +["']?(?:\./)?{}/?["']?(?![^\s;|&)])"""
 _SOURCED = r"""(?<!\S)(?:source|\.)\s+["']?(/[\w./+-]+)"""
 #: Of a shell's `case`: its labels and its code.
 _BRANCH = r"(?s)(?:\bin|;;)\s+([^)\n]+)\)(.*?)(?=;;|\besac)"
@@ -50,6 +52,7 @@ class ApplicationFiles:
         self._entries = set(names) - (NOT_OF_APPLICATION if directory == "/" else set())
         self._programs: set[str] = set()  #: the paths that have been made absolute
         self._links: list[str] = []
+        self._made_anew: list[str] = []  #: empty directories for which a link is known not to work
         #: the image's words, with absolute paths for its programs
         self.words = [self._resolved(words, position) for position in range(len(words))]
         self._job_paths = self._within_entries(re.findall(_PATH, " ".join(job_command)))
@@ -57,6 +60,7 @@ class ApplicationFiles:
         scripts = self._scripts()
         line, script_text = " ".join(map(_before_cd, words[1:])), "\n".join(map(_before_cd, scripts))
         text = "\n".join([*self._programs, line, script_text])
+        self._commands = "\n".join([text, " ".join(job_command)])
         self._code = self._code_in(f"{os.path.basename(words[0])} {text}")
 
         sourced = [_shell_script(self._find(path)) for path in re.findall(_SOURCED, script_text)]
@@ -82,9 +86,8 @@ class ApplicationFiles:
         needs_all = not self._is_wrapper and (self._programs or named & set(map(_entry, programs)))
         for name in [*sorted(named), *_telling_first(absent - named if needs_all else ())][:MAX_ENTRIES]:
             path = os.path.join(self._directory, name)
-            # An empty directory is meant for results, which `tar` would not find behind a link. An application gets
-            # a link all the same, since it may reach the directory by the path of its own code too.
-            if not needs_all and not name.startswith(".") and _is_empty_tree(path):
+            if re.search(_TAKES_LINK.format(re.escape(name)), self._commands) and _is_empty_tree(path):
+                self._made_anew.append(name)
                 for directory, _, _ in os.walk(path):
                     os.mkdir(os.path.relpath(directory, self._directory))
             else:
@@ -98,14 +101,14 @@ class ApplicationFiles:
         others = self._entries - named - self._programs if may_miss_others else ()
         paths = filter(self._has, [*sorted(named - self._programs), *_telling_first(others)])
         programs = [path for path in sorted(self._programs) if path in self.named or os.path.lexists(path)]
-        unseen = [path for path in paths if _entry(path) not in self._links]
+        unseen = [path for path in paths if _entry(path) not in self._links and path not in self._made_anew]
         taken = [path for path in programs if _entry(path) not in self._links]
         left = [os.getcwd()] if self._changes_directory else []
         directories = list(filter(os.path.isdir, self._links))
         sentences = {
             "beside the job's files, the task sees the image's {}": self._links,
-            "these directories are symbolic links, so tar, find, cp -r, mv and rm miss their files: {}; "
-            "they are real ones with --cwd {directory}": directories,
+            "these directories are symbolic links, so tar, find, cp -r, mv and rm miss their files: {}": directories,
+            "these directories are new, so their files are not those in the image's {directory}: {}": self._made_anew,
             "where the task starts, relative paths do not lead to the image's {}": unseen,
             "the command takes {} from the image, and not from where the task starts": taken,
             "the entry point may change its directory, and relative paths then miss the job's files in {}": left,

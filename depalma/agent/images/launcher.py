@@ -63,6 +63,7 @@ class Launch(NamedTuple):
     has_own_entry_point: bool = False  #: the job has chosen it, so its files are the job's, if the job has them
     has_image_command: bool = False  #: the command is the image's, and not the job's
     starts_in_image: bool = False  #: without a `cwd`, it starts in the `working_directory`
+    has_files: bool = False  #: the job brings or keeps files in its scratch directory
     outputs: Sequence[str] = ()  #: those that the job declares
     has_gpus: bool = False
     joins: bool = False  #: it enters the namespaces of the running task that has the same `changes`
@@ -231,6 +232,11 @@ def main(command: list[str]) -> NoReturn:
             _enter_directory(cwd)
             if chosen and os.stat(".").st_dev == os.stat("/").st_dev:
                 _note(launch, KEPT_NOTE, os.getcwd())
+                if launch.has_files:
+                    _warn(
+                        f"the task starts in the image's {cwd}, so relative paths lead to the image's files; a job's "
+                        "project and inputs are in $DEPALMA_SCRATCH, and its checkpoint is in $DEPALMA_CHECKPOINT"
+                    )
             command = _with_entry_point(launch, command, variables)
             _note(launch, HOME_NOTE, os.path.realpath(variables["HOME"] or "/"))
             _note(launch, PID_NOTE, str(os.getpid()))

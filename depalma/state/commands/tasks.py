@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from depalma.model import AttemptRef, Report
-from depalma.model.checkpoints import Checkpoint
+from depalma.model.checkpoints import Checkpoint, CommitWarning
 from depalma.model.features import Capability
 from depalma.model.restores import CommitNote
 from depalma.state.commands.base import Command
@@ -92,7 +92,7 @@ class CommitCheckpoint(Command, frozen=True, tag="task.checkpoint"):
     fence: int
     checkpoint: Checkpoint
     at: float
-    warnings: tuple[str, ...] = ()  #: about its files; they count from `Capability.CHECKPOINT_WARNINGS` on
+    warnings: tuple[CommitWarning, ...] = ()  #: about its files; they count from `Capability.CHECKPOINT_WARNINGS` on
 
 
 class AdoptCheckpoints(Command, frozen=True, tag="task.adopt_checkpoints"):

@@ -37,7 +37,9 @@ def commit_checkpoint(state: ClusterState, command: CommitCheckpoint) -> Applied
         own.earlier_warnings = own.warnings_before(command.fence)
         own.fence, own.last_taken_ns, own.pending = command.fence, -1, []
     if checkpoint.taken_ns >= own.last_taken_ns and state.feature_level >= Capability.CHECKPOINT_WARNINGS:
-        own.warnings = tuple(text[:_WARNING_CHARACTERS] for text in command.warnings[:MOST_WARNINGS])
+        own.warnings = tuple(
+            replace(one, text=one.text[:_WARNING_CHARACTERS]) for one in command.warnings[:MOST_WARNINGS]
+        )
     if checkpoint.taken_ns <= own.last_taken_ns:
         return Applied(None, state.version)  # a repeat, which may even have been overtaken by a newer checkpoint
     if len(own.pending) >= MAX_PENDING and not checkpoint.at_exit:
@@ -78,7 +80,7 @@ def _make_version(gang: list[TaskCheckpoints], at: float, attempt: int | None) -
 def with_earlier_warnings(job: Job, attempt: Attempt, report: Report) -> Report:
     """Adds the warnings about the versions that an attempt has built on, since users read only the last report."""
     kept = job.resumption.checkpoints.get(report.task) if job.resumption else None
-    texts = kept.warnings_before(attempt.fence) if kept else ()
+    texts = [warning.text for warning in kept.warnings_before(attempt.fence)] if kept else []
     earlier = [f"in an earlier attempt: {text}" for text in texts if text not in report.warnings]
     return replace(report, warnings=(*earlier, *report.warnings)) if earlier else report
 

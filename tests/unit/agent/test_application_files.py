@@ -45,14 +45,26 @@ def test_a_named_entry_brings_links_and_the_task_says_what_it_sees(files_for, li
     assert "model.pt" in warning
 
 
-@pytest.mark.parametrize(("program", "is_link"), [("tool", False), ("python main.py", True)])
-def test_an_empty_directory_is_a_real_one_or_the_task_says_so(files_for, tmp_path, program, is_link):
+@pytest.mark.parametrize(
+    ("line", "is_link"),
+    [
+        *(
+            (line, False)
+            for line in ("tar czf a.tgz log out/", "find ./out -type f", 'mv "out" final', "cp -r out a; ls")
+        ),
+        *(
+            (line, True)
+            for line in ("tar cf a.tar -C out .", "rm -f out/*", "cp a out/", "mv outer a", "tar xf a; ls out")
+        ),
+    ],
+)
+def test_an_empty_directory_is_a_real_one_or_the_task_says_so(files_for, tmp_path, line, is_link):
     (tmp_path / "app/out/logs").mkdir(parents=True)
     (tmp_path / "app/out/.gitkeep").touch()
-    files = files_for(f"{program} --to out")
+    files = files_for(f"sh -c 'tool --to out; {line}'")
     files.link_here([])
     assert (os.path.islink("out"), os.path.isdir("out/logs")) == (is_link, True)
-    assert ("miss their files: out" if is_link else "do not lead to the image's out") in "".join(files.warnings())
+    assert ("miss their files: out" if is_link else "directories are new") in "".join(files.warnings())
 
 
 def test_the_missing_file_that_the_job_names_is_reported_first(files_for):

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from depalma import items
 from depalma.model import Payload
+from depalma.model.checkpoints import CommitWarning
 from depalma.model.features import LEVEL_0_6
 from depalma.model.restores import CommitNote
 from depalma.state import commands as c
@@ -111,6 +112,6 @@ def test_a_found_version_keeps_the_warnings_of_the_backup(bench):
     bench.state.feature_level = bench.twin.state.feature_level = LEVEL_0_6
     job = bench.submit(checkpoint="ckpt")
     start(bench, job)
-    bench.ok(replace(commit(bench, job, "a"), warnings=("a file is left out",)))
+    bench.ok(replace(commit(bench, job, "a"), warnings=(CommitWarning("files", "one is left out"),)))
     bench.ok(adoption(bench, job, noted(job, "f", 9)))
-    assert job.resumption.checkpoints[0].all_warnings == ("a file is left out",)
+    assert job.resumption.checkpoints[0].all_warnings == (CommitWarning("files", "one is left out"),)

@@ -3,9 +3,10 @@
 import pytest
 
 from depalma.model import JobSpec, Report
-from depalma.model.checkpoints import MAX_PENDING, Checkpoint
+from depalma.model.checkpoints import MAX_PENDING, Checkpoint, CommitWarning
 from depalma.state import commands as c
 from depalma.state.queries.views import task_view
+from depalma.state.resumption import TaskCheckpoints
 from depalma.state.snapshot.new_cluster import blobs_of
 
 GIB = 1 << 30
@@ -184,3 +185,11 @@ def test_one_large_task_does_not_enlarge_the_rest_of_its_job(bench):
 def test_an_option_that_cannot_work_is_refused_by_name(bench, options):
     refusal = bench.refused(c.SubmitJob("", JobSpec(kind="command", argv=("true",), **options), bench.tick()))
     assert refusal.message.startswith(f"{next(iter(options))}: ")
+
+
+def test_no_number_of_other_warnings_displaces_that_of_a_crash():
+    kept, crash = TaskCheckpoints(), CommitWarning("crash", "half written")
+    others = [CommitWarning("files", f"link {number}") for number in range(9)]
+    for warning in [*others, crash, *others]:
+        kept = TaskCheckpoints(warnings=(warning,), earlier_warnings=kept.all_warnings)
+    assert {crash, others[-1]} < set(kept.all_warnings)
