@@ -270,6 +270,7 @@ class Agent:
             on_evicted=lambda digest: self.deliver(ev.Evicted(BlobNeed(digest))),
             has_sandboxes=(self._root / "people").exists,
         )
+        self._blobs.cache.spared = set(self._blobs.cache.chunked.sizes)  # The cluster may be a restored one.
         self._homes = Homes(self._root, self._blobs.cache, partial(needs_home, self._core))
         user_files = UserFiles(self._runner.output.root, self._homes)
         self._blob_link = BlobLink(self._host.name, self._blobs, self._http, self._trust, user_files)
@@ -796,6 +797,7 @@ class Agent:
                     listener.welcomed(frame)
                 self._environments.welcomed(frame)
                 self._needed_versions.welcomed()
+                self._blobs.cache.spared = set(self._blobs.cache.chunked.sizes if frame.is_restored else ())
                 self._blob_link.welcomed(url, self._core.incarnation, frame.feature_level)
                 self._meter.period_s = meter_period_s(frame.heartbeat_s)
                 self._welcome = frame

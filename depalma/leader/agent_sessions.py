@@ -14,6 +14,7 @@ from operator import attrgetter
 import msgspec
 from aiohttp import WSMsgType, web
 
+from depalma.blobs.cached_copies import should_spare_cache
 from depalma.consensus import CommandTooLarge, NotLeader, OutcomeUnknown
 from depalma.errors import Rejected
 from depalma.leader.admission import Admission, receive_hello, stranger
@@ -278,6 +279,7 @@ class AgentSessions:
                 survival=settings.survival if self._context.state.feature_level >= Capability.ATTEMPT_LEASES else None,
                 owner_policy=session.policy_told,
                 pause=host.pause,
+                is_restored=should_spare_cache(self._context.state.restore, self._context.wall()),
                 owner_known=OwnerReport(known.reason, known.step, known.suspended) if known else OwnerReport(),
             )
         )

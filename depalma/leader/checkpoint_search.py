@@ -1,30 +1,27 @@
 """After a restore, gives each task the highest version of its checkpoint that can be had (docs/adr/0066).
 
-It also keeps hosts from evicting other data that the backup names but lacks.
 The search is repeated whenever hosts or masters come or go, and by each new leader, while the hold on deletions lasts.
 """
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 import random
-from collections.abc import Awaitable, Iterable
+from collections.abc import Awaitable
 from math import inf
 
-from depalma.blobs.errors import NoRoom
-from depalma.blobs.host_links import HostLink
+from depalma.blobs.cached_copies import CachedCopies
 from depalma.blobs.service import BadBlob, NoMajority, UnknownBlob
 from depalma.consensus import NotLeader, OutcomeUnknown
 from depalma.errors import Rejected
 from depalma.event_loop import in_slices, sleep_aligned
 from depalma.leader.context import LeaderContext
-from depalma.model.blob_protocol import Keep, UploadCommit
+from depalma.model.blob_protocol import UploadCommit
 from depalma.model.digests import is_chunked
 from depalma.model.features import Capability
 from depalma.model.lost_data import where_it_may_be
-from depalma.model.restores import HOLD_S, CommitNote, highest_of_each_task
+from depalma.model.restores import HOLD_S, CommitNote
 from depalma.scheduler.pauses import ALL_TASKS, Pauses
 from depalma.state.commands import AdoptCheckpoints
 from depalma.state.handlers.found_checkpoints import can_adopt
@@ -40,7 +37,7 @@ log = logging.getLogger(__name__)
 _AWAIT_HOSTS_S = 60.0
 _UPLOAD_S = 10.0
 _AFTER_FAILURE_S = 2.0
-_MASTERS_EVERY_S = 5.0
+_MASTERS_EVERY_S = _REVIEW_EVERY_S = 5.0
 _PASSING_ERRORS = (BadBlob, UnknownBlob, NoMajority, OSError, NotLeader, OutcomeUnknown, Rejected)
 
 _Gang = tuple[int, int]  #: a job, and the first of the tasks that commit together
@@ -94,21 +91,27 @@ class CheckpointSearch:
 
     async def run(self) -> None:
         """Searches until the hold has ended."""
-        ask_masters_s = -inf
+        ask_masters_s = review_s = -inf
+        cached_copies = CachedCopies(self._context.blobs)
         while self._is_within(HOLD_S):
             if self._context.clock() >= ask_masters_s:
                 self._masters = await self._context.blobs.answering_masters()
                 ask_masters_s = self._context.clock() + _MASTERS_EVERY_S
-            circumstances = self._circumstances()
-            if circumstances != self._searched:
+            circumstances, links = self._circumstances(), self._context.blobs.hosts.connected()
+            has_changed = circumstances != self._searched
+            if has_changed:
                 if await self._search():
                     self._searched = circumstances
                 else:
                     await asyncio.sleep(_AFTER_FAILURE_S)
             if not (self._is_within(_AWAIT_HOSTS_S) and self.may_find_more()):
                 self._end_pauses()
+            if has_changed or (self._context.clock() >= review_s and not cached_copies.is_settled):
+                await cached_copies.review(links)
+                review_s = self._context.clock() + _REVIEW_EVERY_S
             await sleep_aligned()
         self._end_pauses()
+        await cached_copies.end()
 
     def _end_pauses(self) -> None:
         while self.paused_jobs:
@@ -120,40 +123,12 @@ class CheckpointSearch:
         is_complete = await hold.ask_hosts()
         if context.state.feature_level < AdoptCheckpoints.since:
             return is_complete and not hold.notes()  # The backup is from before an upgrade, so the level will rise.
-        # Checkpoints are left for later, since the search may replace them.
-        is_complete &= await self._keep_named_data(except_for={note.digest for note in hold.notes()})
         is_complete &= await _succeeds(hold.ask_followers())
         for gang, notes in (await in_slices(self._notes_by_gang())).items():
             is_complete &= await _succeeds(self._adopt_highest(gang, notes))
         for digest in await self._wanted_on_masters():
             is_complete &= await _succeeds(self._obtain(digest))
-        referenced = await context.blobs.referenced.scan()
-        in_state = [note for note in highest_of_each_task(hold.notes()) if note.digest in referenced]
-        for note in in_state + await in_slices(hold.unused_notes()):
-            for link in context.blobs.hosts.holders(note.digest):
-                is_complete &= await _succeeds(self._keep_on_host(link, [note.digest]))
-        return await self._keep_named_data() and is_complete
-
-    async def _keep_named_data(self, except_for: Iterable[str] = ()) -> bool:
-        """Has the hosts keep what the state names and the leader lacks. Returns whether all have answered."""
-        blobs = self._context.blobs
-        named = blobs.referenced.durable(await blobs.referenced.scan())
-        wanted = named.difference(except_for)
-
-        def lacks_copies(digest: str) -> bool:
-            return not blobs.has(digest) and blobs.copies.count(digest) < blobs.copies.safe
-
-        links = blobs.hosts.connected()
-        orders = [self._keep_on_host(link, filter(lacks_copies, wanted.intersection(link.blobs))) for link in links]
-        return all(await asyncio.gather(*map(_succeeds, orders)))
-
-    async def _keep_on_host(self, link: HostLink, digests: Iterable[str]) -> None:
-        """A host has only cached what the lost masters had fetched, and would evict it despite the hold."""
-        blobs = self._context.blobs
-        for digest in filter(is_chunked, digests):
-            if digest in link.blobs and not (link.is_durable(digest) or blobs.has(digest)):
-                with contextlib.suppress(NoRoom):  # Its budget is taken by durable copies.
-                    await link.call(Keep(digest, link.blobs[digest].size_bytes), _UPLOAD_S)
+        return is_complete
 
     async def _wanted_on_masters(self) -> list[str]:
         """Returns the small archives that the backup names but lacks, and those that an administrator may download."""

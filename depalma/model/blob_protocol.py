@@ -190,6 +190,12 @@ class UploadCommit(_Message, frozen=True):
     digest: str
 
 
+class Spare(_Message, frozen=True):
+    """Evict these blobs only from a full disk, since a restored cluster lacks them. It replaces the former list."""
+
+    digests: list[str]
+
+
 class MeasureFiles(_Message, frozen=True):
     """The reply has `files`."""
 
@@ -244,6 +250,7 @@ Order = (
     | NoteCommit
     | ListCommits
     | UploadCommit
+    | Spare
     | MeasureFiles
     | RemoveLeftFiles
     | PackLeftFiles

@@ -277,6 +277,7 @@ class Welcome(Frame, frozen=True, tag="welcome"):
     pause: HostPause | None = None  #: asked for through the masters
     feature_level: int = LEVEL_0_1  #: of the cluster
     survival: SurvivalRule | None = None  #: None = no attempt may outlive the lease, or its agent
+    is_restored: bool = False  #: the host spares its whole cache until it gets the order `Spare`; since 0.6
 
 
 class MastersChanged(Frame, frozen=True, tag="masters"):

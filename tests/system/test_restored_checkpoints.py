@@ -331,16 +331,17 @@ def test_a_late_master_brings_the_only_copy(lab, cluster, client, ctl, wait_unti
 
 
 @pytest.mark.parametrize("cluster", [{"agents": 2, "settings": {"host_data_bytes": 5 * LARGE_BYTES}}], indirect=True)
-def test_new_work_evicts_no_result_that_the_backup_lacks(lab, cluster, client, ctl, wait_until):
+def test_new_work_evicts_no_result_that_the_backup_lacks(lab, cluster, client, ctl, wait_until, tmp_path):
     job = client.map(os.urandom, [LARGE_BYTES] * 4)
     expected = list(map(hash, job.results()))
+    fills = f"[ -e {tmp_path}/restored ] || sleep 100; head -c {LARGE_BYTES} /dev/urandom >out"
+    queued = client.command(["sh", "-c", fills], outputs=["out"], array=6)
     ctl("snapshot", "save", "saved.snap")
     wait_until(lambda: not any(host.kept_bytes for host in client.storage().hosts))
-    cluster.kill("m1")
-    shutil.rmtree(cluster.directory / "m1")
+    lab.lose_masters_and_reboot("h1", "h2")
+    (tmp_path / "restored").touch()
     ctl("snapshot", "restore", "saved.snap", "-f", str(lab.file))
-    lab.start("m1")
-    wait_until(lambda: not client.storage().held_after_restore.absent_hosts)
-    fills = ["sh", "-c", f"head -c {LARGE_BYTES} /dev/urandom >ckpt/weights"]
-    assert client.command(fills, checkpoint="ckpt", array=6).wait(60).state == "succeeded"
+    lab.start("m1", "h1", "h2")
+    assert queued.wait(60).state == "succeeded"
     assert list(map(hash, client.job(job.id).results())) == expected
+    wait_until(lambda: len(list(cluster.directory.glob("h1/blobs/cache/*.manifest"))) <= 4)  # The budget holds again.

@@ -78,6 +78,7 @@ class BlobCache:
         self.chunked = ChunkedFiles(self.directory, synced=False, on_change=self.note_file)
         self.derived: list[Callable[[], Iterable[Derived]]] = []
         self.needed_checkpoints: Callable[[], set[str]] = self.notes.newest
+        self.spared: set[str] = set()  #: what only a full disk evicts, since a restored cluster may lack it
         self.has_news = asyncio.Event()  #: set when `changes` has something that other hosts may wait for
         self.durable = {path.stem for path in self.directory.glob("*.kept")} & self.chunked.sizes.keys()
         self.chunked.maybe_unwritten = self.chunked.sizes.keys() - self.durable
@@ -254,7 +255,7 @@ class BlobCache:
         if excess_bytes <= 0 and not is_short():
             return
         candidates = [(Cost.FETCH_AND_UNPACK, each) for each in derived]
-        checkpoints, needed = self.notes.newest(), self.needed_checkpoints()
+        checkpoints, needed = self.notes.newest(), self.needed_checkpoints() | self.spared
         for digest, entry in self._entries.items():
             is_fresh_result = entry.cost is Cost.COMPUTE and time.time() - entry.used_at < _FRESH_S
             if digest not in self.durable and digest not in needed and not is_fresh_result:

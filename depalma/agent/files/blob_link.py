@@ -213,6 +213,8 @@ class BlobLink:
                 self._cache.release(order.digest)
             case protocol.Drop():
                 self._cache.drop(order.digests)
+            case protocol.Spare():
+                self._cache.spared = set(order.digests)
             case protocol.AskUse():
                 return Reply(in_use=list(filter(self._cache.is_in_use, order.digests)))
             case protocol.NoteCommit() | protocol.ListCommits() | protocol.UploadCommit():
