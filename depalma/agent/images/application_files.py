@@ -37,6 +37,8 @@ _PASSES_ARGUMENTS = r"(?!\s*(echo|printf)\b).*\$\{?[@*]"
 _CD = r"(?<![^\s;&(])(?<!\$\()(?<!\$\( )(?:cd|pushd)\s"
 #: Commands that would take the link of a given name, where they mean the files behind it.
 _TAKES_LINK = r"""\b(?:tar\s[^\n;|&]*(?<!-C)|(?:find|mv|cp|rm)(?: +-\S+)*) +["']?(?:\./)?{}/?["']?(?![^\s;|&)])"""
+#: With a link, `cp /app/out/* out` would copy files onto themselves.
+_COLLECTS = r"\b(?:cp|mv)(?: +-\S+)* +{path}/\S* +(?:\./)?{name}\b"
 _SOURCED = r"""(?<!\S)(?:source|\.)\s+["']?(/[\w./+-]+)"""
 #: Of a shell's `case`: its labels and its code.
 _BRANCH = r"(?s)(?:\bin|;;)\s+([^)\n]+)\)(.*?)(?=;;|\besac)"
@@ -86,13 +88,17 @@ class ApplicationFiles:
         needs_all = not self._is_wrapper and (self._programs or named & set(map(_entry, programs)))
         for name in [*sorted(named), *_telling_first(absent - named if needs_all else ())][:MAX_ENTRIES]:
             path = os.path.join(self._directory, name)
-            if re.search(_TAKES_LINK.format(re.escape(name)), self._commands) and _is_empty_tree(path):
+            if name in self._commands and self._fails_with_link(name) and _is_empty_tree(path):
                 self._made_anew.append(name)
                 for directory, _, _ in os.walk(path):
                     os.mkdir(os.path.relpath(directory, self._directory))
             else:
                 os.symlink(path, name)
                 self._links.append(name)
+
+    def _fails_with_link(self, name: str) -> bool:
+        collects = _COLLECTS.format(path=re.escape(os.path.join(self._directory, name)), name=re.escape(name))
+        return any(re.search(pattern, self._commands) for pattern in (_TAKES_LINK.format(re.escape(name)), collects))
 
     def warnings(self) -> list[str]:
         """Returns what the user should know, once any links have been made."""
