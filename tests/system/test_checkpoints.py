@@ -380,7 +380,20 @@ def test_after_a_hidden_crash_only_the_script_itself_can_commit(client, wait_unt
     job = python_in_script(client, CRASHES_IN_ITS_SAVE, line, checkpoint_every_s=1)
     wait_until(lambda: job.tasks()[0].state == "running" and "exited with 3" in job.logs(stream="stderr"))
     (tmp_path / "go").touch()
-    assert (job.wait(60).checkpoint(tmp_path / "got") / "a").read_text() == "mended\n"
+    with pytest.warns(UserWarning, match="committed as requested, but .* exited with 3"):
+        assert (job.wait(60).checkpoint(tmp_path / "got") / "a").read_text() == "mended\n"
+
+
+@needs_exit_codes
+def test_a_refused_save_is_not_committed_silently_by_the_next_agent(cluster, client, wait_until, tmp_path):
+    line = f"train; until [ -e {tmp_path}/go ]; do sleep 0.05; done"
+    job = python_in_script(client, CRASHES_IN_ITS_SAVE, line, checkpoint_every_s=1, survive_s=100)
+    wait_until(lambda: "exited with 3" in "".join(job.tasks()[0].warnings))
+    host = job.tasks()[0].host
+    cluster.kill(host)
+    cluster.restart(host)
+    (tmp_path / "go").touch()
+    assert "before the agent of its host restarted" in job.wait(60).view().checkpoint.warnings[0]
 
 
 #: Only the file's time changes while the first interval passes, so it is never quiet and never written again.

@@ -365,6 +365,11 @@ def test_a_job_with_files_that_starts_in_the_image_is_warned(client, image):
     assert "its checkpoint is in $DEPALMA_CHECKPOINT" in job.logs(stream="stderr")
 
 
+def test_a_program_of_the_image_that_starts_among_the_jobs_files_is_warned(client, image):
+    job = client.command(["sh", "/app/main.sh"], image=image("workingdir=/app"), checkpoint="ckpt").wait(100)
+    assert "do not lead to the image's /app" in job.logs(stream="stderr")
+
+
 def test_logins_in_the_home_directory_are_not_kept(client, image, tmp_path):
     job = client.command(shell("echo password >~/.netrc; echo 1 >score"), image=image("workingdir=/root"))
     assert files_of(job, tmp_path) == {"score": "1\n"}

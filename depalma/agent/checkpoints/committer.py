@@ -16,7 +16,7 @@ from collections.abc import Callable
 
 from depalma.agent.attempt_listener import AttemptListener, Running
 from depalma.agent.checkpoints.directory import CheckpointDirectory, Listing, NotReady
-from depalma.agent.checkpoints.script_crashes import ScriptCrashes
+from depalma.agent.checkpoints.script_crashes import CrashedSave, ScriptCrashes
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.core.events import AWAITS_ROOM, DOUBTFUL_CHECKPOINT, UNKEPT_CHECKPOINT, LocalAttempt, WarnUser
 from depalma.agent.files.blob_transfer import BlobTransfer, BlobUnavailable, NoRoomYet
@@ -42,7 +42,8 @@ _QUIET_PART, _LEAST_QUIET_S, _MOST_QUIET_S = 0.25, 0.05, 10.0
 _OTHER_RANK_EVERY_S = 5.0
 #: A program may take so long to exit after its save has raised an error, as when a library uploads its logs first.
 _SLOW_EXIT_S = 60.0
-_LEFT_OUT = "checkpoint files"  #: the topic of a warning
+#: The topics of warnings.
+_NOT_COMMITTED, _CRASHED_SAVE, _LEFT_OUT = "checkpoint", "crashed save", "checkpoint files"
 _EMPTY = "the directory {!r} is empty; write to $DEPALMA_CHECKPOINT"
 
 
@@ -194,7 +195,7 @@ class Committer(AttemptListener):
                 await asyncio.sleep(quiet_s)
                 await self.report_late_failure(attempt.ref)
                 continue
-            problem = ""
+            problem, topic = "", _NOT_COMMITTED
             try:
                 if await self._commit_if_quiet(attempt, quiet_s):
                     due_s = time.monotonic() + every_s
@@ -203,8 +204,9 @@ class Committer(AttemptListener):
                     due_s, problem = time.monotonic(), str(error)
             except CheckpointFailed as error:
                 due_s, problem = time.monotonic() + every_s + quiet_s, str(error)
+                topic = _CRASHED_SAVE if isinstance(error, CrashedSave) else topic
             if problem and self._runs(attempt):
-                self._warn(attempt, problem)
+                self._warn(attempt, problem, topic)
             await self.report_late_failure(attempt.ref)
 
     async def report_late_failure(self, ref: AttemptRef) -> None:
@@ -256,10 +258,10 @@ class Committer(AttemptListener):
             commits.compare_at_s = time.monotonic() + attempt.job.spec.checkpoint_every_s
         return True
 
-    def _warn(self, attempt: LocalAttempt, problem: str) -> None:
+    def _warn(self, attempt: LocalAttempt, problem: str, topic: str = _NOT_COMMITTED) -> None:
         """Tells the user that a commit has failed. An empty problem withdraws the warning."""
         text = problem and f"the checkpoint was not committed: {problem}"
-        self._runner.emit(WarnUser(attempt.ref, "checkpoint", text))
+        self._runner.emit(WarnUser(attempt.ref, topic, text))
 
     # ------------------------------------------------------------ one commit
 
@@ -305,7 +307,8 @@ class Committer(AttemptListener):
                     archive.unlink()
             self._staging.note_committed(attempt.ref, directory.name, files, hashes)
             commits.unrequested_at_s = -math.inf if expected is None else time.monotonic()
-            self._warn(attempt, "")
+            for topic in (_NOT_COMMITTED, _CRASHED_SAVE):
+                self._warn(attempt, "", topic)
 
     async def _store_or_discard(self, attempt: LocalAttempt, checkpoint: Checkpoint) -> None:
         cache = self._blobs.cache
@@ -379,6 +382,10 @@ class Committer(AttemptListener):
         return _directory_in(self._runner.scratch_of(attempt), attempt)
 
     def _of(self, attempt: LocalAttempt) -> _Commits:
+        """Returns an attempt's commits. Of one that was taken over, a warning is all that is left of a crash."""
+        if attempt.ref not in self._commits and _CRASHED_SAVE in attempt.warnings:
+            text = "the checkpoint may be half written: a program had failed before the agent of its host restarted"
+            self._runner.emit(WarnUser(attempt.ref, DOUBTFUL_CHECKPOINT, text))
         return self._commits.setdefault(attempt.ref, _Commits())
 
 

@@ -61,12 +61,16 @@ class Program:
         number = -code if code < 0 else code - _SHELL_SIGNAL_BASE
         return not (number in _STOP_SIGNALS or (number == signal.SIGKILL and self.is_in_background))
 
-    def problem(self) -> str:
-        """Returns what the user is told of its failure."""
+    def failure(self) -> str:
+        """Returns how it has ended, and why that matters."""
         code = self.exit_code or 0
         end = f"died of signal {-code}" if code < 0 else f"exited with {code}"
+        return f"{self.process.name} {end} and may have left the files half written"
+
+    def problem(self) -> str:
+        """Returns its failure with advice for the user."""
         return (
-            f"{self.process.name} {end} and may have left the files half written, although the script went on; "
+            f"{self.failure()}, although the script went on; "
             "if that failure is expected, run `depalmactl checkpoint` after it"
         )
 
@@ -198,7 +202,7 @@ class CrashWatch:
 
     def crashes(self) -> list[Program]:
         """Returns those suspects that have probably written, and that no other program excuses."""
-        suspects = list(filter(self._has_written, self.suspects()))
+        suspects = [one for one in self.suspects() if one.has_failed() and self._has_written(one)]
         programs = [*self._ended, *self._by_pidfd.values()]
         return [suspect for suspect in suspects if not any(other.excuses(suspect) for other in programs)]
 
@@ -216,7 +220,15 @@ class CrashWatch:
     def _is_suspect(self, program: Program) -> bool:
         if 0 < self._main_ended_at < program.ended_at:
             return False  # The monitor has killed it as a leftover or, after a signal, judges its exit itself.
-        return program.has_failed() and max(program.last_change, program.later_change) > self._requested_at
+        has_ended_badly = program.has_failed() or self._was_killed_writing(program)
+        return has_ended_badly and max(program.last_change, program.later_change) > self._requested_at
+
+    def _was_killed_writing(self, program: Program) -> bool:
+        """Scripts kill their helpers. But if no other program explains a change, memory may have run out in a save."""
+        if program.exit_code != -signal.SIGKILL or not program.last_change:
+            return False
+        others = (one for one in (*self._ended, *self._by_pidfd.values()) if one is not program)
+        return not any(one.first_change <= program.last_change <= one.last_change for one in others)
 
     def _has_written(self, program: Program) -> bool:
         if program.is_in_background and program.last_change < self._last_change:  # The writing has gone on without it.

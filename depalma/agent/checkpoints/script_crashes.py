@@ -26,6 +26,10 @@ _MOST_WATCHES = 64
 _REMEMBERED_POLLS = 256
 
 
+class CrashedSave(CheckpointFailed):
+    """A commit is refused because a program may have left the files half written."""
+
+
 class ScriptCrashes(AttemptListener):
     """Keeps a `CrashWatch` for each such command, and tells the monitor which program has heard `should_stop()`."""
 
@@ -48,7 +52,7 @@ class ScriptCrashes(AttemptListener):
     def check(self, ref: AttemptRef) -> None:
         """Returns unless a crash may have left an attempt's directory half written. Errors: CheckpointFailed."""
         if ref in self._watches and (crashes := self._watches[ref].crashes()):
-            raise CheckpointFailed(crashes[0].problem())
+            raise CrashedSave(crashes[0].problem())
         self.warn_of_suspects(ref)
 
     def check_last_state(self, attempt: LocalAttempt, committed: Set[str], present: Set[str]) -> None:
@@ -61,7 +65,7 @@ class ScriptCrashes(AttemptListener):
             return
         for crash in watch.crashes():
             if attempt.may_have_checkpoint and not watch.has_spared_state(crash, committed, present):
-                raise CheckpointFailed(crash.problem())
+                raise CrashedSave(crash.problem())
         self.warn_of_suspects(attempt.ref)
 
     def warn_of_suspects(self, ref: AttemptRef) -> None:
@@ -73,6 +77,10 @@ class ScriptCrashes(AttemptListener):
     def accept_changes(self, ref: AttemptRef, *, is_requested: bool) -> None:
         """Notes that an attempt's directory is committed as it is now."""
         if ref in self._watches:
+            # A script may ask for the commit without having looked at its program's exit code.
+            if is_requested and (crashes := self._watches[ref].crashes()):
+                text = f"the checkpoint is committed as requested, but {crashes[0].failure()}"
+                self._runner.emit(WarnUser(ref, DOUBTFUL_CHECKPOINT, text))
             self._watches[ref].accept_changes(is_requested=is_requested)
 
     def note_poll(self, attempt: LocalAttempt, pid: int) -> None:

@@ -667,6 +667,7 @@ class AgentCore:
             del attempt.warnings[event.topic]
         elif self.is_running(attempt):
             self._actions.append(ev.PrintWarning(attempt.ref, text))
+            self._let_outlive(self.executors.by_id[attempt.executor])
 
     def _on_send_signal(self, frame: SendSignal, now: float) -> None:
         self._actions += [ev.Signal(ref, frame.signal) for ref in frame.tasks]

@@ -4,9 +4,6 @@ An *application* of the image may open any of its neighbours, so all of them are
 job's own program, which would take them for the job's files, so only what it names is linked. The job's words name
 nothing, since they may mean inputs or outputs. The task says which of the image's files it sees.
 
-A linked directory is no perfect stand-in, and the task says so. A copy that is mounted over the original would be a
-worse one: the original could not be removed, and would follow the copy when that is renamed.
-
 This runs in the launcher, inside the image and in the task's working directory.
 """
 
@@ -17,14 +14,13 @@ import re
 import shlex
 from collections.abc import Collection
 
+from depalma.agent.images.empty_directories import fails_with_link, is_empty_tree
 from depalma.agent.images.entry_point import SHELLS, text_position
 from depalma.agent.monitor.image_roots import MAX_ENTRIES, NOT_OF_APPLICATION
 
 _SCRIPT_ENDINGS = (".py", ".sh", ".R", ".r", ".jl", ".js", ".mjs", ".pl", ".rb", ".jar", ".dll")
 #: Programs that read a file in their working directory without naming it.
 _IMPLIED_FILES = {"npm": "package.json", "yarn": "package.json", "make": "Makefile", "snakemake": "Snakefile"}
-#: Files that only make Git keep their directory.
-_PLACEHOLDERS = (".gitkeep", ".gitignore", ".keep")
 _PATH = r"[\w./+$-]+"
 #: In shell code: a whole word without quotes, unless output is written to it.
 _PLAIN_WORD = r"(?a)(?<![^\s;&|(])(?<!>\s)[\w.][\w./+-]*(?![^\s;&|)<>])"
@@ -35,10 +31,6 @@ _PYTHON_SCRIPT = r"\bpython[\d.]*(?: -u)? +(\w[\w./-]*)"
 _PASSES_ARGUMENTS = r"(?!\s*(echo|printf)\b).*\$\{?[@*]"
 #: That of `$(cd ... && pwd)` does not last.
 _CD = r"(?<![^\s;&(])(?<!\$\()(?<!\$\( )(?:cd|pushd)\s"
-#: Commands that would take the link of a given name, where they mean the files behind it.
-_TAKES_LINK = r"""\b(?:tar\s[^\n;|&]*(?<!-C)|(?:find|mv|cp|rm)(?: +-\S+)*) +["']?(?:\./)?{}/?["']?(?![^\s;|&)])"""
-#: With a link, `cp /app/out/* out` would copy files onto themselves.
-_COLLECTS = r"\b(?:cp|mv)(?: +-\S+)* +{path}/\S* +(?:\./)?{name}\b"
 _SOURCED = r"""(?<!\S)(?:source|\.)\s+["']?(/[\w./+-]+)"""
 #: Of a shell's `case`: its labels and its code.
 _BRANCH = r"(?s)(?:\bin|;;)\s+([^)\n]+)\)(.*?)(?=;;|\besac)"
@@ -54,7 +46,7 @@ class ApplicationFiles:
         self._entries = set(names) - (NOT_OF_APPLICATION if directory == "/" else set())
         self._programs: set[str] = set()  #: the paths that have been made absolute
         self._links: list[str] = []
-        self._made_anew: list[str] = []  #: empty directories for which a link is known not to work
+        self._made_anew: list[str] = []  #: empty directories that stand in the place of links
         #: the image's words, with absolute paths for its programs
         self.words = [self._resolved(words, position) for position in range(len(words))]
         self._job_paths = self._within_entries(re.findall(_PATH, " ".join(job_command)))
@@ -63,6 +55,8 @@ class ApplicationFiles:
         line, script_text = " ".join(map(_before_cd, words[1:])), "\n".join(map(_before_cd, scripts))
         text = "\n".join([*self._programs, line, script_text])
         self._commands = "\n".join([text, " ".join(job_command)])
+        arguments = [word for word in words[1:] if not _shell_script(self._find(word))]
+        self._names_absolute_path = names_path_below(directory, [script_text, *arguments, *job_command])
         self._code = self._code_in(f"{os.path.basename(words[0])} {text}")
 
         sourced = [_shell_script(self._find(path)) for path in re.findall(_SOURCED, script_text)]
@@ -86,19 +80,18 @@ class ApplicationFiles:
         named = absent & set(map(_entry, self.named))
         programs = self._code.union(filter(self._is_program, self.named))
         needs_all = not self._is_wrapper and (self._programs or named & set(map(_entry, programs)))
+        # The image's own code may reach a directory by its absolute path too, and then needs the link.
+        may_use_image = self._changes_directory or self._code or self._names_absolute_path
+        runs_only_job = self._is_wrapper and not may_use_image
         for name in [*sorted(named), *_telling_first(absent - named if needs_all else ())][:MAX_ENTRIES]:
             path = os.path.join(self._directory, name)
-            if name in self._commands and self._fails_with_link(name) and _is_empty_tree(path):
+            if (runs_only_job or fails_with_link(self._commands, path)) and is_empty_tree(path):
                 self._made_anew.append(name)
                 for directory, _, _ in os.walk(path):
                     os.mkdir(os.path.relpath(directory, self._directory))
             else:
                 os.symlink(path, name)
                 self._links.append(name)
-
-    def _fails_with_link(self, name: str) -> bool:
-        collects = _COLLECTS.format(path=re.escape(os.path.join(self._directory, name)), name=re.escape(name))
-        return any(re.search(pattern, self._commands) for pattern in (_TAKES_LINK.format(re.escape(name)), collects))
 
     def warnings(self) -> list[str]:
         """Returns what the user should know, once any links have been made."""
@@ -200,16 +193,16 @@ class ApplicationFiles:
         return path
 
 
+def names_path_below(directory: str, words: list[str]) -> bool:
+    """Returns whether an absolute path leads to an entry of the application's directory."""
+    prefix = os.path.join(directory, "")
+    paths = [path for path in re.findall(_PATH, " ".join(words)) if path.startswith(prefix)]
+    ignored = NOT_OF_APPLICATION if directory == "/" else ()
+    return any(_entry(path.removeprefix(prefix)) not in ignored for path in paths)
+
+
 def _entry(path: str) -> str:
     return path.partition("/")[0]
-
-
-def _is_empty_tree(path: str) -> bool:
-    """Returns whether this is a directory of the image with nothing but empty directories and placeholders."""
-    if os.path.islink(path) or os.path.ismount(path) or not os.path.isdir(path):
-        return False
-    with os.scandir(path) as entries:
-        return all(entry.name in _PLACEHOLDERS or _is_empty_tree(entry.path) for entry in entries)
 
 
 def _telling_first(names: Collection[str]) -> list[str]:

@@ -19,7 +19,7 @@ if __name__ == "__main__":  # Started isolated (-I -S): the package is found abo
     sys.path.insert(0, os.path.abspath(f"{__file__}/../../../.."))
 
 from depalma.agent.images import entry_point
-from depalma.agent.images.application_files import ApplicationFiles
+from depalma.agent.images.application_files import ApplicationFiles, names_path_below
 from depalma.agent.images.etc_files import EtcFiles, home_of
 from depalma.agent.monitor import namespaces, scratch_links
 from depalma.agent.monitor.image_roots import (
@@ -161,6 +161,9 @@ def _with_entry_point(launch: Launch, command: list[str], variables: dict[str, s
     if launch.has_image_command:
         return _with_application_files(launch, [*first, *command], [], variables)
     if not first:
+        directory = launch.working_directory
+        if launch.has_files and not launch.cwd and directory != "/" and names_path_below(directory, command):
+            _warn(f"the task starts among the job's files, so relative paths do not lead to the image's {directory}")
         return command
     if entry_point.ignores_arguments(first):
         problem = "the image's entry point ignores the job's command; leave the entry point out with --entrypoint ''"

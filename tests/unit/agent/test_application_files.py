@@ -48,23 +48,36 @@ def test_a_named_entry_brings_links_and_the_task_says_what_it_sees(files_for, li
 @pytest.mark.parametrize(
     ("line", "is_link"),
     [
-        *(
-            (line, False)
-            for line in ("tar czf a.tgz log out/", "find ./out -type f", 'mv "out" final', "cp -r out a; ls")
-        ),
-        *(
-            (line, True)
-            for line in ("tar cf a.tar -C out .", "rm -f out/*", "cp a out/", "mv outer a", "tar xf a; ls out")
-        ),
+        ("tar czf a.tgz log out/", False),
+        ("find ./out -type f", False),
+        ('mv "out" final', False),
+        ("cp -r out a; ls", False),
+        ("cp -r APP/out/* out/", False),
+        ("rm -r out/; mkdir out", False),
+        ("tar cf a.tar -C out .", True),
+        ("rm -rf out", True),
+        ("cp a out/", True),
+        ("mv outer a", True),
+        ("tar xf a; ls out", True),
+        ("load best.pth.tar out", True),
+        ("find out/", True),
     ],
 )
 def test_an_empty_directory_is_a_real_one_or_the_task_says_so(files_for, tmp_path, line, is_link):
     (tmp_path / "app/out/logs").mkdir(parents=True)
     (tmp_path / "app/out/.gitkeep").touch()
-    files = files_for(f"sh -c 'tool --to out; {line}'")
+    files = files_for(f"sh -c 'tool --to out; {line}'".replace("APP", f"{tmp_path}/app"))
     files.link_here([])
     assert (os.path.islink("out"), os.path.isdir("out/logs")) == (is_link, True)
     assert ("miss their files: out" if is_link else "directories are new") in "".join(files.warnings())
+
+
+@pytest.mark.parametrize(("job", "is_link"), [("sh mine.sh", False), ("env APP/main.py", True)])
+def test_behind_a_wrapper_only_the_images_code_needs_a_link_to_an_empty_directory(files_for, tmp_path, job, is_link):
+    (tmp_path / "app/out").mkdir()
+    (tmp_path / "app/start").write_text('#!/bin/sh\nmkdir -p out/logs; exec "$@"')
+    files_for(f"sh {tmp_path}/app/start", job.replace("APP", f"{tmp_path}/app")).link_here([])
+    assert (os.path.islink("out"), os.path.isdir("out")) == (is_link, True)
 
 
 def test_the_missing_file_that_the_job_names_is_reported_first(files_for):

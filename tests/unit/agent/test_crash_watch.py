@@ -159,6 +159,8 @@ def test_new_files_are_told_from_committed_ones(line, counts, tmp_path):
         ("./run state 3; cp state ckpt/old", True),
         ("./run state 3; ./run plot 0; cp state ckpt/old", True),
         ("./run state 3; ./run ckpt/plot 0; ./run log 0; cp state ckpt/old", True),
+        ("./run ckpt/old -9 & wait", True),
+        ("./helper 0 & : <up; ./run ckpt/old 0; kill -9 $!; wait", False),
         ("./run download 3; ./run ckpt/old 0", False),
     ],
 )
