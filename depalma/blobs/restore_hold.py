@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from depalma.blobs.errors import BadBlob
 from depalma.blobs.file_ages import was_written_before
+from depalma.blobs.former_data import FormerData
 from depalma.blobs.host_links import HostLink
 from depalma.event_loop import in_slices
 from depalma.model.blob_protocol import ListCommits
@@ -44,6 +45,7 @@ class RestoreHold:
 
     def __init__(self, blobs: BlobService) -> None:
         self._blobs = blobs
+        self.former = FormerData()
         self._found: dict[HostLink, _Found] = {}
         self._on_followers: set[str] = set()  #: the noted archives that only they have
 
@@ -131,7 +133,7 @@ class RestoreHold:
         """Returns what is held; None if there is no hold."""
         blobs, restore = self._blobs, self._blobs.state().restore
         if restore is None or not self._is_on():
-            return None
+            return self.former.view(await blobs.referenced.scan()) if self.former.on_hosts() else None
         referenced = await blobs.referenced.scan()
         held, here = self.on_hosts() - referenced, blobs.store.chunked.sizes
         links = blobs.hosts.connected()

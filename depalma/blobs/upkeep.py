@@ -109,9 +109,12 @@ class BlobUpkeep:
             await asyncio.wait_for(self._fetch(arriving), _BACKUP_WAITS_S)
 
     async def _tend_hosts(self, referenced: set[str], on_no_master: set[str], grace_s: float) -> None:
-        copies = self._blobs.copies
+        copies, hold = self._blobs.copies, self._blobs.restore_hold
         await self._blobs.master_copies.review(on_no_master)
-        await copies.collect(referenced, grace_s, self.referenced.scan_all, self._blobs.restore_hold.on_hosts)
+        await hold.former.ask_hosts(self._blobs.hosts)
+        await copies.collect(
+            referenced, grace_s, self.referenced.scan_all, lambda: hold.on_hosts() | hold.former.on_hosts()
+        )
         await copies.remove_left_files(self.referenced.removed_jobs())  # A host may have been down during `rm`.
 
     async def _fetch(self, missing: set[str]) -> int:

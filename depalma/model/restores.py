@@ -75,3 +75,4 @@ class HeldData(Struct, frozen=True, kw_only=True):
     size_bytes: int  #: each blob once
     absent_hosts: tuple[str, ...]  #: these may have more
     checkpoints: tuple[UnusedCheckpoint, ...]  #: at most 100, the latest first
+    is_of_former_cluster: bool = False  #: there was no restore: the masters have begun empty, and hosts had this data

@@ -345,3 +345,24 @@ def test_new_work_evicts_no_result_that_the_backup_lacks(lab, cluster, client, c
     assert queued.wait(60).state == "succeeded"
     assert list(map(hash, client.job(job.id).results())) == expected
     wait_until(lambda: len(list(cluster.directory.glob("h1/blobs/cache/*.manifest"))) <= 4)  # The budget holds again.
+
+
+def test_a_master_that_has_begun_empty_says_so_and_can_still_be_restored(lab, cluster, client, ctl, wait_until):
+    lab.train("small", SMALL_BYTES)
+    lab.train("large", LARGE_BYTES)
+    tasks = "small.0", "large.0"
+    wait_until(lambda: lab.committed(*tasks))
+    ctl("snapshot", "save", "saved.snap")
+    lab.train_up_to(4)
+    wait_until(lambda: lab.committed(*tasks) == 4)
+    lab.lose_masters_and_reboot("h1", "h2", "h3")
+    lab.start("m1", "h1", "h2", "h3")
+    cluster.wait_ready(60)
+    with cluster.client() as of_empty:
+        wait_until(lambda: of_empty.storage().held_after_restore)
+        assert "of a former cluster" in ctl("doctor", code=None).stdout
+    cluster.kill("m1")
+    ctl("snapshot", "restore", "saved.snap", "-f", str(lab.file), "--force")
+    lab.start("m1")
+    wait_until(lambda: all(lab.steps(task, "began")[1:] for task in tasks))
+    assert [lab.steps(task, "began") for task in tasks] == [[0, 4]] * 2

@@ -31,8 +31,11 @@ def hold_findings(held: dict[str, Any] | None, *, lacks_room: bool) -> Iterator[
     if held is None:
         return
     until = f"until {moment(held['until'])}" if held["until"] else f"for {HOLD_DAYS} days after the first host is back"
-    if held["blobs"]:
-        amount = f"{count(held['blobs'], 'blob')} ({size(held['size_bytes'])})"
+    amount = f"{count(held['blobs'], 'blob')} ({size(held['size_bytes'])})"
+    if held.get("is_of_former_cluster"):
+        text = f"the masters have begun empty, and hosts hold {amount} of a former cluster {until}"
+        yield Finding("warn", "restore", f"{text}; to go on with that cluster, restore its backup with --force now")
+    elif held["blobs"]:
         text = f"masters and hosts hold at least {amount} that the restored state does not name, {until}"
         if lacks_room:
             text += "; no command frees them, so remove other data, or raise master_data_bytes or host_data_bytes"

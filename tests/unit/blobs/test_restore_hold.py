@@ -93,6 +93,20 @@ async def test_a_restarted_leader_holds_what_is_older_than_the_restore(
     assert sorted(host.cache.changes(everything=True)) == sorted(digests[:on_host])
 
 
+@pytest.mark.parametrize(("ago_s", "held"), [(HOLD_S - HOUR_S, 1), (HOLD_S + HOUR_S, 0)])
+async def test_a_cluster_that_began_empty_holds_what_is_older_than_itself(leader, host, ago_s, held):
+    founded_at = time.time() - ago_s
+    digests = [await add(host, data) for data in (b"before", b"after")]
+    os.utime(host.cache.directory / digests[0], (founded_at - 1, founded_at - 1))
+    leader.do(c.AddHost("", "h1", (), {}, 0, 1, 0, founded_at))
+    facts = HostFacts(slots=1, cpus=1, memory_bytes=1, gpus=0, version="0.6.0", python="3.11", address="127.0.0.1")
+    leader.do(c.HostUp("h1", "first", facts, time.time()))
+    connect(leader, host)
+    await leader.round()
+    assert list(host.cache.changes(everything=True)) == digests[:held]
+    assert bool(await leader.blobs.restore_hold.view()) == held
+
+
 async def test_what_only_the_masters_hold_is_shown(leader: Keeping, tmp_path: Path) -> None:
     (tmp_path / "result").write_bytes(b"large")
     await leader.blobs.store.chunked.adopt(tmp_path / "result", manifest_of(b"large"))
