@@ -41,12 +41,13 @@ class FormerData:
             reply = await link.call(ListCommits(time.time() - founded_at), _ANSWER_S)
             self._older[link] = set(reply.older)
 
+    def found(self) -> set[str]:
+        """Returns the blobs that are known to be older."""
+        return {digest for older in self._older.values() for digest in older or ()}
+
     def on_hosts(self) -> set[str]:
-        """Returns the blobs that the hosts have to keep, even if they are unreferenced."""
-        held: set[str] = set()
-        for link, older in self._older.items():
-            held.update(link.blobs if older is None else link.blobs.keys() & older)
-        return held
+        """Returns the blobs that must not be collected: the older ones, and all of a host that has not answered."""
+        return self.found().union(*(link.blobs for link, older in self._older.items() if older is None))
 
     def view(self, referenced: set[str]) -> HeldData | None:
         """Returns what is held; None if nothing is."""

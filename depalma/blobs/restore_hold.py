@@ -72,7 +72,7 @@ class RestoreHold:
 
     def among(self, unreferenced: set[str]) -> set[str]:
         """Returns those blobs that stay here or on hosts. Superseded and removed ones are freed despite the hold."""
-        on_hosts, lasting = self.on_hosts(), unreferenced - self._blobs.referenced.short_lived
+        on_hosts, lasting = self.on_hosts() | self.former.found(), unreferenced - self._blobs.referenced.short_lived
         return {digest for digest in lasting if digest in on_hosts or self.holds_here(digest)}
 
     async def ask_hosts(self) -> bool:
@@ -133,7 +133,7 @@ class RestoreHold:
         """Returns what is held; None if there is no hold."""
         blobs, restore = self._blobs, self._blobs.state().restore
         if restore is None or not self._is_on():
-            return self.former.view(await blobs.referenced.scan()) if self.former.on_hosts() else None
+            return self.former.view(await blobs.referenced.scan()) if self.former.found() else None
         referenced = await blobs.referenced.scan()
         held, here = self.on_hosts() - referenced, blobs.store.chunked.sizes
         links = blobs.hosts.connected()
