@@ -156,7 +156,7 @@ def _hosted(api: Api, digest: str) -> HostedBlob:
     is_held = bool(blobs.hosts.holders(digest))
     return HostedBlob(
         id=digest[:12],
-        size_bytes=holders[0].blobs[digest].size_bytes if holders else None,
+        size_bytes=blobs.hosts.size_bytes(digest),
         hosts=tuple(sorted(link.host for link in holders)),
         missing_copies=max(0, blobs.copies.wanted - blobs.copies.count(digest)),
         jobs=tuple(job.id for job in blobs.referenced.jobs(digest)[:_MOST_JOBS]),

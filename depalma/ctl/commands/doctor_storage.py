@@ -111,8 +111,7 @@ def _too_few_copies(blob: dict[str, Any], wanted: int) -> Finding:
     what = f"blob {blob['id']} of {listed(owners, limit=3) or 'the code log or a schedule'}"
     if not blob["hosts"]:
         advice = blob["problem"] or "see whether all hosts are up"
-        # A repair is only tried, and so can only have failed, if some host has the blob.
-        where = "is at best in the caches of hosts" if blob["problem"] else "is on no connected host"
+        where = "is on no connected host" if blob["size_bytes"] is None else "is only in the caches of hosts"
         return Finding("fail", "copies", f"{what} {where}; {advice}")
     copies = f"{wanted - blob['missing_copies']} of {wanted} copies (on {listed(blob['hosts'])})"
     return Finding("warn", "copies", f"{what} has {copies}: {blob['problem'] or 'another is being made'}")
