@@ -109,7 +109,8 @@ def test_a_random_directory_arrives_as_it_left(
     line = f"test -e ckpt/d || {{ {DESCRIBE} ckpt/d {seed} >/dev/null; exit 85; }}; {DESCRIBE} ckpt/d"
     job = shell(user, line, checkpoint="ckpt", checkpoint_exit_code=85)
     assert json.loads(printed(job)) == original
-    assert describe(str(job.checkpoint(tmp_path / "checkpoint") / "d")) == original
+    with pytest.warns(UserWarning, match="left out of the checkpoint: "):
+        assert describe(str(job.checkpoint(tmp_path / "checkpoint") / "d")) == original
 
 
 def test_the_files_of_a_failed_task_arrive_as_they_left(client: Client, ctl: Call, tmp_path: Path) -> None:
@@ -126,7 +127,8 @@ def test_holes_and_hard_links_take_no_room_in_the_store(client: Client, tmp_path
     job = shell(client, line, checkpoint="ckpt")
     printed(job)
 
-    client.add_data("store", job.checkpoint(tmp_path / "store"))
+    with pytest.warns(UserWarning, match="left out of the checkpoint: "):
+        client.add_data("store", job.checkpoint(tmp_path / "store"))
 
     assert "left out of the checkpoint: 'pipe' (a named pipe)" in str(job.tasks()[0].warnings)
     assert job.view().checkpoint.size_bytes < 3 * MIB
