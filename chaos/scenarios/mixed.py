@@ -5,9 +5,10 @@ from __future__ import annotations
 import signal
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from pathlib import Path
+from typing import Any
 
 from chaos.load import Caller
 from chaos.requirements import faketime_library
@@ -19,9 +20,15 @@ from chaos.trial import Trial
 from chaos.waiting import wait_until
 
 
-@scenario("F17", "wall clocks jump by an hour", short={"jumps": 4, "each_s": 2.0}, whole={"jumps": 20, "each_s": 5.0},
-          needs=("faketime",))  # fmt: skip
-def jump_clocks(trial: Trial, jumps: int, each_s: float) -> None:
+def _trial_with_lease(sizes: Mapping[str, Any], *arguments: Any, **options: Any) -> Trial:
+    return Trial(*arguments, settings={"lease_s": sizes["lease_s"]}, **options)
+
+
+# The short form shares its machine with other tests. Its lease is longer than any stall and far shorter than a jump,
+# so that only a clock can cost a host.
+@scenario("F17", "wall clocks jump by an hour", short={"jumps": 4, "each_s": 2.0, "lease_s": 300.0},
+          whole={"jumps": 20, "each_s": 5.0, "lease_s": 3.0}, needs=("faketime",), trial=_trial_with_lease)  # fmt: skip
+def jump_clocks(trial: Trial, jumps: int, each_s: float, lease_s: float) -> None:
     """The wall clocks of two masters and an agent jump by an hour, on which nothing may depend."""
     jumping = ["m1", "m2", "h1"]
     for name in jumping:
