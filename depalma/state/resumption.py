@@ -45,10 +45,11 @@ class TaskCheckpoints(Struct, array_like=True, gc=False):
 
     @property
     def all_warnings(self) -> tuple[CommitWarning, ...]:
-        """What anybody who goes on from the last commit should know. The latest warning of each topic always stays."""
-        warnings = self.earlier_warnings + self.warnings
+        """What anybody who goes on from the last commit should know, oldest first. Each topic's latest stays."""
+        warnings = [warning for warning in self.earlier_warnings if warning not in self.warnings] + [*self.warnings]
         latest = {warning.topic: warning for warning in warnings}
-        return tuple(dict.fromkeys([*latest.values(), *warnings]))[:MOST_WARNINGS]
+        kept = list(dict.fromkeys([*latest.values(), *warnings]))[:MOST_WARNINGS]
+        return tuple(warning for warning in warnings if warning in kept)
 
     @property
     def newest(self) -> Version | None:

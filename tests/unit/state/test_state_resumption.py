@@ -193,3 +193,11 @@ def test_no_number_of_other_warnings_displaces_that_of_a_crash():
     for warning in [*others, crash, *others]:
         kept = TaskCheckpoints(warnings=(warning,), earlier_warnings=kept.all_warnings)
     assert {crash, others[-1]} < set(kept.all_warnings)
+
+
+def test_the_latest_warning_of_a_topic_outlasts_later_attempts():
+    kept, crashes = TaskCheckpoints(), [CommitWarning("crash", f"crash {number}") for number in range(9)]
+    for warning in [*crashes, *(CommitWarning("files", f"link {number}") for number in range(9))]:
+        kept = TaskCheckpoints(warnings=(warning,), earlier_warnings=kept.all_warnings)
+        assert kept.all_warnings[-1] == warning
+    assert crashes[-1] in kept.all_warnings
