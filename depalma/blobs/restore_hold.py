@@ -1,19 +1,24 @@
 """Knows what machines have from before a restore, and keeps it from garbage collection (docs/adr/0066).
 
 Only the time of the restore is replicated. Each leader asks the hosts again, and holds all that a host has until then.
+
+A cluster that was never restored counts the hold from its founding. Masters that have lost their disks are easily
+started before anybody thinks of the backup. Their state names no blob, so they would collect all data on the hosts,
+which the restore is going to need.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import heapq
 import logging
 import time
+from math import inf
 from typing import TYPE_CHECKING, NamedTuple
 
 from depalma.blobs.errors import BadBlob
 from depalma.blobs.file_ages import was_written_before
-from depalma.blobs.former_data import FormerData
 from depalma.blobs.host_links import HostLink
 from depalma.event_loop import in_slices
 from depalma.model.blob_protocol import ListCommits
@@ -28,6 +33,7 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 _ANSWER_S = 5.0
+_VIEW_WAITS_S = 1.0  #: A host that hangs must not hold up `doctor`.
 _MOST_LISTED = 100
 #: Deletion begins so much later than the search for checkpoints ends, so that it cannot pass a last adoption.
 _MARGIN_S = 600.0
@@ -45,21 +51,24 @@ class RestoreHold:
 
     def __init__(self, blobs: BlobService) -> None:
         self._blobs = blobs
-        self.former = FormerData()
         self._found: dict[HostLink, _Found] = {}
         self._on_followers: set[str] = set()  #: the noted archives that only they have
 
-    def _after_restore(self, seconds: float) -> float:
-        restore = self._blobs.state().restore
-        return 0.0 if restore is None else restore.after(seconds)
+    @property
+    def _is_restored(self) -> bool:
+        return self._blobs.state().restore is not None
+
+    def _after_beginning(self, seconds: float) -> float:
+        state = self._blobs.state()
+        return state.founded_at + seconds if state.restore is None else state.restore.after(seconds)
 
     def _is_on(self) -> bool:
-        return time.time() < self._after_restore(HOLD_S + _MARGIN_S)
+        return time.time() < self._after_beginning(HOLD_S + _MARGIN_S)
 
     def holds_here(self, digest: str) -> bool:
         """Returns whether this master has to keep an unreferenced blob."""
         return self._is_on() and (
-            was_written_before(self._blobs.path(digest), self._after_restore(0.0))
+            was_written_before(self._blobs.path(digest), self._after_beginning(0.0))
             or any(digest in found.digests for found in self._found.values())
         )
 
@@ -70,10 +79,21 @@ class RestoreHold:
             held.update(link.blobs.keys() & self._found[link].digests if link in self._found else link.blobs)
         return held
 
+    def _counted_on_hosts(self) -> set[str]:
+        """Returns the blobs that count as held. Most new clusters replace no other, so there only answers count."""
+        if self._is_restored:
+            return self.on_hosts()
+        return {digest for found in self._found.values() for digest in found.digests} if self._is_on() else set()
+
     def among(self, unreferenced: set[str]) -> set[str]:
         """Returns those blobs that stay here or on hosts. Superseded and removed ones are freed despite the hold."""
-        on_hosts, lasting = self.on_hosts() | self.former.found(), unreferenced - self._blobs.referenced.short_lived
+        on_hosts, lasting = self._counted_on_hosts(), unreferenced - self._blobs.referenced.short_lived
         return {digest for digest in lasting if digest in on_hosts or self.holds_here(digest)}
+
+    async def look_for_former_cluster(self) -> None:
+        """Asks the hosts of a young cluster. After a restore, the search for checkpoints does that."""
+        if self._is_on() and not self._is_restored:
+            await self.ask_hosts()
 
     async def ask_hosts(self) -> bool:
         """Asks the hosts that have connected since the last call. Returns whether all have answered."""
@@ -84,16 +104,16 @@ class RestoreHold:
 
     async def _ask(self, link: HostLink) -> None:
         if not self._blobs.hosts.understands(link, Capability.COMMIT_NOTES):
-            self._found[link] = _Found([], set(link.blobs))
+            self._found[link] = _Found([], set(link.blobs) if self._is_restored else set())
             return
-        restored_at = self._after_restore(0.0)
+        began_at = self._after_beginning(0.0)
         try:
-            reply = await link.call(ListCommits(time.time() - restored_at), _ANSWER_S)
+            reply = await link.call(ListCommits(time.time() - began_at), _ANSWER_S)
         except BadBlob as error:
             log.info("the checkpoints of a host cannot be listed: %s", error)
             return
         # Either sign of age is enough, since the clock of a host or of a new master may be wrong.
-        older = {*reply.older, *(note.digest for note in reply.notes if note.committed_at < restored_at)}
+        older = {*reply.older, *(note.digest for note in reply.notes if note.committed_at < began_at)}
         self._found[link] = _Found([note for note in reply.notes if note.digest in older], older)
 
     def absent_hosts(self) -> list[str]:
@@ -131,22 +151,28 @@ class RestoreHold:
 
     async def view(self) -> HeldData | None:
         """Returns what is held; None if there is no hold."""
-        blobs, restore = self._blobs, self._blobs.state().restore
-        if restore is None or not self._is_on():
-            return self.former.view(await blobs.referenced.scan()) if self.former.found() else None
+        blobs = self._blobs
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(self.look_for_former_cluster(), _VIEW_WAITS_S)
+        on_hosts = self._counted_on_hosts()
+        if not self._is_on() or not (on_hosts or self._is_restored):
+            return None
         referenced = await blobs.referenced.scan()
-        held, here = self.on_hosts() - referenced, blobs.store.chunked.sizes
+        held, here = on_hosts - referenced, blobs.store.chunked.sizes
         links = blobs.hosts.connected()
         sizes = {digest: link.blobs[digest].size_bytes for link in links for digest in held.intersection(link.blobs)}
         sizes |= {digest: here[digest] for digest in self.among(here.keys() - referenced)}
+        if not (sizes or self._is_restored):
+            return None
+        until = self._after_beginning(HOLD_S)
+        unused = await in_slices(self.unused_notes()) if self._is_restored else []
         return HeldData(
-            until=None if restore.at is None else restore.after(HOLD_S),
+            until=None if until == inf else until,
             blobs=len(sizes),
             size_bytes=sum(sizes.values()),
-            absent_hosts=tuple(self.absent_hosts()),
-            checkpoints=tuple(
-                _shown(note, is_missing=not self.has_archive(note)) for note in await in_slices(self.unused_notes())
-            ),
+            absent_hosts=tuple(self.absent_hosts()) if self._is_restored else (),
+            checkpoints=tuple(_shown(note, is_missing=not self.has_archive(note)) for note in unused),
+            is_of_former_cluster=not self._is_restored,
         )
 
 

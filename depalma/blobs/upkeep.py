@@ -111,10 +111,8 @@ class BlobUpkeep:
     async def _tend_hosts(self, referenced: set[str], on_no_master: set[str], grace_s: float) -> None:
         copies, hold = self._blobs.copies, self._blobs.restore_hold
         await self._blobs.master_copies.review(on_no_master)
-        await hold.former.ask_hosts(self._blobs.hosts)
-        await copies.collect(
-            referenced, grace_s, self.referenced.scan_all, lambda: hold.on_hosts() | hold.former.on_hosts()
-        )
+        await hold.look_for_former_cluster()
+        await copies.collect(referenced, grace_s, self.referenced.scan_all, hold.on_hosts)
         await copies.remove_left_files(self.referenced.removed_jobs())  # A host may have been down during `rm`.
 
     async def _fetch(self, missing: set[str]) -> int:

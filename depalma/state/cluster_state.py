@@ -75,6 +75,7 @@ class ClusterState:
         "dependents",
         "events",
         "feature_level",
+        "founded_at",
         "hides_gpus",
         "host_index",
         "hosts",
@@ -109,6 +110,8 @@ class ClusterState:
         self.feature_level = LEVEL_0_1  #: every master understands it (model/features.py)
         self.next_job = 1  #: id of the next job
         self.restore: Restore | None = None
+        #: When the first host was added; 0 if not known. Masters before 0.6 skip it, so no outcome may depend on it.
+        self.founded_at = 0.0
         self.jobs: dict[int, Job] = {}  #: in order of id
         self.hosts: dict[str, Host] = {}
         self.masters: dict[str, MasterAddress] = {}  #: empty until the first leader has recorded them

@@ -112,6 +112,9 @@ def host_up(state: ClusterState, command: HostUp) -> Steps[Applied | CommandReje
         # Release 0.4 did this at any feature level, and its logs must replay as they were applied. A master that was
         # older at the time lacks the value, so RaiseFeatureLevel later gives all masters that of the leader.
         state.hides_gpus = True
+    if awaits_first_agent(state) and command.facts.feature_level >= Capability.COMMIT_NOTES:
+        # The log of an earlier release sets nothing here, so it gives the same state as that release's snapshot.
+        state.founded_at = state.founded_at or min(each.added_at for each in state.hosts.values())
     if state.restore is not None and state.restore.at is None:
         state.restore = Restore(state.restore.first_job, command.at)
     host.facts = command.facts

@@ -86,6 +86,7 @@ class StatePiece(Struct, array_like=True, gc=False):
     answers_younger_from: int = 0
     hides_gpus: bool = False
     restore: Restore | None = None
+    founded_at: float = 0.0
 
 
 class CodePiece(_Piece, tag="code"):
@@ -225,6 +226,7 @@ def encode(state: ClusterState, state_hash: str, *, version: bool = True) -> Ite
             state.dedup.younger_from if version else 0,
             state.hides_gpus,
             state.restore,
+            state.founded_at,
         )
     )
     pieces = 1
@@ -339,7 +341,7 @@ class _Reader:
         state.events.next_index = first.next_event
         state.removed = set(first.removed_hosts)
         state.hides_gpus = first.hides_gpus
-        state.restore = first.restore
+        state.restore, state.founded_at = first.restore, first.founded_at
         if first.order is not None:
             restore_order(state, first.order)
         self._state_hash = first.state_hash

@@ -102,9 +102,23 @@ async def test_a_cluster_that_began_empty_holds_what_is_older_than_itself(leader
     facts = HostFacts(slots=1, cpus=1, memory_bytes=1, gpus=0, version="0.6.0", python="3.11", address="127.0.0.1")
     leader.do(c.HostUp("h1", "first", facts, time.time()))
     connect(leader, host)
+    assert bool(await leader.blobs.restore_hold.view()) == held
     await leader.round()
     assert list(host.cache.changes(everything=True)) == digests[:held]
-    assert bool(await leader.blobs.restore_hold.view()) == held
+
+
+async def test_hosts_that_are_all_added_again_found_no_cluster(leader, host):
+    founded_at = time.time() - HOUR_S
+    facts = HostFacts(slots=1, cpus=1, memory_bytes=1, gpus=0, version="0.6.0", python="3.11", address="127.0.0.1")
+    leader.do(c.AddHost("", "h1", (), {}, 0, 1, 0, founded_at))
+    leader.do(c.HostUp("h1", "first", facts, founded_at))
+    os.utime(host.cache.directory / await add(host, b"its own"), (founded_at + 60, founded_at + 60))
+    leader.do(c.RemoveHost("", "h1", True, time.time()))
+    leader.machine.restore(list(leader.machine.snapshot()))
+    leader.do(c.AddHost("", "h1", (), {}, 0, 1, 0, time.time(), from_file=False))
+    leader.do(c.HostUp("h1", "second", facts, time.time()))
+    connect(leader, host)
+    assert await leader.blobs.restore_hold.view() is None
 
 
 async def test_what_only_the_masters_hold_is_shown(leader: Keeping, tmp_path: Path) -> None:
