@@ -365,9 +365,27 @@ def test_a_job_with_files_that_starts_in_the_image_is_warned(client, image):
     assert "its checkpoint is in $DEPALMA_CHECKPOINT" in job.logs(stream="stderr")
 
 
-def test_a_program_of_the_image_that_starts_among_the_jobs_files_is_warned(client, image):
-    job = client.command(["sh", "/app/main.sh"], image=image("workingdir=/app"), checkpoint="ckpt").wait(100)
-    assert "do not lead to the image's /app" in job.logs(stream="stderr")
+@pytest.mark.parametrize("entrypoint", [None, "env", "/bin/env"])
+@pytest.mark.parametrize(("directory", "first_entry"), [("/app", "main.sh"), ("/", "app")])
+def test_every_command_is_told_of_the_files_among_which_docker_starts(
+    client, image, entrypoint, directory, first_entry
+):
+    app = image(f"workingdir={directory}")
+    job = client.command(["solver"], image=app, entrypoint=entrypoint, checkpoint="ckpt").wait(100)
+    assert re.search(f"relative paths do not lead to (its|the image's) {first_entry}, ", job.logs(stream="stderr"))
+
+
+def test_an_image_without_an_application_gives_no_warning(client, tmp_path):
+    layout = Layout(tmp_path / "layout")
+    layout.add_busybox("only", *(member(name) for name in ("boot/", "media/", "mnt/", "opt/", "srv/", ".dockerenv")))
+    assert client.command(["true"], image=layout.path, checkpoint="ckpt").wait(100).logs(stream="stderr") == ""
+
+
+def test_an_entry_point_that_the_job_names_by_its_absolute_path_finds_its_files(client, image, tmp_path):
+    (tmp_path / "table").write_text("table\n")
+    options = {"entrypoint": "/app/start.sh", "inputs": [tmp_path / "table"]}
+    job = client.command([IMAGE_COMMAND], image=image("workingdir=/app"), **options)
+    assert files_of(job, tmp_path) == {"results/sum": "model\ntable\n"}
 
 
 def test_logins_in_the_home_directory_are_not_kept(client, image, tmp_path):

@@ -26,6 +26,9 @@ _PATH = r"[\w./+$-]+"
 _PLAIN_WORD = r"(?a)(?<![^\s;&|(])(?<!>\s)[\w.][\w./+-]*(?![^\s;&|)<>])"
 #: `python -m tool`, `import tool`, `celery -A tool`, `flask --app tool`, `uvicorn tool:app` and `gunicorn tool.wsgi`.
 _MODULE = r"""(?<![\w-])(?:-[uOBs]*m\s*|(?:import|from|-A|--app)[\s=]+)["']?([\w.]+)|([\w.]+):[^\W\d]|(\w+\.[\w.]+)"""
+#: What base images have in `/` beside the system's directories.
+_IN_ANY_ROOT = r"afs|libx32|lost\+found|media|mnt|opt|srv|\.dockerenv|.*\.usr-is-merged|NGC-DL-CONTAINER-LICENSE"
+_OF_ENVIRONMENT = "env/bin/|/bin/python"
 _PYTHON_SCRIPT = r"\bpython[\d.]*(?: -u)? +(\w[\w./-]*)"
 #: A command that gets all of a script's arguments, and does more than print them.
 _PASSES_ARGUMENTS = r"(?!\s*(echo|printf)\b).*\$\{?[@*]"
@@ -42,8 +45,7 @@ class ApplicationFiles:
 
     def __init__(self, directory: str, search_path: list[str], words: list[str], job_command: list[str]) -> None:
         self._directory, self._search_path = directory, search_path
-        names = os.listdir(directory) if os.path.isdir(directory) else []
-        self._entries = set(names) - (NOT_OF_APPLICATION if directory == "/" else set())
+        self._entries = _entries_of(directory)
         self._programs: set[str] = set()  #: the paths that have been made absolute
         self._links: list[str] = []
         self._made_anew: list[str] = []  #: empty directories that stand in the place of links
@@ -56,12 +58,13 @@ class ApplicationFiles:
         text = "\n".join([*self._programs, line, script_text])
         self._commands = "\n".join([text, " ".join(job_command)])
         arguments = [word for word in words[1:] if not _shell_script(self._find(word))]
-        self._names_absolute_path = names_path_below(directory, [script_text, *arguments, *job_command])
+        self._names_absolute_path = _names_path_below(directory, [script_text, *arguments, *job_command])
         self._code = self._code_in(f"{os.path.basename(words[0])} {text}")
 
         sourced = [_shell_script(self._find(path)) for path in re.findall(_SOURCED, script_text)]
         self._changes_directory = any(re.search(_CD, code) for code in [*words, *scripts, *sourced])
         self._is_wrapper = bool(job_command) and self._wraps(job_command[0], words, scripts)
+        self._wraps_program = self._is_wrapper and _is_code(self._find(job_command[0]))
         self.has_modules = bool(self._modules(text)) and not self._is_wrapper
 
         # A script's messages have many words like `data`, so a directory counts there only as a path.
@@ -82,7 +85,7 @@ class ApplicationFiles:
         needs_all = not self._is_wrapper and (self._programs or named & set(map(_entry, programs)))
         # The image's own code may reach a directory by its absolute path too, and then needs the link.
         may_use_image = self._changes_directory or self._code or self._names_absolute_path
-        runs_only_job = self._is_wrapper and not may_use_image
+        runs_only_job = self._wraps_program and not may_use_image
         for name in [*sorted(named), *_telling_first(absent - named if needs_all else ())][:MAX_ENTRIES]:
             path = os.path.join(self._directory, name)
             if (runs_only_job or fails_with_link(self._commands, path)) and is_empty_tree(path):
@@ -145,7 +148,7 @@ class ApplicationFiles:
             for word in words
             if (word in self._programs or self._is_program(word))
             and not _shell_script(f"{self._directory}/{word}")
-            and not re.search("env/bin/|/bin/python", word)
+            and not re.search(_OF_ENVIRONMENT, word)
         }
         programs |= set(filter(self._has, re.findall(_PYTHON_SCRIPT, text)))
         implied = {_IMPLIED_FILES[name] for name in _IMPLIED_FILES.keys() & words}
@@ -193,10 +196,23 @@ class ApplicationFiles:
         return path
 
 
-def names_path_below(directory: str, words: list[str]) -> bool:
-    """Returns whether an absolute path leads to an entry of the application's directory."""
+def left_behind(directory: str, host_paths: Collection[str]) -> str:
+    """Lists the application's entries, without those that only lead to the host's paths; empty if there are none."""
+    mount_points = {_entry(os.path.relpath(os.path.realpath(path), directory)) for path in host_paths}
+    names = _entries_of(directory) - mount_points
+    return _listed(_telling_first([name for name in names if directory != "/" or not re.fullmatch(_IN_ANY_ROOT, name)]))
+
+
+def _entries_of(directory: str) -> set[str]:
+    names = os.listdir(directory) if os.path.isdir(directory) else []
+    return set(names) - (NOT_OF_APPLICATION if directory == "/" else set())
+
+
+def _names_path_below(directory: str, words: list[str]) -> bool:
+    """Returns whether an absolute path leads to an entry of the application's directory, other than its Python."""
     prefix = os.path.join(directory, "")
     paths = [path for path in re.findall(_PATH, " ".join(words)) if path.startswith(prefix)]
+    paths = [path for path in paths if not re.search(_OF_ENVIRONMENT, path)]
     ignored = NOT_OF_APPLICATION if directory == "/" else ()
     return any(_entry(path.removeprefix(prefix)) not in ignored for path in paths)
 

@@ -66,6 +66,7 @@ class ImageFeature(Feature):
             requires_host_cwd=spec.env.get(HOST_CWD) == spec.cwd + REQUIRED_CWD,
             working_directory=os.path.join("/", working_directory),
             starts_in_image=bool(working_directory) and not has_files,
+            is_command=process.role is Role.COMMAND,
             has_files=bool(has_files),
             entry_point=_entry_point(spec, image),
             has_own_entry_point=bool(spec.entrypoint),

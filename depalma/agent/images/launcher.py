@@ -19,7 +19,7 @@ if __name__ == "__main__":  # Started isolated (-I -S): the package is found abo
     sys.path.insert(0, os.path.abspath(f"{__file__}/../../../.."))
 
 from depalma.agent.images import entry_point
-from depalma.agent.images.application_files import ApplicationFiles, names_path_below
+from depalma.agent.images.application_files import ApplicationFiles, left_behind
 from depalma.agent.images.etc_files import EtcFiles, home_of
 from depalma.agent.monitor import namespaces, scratch_links
 from depalma.agent.monitor.image_roots import (
@@ -63,6 +63,7 @@ class Launch(NamedTuple):
     has_own_entry_point: bool = False  #: the job has chosen it, so its files are the job's, if the job has them
     has_image_command: bool = False  #: the command is the image's, and not the job's
     starts_in_image: bool = False  #: without a `cwd`, it starts in the `working_directory`
+    is_command: bool = False  #: it is a job's command, and no worker or helper
     has_files: bool = False  #: the job brings or keeps files in its scratch directory
     outputs: Sequence[str] = ()  #: those that the job declares
     has_gpus: bool = False
@@ -161,16 +162,16 @@ def _with_entry_point(launch: Launch, command: list[str], variables: dict[str, s
     if launch.has_image_command:
         return _with_application_files(launch, [*first, *command], [], variables)
     if not first:
-        directory = launch.working_directory
-        if launch.has_files and not launch.cwd and directory != "/" and names_path_below(directory, command):
-            _warn(f"the task starts among the job's files, so relative paths do not lead to the image's {directory}")
+        _warn_of_other_start(launch)
         return command
     if entry_point.ignores_arguments(first):
         problem = "the image's entry point ignores the job's command; leave the entry point out with --entrypoint ''"
         if entry_point.is_shell_line(command):
             _fail(_CANNOT_START, problem)
         _warn(problem)
-    if not (launch.has_own_entry_point and os.path.exists(first[0])):
+    if launch.has_own_entry_point and os.path.exists(first[0]) and not _is_in_image(os.path.dirname(first[0]) or "."):
+        _warn_of_other_start(launch)
+    else:
         first = _with_application_files(launch, first, command, variables)
     return [*first, *entry_point.arguments_for(first, command)]
 
@@ -179,7 +180,7 @@ def _with_application_files(
     launch: Launch, words: list[str], job_command: list[str], variables: dict[str, str]
 ) -> list[str]:
     """Returns words of the image so that they find their files from here. It may extend PYTHONPATH."""
-    directory = _UNCOVERED if os.path.isdir(_UNCOVERED) else os.path.realpath(launch.working_directory)
+    directory = _application_directory(launch)
     here, scratch = os.getcwd(), os.path.realpath(launch.changes.removesuffix(ROOT_SUFFIX))
     if here == directory:  # crun too starts `./start.sh` by an absolute path, which the script finds in $0.
         return [os.path.join(here, words[0]), *words[1:]] if "/" in words[0] else words
@@ -191,9 +192,28 @@ def _with_application_files(
         files.link_here(launch.outputs)
     elif files.has_modules:
         variables["PYTHONPATH"] = f"{variables.get('PYTHONPATH', '')}:{directory}".lstrip(":")
-    for warning in files.warnings():
-        _warn(warning)
+    sentences = files.warnings()
+    for sentence in sentences:
+        _warn(sentence)
+    if not sentences:
+        _warn_of_other_start(launch)
     return files.words
+
+
+def _warn_of_other_start(launch: Launch) -> None:
+    """Names the files among which Docker would start. Any program may read them, whatever the command's words are."""
+    is_elsewhere = launch.is_command and not (launch.cwd or launch.starts_in_image)
+    if is_elsewhere and (names := left_behind(_application_directory(launch), launch.shared)):
+        directory = launch.working_directory
+        _warn(f"the task starts outside of the image's {directory}, so relative paths do not lead to its {names}")
+
+
+def _application_directory(launch: Launch) -> str:
+    return _UNCOVERED if os.path.isdir(_UNCOVERED) else os.path.realpath(launch.working_directory)
+
+
+def _is_in_image(directory: str) -> bool:
+    return os.stat(directory).st_dev == os.stat("/").st_dev
 
 
 def _enter_directory(directory: str) -> None:
@@ -233,7 +253,7 @@ def main(command: list[str]) -> NoReturn:
             _create(launch)
             variables = _variables(launch)
             _enter_directory(cwd)
-            if chosen and os.stat(".").st_dev == os.stat("/").st_dev:
+            if chosen and _is_in_image("."):
                 _note(launch, KEPT_NOTE, os.getcwd())
                 if launch.has_files:
                     _warn(

@@ -72,7 +72,10 @@ def test_an_empty_directory_is_a_real_one_or_the_task_says_so(files_for, tmp_pat
     assert ("miss their files: out" if is_link else "directories are new") in "".join(files.warnings())
 
 
-@pytest.mark.parametrize(("job", "is_link"), [("sh mine.sh", False), ("env APP/main.py", True)])
+@pytest.mark.parametrize(
+    ("job", "is_link"),
+    [("sh mine.sh", False), ("env APP/.venv/bin/python", False), ("env APP/main.py", True), ("mine.csv", True)],
+)
 def test_behind_a_wrapper_only_the_images_code_needs_a_link_to_an_empty_directory(files_for, tmp_path, job, is_link):
     (tmp_path / "app/out").mkdir()
     (tmp_path / "app/start").write_text('#!/bin/sh\nmkdir -p out/logs; exec "$@"')
