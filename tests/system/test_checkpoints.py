@@ -380,8 +380,16 @@ def test_after_a_hidden_crash_only_the_script_itself_can_commit(client, wait_unt
     job = python_in_script(client, CRASHES_IN_ITS_SAVE, line, checkpoint_every_s=1)
     wait_until(lambda: job.tasks()[0].state == "running" and "exited with 3" in job.logs(stream="stderr"))
     (tmp_path / "go").touch()
-    with pytest.warns(UserWarning, match="committed as requested, but .* exited with 3"):
+    with pytest.warns(UserWarning, match="committed, but .* exited with 3"):
         assert (job.wait(60).checkpoint(tmp_path / "got") / "a").read_text() == "mended\n"
+
+
+@needs_exit_codes
+def test_a_requested_commit_of_a_copied_crash_has_a_warning(client, tmp_path):
+    program = "import depalma; depalma.checkpoint(); open('state', 'w').write('half'); exit(3)"
+    job = python_in_script(client, program, "echo whole >ckpt/a; train; cp state ckpt/a; depalmactl checkpoint; true")
+    with pytest.warns(UserWarning, match="exited with 3 before the files were written"):
+        job.wait(60).checkpoint(tmp_path / "got")
 
 
 @needs_exit_codes

@@ -18,7 +18,14 @@ from depalma.agent.attempt_listener import AttemptListener, Running
 from depalma.agent.checkpoints.directory import CheckpointDirectory, Listing, NotReady
 from depalma.agent.checkpoints.script_crashes import CrashedSave, ScriptCrashes
 from depalma.agent.core.agent_core import AgentCore
-from depalma.agent.core.events import AWAITS_ROOM, DOUBTFUL_CHECKPOINT, UNKEPT_CHECKPOINT, LocalAttempt, WarnUser
+from depalma.agent.core.events import (
+    AWAITS_ROOM,
+    DOUBTFUL_CHECKPOINT,
+    EARLIER_FAILURE,
+    UNKEPT_CHECKPOINT,
+    LocalAttempt,
+    WarnUser,
+)
 from depalma.agent.files.blob_transfer import BlobTransfer, BlobUnavailable, NoRoomYet
 from depalma.agent.files.staging import StagingDirectory, name_of
 from depalma.agent.host.host_facts import printable
@@ -358,7 +365,7 @@ class Committer(AttemptListener):
         while True:
             self._attempt(attempt.ref)
             if self._core.connected:
-                topics = filter(attempt.warnings.get, (DOUBTFUL_CHECKPOINT, _LEFT_OUT))
+                topics = filter(attempt.warnings.get, (DOUBTFUL_CHECKPOINT, EARLIER_FAILURE, _LEFT_OUT))
                 warnings = tuple(CommitWarning(topic, attempt.warnings[topic]) for topic in topics)
                 self._send(CheckpointStored(attempt.ref, attempt.argument.fence, checkpoint, warnings))
             with contextlib.suppress(TimeoutError):

@@ -1,9 +1,11 @@
 """Notices that a program of a script has failed after writing to the checkpoint directory.
 
 `python train.py | tee log` exits with 0 even if the program crashes in the middle of a save. But scripts also go on
-after failures that do no harm, so a failure counts only if the directory has changed while the program ran, and no
-other program explains the change. In doubt the user only gets a warning: a false alarm fails a job that has done
-its work.
+after failures that do no harm, and a false alarm fails a job that has done its work. So there are two verdicts:
+
+- A *suspect* is any failed program during or after which the directory has changed. The user gets a warning. Nothing
+  is guessed here, since any later program may copy or convert a half-written file.
+- A *crash* is a suspect that ran during a change which no other program explains. It prevents the commit.
 
 File times are too coarse to tell a program's last write from that of the script's next line. One epoll instance
 therefore holds both an inotify descriptor and the pidfds of the programs, and lists them in the order of their events.
@@ -34,8 +36,6 @@ _BYSTANDERS = frozenset(
         "ts", "logger", "pv", "gzip", "xz", "zstd",
     ]
 )  # fmt: skip
-#: These may bring a crashed save into the directory.
-_COPIERS = frozenset(["cp", "mv", "rsync", "tar", "zip", "dd"])
 
 
 class Program:
@@ -49,22 +49,31 @@ class Program:
         )
         # Times are the numbers of the watch's events, and 0 stands for none.
         self.first_change = self.last_change = 0  #: of the directory, while the program ran
-        self.ended_at = 0
-        self.later_change = 0  #: one that no other program explains, as in `program; cp new state`
+        self.seen_at = self.ended_at = 0
         self.exit_code: int | None = None  #: negative for a signal
+
+    @property
+    def fatal_signal(self) -> int:
+        """The signal that has ended it or, by a launcher's exit code, its child; 0 for none."""
+        code = self.exit_code or 0
+        return -code if code < 0 else max(code - _SHELL_SIGNAL_BASE, 0)
 
     def has_failed(self) -> bool:
         """Returns whether it has ended badly, and not because somebody wanted it to end."""
         code = self.exit_code
         if not code or (self.process.name, code) == ("timeout", _TIMEOUT_HAS_EXPIRED):
             return False
-        number = -code if code < 0 else code - _SHELL_SIGNAL_BASE
+        number = self.fatal_signal
         return not (number in _STOP_SIGNALS or (number == signal.SIGKILL and self.is_in_background))
 
     def failure(self) -> str:
         """Returns how it has ended, and why that matters."""
         code = self.exit_code or 0
         end = f"died of signal {-code}" if code < 0 else f"exited with {code}"
+        if not self.last_change:
+            return (
+                f"{self.process.name} {end} before the files were written; check that they are not made of its output"
+            )
         return f"{self.process.name} {end} and may have left the files half written"
 
     def problem(self) -> str:
@@ -137,7 +146,7 @@ class CrashWatch:
             if program.process not in known and len(self._by_pidfd) < _MOST_RUNNING:
                 with contextlib.suppress(OSError):  # It has ended meanwhile.
                     pidfd = process_tree.open_pidfd(program.process.pid)
-                    self._by_pidfd[pidfd] = program
+                    self._by_pidfd[pidfd], program.seen_at = program, self._events
                     self._epoll.register(pidfd, select.EPOLLIN | select.EPOLLET)
 
     def take_events(self) -> None:
@@ -159,14 +168,15 @@ class CrashWatch:
                 self._epoll.unregister(pidfd)
                 os.close(pidfd)
                 del self._by_pidfd[pidfd]
-                if program.last_change or program.has_failed():
+                if program.last_change or program.exit_code:
                     self._remember(program)
 
     def _remember(self, program: Program) -> None:
         """To make room, it forgets a program that has not written, or the oldest one, but never the first failure."""
         self._ended.append(program)
         if len(self._ended) > _MOST_ENDED:
-            first_failure = next((one for one in self._ended if one.has_failed() and one.last_change), None)
+            failures = (one for one in self._ended if one.has_failed() or one.fatal_signal == signal.SIGKILL)
+            first_failure = min(failures, key=lambda one: not one.last_change, default=None)
             others = [one for one in self._ended if one is not first_failure]
             self._ended.remove(min(others, key=lambda one: one.last_change))
 
@@ -174,10 +184,6 @@ class CrashWatch:
         for path, change in self.directories.read():
             self._changes.note(path, change, self._events)
         running = [program for program in self._by_pidfd.values() if not program.ended_at]
-        if all(program.is_in_background or program.process.name in _COPIERS for program in running):
-            for program in (*self._ended, *self._by_pidfd.values()):
-                if program.ended_at > self._requested_at:
-                    program.later_change = self._events
         self._last_change = self._events
         for program in running:
             program.first_change = program.first_change or self._events
@@ -192,13 +198,13 @@ class CrashWatch:
         self._changes = DirectoryChanges()
 
     def suspects(self) -> list[Program]:
-        """Returns the failed programs that ran during a change or just before it, since the last request."""
+        """Returns the failed programs that ran during or before a change, if that came after the last request."""
         self.take_events()
         return list(filter(self._is_suspect, self._ended))
 
     def has_accepted_suspect(self) -> bool:
         """Returns whether a suspect's last change came before the last commit."""
-        return any(0 < suspect.last_change <= self._accepted_change for suspect in self.suspects())
+        return any(self._requested_at < suspect.last_change <= self._accepted_change for suspect in self.suspects())
 
     def crashes(self) -> list[Program]:
         """Returns those suspects that have probably written, and that no other program excuses."""
@@ -220,17 +226,22 @@ class CrashWatch:
     def _is_suspect(self, program: Program) -> bool:
         if 0 < self._main_ended_at < program.ended_at:
             return False  # The monitor has killed it as a leftover or, after a signal, judges its exit itself.
-        has_ended_badly = program.has_failed() or self._was_killed_writing(program)
-        return has_ended_badly and max(program.last_change, program.later_change) > self._requested_at
-
-    def _was_killed_writing(self, program: Program) -> bool:
-        """Scripts kill their helpers. But if no other program explains a change, memory may have run out in a save."""
-        if program.exit_code != -signal.SIGKILL or not program.last_change:
+        if self._last_change <= max(program.seen_at, self._requested_at):
             return False
-        others = (one for one in (*self._ended, *self._by_pidfd.values()) if one is not program)
-        return not any(one.first_change <= program.last_change <= one.last_change for one in others)
+        # A script may kill its helper, but SIGKILL also comes when memory runs out in a save.
+        return program.has_failed() or program.fatal_signal == signal.SIGKILL or self._was_stopped_writing(program)
+
+    def _was_stopped_writing(self, program: Program) -> bool:
+        """Tells `timeout 1h train` from the usual `kill $helper`, beside which the real writer goes well."""
+        if program.fatal_signal not in _STOP_SIGNALS or program.last_change <= self._requested_at:
+            return False
+        others = (*self._ended, *self._by_pidfd.values())
+        sound = (one for one in others if one.exit_code == 0 or not (one.ended_at or one.is_in_background))
+        return not any(one.first_change <= program.last_change and one.excuses(program) for one in sound)
 
     def _has_written(self, program: Program) -> bool:
+        if program.last_change <= self._requested_at:
+            return False
         if program.is_in_background and program.last_change < self._last_change:  # The writing has gone on without it.
             was_awaited = self._last_in_foreground < program.ended_at  # as in `program | tee log & wait`
             its_changes = range(program.first_change, program.last_change + 1)

@@ -8,10 +8,10 @@ from collections import deque
 from collections.abc import Set
 
 from depalma.agent.attempt_listener import AttemptListener, Running
-from depalma.agent.checkpoints.crash_watch import CrashWatch, programs_among
+from depalma.agent.checkpoints.crash_watch import CrashWatch, Program, programs_among
 from depalma.agent.checkpoints.directory import CheckpointDirectory
 from depalma.agent.core.agent_core import AgentCore
-from depalma.agent.core.events import DOUBTFUL_CHECKPOINT, LocalAttempt, WarnUser
+from depalma.agent.core.events import DOUBTFUL_CHECKPOINT, EARLIER_FAILURE, LocalAttempt, WarnUser
 from depalma.agent.monitor import messages as msg
 from depalma.agent.monitor import process_tree
 from depalma.agent.runner import Runner
@@ -70,17 +70,17 @@ class ScriptCrashes(AttemptListener):
 
     def warn_of_suspects(self, ref: AttemptRef) -> None:
         """Warns if a failure may have damaged what is committed."""
-        if ref in self._watches and (suspects := self._watches[ref].suspects()):
-            text = f"the checkpoint is committed, but {suspects[0].problem()}"
-            self._runner.emit(WarnUser(ref, DOUBTFUL_CHECKPOINT, text))
+        first_by_topic: dict[str, Program] = {}
+        for suspect in self._watches[ref].suspects() if ref in self._watches else ():
+            first_by_topic.setdefault(DOUBTFUL_CHECKPOINT if suspect.last_change else EARLIER_FAILURE, suspect)
+        for topic, suspect in first_by_topic.items():
+            self._runner.emit(WarnUser(ref, topic, f"the checkpoint is committed, but {suspect.failure()}"))
 
     def accept_changes(self, ref: AttemptRef, *, is_requested: bool) -> None:
         """Notes that an attempt's directory is committed as it is now."""
         if ref in self._watches:
-            # A script may ask for the commit without having looked at its program's exit code.
-            if is_requested and (crashes := self._watches[ref].crashes()):
-                text = f"the checkpoint is committed as requested, but {crashes[0].failure()}"
-                self._runner.emit(WarnUser(ref, DOUBTFUL_CHECKPOINT, text))
+            if is_requested:  # A script may ask for the commit without having looked at its program's exit code.
+                self.warn_of_suspects(ref)
             self._watches[ref].accept_changes(is_requested=is_requested)
 
     def note_poll(self, attempt: LocalAttempt, pid: int) -> None:

@@ -255,6 +255,8 @@ class Ending(Event, frozen=True):
 UNKEPT_CHECKPOINT = "unkept checkpoint"
 #: The topic of the warning that files were committed although a program of the script had failed.
 DOUBTFUL_CHECKPOINT = "doubtful checkpoint"
+#: The same for a program that had failed before the files changed. It is mostly harmless, and must not hide the other.
+EARLIER_FAILURE = "earlier failure"
 #: The topic of the warning that an ended attempt has for as long as it waits for room in the store.
 AWAITS_ROOM = "room"
 

@@ -160,8 +160,13 @@ def test_new_files_are_told_from_committed_ones(line, counts, tmp_path):
         ("./run state 3; ./run plot 0; cp state ckpt/old", True),
         ("./run state 3; ./run ckpt/plot 0; ./run log 0; cp state ckpt/old", True),
         ("./run ckpt/old -9 & wait", True),
-        ("./helper 0 & : <up; ./run ckpt/old 0; kill -9 $!; wait", False),
-        ("./run download 3; ./run ckpt/old 0", False),
+        ("./run state 3; ./run ckpt/old 0", True),
+        ("./run ckpt/old 137 & wait", True),
+        ("./helper 0 & : <up; ./run ckpt/old -9 & wait $!; : >stop; wait", True),
+        ("timeout 100 ./run ckpt/old -15", True),
+        ("./run ckpt/old -15; ./run ckpt/score 0", True),
+        ("./helper 0 & : <up; ./run ckpt/old 0; touch ckpt/done; kill $!; wait", False),
+        ("./run ckpt/old 0; ./run plot 3", False),
     ],
 )
 def test_a_doubtful_failure_gets_a_warning(line, warns, tmp_path):
