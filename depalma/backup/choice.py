@@ -82,11 +82,13 @@ def choose(source: Path, cluster: str, warn: Tell) -> Choice:
     if not is_backup(source):
         return Choice(source, source, access_of(load_whole(source).machine.state))
     if source.is_dir():
-        candidates = known = _of_cluster(backups_in(source, warn), cluster, source)
+        known = _of_cluster(backups_in(source, warn), cluster, source)
+        candidates = known = _of_same_founding(known, known[0][1], warn)
     else:
         named, around = read_manifest(source), source.resolve().parent
         around = around.parent if around.name == copy_name(named.cluster, named.master) else around
-        candidates, known = [(source, named)], _of_cluster(backups_in(around, warn), named.cluster, source)
+        known = _of_cluster(backups_in(around, warn), named.cluster, source)
+        candidates, known = [(source, named)], _of_same_founding(known, named, warn)
     directories = [BackupDirectory(root) for root in dict.fromkeys(path.parent for path, _ in known)]
 
     def sound(digest: str) -> Path | None:
@@ -109,6 +111,18 @@ def choose(source: Path, cluster: str, warn: Tell) -> Choice:
 def _secrets(backups: list[tuple[Path, Manifest]]) -> Iterator[tuple[str, str]]:
     for _, manifest in reversed(backups):
         yield from manifest.secrets.items()
+
+
+def _of_same_founding(
+    backups: list[tuple[Path, Manifest]], chosen: Manifest, warn: Tell
+) -> list[tuple[Path, Manifest]]:
+    """Leaves out the backups of an earlier or later cluster of the same name, and names the newest of them."""
+    others = {path: each for path, each in backups if each.precedes(chosen) or chosen.precedes(each)}
+    if others:
+        path, other = next(iter(others.items()))
+        side = "before" if other.precedes(chosen) else "after"
+        warn(f"the masters once began empty; to restore the cluster from {side} that instead, give {path}")
+    return [(path, each) for path, each in backups if path not in others]
 
 
 def _of_cluster(backups: list[tuple[Path, Manifest]], cluster: str, source: Path) -> list[tuple[Path, Manifest]]:

@@ -44,6 +44,11 @@ class Manifest(Struct, frozen=True, kw_only=True):
     secrets: dict[FileName, Digest] = {}
     cluster_file: Digest | None = None
     sizes: dict[Digest, int] = {}  #: of all these files, in bytes
+    founded_at: float = 0.0  #: of the cluster; 0 if not known
+
+    def precedes(self, other: Manifest) -> bool:
+        """Returns whether the masters have begun empty between this backup and the other."""
+        return self.founded_at != other.founded_at and self.saved_at < other.founded_at
 
     @property
     def order(self) -> tuple[int, float]:
@@ -52,16 +57,22 @@ class Manifest(Struct, frozen=True, kw_only=True):
         return self.version, self.saved_at
 
 
+def indispensable(ordered: Sequence[Manifest]) -> list[Manifest]:
+    """Returns the first of these backups, which is the newest, and the newest one of a cluster before it."""
+    former = [backup for backup in ordered if backup.precedes(ordered[0])]
+    return [*ordered[:1], *former[:1]]
+
+
 def kept(backups: Sequence[Manifest], current: Manifest, days: int, limit_bytes: int) -> list[Manifest]:
     """Returns the newest backups, and the last one of each of the last `days` days that have any.
 
-    The newest and `current` always stay; the others as far as they add at most `limit_bytes`.
+    The `indispensable` ones and `current` always stay; the others as far as they add at most `limit_bytes`.
     """
     ordered = sorted(backups, key=lambda backup: backup.order, reverse=True)
     daily: dict[float, Manifest] = {}
     for backup in ordered:
         daily.setdefault(backup.saved_at // _DAY_S, backup)
-    found = {backup.name: backup for backup in (*ordered[:1], current)}
+    found = {backup.name: backup for backup in (*indispensable(ordered), current)}
     held = {digest for backup in found.values() for digest in backup.sizes}
     for backup in (*ordered[:KEEP_NEWEST], *list(daily.values())[:days]):
         more_bytes = sum(size for digest, size in backup.sizes.items() if digest not in held)

@@ -54,6 +54,7 @@ class NewBackup:
             master=self._master_id,
             saved_at=at,
             version=state.version,
+            founded_at=state.founded_at,
             snapshot=digest,
             access=access_of(state),
             blobs=blobs,

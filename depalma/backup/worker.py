@@ -20,7 +20,7 @@ import msgspec
 
 from depalma.backup.copying import copy, mount_point
 from depalma.backup.directory import DIRECTORY, ENDING, BackupDirectory, copy_name, read_manifest
-from depalma.backup.manifest import Manifest, kept
+from depalma.backup.manifest import Manifest, indispensable, kept
 from depalma.backup.saving import NewBackup
 from depalma.backup.worker_process import CopyRequest, Outcome, Request, SaveRequest
 from depalma.errors import DepalmaError
@@ -77,7 +77,7 @@ def _add(request: Request, directory: BackupDirectory, make: Callable[[], Manife
         except OSError as error:
             if error.errno not in (errno.ENOSPC, errno.EDQUOT):
                 raise
-            directory.keep_only(directory.manifests()[:1])
+            directory.keep_only(indispensable(directory.manifests()))
             made = make()
     except (OSError, DepalmaError):
         directory.keep_only(directory.manifests())  # failed attempts must not add up

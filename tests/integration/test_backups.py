@@ -36,7 +36,7 @@ from depalma.errors import DepalmaError
 from depalma.files.chunking import manifest_of
 from depalma.master import Master
 from depalma.model import Payload
-from depalma.state.commands import AddUser, CancelJobs, ForgetJobs, RevokeHost, RevokeTokens
+from depalma.state.commands import AddHost, AddUser, CancelJobs, ForgetJobs, RevokeHost, RevokeTokens
 from depalma.state.commands.origin import Origin
 from tests.support.one_master import COMMAND, eventually, running_master, submit
 
@@ -285,6 +285,23 @@ def test_what_is_kept_after_a_month(limit_bytes: int, hours: list[int]) -> None:
         new = Manifest(name=name, cluster="", master="", saved_at=hour * 3600, version=1, snapshot=name, sizes=sizes)
         backups = kept([*backups, new], new, 3, limit_bytes)
     assert [719 - int(backup.name) for backup in backups] == hours
+
+
+async def test_a_cluster_that_began_empty_and_has_done_more_keeps_and_names_the_former_backup(tmp_path: Path) -> None:
+    (place := tmp_path / "nas").mkdir()
+    made = []
+    for backups in (1, 6):
+        async with running_master(tmp_path, backup_every_s=0, backup_dir=str(place)) as master:
+            await master.execute(AddHost("", "added", (), {}, 0, 1, 0, time.time()))
+            for _ in range(backups):
+                for _ in range(backups):
+                    await submit(master, COMMAND)
+                made.append(await Lab(master, tmp_path).back_up())
+        shutil.rmtree(tmp_path / "m1")
+    said: list[str] = []
+    assert choose(place, "", said.append).path == made[-1]
+    assert said[0].endswith(f"from before that instead, give {made[0]}")
+    assert choose(made[0], "", said.append).newest_version == read_manifest(made[0]).version
 
 
 async def test_a_defect_in_saving_is_told_and_stops_no_master(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -35,6 +35,8 @@ def add_host(state: ClusterState, command: AddHost) -> Applied | CommandRejected
         return CommandRejected(
             "host_removed", f"host {command.name} of the cluster file was removed; host add brings it back"
         )
+    if not (state.founded_at or state.hosts or state.term):
+        state.founded_at = command.at
     host = state.hosts[command.name] = Host(
         command.name, command.groups, command.labels, command.priority, command.slots, command.gpus, command.at
     )
@@ -112,9 +114,6 @@ def host_up(state: ClusterState, command: HostUp) -> Steps[Applied | CommandReje
         # Release 0.4 did this at any feature level, and its logs must replay as they were applied. A master that was
         # older at the time lacks the value, so RaiseFeatureLevel later gives all masters that of the leader.
         state.hides_gpus = True
-    if awaits_first_agent(state) and command.facts.feature_level >= Capability.COMMIT_NOTES:
-        # The log of an earlier release sets nothing here, so it gives the same state as that release's snapshot.
-        state.founded_at = state.founded_at or min(each.added_at for each in state.hosts.values())
     if state.restore is not None and state.restore.at is None:
         state.restore = Restore(state.restore.first_job, command.at)
     host.facts = command.facts

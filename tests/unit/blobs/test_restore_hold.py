@@ -9,6 +9,7 @@ from pathlib import Path
 
 import aiohttp
 import pytest
+from msgspec.structs import replace
 
 from depalma.agent.checkpoints import note_orders
 from depalma.agent.files import blob_cache
@@ -100,7 +101,8 @@ async def test_a_cluster_that_began_empty_holds_what_is_older_than_itself(leader
     os.utime(host.cache.directory / digests[0], (founded_at - 1, founded_at - 1))
     leader.do(c.AddHost("", "h1", (), {}, 0, 1, 0, founded_at))
     facts = HostFacts(slots=1, cpus=1, memory_bytes=1, gpus=0, version="0.6.0", python="3.11", address="127.0.0.1")
-    leader.do(c.HostUp("h1", "first", facts, time.time()))
+    leader.do(c.HostUp("h1", "older", replace(facts, version="0.5.0"), time.time()))
+    leader.do(c.HostUp("h1", "upgraded", facts, time.time()))
     connect(leader, host)
     assert bool(await leader.blobs.restore_hold.view()) == held
     await leader.round()
