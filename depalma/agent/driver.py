@@ -45,6 +45,7 @@ from depalma.agent.files.output_tails import OutputTails
 from depalma.agent.files.report_store import ReportStore
 from depalma.agent.files.retention import OutputRetention
 from depalma.agent.files.staging import StagingDirectory
+from depalma.agent.files.stale_output import StaleOutput
 from depalma.agent.files.task_data import TaskData
 from depalma.agent.files.user_files import UserFiles
 from depalma.agent.gangs.feature import GangFeature
@@ -103,6 +104,7 @@ from depalma.model.protocol import (
     AskLeases,
     AskMember,
     AskProcesses,
+    Assign,
     CheckpointAnswer,
     GangIdle,
     MastersChanged,
@@ -214,6 +216,7 @@ class Agent:
             inheritance=self._inheritance,
         )
         self._sampler = Sampler(self._core, self._runner)
+        self._stale_output = StaleOutput(self._runner.output, self._root / "trash", self._core.is_new)
         self._output_retention = OutputRetention(
             self._runner.output, settings.output_keep_days, settings.output_keep_bytes, settings.output_keep_tag_days
         )
@@ -788,6 +791,9 @@ class Agent:
             self._idle_tasks.take_answer(frame)
         elif isinstance(frame, CheckpointAnswer):
             self._committer.take_answer(frame)
+        elif isinstance(frame, Assign):
+            self._stale_output.discard_for(frame)
+            self.deliver(frame)
         elif not isinstance(frame, MastersChanged):  # the session has handled these
             self.deliver(frame)
             if isinstance(frame, Welcome):

@@ -104,9 +104,11 @@ class Admission:
         self._refuse_another(hello, host)
         if self._leases.is_given_up(name, hello.incarnation):
             raise NotAdmitted(Refused(f"host {name} was silent for longer than its lease", restart_incarnation=True))
-        if (hello.running or hello.unreported) and self._is_away_since_restore(host):
-            # The numbers of those attempts may be given out again, and the agent would take that for a repeat.
-            raise NotAdmitted(Refused(f"host {name} has attempts from before a restore", restart_incarnation=True))
+        has_worked = hello.running or hello.unreported or hello.has_had_leader
+        if has_worked and (host.facts is None or self._is_away_since_restore(host)):
+            # The numbers of its jobs and attempts may be given out again, and the agent would take that for a repeat.
+            reason = f"host {name} has worked for another cluster, or before a restore"
+            raise NotAdmitted(Refused(reason, restart_incarnation=True))
         if self._leases.is_losing_attempts(host):
             raise NotAdmitted(Refused(f"tasks of host {name} whose lease is over are being moved"))
         # Before anything is awaited: the lease that its welcome begins runs from this hello.
@@ -126,9 +128,7 @@ class Admission:
 
     def _is_away_since_restore(self, host: Host) -> bool:
         restore = self._context.state.restore
-        if restore is None or host.state not in ("lost", "down"):
-            return False
-        return host.facts is None or host.since <= restore.after(0.0)
+        return restore is not None and host.state in ("lost", "down") and host.since <= restore.after(0.0)
 
     def _refuse_another(self, hello: Hello, host: Host) -> None:
         """Errors: NotAdmitted if another agent with this host's name may still run tasks."""

@@ -366,3 +366,17 @@ def test_a_master_that_has_begun_empty_says_so_and_can_still_be_restored(lab, cl
     lab.start("m1")
     wait_until(lambda: all(lab.steps(task, "began")[1:] for task in tasks))
     assert [lab.steps(task, "began") for task in tasks] == [[0, 4]] * 2
+
+
+@pytest.mark.parametrize("cluster", [{"agents": 1}], indirect=True)
+@pytest.mark.parametrize("has_ended", [True, False])
+def test_a_cluster_that_has_begun_empty_takes_no_former_attempt_for_its_own(
+    lab, cluster, client, wait_until, has_ended
+):
+    former = client.command(["sh", "-c", f"echo former >&2; sleep {0 if has_ended else 1000}"])
+    wait_until(lambda: former.view().state == ("succeeded" if has_ended else "running"))
+    lab.lose_masters_and_reboot()
+    lab.start("m1")
+    with cluster.client() as of_empty:
+        new = of_empty.command(["echo", "new"]).wait(60)
+        assert (new.id, new.logs(), new.logs(stream="stderr")) == (former.id, "new\n", "")

@@ -173,7 +173,12 @@ class AgentCore:
             takes_exec_sessions=True,
             lends_slots=True,
             tells_installed=True,
+            has_had_leader=self.leases.until_s > 0,
         )
+
+    def is_new(self, ref: AttemptRef) -> bool:
+        """Returns whether an assignment of this attempt would be no repeat."""
+        return not (ref in self.attempts or ref in self.pending or ref in self._remembered)
 
     @property
     def free_slots(self) -> int:
@@ -363,7 +368,7 @@ class AgentCore:
             self._learn_job(template)
         for argument in frame.tasks:
             ref = (argument.job, argument.task, argument.attempt)
-            if ref in self.attempts or ref in self.pending or ref in self._remembered:
+            if not self.is_new(ref):
                 continue
             job = self.jobs.get(argument.job)
             if job is None:

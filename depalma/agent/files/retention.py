@@ -28,6 +28,8 @@ from depalma.model.amounts import size_text
 
 log = logging.getLogger(__name__)
 
+#: Of all that is kept of an attempt.
+ENDINGS = (".out", ".err", ".order", ".curves", leftover_files.ENDING)
 _DAY_S = 86_400.0
 _SWEEP_S = 60.0
 #: Sweeping takes at most this share of the time.
@@ -245,7 +247,7 @@ def _files(directory: Path) -> Iterator[tuple[str, os.stat_result]]:
         for place, entry in enumerate(entries, 1):
             if place % _AT_ONCE == 0:
                 time.sleep(_PAUSE_S)
-            if entry.name.endswith((".out", ".err", ".order", ".curves", leftover_files.ENDING)):
+            if entry.name.endswith(ENDINGS):
                 with contextlib.suppress(FileNotFoundError):
                     yield entry.path, entry.stat(follow_symlinks=False)
 

@@ -11,6 +11,7 @@ from depalma.ctl.session import CliSession
 from depalma.model.restores import HOLD_DAYS
 
 _MOST_NAMED = 10
+_ROOM_ADVICE = "; no command frees held blobs, so remove other data, or raise master_data_bytes or host_data_bytes"
 
 
 def advise_on_hosts(session: CliSession, only_on_hosts: Sequence[str]) -> None:
@@ -32,14 +33,16 @@ def hold_findings(held: dict[str, Any] | None, *, lacks_room: bool) -> Iterator[
         return
     until = f"until {moment(held['until'])}" if held["until"] else f"for {HOLD_DAYS} days after the first host is back"
     amount = f"{count(held['blobs'], 'blob')} ({size(held['size_bytes'])})"
+    about_room = _ROOM_ADVICE if lacks_room else ""
     if held.get("is_of_former_cluster"):
-        text = f"the masters have begun empty, and hosts hold {amount} of a former cluster {until}"
-        yield Finding("warn", "restore", f"{text}; to go on with that cluster, restore its backup with --force now")
+        text = (
+            f"hosts hold {amount} that seem to be of a former cluster, {until} unless new work evicts them; "
+            "if the masters have lost their state and begun empty, submit nothing, and restore a backup with --force"
+        )
+        yield Finding("warn", "restore", text + about_room)
     elif held["blobs"]:
         text = f"masters and hosts hold at least {amount} that the restored state does not name, {until}"
-        if lacks_room:
-            text += "; no command frees them, so remove other data, or raise master_data_bytes or host_data_bytes"
-        yield Finding("warn" if lacks_room else "ok", "restore", text)
+        yield Finding("warn" if lacks_room else "ok", "restore", text + about_room)
     if absent := listed(held["absent_hosts"], limit=_MOST_NAMED):
         yield Finding("warn", "restore", f"newer checkpoints may be on {absent}; they are looked for {until}")
     for each in sorted(held["checkpoints"], key=lambda each: not each["is_missing"])[:_MOST_NAMED]:

@@ -82,7 +82,7 @@ const UNUSED_CHECKPOINTS = [
 function Held({ until, blobs, size_bytes: bytes, absent_hosts: absent, checkpoints, is_of_former_cluster: isFormer }) {
   const rows = checkpoints.map((each, id) => ({ id, ...each }));
   const amount = `${count(blobs, "blob")} (${size(bytes)})`;
-  const origin = isFormer ? "of a former cluster, for its restore" : "that the restored state does not name";
+  const origin = isFormer ? "of a former cluster, unless new work evicts them" : "that the restored state does not name";
   const sentences = [
     until && `Until ${dateTime(until)}, masters and hosts hold at least ${amount} ${origin}.`,
     absent.length > 0 && `Checkpoints that are newer than the backup may be on ${absent.join(", ")}.`,
