@@ -393,6 +393,14 @@ def test_a_requested_commit_of_a_copied_crash_has_a_warning(client, tmp_path):
 
 
 @needs_exit_codes
+def test_an_expected_failure_hides_no_later_one(client):
+    program = "import depalma, os; depalma.checkpoint(); open('ckpt/a', 'w').write('half'); exit(int(os.getenv('C')))"
+    line = "echo whole >ckpt/a; for code in 2 3; do C=$code train; depalmactl checkpoint; done"
+    (warning,) = python_in_script(client, program, line).wait(60).view().checkpoint.warnings
+    assert warning.index("exited with 3") < warning.index("exited with 2")
+
+
+@needs_exit_codes
 def test_a_refused_save_is_not_committed_silently_by_the_next_agent(cluster, client, wait_until, tmp_path):
     line = f"train; until [ -e {tmp_path}/go ]; do sleep 0.05; done"
     job = python_in_script(client, CRASHES_IN_ITS_SAVE, line, checkpoint_every_s=1, survive_s=100)

@@ -51,6 +51,7 @@ _OTHER_RANK_EVERY_S = 5.0
 _SLOW_EXIT_S = 60.0
 #: The topics of warnings.
 _NOT_COMMITTED, _CRASHED_SAVE, _LEFT_OUT = "checkpoint", "crashed save", "checkpoint files"
+_LATE_FAILURE = "late failure"
 _EMPTY = "the directory {!r} is empty; write to $DEPALMA_CHECKPOINT"
 
 
@@ -63,6 +64,7 @@ class _Commits:
         self.unrequested_at_s = -math.inf  #: of the last commit, if that was one at an interval
         self.answers: asyncio.Queue[CheckpointAnswer] = asyncio.Queue()
         self.stored: deque[Checkpoint] = deque(maxlen=MAX_PENDING)  #: the last ones that the leader has taken
+        self.warnings: tuple[CommitWarning, ...] = ()  #: those that were sent with the last one
 
 
 class Committer(AttemptListener):
@@ -222,18 +224,20 @@ class Committer(AttemptListener):
         if not (attempt and commits and attempt.job.spec.checkpoint_every_s):
             return
         async with commits.one_at_a_time:
-            if not commits.stored or DOUBTFUL_CHECKPOINT in attempt.warnings:
+            if not commits.stored:
                 return
             report = self._core.uploading.get(ref)
             if self._crashes.may_have_committed_crash(ref):
                 self._crashes.warn_of_suspects(ref)
-            elif report and report.outcome == "failed" and time.monotonic() < commits.unrequested_at_s + _SLOW_EXIT_S:
+            has_just_failed = (
+                report and report.outcome == "failed" and time.monotonic() < commits.unrequested_at_s + _SLOW_EXIT_S
+            )
+            if has_just_failed and _warnings_of(attempt) == commits.warnings:
                 text = "the checkpoint may be half written: the task failed just after --checkpoint-every had taken it"
-                self._runner.emit(WarnUser(ref, DOUBTFUL_CHECKPOINT, text))
-            else:
-                return
-            with contextlib.suppress(CheckpointFailed):  # The attempt is gone.
-                await self._ask_leader(attempt, commits.stored[-1])
+                self._runner.emit(WarnUser(ref, _LATE_FAILURE, text))
+            if _warnings_of(attempt) != commits.warnings:
+                with contextlib.suppress(CheckpointFailed):  # The attempt is gone.
+                    await self._ask_leader(attempt, commits.stored[-1])
 
     async def _commit_if_quiet(self, attempt: LocalAttempt, quiet_s: float) -> bool:
         """Watches the files for a moment, and commits them if they stay as they are. Returns whether it did."""
@@ -365,8 +369,7 @@ class Committer(AttemptListener):
         while True:
             self._attempt(attempt.ref)
             if self._core.connected:
-                topics = filter(attempt.warnings.get, (DOUBTFUL_CHECKPOINT, EARLIER_FAILURE, _LEFT_OUT))
-                warnings = tuple(CommitWarning(topic, attempt.warnings[topic]) for topic in topics)
+                warnings = self._of(attempt).warnings = _warnings_of(attempt)
                 self._send(CheckpointStored(attempt.ref, attempt.argument.fence, checkpoint, warnings))
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(_AGAIN_S):
@@ -394,6 +397,12 @@ class Committer(AttemptListener):
             text = "the checkpoint may be half written: a program had failed before the agent of its host restarted"
             self._runner.emit(WarnUser(attempt.ref, DOUBTFUL_CHECKPOINT, text))
         return self._commits.setdefault(attempt.ref, _Commits())
+
+
+def _warnings_of(attempt: LocalAttempt) -> tuple[CommitWarning, ...]:
+    """Returns those warnings of an attempt that are stored with its commits."""
+    topics = filter(attempt.warnings.get, (DOUBTFUL_CHECKPOINT, EARLIER_FAILURE, _LATE_FAILURE, _LEFT_OUT))
+    return tuple(CommitWarning(topic, attempt.warnings[topic]) for topic in topics)
 
 
 def _may_lose_files_unwarned(attempt: LocalAttempt) -> bool:

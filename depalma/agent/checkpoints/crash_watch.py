@@ -3,8 +3,8 @@
 `python train.py | tee log` exits with 0 even if the program crashes in the middle of a save. But scripts also go on
 after failures that do no harm, and a false alarm fails a job that has done its work. So there are two verdicts:
 
-- A *suspect* is any failed program during or after which the directory has changed. The user gets a warning. Nothing
-  is guessed here, since any later program may copy or convert a half-written file.
+- A *suspect* is any program that has failed or was stopped, if the directory has changed during or after it. The user
+  gets a warning, whoever made that change: any later program may copy or convert a half-written file.
 - A *crash* is a suspect that ran during a change which no other program explains. It prevents the commit.
 
 File times are too coarse to tell a program's last write from that of the script's next line. One epoll instance
@@ -29,11 +29,11 @@ _MOST_RUNNING, _MOST_ENDED = 32, 200
 _STOP_SIGNALS = (signal.SIGHUP, signal.SIGINT, signal.SIGPIPE, signal.SIGTERM)
 _SHELL_SIGNAL_BASE = 128
 _TIMEOUT_HAS_EXPIRED = 124
-#: These wait or pass a program's output on. Their exit codes say nothing about a save.
+#: These wait, watch, or pass a program's output on. Their exit codes say nothing about a save.
 _BYSTANDERS = frozenset(
     [
         "sleep", "tee", "cat", "head", "tail", "grep", "sed", "awk", "gawk", "mawk", "cut", "tr", "sort", "uniq",
-        "ts", "logger", "pv", "gzip", "xz", "zstd",
+        "ts", "logger", "pv", "gzip", "xz", "zstd", "yes", "nvidia-smi", "rocm-smi", "tensorboard", "top", "vmstat",
     ]
 )  # fmt: skip
 
@@ -50,6 +50,8 @@ class Program:
         # Times are the numbers of the watch's events, and 0 stands for none.
         self.first_change = self.last_change = 0  #: of the directory, while the program ran
         self.seen_at = self.ended_at = 0
+        #: How much more often it was seen beside a program in the foreground than without one.
+        self.looks_beside_foreground = 0
         self.exit_code: int | None = None  #: negative for a signal
 
     @property
@@ -66,15 +68,23 @@ class Program:
         number = self.fatal_signal
         return not (number in _STOP_SIGNALS or (number == signal.SIGKILL and self.is_in_background))
 
+    def has_ended_early(self) -> bool:
+        """Returns whether it may have left work unfinished. That leaves out only `helper & train; kill $!`."""
+        is_stopped_helper = (
+            self.is_in_background and self.looks_beside_foreground > 0 and self.fatal_signal in _STOP_SIGNALS
+        )
+        return self.has_failed() or (bool(self.fatal_signal) and not is_stopped_helper)
+
+    def end(self) -> str:
+        """Returns its name, and how it has ended."""
+        code = self.exit_code or 0
+        return f"{self.process.name} died of signal {-code}" if code < 0 else f"{self.process.name} exited with {code}"
+
     def failure(self) -> str:
         """Returns how it has ended, and why that matters."""
-        code = self.exit_code or 0
-        end = f"died of signal {-code}" if code < 0 else f"exited with {code}"
         if not self.last_change:
-            return (
-                f"{self.process.name} {end} before the files were written; check that they are not made of its output"
-            )
-        return f"{self.process.name} {end} and may have left the files half written"
+            return f"{self.end()} before the files were written, and they may be made of its unfinished output"
+        return f"{self.end()} and may have left the files half written"
 
     def problem(self) -> str:
         """Returns its failure with advice for the user."""
@@ -148,12 +158,18 @@ class CrashWatch:
                     pidfd = process_tree.open_pidfd(program.process.pid)
                     self._by_pidfd[pidfd], program.seen_at = program, self._events
                     self._epoll.register(pidfd, select.EPOLLIN | select.EPOLLET)
+        step = 1 if self._runs_in_foreground() else -1
+        for program in self._by_pidfd.values():
+            program.looks_beside_foreground += step
+
+    def _runs_in_foreground(self) -> bool:
+        return any(not (one.ended_at or one.is_in_background) for one in self._by_pidfd.values())
 
     def take_events(self) -> None:
         """Notes the changes and the ends of programs since the last call."""
         for fd, _ in self._epoll.poll(0):
             self._events += 1
-            if any(not (one.ended_at or one.is_in_background) for one in self._by_pidfd.values()):
+            if self._runs_in_foreground():
                 self._last_in_foreground = self._events
             if fd == self.directories.descriptor:
                 self._take_changes()
@@ -168,15 +184,15 @@ class CrashWatch:
                 self._epoll.unregister(pidfd)
                 os.close(pidfd)
                 del self._by_pidfd[pidfd]
-                if program.last_change or program.exit_code:
+                if program.last_change or program.has_ended_early():
                     self._remember(program)
 
     def _remember(self, program: Program) -> None:
         """To make room, it forgets a program that has not written, or the oldest one, but never the first failure."""
         self._ended.append(program)
         if len(self._ended) > _MOST_ENDED:
-            failures = (one for one in self._ended if one.has_failed() or one.fatal_signal == signal.SIGKILL)
-            first_failure = min(failures, key=lambda one: not one.last_change, default=None)
+            failures = filter(Program.has_ended_early, self._ended)
+            first_failure = min(failures, key=lambda one: (not one.last_change, not one.has_failed()), default=None)
             others = [one for one in self._ended if one is not first_failure]
             self._ended.remove(min(others, key=lambda one: one.last_change))
 
@@ -226,18 +242,7 @@ class CrashWatch:
     def _is_suspect(self, program: Program) -> bool:
         if 0 < self._main_ended_at < program.ended_at:
             return False  # The monitor has killed it as a leftover or, after a signal, judges its exit itself.
-        if self._last_change <= max(program.seen_at, self._requested_at):
-            return False
-        # A script may kill its helper, but SIGKILL also comes when memory runs out in a save.
-        return program.has_failed() or program.fatal_signal == signal.SIGKILL or self._was_stopped_writing(program)
-
-    def _was_stopped_writing(self, program: Program) -> bool:
-        """Tells `timeout 1h train` from the usual `kill $helper`, beside which the real writer goes well."""
-        if program.fatal_signal not in _STOP_SIGNALS or program.last_change <= self._requested_at:
-            return False
-        others = (*self._ended, *self._by_pidfd.values())
-        sound = (one for one in others if one.exit_code == 0 or not (one.ended_at or one.is_in_background))
-        return not any(one.first_change <= program.last_change and one.excuses(program) for one in sound)
+        return program.has_ended_early() and self._last_change > max(program.seen_at, self._requested_at)
 
     def _has_written(self, program: Program) -> bool:
         if program.last_change <= self._requested_at:

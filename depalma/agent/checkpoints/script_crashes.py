@@ -70,11 +70,14 @@ class ScriptCrashes(AttemptListener):
 
     def warn_of_suspects(self, ref: AttemptRef) -> None:
         """Warns if a failure may have damaged what is committed."""
-        first_by_topic: dict[str, Program] = {}
+        by_topic: dict[str, list[Program]] = {}
         for suspect in self._watches[ref].suspects() if ref in self._watches else ():
-            first_by_topic.setdefault(DOUBTFUL_CHECKPOINT if suspect.last_change else EARLIER_FAILURE, suspect)
-        for topic, suspect in first_by_topic.items():
-            self._runner.emit(WarnUser(ref, topic, f"the checkpoint is committed, but {suspect.failure()}"))
+            by_topic.setdefault(DOUBTFUL_CHECKPOINT if suspect.last_change else EARLIER_FAILURE, []).append(suspect)
+        for topic, (*earlier, latest) in by_topic.items():
+            text = f"the checkpoint is committed, but {latest.failure()}"
+            if earlier:  # A failure that the user expects must not stand for one that nobody does.
+                text += f"; before that, {', '.join(dict.fromkeys(map(Program.end, earlier)))}"
+            self._runner.emit(WarnUser(ref, topic, text))
 
     def accept_changes(self, ref: AttemptRef, *, is_requested: bool) -> None:
         """Notes that an attempt's directory is committed as it is now."""

@@ -166,6 +166,10 @@ def test_new_files_are_told_from_committed_ones(line, counts, tmp_path):
         ("timeout 100 ./run ckpt/old -15", True),
         ("./run ckpt/old -15; ./run ckpt/score 0", True),
         ("./helper 0 & : <up; ./run ckpt/old 0; touch ckpt/done; kill $!; wait", False),
+        ("./helper 0 & : <up; ./run state 0; cp state ckpt/; kill $!; wait", False),
+        ("./run state -15; cp state ckpt/", True),
+        ("./run state -15 & wait; cp state ckpt/", True),
+        ("./run ckpt/old -15 & ./run ckpt/other 0 & wait", True),
         ("./run ckpt/old 0; ./run plot 3", False),
     ],
 )
