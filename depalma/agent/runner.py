@@ -29,6 +29,7 @@ from depalma.agent.core.events import (
     WorkersOutdated,
 )
 from depalma.agent.core.outcomes import bare_report
+from depalma.agent.core.warning_text import as_warning
 from depalma.agent.core.worker_key import WorkerKey
 from depalma.agent.files.agent_directory import OutputFiles, cut, empty_directory, read_slice
 from depalma.agent.files.interrupted_attempts import InterruptedAttempts
@@ -275,7 +276,10 @@ class Runner:
         self.queues[command.slot].refs.pop(ref, None)
         user = command.attempt.job.template.proven_user
         self.directories.of(user).collect(ref, "", wrote=end.wrote, left_files=end.left_files)
-        code, error = os.waitstatus_to_exitcode(end.status), printable(end.error)
+        error, _, warning = end.error.partition(msg.BEFORE_WARNING)
+        if warning:
+            command.attempt.warnings["monitor"] = as_warning(warning)
+        code, error = os.waitstatus_to_exitcode(end.status), printable(error)
         outcome = "failed" if code or end.error_code else "succeeded"
         if code and not end.error_code:
             error = error or (f"killed by {signal_name(-code)}" if code < 0 else self._exit_error(ref, code))

@@ -22,6 +22,8 @@ JOB_IMAGE = "DEPALMA_JOB_IMAGE"
 HOST_CWD = "DEPALMA_HOST_CWD"
 #: With this ending of that variable, the task fails on a host that lacks the directory.
 REQUIRED_CWD = "/."
+#: A variable of the job: the host's directories, one on each line, in which a Slurm script opens its logs.
+LOG_DIRECTORIES = "DEPALMA_LOG_DIRECTORIES"
 #: The Python of an image, unless the user names another one.
 IMAGE_PYTHON = "python3"
 #: As the only word of a command, this stands for the image's own command.

@@ -455,11 +455,29 @@ def test_slurms_commands_need_no_bash_and_the_images_variables_win(ctl, image, t
     line = "echo $(solver) $A $B $C $D $LANG"
     done = ctl("srun", option, "--container-env=B", "--export=ALL,C=named", *shell(line), env=mine)
     assert done.stdout == "environment image mine named mine\n"
-    ctl("sbatch", "--wait", option, "--output=out", "--wrap", "srun solver", env=mine)
+    ctl("sbatch", "--wait", option, "--output=out", "--error=err", "--wrap", "srun solver", env=mine)
     assert (tmp_path / "out").read_text() == "environment\n"
-    (tmp_path / "again.sh").write_text("#!/bin/sh\n#SBATCH --export=ALL --output=out\necho $A $D\n")
+    (tmp_path / "again.sh").write_text("#!/bin/sh\n#SBATCH --export=ALL --output=out --error=err\necho $A $D\n")
     assert "keeps the variables" in ctl("submit", "--wait", "--like", "last", "again.sh", env=mine).stderr
     assert (tmp_path / "out").read_text() == "image mine\n"
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        "-o TOP/logs/%x.out",
+        "-o ../logs/%x.out --chdir=code",
+        "-o logs/%x.out --container-workdir=/app",
+        "-o logs/%x.out",
+    ],
+)
+def test_a_slurm_log_is_on_the_host_and_has_the_images_warnings(ctl, client, image, tmp_path, options):
+    (tmp_path / "code").mkdir()
+    words = options.replace("-o TOP", f"--chdir=code -o {tmp_path}").split()
+    app = "--container-image=" + image("workingdir=/app")
+    job = ctl("sbatch", "--parsable", "--wait", app, "-Jown", *words, "--wrap", "echo done; touch /data/model").stdout
+    assert re.fullmatch("depalma: the task starts .*\ndone\n", (tmp_path / "logs/own.out").read_text())
+    assert "are not kept: /data/model;" in client.job(int(job)).tasks()[0].warnings[0]
 
 
 def test_a_copy_with_edits_keeps_an_image_whose_archive_is_gone(ctl, value, image, tmp_path):

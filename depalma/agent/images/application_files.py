@@ -28,7 +28,6 @@ _PLAIN_WORD = r"(?a)(?<![^\s;&|(])(?<!>\s)[\w.][\w./+-]*(?![^\s;&|)<>])"
 _MODULE = r"""(?<![\w-])(?:-[uOBs]*m\s*|(?:import|from|-A|--app)[\s=]+)["']?([\w.]+)|([\w.]+):[^\W\d]|(\w+\.[\w.]+)"""
 #: What base images have in `/` beside the system's directories.
 _IN_ANY_ROOT = r"afs|libx32|lost\+found|media|mnt|opt|srv|\.dockerenv|.*\.usr-is-merged|NGC-DL-CONTAINER-LICENSE"
-_OF_ENVIRONMENT = "env/bin/|/bin/python"
 _PYTHON_SCRIPT = r"\bpython[\d.]*(?: -u)? +(\w[\w./-]*)"
 #: A command that gets all of a script's arguments, and does more than print them.
 _PASSES_ARGUMENTS = r"(?!\s*(echo|printf)\b).*\$\{?[@*]"
@@ -96,11 +95,10 @@ class ApplicationFiles:
                 os.symlink(path, name)
                 self._links.append(name)
 
-    def warnings(self) -> list[str]:
-        """Returns what the user should know, once any links have been made."""
+    def warnings(self, host_paths: Collection[str] = ()) -> list[str]:
+        """Returns what the user should know, once any links have been made. `host_paths` are mounted in the image."""
         named = self.named | self._job_paths
-        may_miss_others = self._directory != "/" or self.named or self._programs
-        others = self._entries - named - self._programs if may_miss_others else ()
+        others = _own_entries(self._directory, host_paths) - named - self._programs
         paths = filter(self._has, [*sorted(named - self._programs), *_telling_first(others)])
         programs = [path for path in sorted(self._programs) if path in self.named or os.path.lexists(path)]
         unseen = [path for path in paths if _entry(path) not in self._links and path not in self._made_anew]
@@ -148,7 +146,7 @@ class ApplicationFiles:
             for word in words
             if (word in self._programs or self._is_program(word))
             and not _shell_script(f"{self._directory}/{word}")
-            and not re.search(_OF_ENVIRONMENT, word)
+            and not re.search("env/bin/|/bin/python", word)
         }
         programs |= set(filter(self._has, re.findall(_PYTHON_SCRIPT, text)))
         implied = {_IMPLIED_FILES[name] for name in _IMPLIED_FILES.keys() & words}
@@ -197,10 +195,15 @@ class ApplicationFiles:
 
 
 def left_behind(directory: str, host_paths: Collection[str]) -> str:
-    """Lists the application's entries, without those that only lead to the host's paths; empty if there are none."""
+    """Lists the application's entries for a warning; empty if there are none."""
+    return _listed(_telling_first(_own_entries(directory, host_paths)))
+
+
+def _own_entries(directory: str, host_paths: Collection[str]) -> set[str]:
+    """Leaves out the entries that any image has, and those that only lead to the host's paths."""
     mount_points = {_entry(os.path.relpath(os.path.realpath(path), directory)) for path in host_paths}
     names = _entries_of(directory) - mount_points
-    return _listed(_telling_first([name for name in names if directory != "/" or not re.fullmatch(_IN_ANY_ROOT, name)]))
+    return {name for name in names if directory != "/" or not re.fullmatch(_IN_ANY_ROOT, name)}
 
 
 def _entries_of(directory: str) -> set[str]:
@@ -212,7 +215,7 @@ def _names_path_below(directory: str, words: list[str]) -> bool:
     """Returns whether an absolute path leads to an entry of the application's directory, other than its Python."""
     prefix = os.path.join(directory, "")
     paths = [path for path in re.findall(_PATH, " ".join(words)) if path.startswith(prefix)]
-    paths = [path for path in paths if not re.search(_OF_ENVIRONMENT, path)]
+    paths = [path for path in paths if not re.search(r"/bin/(activate|python[\d.]*)$", path)]
     ignored = NOT_OF_APPLICATION if directory == "/" else ()
     return any(_entry(path.removeprefix(prefix)) not in ignored for path in paths)
 

@@ -16,7 +16,7 @@ from depalma.agent.launch.feature import Feature
 from depalma.agent.launch.plan import LaunchPlan, Process, Role
 from depalma.agent.launch.variables import Source
 from depalma.agent.monitor.image_roots import ROOT_SUFFIX
-from depalma.model.images import HOST_CWD, IMAGE_COMMAND, JOB_IMAGE, REQUIRED_CWD, Image
+from depalma.model.images import HOST_CWD, IMAGE_COMMAND, JOB_IMAGE, LOG_DIRECTORIES, REQUIRED_CWD, Image
 from depalma.model.jobs import JobSpec, may_get_gpus
 from depalma.model.submit_directory import SUBMIT_DIR_ID
 
@@ -72,6 +72,7 @@ class ImageFeature(Feature):
             has_own_entry_point=bool(spec.entrypoint),
             has_image_command=lacks_command and not spec.entrypoint,
             outputs=spec.outputs,
+            log_directories=spec.env.get(LOG_DIRECTORIES, "").splitlines(),
             has_gpus=may_get_gpus(spec),
             joins=process.role is Role.SESSION,
         )

@@ -38,6 +38,8 @@ from depalma.agent.monitor.namespaces import READ, SHARED
 TOOLS, HOST, DRIVER = f"{OWN_DIRECTORY}/tools", f"{OWN_DIRECTORY}/host", f"{OWN_DIRECTORY}/driver"
 #: Where the image's working directory is, if a directory of the host covers its own path.
 _UNCOVERED = f"{OWN_DIRECTORY}/application"
+#: These two are for ctl/slurm/on_host/job.sh.
+_WARNINGS, _LOGS = f"{OWN_DIRECTORY}/warnings", f"{OWN_DIRECTORY}/logs"
 #: The exit codes of `docker run`.
 CANNOT_ENTER, _CANNOT_START, _NOT_FOUND = 125, 126, 127
 _OF_THE_HOST = ("/dev", "/sys")
@@ -66,6 +68,7 @@ class Launch(NamedTuple):
     is_command: bool = False  #: it is a job's command, and no worker or helper
     has_files: bool = False  #: the job brings or keeps files in its scratch directory
     outputs: Sequence[str] = ()  #: those that the job declares
+    log_directories: Sequence[str] = ()  #: of the host; they appear below `_LOGS`, where they cover nothing
     has_gpus: bool = False
     joins: bool = False  #: it enters the namespaces of the running task that has the same `changes`
 
@@ -97,7 +100,7 @@ def _create(launch: Launch) -> None:
     _make_new(launch.changes)
 
     namespaces.unshare_mounts()
-    paths = *_OF_THE_HOST, *shared, *lent.values(), launch.cwd
+    paths = *_OF_THE_HOST, *shared, *lent.values(), *launch.log_directories, launch.cwd
     opened = {path: os.open(path, os.O_PATH) for path in paths if os.path.exists(path)}
     with namespaces.overlay_as_root(launch.image, launch.changes, UPPER, former_root=f"{OWN_DIRECTORY}/former"):
         # This comes first: afterwards, mount points would pass for files of the image.
@@ -115,6 +118,8 @@ def _create(launch: Launch) -> None:
             namespaces.mount_memory(_SHARED_MEMORY)
         for path in shared:
             namespaces.show(opened[path], os.path.realpath(path), SHARED)
+        for path in sorted(opened.keys() & launch.log_directories):
+            namespaces.show(opened[path], _LOGS + path, SHARED)
         for inside, path in sorted(lent.items()):
             if path in opened:
                 namespaces.show(opened[path], inside, READ)
@@ -192,18 +197,15 @@ def _with_application_files(
         files.link_here(launch.outputs)
     elif files.has_modules:
         variables["PYTHONPATH"] = f"{variables.get('PYTHONPATH', '')}:{directory}".lstrip(":")
-    sentences = files.warnings()
-    for sentence in sentences:
-        _warn(sentence)
-    if not sentences:
-        _warn_of_other_start(launch)
+    for warning in files.warnings([*launch.shared, here]):
+        _warn(warning)
     return files.words
 
 
 def _warn_of_other_start(launch: Launch) -> None:
     """Names the files among which Docker would start. Any program may read them, whatever the command's words are."""
-    is_elsewhere = launch.is_command and not (launch.cwd or launch.starts_in_image)
-    if is_elsewhere and (names := left_behind(_application_directory(launch), launch.shared)):
+    is_elsewhere = launch.is_command and not _is_in_image(".")
+    if is_elsewhere and (names := left_behind(_application_directory(launch), [*launch.shared, os.getcwd()])):
         directory = launch.working_directory
         _warn(f"the task starts outside of the image's {directory}, so relative paths do not lead to its {names}")
 
@@ -232,11 +234,15 @@ def _variables(launch: Launch) -> dict[str, str]:
 
 
 def _warn(text: str) -> None:
-    os.write(2, os.fsencode(f"depalma: {text}\n"))
+    """Writes to stderr, and leaves a copy for a Slurm script, which opens its log only later. It needs the image."""
+    line = os.fsencode(f"depalma: {text}\n")
+    os.write(2, line)
+    with open(_WARNINGS, "ab") as copy:
+        copy.write(line)
 
 
 def _fail(code: int, reason: str) -> NoReturn:
-    _warn(reason)
+    os.write(2, os.fsencode(f"depalma: {reason}\n"))
     os._exit(code)
 
 

@@ -45,6 +45,10 @@ class ExecRequest(NamedTuple):
     isolated: bool  #: the task is a process below its worker, which alone knows the limits
 
 
+#: In `ProcessExit.error`, a warning for the user follows this. An agent before 0.6 shows both as one text.
+BEFORE_WARNING = "\nwarning: "
+
+
 class ProcessExit(NamedTuple):
     """How a process ended, or why it was not started."""
 

@@ -603,7 +603,7 @@ class Monitor:
             if process.status and not self.has_agent:
                 self.stopping = AGENT_DIED  # the process around it was killed: nobody vouches that its tasks are dead
         self.suspender.forget(process.key)
-        image_problem = self.slot_directories.leave_image(process)
+        image_problem, warning = self.slot_directories.leave_image(process)
         lost_output = self._finish_output(process)
         # The slot is cleared even if the process did not start, since the inputs may be there already.
         problem, output_problem = process.start_failure(), self.slot_directories.finish(process)
@@ -613,6 +613,8 @@ class Monitor:
         code = STUCK if process.stuck and os.WIFSIGNALED(status) else ""
         cause = process.cause or lost_output or LimitExceeded(code, problem or output_problem or image_problem)
         error = "; ".join(filter(None, (cause.words, process.stuck)))
+        if warning:
+            error += msg.BEFORE_WARNING + warning
         began, ended = process.started_at, process.ended_at
         traces = process.wrote, process.usage, process.left_files, process.in_submit_dir, process.left_running
         self._tell_exit(ProcessExit(process.key, status, began, ended, error, cause.code, *traces, deciding_exits))

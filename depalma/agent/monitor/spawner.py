@@ -275,13 +275,13 @@ class SlotDirectories:
             self._scratch_ready.add(slot)
         return path
 
-    def leave_image(self, process: SpawnedProcess) -> str:
+    def leave_image(self, process: SpawnedProcess) -> tuple[str, str]:
         """Keeps or names what a command has written into its image, while its standard error is still open.
 
-        It fails a command that its entry point has not run, and returns the words for the task's record, if any.
+        It fails a command that its entry point has not run. Returns an error and a warning, each of which may be empty.
         """
         if not process.in_image or process.slot < 0:
-            return ""
+            return "", ""
         changes, warning = ImageChanges(f"{self.scratch}/{process.slot}"), ""
         has_skipped_command = changes.has_skipped_command()
         with contextlib.suppress(OSError):  # What could not be moved is named below.
@@ -291,9 +291,8 @@ class SlotDirectories:
             output_pipes.add_to_stderr(os.fsencode(f"depalma: {warning}\n"), process.pipes)
         if has_skipped_command and process.status is not None and os.WIFEXITED(process.status):
             process.status = process.status or 126 << 8
-            return _SKIPPED_COMMAND
-        # A relay has ended by now, so the warning has not reached its file.
-        return warning if process.relay is not None and not process.status else ""
+            return _SKIPPED_COMMAND, warning
+        return "", warning
 
     def finish(self, process: SpawnedProcess) -> str:
         """Moves what a task wrote to its place, and prepares the slot for the next one. Returns what went wrong."""

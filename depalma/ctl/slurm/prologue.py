@@ -11,6 +11,7 @@ from shlex import quote
 from typing import Any
 
 from depalma.ctl.slurm import task_ids
+from depalma.ctl.slurm.image_logs import log_word
 from depalma.ctl.slurm.lab import DEFAULT_PARTITION
 from depalma.ctl.slurm.notation import Array, parse_memory
 from depalma.ctl.slurm.steps.layout import counts_text, spread
@@ -123,7 +124,8 @@ def prologue(slurm: Translation, spec: Mapping[str, Any]) -> Iterator[str]:
     # Tasks that share a file must not erase each other's lines.
     shared = spec.get("count", 1) > 1 and any(_is_shared(file) for file in files[1:])
     mode = "append" if shared or slurm.values.get("open-mode", "").lower().startswith("a") else "truncate"
-    yield f"open_files {directory} {mode} {' '.join(map(quote, files))}"
+    logs = (log_word(file, slurm.values, spec) for file in files[1:])
+    yield f"open_files {directory} {mode} {quote(files[0])} {' '.join(logs)}"
     if slurm.signal and limit_s > slurm.signal.before_s and "warn_signal" not in spec:
         for_script, signal, before_s = slurm.signal
         when = f"{signal} $((SLURM_JOB_END_TIME - {before_s}))"

@@ -24,6 +24,7 @@ from msgspec.structs import replace
 
 from depalma.ctl.session import CliSession
 from depalma.ctl.slurm.bundle import write_bundle
+from depalma.ctl.slurm.image_logs import log_variables
 from depalma.ctl.slurm.lab import Lab
 from depalma.ctl.slurm.prologue import MPIRUN_FUNCTIONS, exported, prologue, variables
 from depalma.ctl.slurm.translation import at_line
@@ -80,6 +81,7 @@ def script_spec(
         for name in [name for name in taken if re.search("[\ud800-\udfff]", taken[name])]:  # a spec holds only UTF-8
             lines.append("export " + shlex.quote(f"{name}={taken.pop(name)}"))
         spec["env"] = taken | variables(script.slurm, spec) | spec.get("env", {})
+        spec["env"] |= log_variables(script.slurm.values, spec)
         stdin = script.slurm.values.get("input", "")
         if not options["stdin"] and os.path.isfile(stdin) and "after" not in spec:  # else the host opens it
             options["stdin"] = script.slurm.values.pop("input")

@@ -104,8 +104,15 @@ open_files() {
     make_file "$1" "$2" "$4"
     [ -z "$4" ] || exec >>"$_d_name" || exit
     make_file "$1" "$2" "$5"
-    [ -z "$5" ] || printf 'stderr goes to %s\n' "$_d_name" >&2
+    [ -z "$5" ] || printf 'stderr goes to %s\n' "${_d_name#/.depalma/logs}" >&2
     [ -z "$5" ] || exec 2>>"$_d_name" || exit
+    # The launcher of an image has said these before the log was open.
+    [ -z "$5" ] || [ ! -f /.depalma/warnings ] || cat /.depalma/warnings >&2
+}
+
+# host_log DIRECTORY PATTERN FALLBACK: prints a pattern that leads out of the image, if the host has that directory.
+host_log() {
+    if [ -d "/.depalma/logs$1" ]; then printf %s "/.depalma/logs$2"; else printf %s "$3"; fi
 }
 
 # signal_at SIGNAL TIME PID: the timer is no child of the process, which might wait for it, and does not outlive it long.
