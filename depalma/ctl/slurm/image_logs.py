@@ -14,6 +14,8 @@ from typing import Any, NamedTuple
 
 from depalma.model.images import LOG_DIRECTORIES
 
+_NO_FILES = ("/dev/null", "/dev/std", "/dev/fd/", "/proc/")
+
 
 class _HostLog(NamedTuple):
     directory: str  #: to be mounted; the prologue makes any that are missing below it
@@ -24,11 +26,7 @@ def _host_log(pattern: str, values: Mapping[str, str], spec: Mapping[str, Any]) 
     """Returns None if the pattern leads to the right place as it is."""
     has_other_start = "container-workdir" in values
     is_outside = has_other_start or os.path.normpath(pattern).startswith(("/", ".."))
-    if (
-        not (spec.get("image") and is_outside)
-        or pattern in ("", "none")
-        or pattern.startswith(("/dev/null", "/dev/std"))
-    ):
+    if not (spec.get("image") and is_outside) or pattern in ("", "none") or pattern.startswith(_NO_FILES):
         return None
     base = os.path.abspath(values.get("chdir", ".") if has_other_start else spec.get("cwd", "."))
     parents = PurePosixPath(os.path.normpath(os.path.join(base, pattern))).parents[:-1]
