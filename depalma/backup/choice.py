@@ -28,6 +28,7 @@ class Choice:
     files: dict[str, Path] = field(default_factory=dict)  #: by digest; damaged ones are left out
     secrets: dict[str, Path] = field(default_factory=dict)  #: by name; the newest that are known
     newest_version: int = 0  #: of any backup in the copy
+    alternative: str = ""  #: tells the user of an earlier or later cluster that the copy has too
 
     @property
     def cluster_file(self) -> Path | None:
@@ -82,13 +83,16 @@ def choose(source: Path, cluster: str, warn: Tell) -> Choice:
     if not is_backup(source):
         return Choice(source, source, access_of(load_whole(source).machine.state))
     if source.is_dir():
-        known = _of_cluster(backups_in(source, warn), cluster, source)
-        candidates = known = _of_same_founding(known, known[0][1], warn)
+        found = _of_cluster(backups_in(source, warn), cluster, source)
+        named = found[0][1]
     else:
         named, around = read_manifest(source), source.resolve().parent
         around = around.parent if around.name == copy_name(named.cluster, named.master) else around
-        known = _of_cluster(backups_in(around, warn), named.cluster, source)
-        candidates, known = [(source, named)], _of_same_founding(known, named, warn)
+        found = _of_cluster(backups_in(around, warn), named.cluster, source)
+    # Masters that begin empty found another cluster of the same name, whose users and secrets do not count here.
+    foreign = {path: each for path, each in found if each.precedes(named) or named.precedes(each)}
+    known = [(path, each) for path, each in found if path not in foreign]
+    candidates = known if source.is_dir() else [(source, named)]
     directories = [BackupDirectory(root) for root in dict.fromkeys(path.parent for path, _ in known)]
 
     def sound(digest: str) -> Path | None:
@@ -103,8 +107,8 @@ def choose(source: Path, cluster: str, warn: Tell) -> Choice:
         if lost := len(manifest.sizes) - len(files):
             warn(f"{lost} of the {len(manifest.sizes)} files of {path} are damaged or missing")
         secrets = {name: file for name, digest in dict(_secrets(known)).items() if (file := sound(digest))}
-        newest = known[0][1]
-        return Choice(path, snapshot, newest.access, manifest, files, secrets, newest.version)
+        access, newest_version = known[0][1].access, found[0][1].version
+        return Choice(path, snapshot, access, manifest, files, secrets, newest_version, _alternative(foreign, named))
     raise Damaged(f"{source} holds no sound backup; take another copy. Nothing was changed")
 
 
@@ -113,16 +117,12 @@ def _secrets(backups: list[tuple[Path, Manifest]]) -> Iterator[tuple[str, str]]:
         yield from manifest.secrets.items()
 
 
-def _of_same_founding(
-    backups: list[tuple[Path, Manifest]], chosen: Manifest, warn: Tell
-) -> list[tuple[Path, Manifest]]:
-    """Leaves out the backups of an earlier or later cluster of the same name, and names the newest of them."""
-    others = {path: each for path, each in backups if each.precedes(chosen) or chosen.precedes(each)}
-    if others:
-        path, other = next(iter(others.items()))
-        side = "before" if other.precedes(chosen) else "after"
-        warn(f"the masters once began empty; to restore the cluster from {side} that instead, give {path}")
-    return [(path, each) for path, each in backups if path not in others]
+def _alternative(foreign: dict[Path, Manifest], chosen: Manifest) -> str:
+    if not foreign:
+        return ""
+    path, newest = next(iter(foreign.items()))
+    side = "before" if newest.precedes(chosen) else "after"
+    return f"the masters once began empty; to restore the cluster from {side} that instead, give {path}"
 
 
 def _of_cluster(backups: list[tuple[Path, Manifest]], cluster: str, source: Path) -> list[tuple[Path, Manifest]]:

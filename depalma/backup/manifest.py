@@ -48,7 +48,7 @@ class Manifest(Struct, frozen=True, kw_only=True):
 
     def precedes(self, other: Manifest) -> bool:
         """Returns whether the masters have begun empty between this backup and the other."""
-        return self.founded_at != other.founded_at and self.saved_at < other.founded_at
+        return self.version > 0 and (self.founded_at or self.saved_at) < other.founded_at
 
     @property
     def order(self) -> tuple[int, float]:

@@ -28,7 +28,7 @@ CLONE_S = 30.0
 
 
 class _Refusals(NamedTuple):
-    """The refusals of an agent whose predecessor may still run tasks."""
+    """The refusals of an agent that has to wait for the end of a lease."""
 
     first_at: float  #: by the wall clock
     last_s: float  #: by the leader's own clock
@@ -77,9 +77,17 @@ class Admission:
         return {host: address for host, (address, at) in self._clones.items() if at > since and not self.waiting(host)}
 
     def waiting(self, name: str) -> str:
-        """Returns advice if a new agent is being refused for a host whose known agent is silent; else nothing."""
+        """Returns advice if an agent is being refused for its tasks, or for a silent predecessor; else nothing."""
         host, since = self._context.state.hosts.get(name), self._refused_since(name)
-        if since is None or host is None or not host.is_silent:
+        if since is None or host is None:
+            return ""
+        if host.facts is None:
+            return (
+                f"the agent of {name} has tasks that these masters do not know, and joins when their leases end; "
+                "if the masters have lost their state, put it back or restore a backup with --force; "
+                "otherwise stop that agent and start it again"
+            )
+        if not host.is_silent:
             return ""
         return (
             f"a new agent of {name} has been waiting since {moment(since)}; "
@@ -104,11 +112,7 @@ class Admission:
         self._refuse_another(hello, host)
         if self._leases.is_given_up(name, hello.incarnation):
             raise NotAdmitted(Refused(f"host {name} was silent for longer than its lease", restart_incarnation=True))
-        has_worked = hello.running or hello.unreported or hello.has_had_leader
-        if has_worked and (host.facts is None or self._is_away_since_restore(host)):
-            # The numbers of its jobs and attempts may be given out again, and the agent would take that for a repeat.
-            reason = f"host {name} has worked for another cluster, or before a restore"
-            raise NotAdmitted(Refused(reason, restart_incarnation=True))
+        self._refuse_foreign_work(hello, host)
         if self._leases.is_losing_attempts(host):
             raise NotAdmitted(Refused(f"tasks of host {name} whose lease is over are being moved"))
         # Before anything is awaited: the lease that its welcome begins runs from this hello.
@@ -125,6 +129,25 @@ class Admission:
             raise NotAdmitted(Refused(f"this master could not record the host: {error}")) from error
         finally:
             self._recording.pop(name, None)
+
+    def _refuse_foreign_work(self, hello: Hello, host: Host) -> None:
+        """Errors: NotAdmitted if the agent has worked for another cluster, or before a restore.
+
+        The numbers of its jobs and attempts may be given out again, and the agent would take that for a repeat.
+        """
+        has_worked = hello.running or hello.unreported or hello.has_had_leader
+        if not has_worked or not (host.facts is None or self._is_away_since_restore(host)):
+            return
+        has_work_under_lease = hello.running or (hello.unreported and hello.has_had_leader)
+        if has_work_under_lease and self._context.state.restore is None and not self._former_names(hello, host):
+            # These masters may only have missed their disks, so the work gets its whole lease to see the right ones.
+            self._note_refusal(host.name)
+            raise NotAdmitted(Refused(f"host {host.name} has tasks that these masters do not know"))
+        reason = f"host {host.name} has worked for another cluster, or before a restore"
+        raise NotAdmitted(Refused(reason, restart_incarnation=True))
+
+    def _note_refusal(self, name: str) -> None:
+        self._refusals[name] = _Refusals(self._refused_since(name) or self._context.wall(), self._context.clock())
 
     def _is_away_since_restore(self, host: Host) -> bool:
         restore = self._context.state.restore
@@ -148,7 +171,7 @@ class Admission:
         # The other agent may run its tasks until its lease ends, by its own clock.
         left_s = self._leases.left_s(host.name, host.facts, now, host.longest_lease_s)
         if may_run and left_s >= 0:
-            self._refusals[host.name] = _Refusals(self._refused_since(host.name) or self._context.wall(), now)
+            self._note_refusal(host.name)
             if connected:
                 self._clones[host.name] = hello.facts.address, now
             if hello.unreported:
@@ -160,12 +183,15 @@ class Admission:
 
     async def _replace_former_names(self, hello: Hello, host: Host) -> None:
         """Comes before the host is up, so that the next leader finishes it. Errors: as of `_record`."""
-        context = self._context
-        if host.facts is None and hello.facts.identity.installation:
-            listed = {each.name for each in context.config.hosts}
-            for old in former_names(host, hello.facts.identity, context.state.hosts.values(), listed):
-                for command in hand_over(old, host, context.wall()):
-                    await context.execute(command)
+        for old in self._former_names(hello, host):
+            for command in hand_over(old, host, self._context.wall()):
+                await self._context.execute(command)
+
+    def _former_names(self, hello: Hello, host: Host) -> list[Host]:
+        if host.facts is not None or not hello.facts.identity.installation:
+            return []
+        listed = {each.name for each in self._context.config.hosts}
+        return former_names(host, hello.facts.identity, self._context.state.hosts.values(), listed)
 
     async def _record(self, hello: Hello, host: Host) -> None:
         """Errors: Rejected, NotLeader, OutcomeUnknown."""

@@ -110,7 +110,7 @@ class ClusterState:
         self.feature_level = LEVEL_0_1  #: every master understands it (model/features.py)
         self.next_job = 1  #: id of the next job
         self.restore: Restore | None = None
-        #: When the first host was added; 0 if not known. Masters before 0.6 skip it, so no outcome may depend on it.
+        #: See `note_founding`; 0 if not known. Masters before 0.6 skip it, so no outcome may depend on it.
         self.founded_at = 0.0
         self.jobs: dict[int, Job] = {}  #: in order of id
         self.hosts: dict[str, Host] = {}
@@ -278,6 +278,11 @@ class ClusterState:
         self.changes.hosts.add(host.name)
         self.host_index.note((host.name,), self.hosts)
         self.quotas.forget_cards()
+
+    def note_founding(self, at: float) -> None:
+        """Takes this time for the cluster's founding, if no master or host has been recorded before."""
+        if not (self.founded_at or self.masters or self.hosts or self.term or self.restore):
+            self.founded_at = at
 
     def check_invariants(self) -> None:
         """Checks every rule that ties the parts together. Errors: BrokenInvariant that names what does not fit."""

@@ -36,7 +36,7 @@ from depalma.errors import DepalmaError
 from depalma.files.chunking import manifest_of
 from depalma.master import Master
 from depalma.model import Payload
-from depalma.state.commands import AddHost, AddUser, CancelJobs, ForgetJobs, RevokeHost, RevokeTokens
+from depalma.state.commands import AddUser, CancelJobs, ForgetJobs, RevokeHost, RevokeTokens
 from depalma.state.commands.origin import Origin
 from tests.support.one_master import COMMAND, eventually, running_master, submit
 
@@ -273,7 +273,7 @@ async def test_a_cluster_that_began_empty_displaces_no_backup(lab: Lab, tmp_path
             await submit(master)
             await empty.save()
             assert "holds more than this cluster has done" in empty.copy()
-    assert choose(lab.place, "", print).path == precious
+    assert choose(lab.place, "", pytest.fail).path == precious
 
 
 @pytest.mark.parametrize(("limit_bytes", "hours"), [(99, [0, 1, 2, 24, 48]), (10, [0, 1]), (0, [0])])
@@ -292,16 +292,16 @@ async def test_a_cluster_that_began_empty_and_has_done_more_keeps_and_names_the_
     made = []
     for backups in (1, 6):
         async with running_master(tmp_path, backup_every_s=0, backup_dir=str(place)) as master:
-            await master.execute(AddHost("", "added", (), {}, 0, 1, 0, time.time()))
+            await eventually(lambda: master.state.masters)
             for _ in range(backups):
                 for _ in range(backups):
                     await submit(master, COMMAND)
                 made.append(await Lab(master, tmp_path).back_up())
         shutil.rmtree(tmp_path / "m1")
-    said: list[str] = []
-    assert choose(place, "", said.append).path == made[-1]
-    assert said[0].endswith(f"from before that instead, give {made[0]}")
-    assert choose(made[0], "", said.append).newest_version == read_manifest(made[0]).version
+    newest, former = choose(place, "", pytest.fail), choose(made[0], "", pytest.fail)
+    assert newest.path == made[-1]
+    assert newest.alternative.endswith(f"from before that instead, give {made[0]}")
+    assert former.newest_version == newest.newest_version, "whichever is restored last has to outrank the other"
 
 
 async def test_a_defect_in_saving_is_told_and_stops_no_master(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

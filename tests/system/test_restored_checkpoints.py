@@ -369,14 +369,28 @@ def test_a_master_that_has_begun_empty_says_so_and_can_still_be_restored(lab, cl
 
 
 @pytest.mark.parametrize("cluster", [{"agents": 1}], indirect=True)
-@pytest.mark.parametrize("has_ended", [True, False])
-def test_a_cluster_that_has_begun_empty_takes_no_former_attempt_for_its_own(
-    lab, cluster, client, wait_until, has_ended
-):
-    former = client.command(["sh", "-c", f"echo former >&2; sleep {0 if has_ended else 1000}"])
-    wait_until(lambda: former.view().state == ("succeeded" if has_ended else "running"))
+def test_a_cluster_that_has_begun_empty_takes_no_former_attempt_for_its_own(lab, cluster, client):
+    cluster.kill("m1")
+    cluster.restart("m1")  # The agent sees a higher term than the empty cluster will have.
+    former = client.command(["sh", "-c", "echo former >&2"]).wait(60)
     lab.lose_masters_and_reboot()
     lab.start("m1")
     with cluster.client() as of_empty:
-        new = of_empty.command(["echo", "new"]).wait(60)
+        new = of_empty.command(["echo", "new"]).wait(120)
         assert (new.id, new.logs(), new.logs(stream="stderr")) == (former.id, "new\n", "")
+
+
+@pytest.mark.parametrize("cluster", [{"agents": 1, "settings": {"lease_s": 200}}], indirect=True)
+def test_a_master_that_starts_without_its_disk_for_a_moment_costs_no_task(lab, cluster, client, ctl, wait_until):
+    own, aside, gate = cluster.directory / "m1", cluster.directory / "aside", lab.directory / "gate"
+    os.mkfifo(gate)
+    job = client.command(["cat", str(gate)], restartable=False)
+    with gate.open("w"):
+        cluster.kill("m1")
+        own.rename(aside)
+        lab.start("m1")
+        wait_until(lambda: "has tasks that these masters do not know" in ctl("doctor", code=None).stdout)
+        lab.lose_masters_and_reboot()
+        aside.rename(own)
+        lab.start("m1")
+    assert job.wait(60).state == "succeeded"

@@ -348,6 +348,7 @@ class AgentCore:
         self.leases.clear()
         self.connected = False
         self.incarnation = ""
+        self.term = 0  # A new incarnation needs a commit, which no deposed leader gets. Another cluster may be younger.
 
     def _on_rejoined(self, event: ev.Rejoined, now: float) -> None:
         self.incarnation = event.incarnation

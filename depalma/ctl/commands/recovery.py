@@ -81,6 +81,8 @@ def restore(
 
     session: CliSession = context.obj
     choice = choose(copy, config.load(file).cluster if file.exists() else "", session.warn)
+    if choice.alternative:
+        session.warn(choice.alternative)
     age = f", saved {duration(time.time() - choice.manifest.saved_at)} ago" if choice.manifest else ""
     session.narrate(f"restoring {choice.path}{age}")
     if revoke_tokens:

@@ -193,6 +193,8 @@ def inspect_command(session: CliSession, file: Path) -> None:
     if is_backup(file):
         damage: list[str] = []
         choice = choose(file, "", damage.append)
+        if choice.alternative:
+            session.warn(choice.alternative)
         if damage:
             raise failures.Failure(f"{'; '.join(damage)}. A restore would take {choice.path}", code="damaged")
         value = {**_fields(inspect(choice.snapshot, choice.blobs, choice.blobs_on_hosts)), "file": str(choice.path)}
@@ -306,6 +308,8 @@ def restore_command(session: CliSession, file: Path, cluster_file: Path, ids: tu
     chosen, elsewhere = _chosen(wanted, ids)
     if is_backup(file):
         choice = choose(file, wanted.cluster, session.warn)
+        if choice.alternative:
+            session.warn(choice.alternative)
         file = choice.path
         session.narrate(f"restoring {file}")
         done = restore_masters(choice, wanted, chosen, session.warn, force=force)

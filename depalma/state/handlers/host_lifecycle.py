@@ -35,8 +35,7 @@ def add_host(state: ClusterState, command: AddHost) -> Applied | CommandRejected
         return CommandRejected(
             "host_removed", f"host {command.name} of the cluster file was removed; host add brings it back"
         )
-    if not (state.founded_at or state.hosts or state.term):
-        state.founded_at = command.at
+    state.note_founding(command.at)
     host = state.hosts[command.name] = Host(
         command.name, command.groups, command.labels, command.priority, command.slots, command.gpus, command.at
     )

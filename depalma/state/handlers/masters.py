@@ -15,6 +15,7 @@ from depalma.state.event_log import Detail
 
 def change_masters(state: ClusterState, command: ChangeMasters) -> Applied | CommandRejected:
     """Notes who the masters are now. The leader has checked them; the change is in force already."""
+    state.note_founding(command.at)
     before = state.masters
     state.masters = {master.id: master for master in command.masters}
     state.dedup.keep("change_masters", command.request, None, command.at)
