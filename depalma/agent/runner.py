@@ -18,6 +18,7 @@ import msgspec
 from msgspec.structs import replace
 
 from depalma.agent.core.events import (
+    DROPPED_FILES,
     AnyEvent,
     AttemptsEnded,
     LocalAttempt,
@@ -278,7 +279,7 @@ class Runner:
         self.directories.of(user).collect(ref, "", wrote=end.wrote, left_files=end.left_files)
         error, _, warning = end.error.partition(msg.BEFORE_WARNING)
         if warning:
-            command.attempt.warnings["monitor"] = as_warning(warning)
+            command.attempt.warnings[DROPPED_FILES] = as_warning(warning)
         code, error = os.waitstatus_to_exitcode(end.status), printable(error)
         outcome = "failed" if code or end.error_code else "succeeded"
         if code and not end.error_code:

@@ -11,7 +11,7 @@ from depalma.model.checkpoints import Checkpoint, CheckpointView, CommitWarning
 #: After so many attempts in a row have failed from one version, the next ones get the other.
 FAILURES_PER_VERSION = 2
 KEPT_VERSIONS = 2
-MOST_WARNINGS = 4
+MOST_WARNINGS = 5  #: at least one for each topic that agents send
 
 
 class Version(Struct, frozen=True, array_like=True, gc=False):

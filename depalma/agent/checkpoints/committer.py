@@ -21,6 +21,7 @@ from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.core.events import (
     AWAITS_ROOM,
     DOUBTFUL_CHECKPOINT,
+    DROPPED_FILES,
     EARLIER_FAILURE,
     UNKEPT_CHECKPOINT,
     LocalAttempt,
@@ -227,12 +228,12 @@ class Committer(AttemptListener):
             if not commits.stored:
                 return
             report = self._core.uploading.get(ref)
-            if self._crashes.may_have_committed_crash(ref):
+            if is_explained := self._crashes.may_have_committed_crash(ref):
                 self._crashes.warn_of_suspects(ref)
             has_just_failed = (
                 report and report.outcome == "failed" and time.monotonic() < commits.unrequested_at_s + _SLOW_EXIT_S
             )
-            if has_just_failed and _warnings_of(attempt) == commits.warnings:
+            if has_just_failed and not is_explained:
                 text = "the checkpoint may be half written: the task failed just after --checkpoint-every had taken it"
                 self._runner.emit(WarnUser(ref, _LATE_FAILURE, text))
             if _warnings_of(attempt) != commits.warnings:
@@ -401,7 +402,9 @@ class Committer(AttemptListener):
 
 def _warnings_of(attempt: LocalAttempt) -> tuple[CommitWarning, ...]:
     """Returns those warnings of an attempt that are stored with its commits."""
-    topics = filter(attempt.warnings.get, (DOUBTFUL_CHECKPOINT, EARLIER_FAILURE, _LATE_FAILURE, _LEFT_OUT))
+    topics = filter(
+        attempt.warnings.get, (DOUBTFUL_CHECKPOINT, EARLIER_FAILURE, _LATE_FAILURE, _LEFT_OUT, DROPPED_FILES)
+    )
     return tuple(CommitWarning(topic, attempt.warnings[topic]) for topic in topics)
 
 

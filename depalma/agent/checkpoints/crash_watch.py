@@ -43,6 +43,8 @@ class Program:
 
     def __init__(self, process: TaskProcess) -> None:
         self.process = process
+        script = process.python_program()  # A script may run several programs that are all called `python`.
+        self._name = script if script.endswith(".py") or script == "srun" else process.name
         # A shell starts its background commands with SIGINT and SIGQUIT ignored.
         self.is_in_background = signal.SIGQUIT in process_tree.signals_in(process.pid, b"SigIgn") or any(
             signal.SIGINT in process_tree.signals_in(above.pid, b"SigIgn") for above in process.ancestors()
@@ -78,7 +80,7 @@ class Program:
     def end(self) -> str:
         """Returns its name, and how it has ended."""
         code = self.exit_code or 0
-        return f"{self.process.name} died of signal {-code}" if code < 0 else f"{self.process.name} exited with {code}"
+        return f"{self._name} died of signal {-code}" if code < 0 else f"{self._name} exited with {code}"
 
     def failure(self) -> str:
         """Returns how it has ended, and why that matters."""

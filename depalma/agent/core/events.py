@@ -257,6 +257,8 @@ UNKEPT_CHECKPOINT = "unkept checkpoint"
 DOUBTFUL_CHECKPOINT = "doubtful checkpoint"
 #: The same for a program that had failed before the files changed. It is mostly harmless, and must not hide the other.
 EARLIER_FAILURE = "earlier failure"
+#: The topic of the warning that files which the attempt wrote were thrown away at its end.
+DROPPED_FILES = "dropped files"
 #: The topic of the warning that an ended attempt has for as long as it waits for room in the store.
 AWAITS_ROOM = "room"
 

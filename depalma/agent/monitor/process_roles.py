@@ -10,6 +10,7 @@ import enum
 import os
 import re
 from collections.abc import Iterable, Iterator
+from itertools import takewhile
 
 from depalma.agent.monitor import process_tree, shell_traps
 
@@ -77,6 +78,18 @@ class TaskProcess:
         while above is not None:
             yield above
             above = above.parent
+
+    def python_program(self) -> str:
+        """Returns the name of the script or module that it runs; empty if it is no Python, or has neither."""
+        # In an image, Depalma's own tools run as `LOADER --library-path DIRECTORIES PYTHON …` (agent/images/tools.py).
+        is_loader = self.executable.startswith(("ld-", "ld.so", "ld64."))
+        # Reading the command line of a process that waits for a file server might hang.
+        if self.stat.state == "D" or not (is_loader or self.executable.startswith("python")):
+            return ""
+        words = os.fsdecode(process_tree.read(f"/proc/{self.pid}/cmdline")).split("\0")
+        arguments = takewhile(lambda word: word != "-c", words[4:] if is_loader else words[1:])
+        names = (os.path.basename(word) for word in arguments if not word.startswith("-"))
+        return next((name for name in names if name != "steps.pyz"), "")  # Our srun is `steps.pyz srun`.
 
     def is_alive(self) -> bool:
         """Returns whether the process can still do anything."""
@@ -164,14 +177,7 @@ def readers_of(writers: list[TaskProcess], candidates: list[TaskProcess]) -> lis
 
 def is_launcher(process: TaskProcess) -> bool:
     """Returns whether a process is one of the known programs that only start another one."""
-    if process.name in _LAUNCHERS:
-        return True
-    # Reading the command line of a process that waits for a file server might hang.
-    if process.stat.state == "D" or not process.executable.startswith("python"):
-        return False
-    arguments = os.fsdecode(process_tree.read(f"/proc/{process.pid}/cmdline")).split("\0")[1:]
-    names = (os.path.basename(word) for word in arguments if not word.startswith("-"))
-    return next((name for name in names if name != "steps.pyz"), "") in _LAUNCHERS  # Our srun is `steps.pyz srun`.
+    return process.name in _LAUNCHERS or process.python_program() in _LAUNCHERS
 
 
 def _executable(pid: int, stat: process_tree.ProcessStat) -> str:

@@ -11,6 +11,7 @@ import pytest
 from depalma.agent.checkpoints import crash_watch
 from depalma.agent.checkpoints.crash_watch import CrashWatch, programs_among
 from depalma.agent.checkpoints.directory import CheckpointDirectory
+from depalma.agent.images import tools
 from depalma.agent.monitor import process_tree
 
 pytestmark = [
@@ -175,6 +176,13 @@ def test_new_files_are_told_from_committed_ones(line, counts, tmp_path):
 )
 def test_a_doubtful_failure_gets_a_warning(line, warns, tmp_path):
     assert bool(problem_after(line, tmp_path, with_warnings=True)) == warns
+
+
+def test_srun_is_a_launcher_also_if_an_image_runs_it_through_the_hosts_loader(tmp_path):
+    (tmp_path / "steps.pyz").write_text("import subprocess, sys; subprocess.run(sys.argv[2:], close_fds=False)")
+    loader, libraries = tools._loader_and_libraries()
+    srun = f"{loader} --library-path {':'.join(libraries)} {sys.executable} -I -S steps.pyz srun"
+    assert problem_after(f"{srun} ./run ckpt/old 3", tmp_path).startswith("run exited with 3")
 
 
 def test_many_later_failures_do_not_displace_a_crash(tmp_path, monkeypatch):
