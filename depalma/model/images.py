@@ -22,8 +22,8 @@ JOB_IMAGE = "DEPALMA_JOB_IMAGE"
 HOST_CWD = "DEPALMA_HOST_CWD"
 #: With this ending of that variable, the task fails on a host that lacks the directory.
 REQUIRED_CWD = "/."
-#: A variable of the job: the host's directories, one on each line, in which a Slurm script opens its logs.
-LOG_DIRECTORIES = "DEPALMA_LOG_DIRECTORIES"
+#: A variable of the job: the host's directories, one on each line, that a Slurm script's prologue has to reach.
+OUTSIDE_DIRECTORIES = "DEPALMA_OUTSIDE_DIRECTORIES"
 #: The Python of an image, unless the user names another one.
 IMAGE_PYTHON = "python3"
 #: As the only word of a command, this stands for the image's own command.
@@ -97,6 +97,14 @@ class ImageAnswer(Struct, frozen=True):
     image: Image | None = None
     problem: str = ""  #: why no host can get the image
     is_throttled: bool = False  #: hosts reach the registry, but it limits their requests
+
+
+def outside_prefix(directory: str) -> str:
+    """Returns what precedes the path of one of the `OUTSIDE_DIRECTORIES` in the image.
+
+    Each depth has its own prefix, so that none is mounted within another, whose links might lead anywhere.
+    """
+    return f"/.depalma/outside/{directory.count('/'):02}"
 
 
 def fingerprint(*parts: object) -> str:

@@ -480,6 +480,29 @@ def test_a_slurm_log_is_on_the_host_and_has_the_images_warnings(ctl, client, ima
     assert "are not kept: /data/model;" in client.job(int(job)).tasks()[0].warnings[0]
 
 
+def test_a_slurm_job_that_starts_in_the_image_finds_its_submit_directory(ctl, image, tmp_path):
+    (tmp_path / "model").write_text("mine\n")
+    options = f"--container-image={image()}", "--container-workdir=/app", f"--chdir={tmp_path}", "--output=%t.out"
+    ctl("srun", *options, *shell("cat model $SLURM_SUBMIT_DIR/model"))
+    assert (tmp_path / "0.out").read_text() == "model\nmine\n"
+
+
+def test_a_slurm_log_follows_a_link_or_falls_back_to_the_scratch_directory(ctl, client, image, tmp_path):
+    for name in ("code", "disk"):
+        (tmp_path / name).mkdir()
+    (tmp_path / "code/logs").symlink_to(tmp_path / "disk")
+    options = f"--container-image={image()}", "--chdir=code", "--output=/on-no-host/out", "--error=logs/err"
+    job = ctl("sbatch", "--parsable", "--wait", *options, "--wrap", "echo one; echo two >&2").stdout
+    assert (tmp_path / "disk/err").read_text().endswith("two\n")
+    assert files_of(client.job(int(job)), tmp_path) == {"out": "one\n"}
+
+
+def test_the_last_attempt_names_the_files_that_an_earlier_one_has_left_in_the_image(client, image):
+    line = "[ -e ckpt/step ] || { touch ckpt/step /data/best; exit 85; }"
+    job = client.command(shell(line), image=image(), checkpoint="ckpt", checkpoint_exit_code=85).wait(100)
+    assert "in an earlier attempt: files in the image are not kept: /data/best" in job.tasks()[0].warnings[0]
+
+
 def test_a_copy_with_edits_keeps_an_image_whose_archive_is_gone(ctl, value, image, tmp_path):
     archive = image()
     (tmp_path / "step").write_text("exit 1")

@@ -16,7 +16,15 @@ from depalma.agent.launch.feature import Feature
 from depalma.agent.launch.plan import LaunchPlan, Process, Role
 from depalma.agent.launch.variables import Source
 from depalma.agent.monitor.image_roots import ROOT_SUFFIX
-from depalma.model.images import HOST_CWD, IMAGE_COMMAND, JOB_IMAGE, LOG_DIRECTORIES, REQUIRED_CWD, Image
+from depalma.model.images import (
+    HOST_CWD,
+    IMAGE_COMMAND,
+    JOB_IMAGE,
+    OUTSIDE_DIRECTORIES,
+    REQUIRED_CWD,
+    Image,
+    outside_prefix,
+)
 from depalma.model.jobs import JobSpec, may_get_gpus
 from depalma.model.submit_directory import SUBMIT_DIR_ID
 
@@ -59,6 +67,7 @@ class ImageFeature(Feature):
         has_files = plan.has_staged_files or spec.outputs or SUBMIT_DIR_ID in spec.env or plan.job.is_function
         working_directory = for_this_host(image).working_directory
         lacks_command = process.role is Role.COMMAND and list(process.argv) == [IMAGE_COMMAND]
+        outside = spec.env.get(OUTSIDE_DIRECTORIES, "").splitlines()
         launch = self._runtime.launch(image, plan.user, plan.scratch, passed_on)._replace(
             variables=variables_of(image) | of_loader,
             cwd=spec.cwd,
@@ -72,7 +81,7 @@ class ImageFeature(Feature):
             has_own_entry_point=bool(spec.entrypoint),
             has_image_command=lacks_command and not spec.entrypoint,
             outputs=spec.outputs,
-            log_directories=spec.env.get(LOG_DIRECTORIES, "").splitlines(),
+            outside_directories=[(outside_prefix(path) + path, path) for path in outside if os.path.isabs(path)],
             has_gpus=may_get_gpus(spec),
             joins=process.role is Role.SESSION,
         )

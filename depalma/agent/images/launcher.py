@@ -39,7 +39,7 @@ TOOLS, HOST, DRIVER = f"{OWN_DIRECTORY}/tools", f"{OWN_DIRECTORY}/host", f"{OWN_
 #: Where the image's working directory is, if a directory of the host covers its own path.
 _UNCOVERED = f"{OWN_DIRECTORY}/application"
 #: These two are for ctl/slurm/on_host/job.sh.
-_WARNINGS, _LOGS = f"{OWN_DIRECTORY}/warnings", f"{OWN_DIRECTORY}/logs"
+_WARNINGS, _OUTSIDE = f"{OWN_DIRECTORY}/warnings", f"{OWN_DIRECTORY}/outside"
 #: The exit codes of `docker run`.
 CANNOT_ENTER, _CANNOT_START, _NOT_FOUND = 125, 126, 127
 _OF_THE_HOST = ("/dev", "/sys")
@@ -68,7 +68,7 @@ class Launch(NamedTuple):
     is_command: bool = False  #: it is a job's command, and no worker or helper
     has_files: bool = False  #: the job brings or keeps files in its scratch directory
     outputs: Sequence[str] = ()  #: those that the job declares
-    log_directories: Sequence[str] = ()  #: of the host; they appear below `_LOGS`, where they cover nothing
+    outside_directories: Sequence[tuple[str, str]] = ()  #: paths below `_OUTSIDE`, and what they show of the host
     has_gpus: bool = False
     joins: bool = False  #: it enters the namespaces of the running task that has the same `changes`
 
@@ -100,7 +100,7 @@ def _create(launch: Launch) -> None:
     _make_new(launch.changes)
 
     namespaces.unshare_mounts()
-    paths = *_OF_THE_HOST, *shared, *lent.values(), *launch.log_directories, launch.cwd
+    paths = *_OF_THE_HOST, *shared, *lent.values(), *dict(launch.outside_directories).values(), launch.cwd
     opened = {path: os.open(path, os.O_PATH) for path in paths if os.path.exists(path)}
     with namespaces.overlay_as_root(launch.image, launch.changes, UPPER, former_root=f"{OWN_DIRECTORY}/former"):
         # This comes first: afterwards, mount points would pass for files of the image.
@@ -118,8 +118,10 @@ def _create(launch: Launch) -> None:
             namespaces.mount_memory(_SHARED_MEMORY)
         for path in shared:
             namespaces.show(opened[path], os.path.realpath(path), SHARED)
-        for path in sorted(opened.keys() & launch.log_directories):
-            namespaces.show(opened[path], _LOGS + path, SHARED)
+        os.makedirs(_OUTSIDE, exist_ok=True)
+        for inside, path in launch.outside_directories:
+            if path in opened:
+                namespaces.show(opened[path], inside, SHARED)
         for inside, path in sorted(lent.items()):
             if path in opened:
                 namespaces.show(opened[path], inside, READ)

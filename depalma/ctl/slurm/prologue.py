@@ -11,14 +11,14 @@ from shlex import quote
 from typing import Any
 
 from depalma.ctl.slurm import task_ids
-from depalma.ctl.slurm.image_logs import log_word
 from depalma.ctl.slurm.lab import DEFAULT_PARTITION
 from depalma.ctl.slurm.notation import Array, parse_memory
+from depalma.ctl.slurm.outside_image import log_word
 from depalma.ctl.slurm.steps.layout import counts_text, spread
 from depalma.ctl.slurm.translation import Translation
 from depalma.files import whole_files
 from depalma.model import saved_text
-from depalma.model.images import Image
+from depalma.model.images import Image, outside_prefix
 
 #: Variables about the submitter's session or task, which would be wrong on the host, and the cluster's secrets.
 _NOT_EXPORTED = re.compile(
@@ -37,6 +37,7 @@ MPIRUN_FUNCTIONS = tuple(
     f'BASH_FUNC_{name}%%=() {{ PATH="$DEPALMA_SCRATCH/.depalma/steps/bin:$PATH" command {name} "$@"; }}'
     for name in ("mpirun", "mpiexec")
 )
+LOAD_FUNCTIONS = '. "$DEPALMA_SCRATCH/.depalma/slurm/job.sh"'
 _OF_THE_JOB = ("partition", "account", "qos", "reservation", "dependency", "licenses")
 _AS_GIVEN = (
     "gpus", "gpus-per-node", "gpus-per-task", "gpus-per-socket", "cpus-per-gpu", "ntasks-per-gpu", "ntasks-per-core",
@@ -104,7 +105,7 @@ def variables(slurm: Translation, spec: Mapping[str, Any]) -> dict[str, str]:
 
 def prologue(slurm: Translation, spec: Mapping[str, Any]) -> Iterator[str]:
     """Yields lines for /bin/sh, which use on_host/job.sh. `spec` has one task for each index of an array."""
-    yield '. "$DEPALMA_SCRATCH/.depalma/slurm/job.sh"'
+    yield LOAD_FUNCTIONS
     if "count" in spec:
         first = spec.get("first_index", 0)
         tasks = sorted(set(spec.get("indices", ()))) or range(first, first + spec["count"])
@@ -114,6 +115,9 @@ def prologue(slurm: Translation, spec: Mapping[str, Any]) -> Iterator[str]:
     limit_s = int(spec.get("timeout_s", 0))
     if slurm.nodes > 1:
         yield f"unset {' '.join(name for name in _OF_MEMBERS if name not in spec.get('env', ()))}"
+    if spec.get("image") and "cwd" in spec:
+        substitute = "$DEPALMA_SCRATCH" if "container-workdir" in slurm.values else "$PWD"
+        yield f'find_submit_directory {outside_prefix(os.getcwd())} "{substitute}"'
     yield f"begin_job {limit_s} {slurm.nodes}"
     directory = '"$PWD"' if "cwd" in spec else '"$SLURM_SUBMIT_DIR"'
     streams = {"input": "stdin", "output": "stdout", "error": "stderr"}
@@ -124,7 +128,9 @@ def prologue(slurm: Translation, spec: Mapping[str, Any]) -> Iterator[str]:
     # Tasks that share a file must not erase each other's lines.
     shared = spec.get("count", 1) > 1 and any(_is_shared(file) for file in files[1:])
     mode = "append" if shared or slurm.values.get("open-mode", "").lower().startswith("a") else "truncate"
-    logs = (log_word(file, slurm.values, spec) for file in files[1:])
+    logs = (
+        log_word(file, slurm.values, spec.get("cwd", "")) if spec.get("image") else quote(file) for file in files[1:]
+    )
     yield f"open_files {directory} {mode} {quote(files[0])} {' '.join(logs)}"
     if slurm.signal and limit_s > slurm.signal.before_s and "warn_signal" not in spec:
         for_script, signal, before_s = slurm.signal

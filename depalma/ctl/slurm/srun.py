@@ -13,6 +13,8 @@ from depalma.ctl.commands.run import attend
 from depalma.ctl.interruptions import attending
 from depalma.ctl.slurm.lab import Lab
 from depalma.ctl.slurm.options import SRUN
+from depalma.ctl.slurm.outside_image import LOG_OPTIONS, log_word, mount_variables
+from depalma.ctl.slurm.prologue import LOAD_FUNCTIONS
 from depalma.ctl.slurm.sbatch import job_of
 from depalma.ctl.spec.job_options import stored
 from depalma.ctl.spec.post_job import post_job
@@ -30,13 +32,15 @@ def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
     if not words:
         raise ValueError("No command given to execute")
     session = lab.session
-    step = [f"--{name}={options.pop(name)}".removesuffix("=") for name in _OF_THE_STEP if name in options]
-    text = 'exec "$@"' if "pty" in options else f'exec srun {shlex.join(step)} -- "$@"'
+    given, options = options, {name: value for name, value in options.items() if name not in _OF_THE_STEP}
+    text = 'exec "$@"' if "pty" in options else _step_line(given)
     options = {"job-name": PurePath(words[0]).name, "no-requeue": ""} | options
     # The comment names the functions that have to be sent along.
     spec = job_of(lab, Script(f"{text} # {' '.join(' '.join(words).split())}\n", name="srun"), options, words)
     if spec is None:
         return 0
+    if "container-image" in given:
+        spec["env"] |= mount_variables(given, spec.get("cwd", ""))
     if "pty" in options:
         from depalma.ctl.interactive import run_interactive
 
@@ -47,6 +51,17 @@ def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
     session.quiet = "quiet" in options
     with attending(session, job):
         return attend(session, job)
+
+
+def _step_line(options: dict[str, str]) -> str:
+    words = {
+        name: shlex.quote(f"--{name}={options[name]}".removesuffix("=")) for name in _OF_THE_STEP if name in options
+    }
+    logs = words.keys() & LOG_OPTIONS if "container-image" in options else ()
+    for name in logs:
+        words[name] = f"--{name}={log_word(options[name], options, options.get('chdir', ''))}"
+    line = f'exec srun {" ".join(words.values())} -- "$@"'
+    return f"{LOAD_FUNCTIONS}; {line}" if logs else line
 
 
 def _stdin(lab: Lab) -> bytes:

@@ -170,6 +170,8 @@ class Translation:
 
     def _plain(self) -> None:
         for name, value in self._open.items():
+            if name == "chdir" and self._open.get("container-workdir"):
+                continue  # It only says where the logs are.
             if name in _RENAMED and value:
                 self._add(name, _RENAMED[name], value)
             elif name in _FLAGS:

@@ -104,15 +104,34 @@ open_files() {
     make_file "$1" "$2" "$4"
     [ -z "$4" ] || exec >>"$_d_name" || exit
     make_file "$1" "$2" "$5"
-    [ -z "$5" ] || printf 'stderr goes to %s\n' "${_d_name#/.depalma/logs}" >&2
+    [ -z "$5" ] || printf 'stderr goes to %s\n' "${_d_name#/.depalma/outside/??}" >&2
     [ -z "$5" ] || exec 2>>"$_d_name" || exit
     # The launcher of an image has said these before the log was open.
     [ -z "$5" ] || [ ! -f /.depalma/warnings ] || cat /.depalma/warnings >&2
 }
 
-# host_log DIRECTORY PATTERN FALLBACK: prints a pattern that leads out of the image, if the host has that directory.
+# host_log PREFIX DIRECTORY ABSOLUTE PATTERN: prints a pattern that leads out of the image (outside_image.py).
 host_log() {
-    if [ -d "/.depalma/logs$1" ]; then printf %s "/.depalma/logs$2"; else printf %s "$3"; fi
+    file_name / "$1$3"
+    if [ ! -d /.depalma/outside ]; then
+        printf %s "$4" # The agent is older than 0.6.
+    elif [ -d "$1$2" ] && mkdir -p "${_d_name%/*}" 2>/dev/null && [ -w "${_d_name%/*}" ]; then
+        printf %s "$1$3"
+    else
+        printf 'depalma: the task cannot write %s on this host, so that log is in its scratch directory\n' "$3" >&2
+        printf %s "$DEPALMA_SCRATCH/${3##*/}"
+    fi
+}
+
+# find_submit_directory PREFIX SUBSTITUTE: for a job that starts elsewhere. Its image may have other files at that path.
+find_submit_directory() {
+    if [ ! -d /.depalma/outside ] || [ "$SLURM_SUBMIT_DIR" = / ]; then
+        return
+    elif [ ! -d "$1$SLURM_SUBMIT_DIR" ]; then
+        SLURM_SUBMIT_DIR=$2
+    elif [ ! "$1$SLURM_SUBMIT_DIR" -ef "$SLURM_SUBMIT_DIR" ]; then
+        SLURM_SUBMIT_DIR=$1$SLURM_SUBMIT_DIR
+    fi
 }
 
 # signal_at SIGNAL TIME PID: the timer is no child of the process, which might wait for it, and does not outlive it long.
