@@ -272,6 +272,7 @@ class Agent:
             in_use=partial(needs_blob, self._core),
             on_evicted=lambda digest: self.deliver(ev.Evicted(BlobNeed(digest))),
             has_sandboxes=(self._root / "people").exists,
+            is_admitted=lambda: self._core.connected,
         )
         self._blobs.cache.spared = set(self._blobs.cache.chunked.sizes)  # The cluster may be a restored one.
         self._homes = Homes(self._root, self._blobs.cache, partial(needs_home, self._core))

@@ -25,6 +25,7 @@ from depalma.state.printable_text import moment
 HELLO_TIMEOUT_S = 5.0
 #: A refused agent that has not asked again for so long is gone.
 CLONE_S = 30.0
+_UNKNOWN_TASKS = Refused("this host has tasks that these masters do not know")
 
 
 class _Refusals(NamedTuple):
@@ -106,7 +107,7 @@ class Admission:
             listed = any(listed.name == name for listed in self._context.config.hosts)
             if listed and name not in self._context.state.removed:
                 raise NotAdmitted(Refused("the hosts of the cluster file are not recorded yet"))
-            raise NotAdmitted(stranger(name))
+            raise NotAdmitted(_UNKNOWN_TASKS if self._may_lack_state_of(hello) else stranger(name))
         if host.removing:
             raise NotAdmitted(Refused(f"host {name} is being removed from the cluster", stop=True))
         self._refuse_another(hello, host)
@@ -135,16 +136,25 @@ class Admission:
 
         The numbers of its jobs and attempts may be given out again, and the agent would take that for a repeat.
         """
-        has_worked = hello.running or hello.unreported or hello.has_had_leader
-        if not has_worked or not (host.facts is None or self._is_away_since_restore(host)):
+        was_recorded_elsewhere = hello.was_welcomed and hello.incarnation != host.incarnation
+        is_unknown = host.facts is None or self._is_away_since_restore(host)
+        if not (was_recorded_elsewhere or (is_unknown and (hello.running or hello.unreported))):
             return
-        has_work_under_lease = hello.running or (hello.unreported and hello.has_had_leader)
-        if has_work_under_lease and self._context.state.restore is None and not self._former_names(hello, host):
-            # These masters may only have missed their disks, so the work gets its whole lease to see the right ones.
+        if host.facts is None and self._may_lack_state_of(hello):
             self._note_refusal(host.name)
-            raise NotAdmitted(Refused(f"host {host.name} has tasks that these masters do not know"))
-        reason = f"host {host.name} has worked for another cluster, or before a restore"
+            raise NotAdmitted(_UNKNOWN_TASKS)
+        reason = f"host {host.name} was given up, or has worked for another cluster or before a restore"
         raise NotAdmitted(Refused(reason, restart_incarnation=True))
+
+    def _may_lack_state_of(self, hello: Hello) -> bool:
+        """Returns whether an agent has a lease for work that this cluster cannot have assigned.
+
+        These masters may only have started without their disks, so the work gets its whole lease to meet the real ones.
+        """
+        state = self._context.state
+        leased = (*hello.running, *hello.unreported) if hello.was_welcomed else hello.running
+        has_assigned_tasks = state.term > 0
+        return state.restore is None and any(not has_assigned_tasks or job >= state.next_job for job, _, _ in leased)
 
     def _note_refusal(self, name: str) -> None:
         self._refusals[name] = _Refusals(self._refused_since(name) or self._context.wall(), self._context.clock())
@@ -183,15 +193,12 @@ class Admission:
 
     async def _replace_former_names(self, hello: Hello, host: Host) -> None:
         """Comes before the host is up, so that the next leader finishes it. Errors: as of `_record`."""
-        for old in self._former_names(hello, host):
-            for command in hand_over(old, host, self._context.wall()):
-                await self._context.execute(command)
-
-    def _former_names(self, hello: Hello, host: Host) -> list[Host]:
-        if host.facts is not None or not hello.facts.identity.installation:
-            return []
-        listed = {each.name for each in self._context.config.hosts}
-        return former_names(host, hello.facts.identity, self._context.state.hosts.values(), listed)
+        context = self._context
+        if host.facts is None and hello.facts.identity.installation:
+            listed = {each.name for each in context.config.hosts}
+            for old in former_names(host, hello.facts.identity, context.state.hosts.values(), listed):
+                for command in hand_over(old, host, context.wall()):
+                    await context.execute(command)
 
     async def _record(self, hello: Hello, host: Host) -> None:
         """Errors: Rejected, NotLeader, OutcomeUnknown."""

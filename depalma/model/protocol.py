@@ -60,7 +60,7 @@ class Hello(Frame, frozen=True, tag="hello"):
     lends_slots: bool = False
     tells_installed: bool = False
     health: HealthReport | None = None
-    has_had_leader: bool = False  #: this incarnation has, so it may remember jobs and attempts by number; since 0.6
+    was_welcomed: bool = False  #: some leader has recorded this incarnation before; since 0.6
 
 
 class Heartbeat(Frame, frozen=True, tag="beat"):

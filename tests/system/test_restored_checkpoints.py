@@ -384,13 +384,17 @@ def test_a_cluster_that_has_begun_empty_takes_no_former_attempt_for_its_own(lab,
 def test_a_master_that_starts_without_its_disk_for_a_moment_costs_no_task(lab, cluster, client, ctl, wait_until):
     own, aside, gate = cluster.directory / "m1", cluster.directory / "aside", lab.directory / "gate"
     os.mkfifo(gate)
-    job = client.command(["cat", str(gate)], restartable=False)
-    with gate.open("w"):
+    job = client.command(["sh", "-c", f"cat {gate} >got"], outputs=["got"], restartable=False)
+    with gate.open("w") as to_task:
         cluster.kill("m1")
         own.rename(aside)
         lab.start("m1")
         wait_until(lambda: "has tasks that these masters do not know" in ctl("doctor", code=None).stdout)
-        lab.lose_masters_and_reboot()
-        aside.rename(own)
-        lab.start("m1")
-    assert job.wait(60).state == "succeeded"
+        to_task.write(text := os.urandom(5000).hex())
+    wait_until(lambda: os.listdir(cluster.directory / "h1/blobs/cache"))
+    ctl("doctor", code=None)  # Meanwhile the agent could give the output to the wrong master.
+    lab.lose_masters_and_reboot()
+    aside.rename(own)
+    lab.start("m1")
+    job.wait(60).outputs(lab.directory / "outputs")
+    assert (lab.directory / "outputs/got").read_text() == text

@@ -91,6 +91,7 @@ class AgentCore:
         self.term = 0  #: the newest one seen
         self.feature_level = LEVEL_0_1  #: of the cluster, as the last welcome gave it
         self.connected = False  #: a leader has accepted this agent
+        self._welcomed_incarnation: str | None = None
         self.leases = AgentLeases()
         self._hands_over = False
         self._released: list[AttemptRef] = []  #: outliving commands that have ended during this event
@@ -173,7 +174,7 @@ class AgentCore:
             takes_exec_sessions=True,
             lends_slots=True,
             tells_installed=True,
-            has_had_leader=self.leases.until_s > 0,
+            was_welcomed=self.incarnation == self._welcomed_incarnation,
         )
 
     def is_new(self, ref: AttemptRef) -> bool:
@@ -245,7 +246,7 @@ class AgentCore:
             self._actions.append(ev.Reconnect(f"{frame.leader} leads term {frame.term}, but term {self.term} was seen"))
             return
         self.term, self.feature_level = frame.term, frame.feature_level
-        self.connected = True
+        self.connected, self._welcomed_incarnation = True, self.incarnation
         self.leases.host_s = frame.lease_s
         self.leases.rule = frame.survival
         self._renew(self._hello_s)

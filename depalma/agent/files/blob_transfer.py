@@ -20,7 +20,7 @@ import msgspec
 from depalma.agent.files.blob_cache import BlobCache, Cost, Derived
 from depalma.agent.files.chain_fetch import ChainFetch
 from depalma.agent.files.peers import Peers
-from depalma.agent.files.plain_blobs import BlobUnavailable, PlainBlobs
+from depalma.agent.files.plain_blobs import NOT_ADMITTED, BlobUnavailable, PlainBlobs
 from depalma.blobs.chunked_files import Reuse, read_manifest
 from depalma.blobs.errors import BadBlob, NoRoom, StoreFull, UnknownBlob, Unreachable
 from depalma.blobs.pulling import REQUESTS_AT_ONCE, HttpBlobs
@@ -65,13 +65,15 @@ class BlobTransfer:
         in_use: Callable[[str], bool] = lambda _: False,
         on_evicted: Callable[[str], None] = lambda _: None,
         has_sandboxes: Callable[[], bool] = bool,
+        is_admitted: Callable[[], bool] = lambda: True,
     ) -> None:
         self.cache = BlobCache(root, budget_bytes, in_use, on_evicted)
         self.peers = Peers(self.cache.chunked)
         self.cluster_takes_chunks = False  #: The `BlobLink` sets this and `is_linked`.
         self.is_linked = asyncio.Event()
         self._files = self.cache.chunked
-        self._plain = PlainBlobs(session, masters, trust)
+        self._plain = PlainBlobs(session, masters, trust, is_admitted)
+        self._is_admitted = is_admitted
         self._session = session
         self._masters = masters
         self._trust = trust
@@ -248,6 +250,8 @@ class BlobTransfer:
         return problem
 
     async def _try_upload_chunked(self, digest: str, *, awaits_hosts: bool) -> str:
+        if not self._is_admitted():
+            return NOT_ADMITTED
         leader = self._blobs_at(f"{self._leader()}/v1/blobs")
         try:
             manifest = await self._files.manifest(digest)

@@ -29,6 +29,8 @@ _OFFER_S = 5.0
 _REMEMBERED = 10_000
 #: When all masters have denied having a blob so many times, which takes two seconds, waiting longer does not help.
 _DENIALS = 8
+#: Masters that have started without their disks would take an upload, while its report goes to the real ones later.
+NOT_ADMITTED = "no leader has accepted this agent"
 
 
 class BlobUnavailable(DepalmaError):
@@ -42,7 +44,14 @@ class _NotFound(BlobUnavailable):
 class PlainBlobs:
     """Fetches and uploads whole files. `masters` gives the base URLs, the leader first."""
 
-    def __init__(self, session: aiohttp.ClientSession, masters: Callable[[], list[str]], trust: Trust | None) -> None:
+    def __init__(
+        self,
+        session: aiohttp.ClientSession,
+        masters: Callable[[], list[str]],
+        trust: Trust | None,
+        is_admitted: Callable[[], bool] = lambda: True,
+    ) -> None:
+        self._is_admitted = is_admitted
         self._session = session
         self._trust = trust
         self._masters = masters
@@ -159,6 +168,8 @@ class PlainBlobs:
         timeout: aiohttp.ClientTimeout,
     ) -> str:
         """Offers a blob to one master after the other. Returns the last problem; empty = it was uploaded."""
+        if not self._is_admitted():
+            return NOT_ADMITTED
         urls = self._masters()
         problem = "no master is known"
         headers = {"Content-Length": str(size_bytes), "Content-Type": "application/octet-stream"}
