@@ -48,7 +48,8 @@ class Manifest(Struct, frozen=True, kw_only=True):
 
     def precedes(self, other: Manifest) -> bool:
         """Returns whether the masters have begun empty between this backup and the other."""
-        return self.version > 0 and (self.founded_at or self.saved_at) < other.founded_at
+        has_begun = self.version > 0  # A backup from before the first command cannot know its own founding.
+        return has_begun and (self.founded_at or self.saved_at) < other.founded_at
 
     @property
     def order(self) -> tuple[int, float]:

@@ -53,6 +53,7 @@ _SLOW_EXIT_S = 60.0
 #: The topics of warnings.
 _NOT_COMMITTED, _CRASHED_SAVE, _LEFT_OUT = "checkpoint", "crashed save", "checkpoint files"
 _LATE_FAILURE = "late failure"
+_STORED_TOPICS = DOUBTFUL_CHECKPOINT, EARLIER_FAILURE, _LATE_FAILURE, _LEFT_OUT, DROPPED_FILES
 _EMPTY = "the directory {!r} is empty; write to $DEPALMA_CHECKPOINT"
 
 
@@ -228,14 +229,13 @@ class Committer(AttemptListener):
             if not commits.stored:
                 return
             report = self._core.uploading.get(ref)
-            if is_explained := self._crashes.may_have_committed_crash(ref):
+            if self._crashes.may_have_committed_crash(ref):
                 self._crashes.warn_of_suspects(ref)
-            has_just_failed = (
-                report and report.outcome == "failed" and time.monotonic() < commits.unrequested_at_s + _SLOW_EXIT_S
-            )
-            if has_just_failed and not is_explained:
+            elif report and report.outcome == "failed" and time.monotonic() < commits.unrequested_at_s + _SLOW_EXIT_S:
                 text = "the checkpoint may be half written: the task failed just after --checkpoint-every had taken it"
                 self._runner.emit(WarnUser(ref, _LATE_FAILURE, text))
+            else:
+                return
             if _warnings_of(attempt) != commits.warnings:
                 with contextlib.suppress(CheckpointFailed):  # The attempt is gone.
                     await self._ask_leader(attempt, commits.stored[-1])
@@ -402,9 +402,7 @@ class Committer(AttemptListener):
 
 def _warnings_of(attempt: LocalAttempt) -> tuple[CommitWarning, ...]:
     """Returns those warnings of an attempt that are stored with its commits."""
-    topics = filter(
-        attempt.warnings.get, (DOUBTFUL_CHECKPOINT, EARLIER_FAILURE, _LATE_FAILURE, _LEFT_OUT, DROPPED_FILES)
-    )
+    topics = filter(attempt.warnings.get, _STORED_TOPICS)
     return tuple(CommitWarning(topic, attempt.warnings[topic]) for topic in topics)
 
 

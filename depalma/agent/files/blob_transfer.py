@@ -52,7 +52,10 @@ class NoRoomYet(BlobUnavailable):
 
 
 class BlobTransfer:
-    """Fetches blobs into the cache and uploads files. `masters` gives the base URLs, the leader first."""
+    """Fetches blobs into the cache and uploads files. `masters` gives the base URLs, the leader first.
+
+    Nothing is uploaded unless the agent `is_admitted` by a leader.
+    """
 
     def __init__(
         self,
