@@ -35,6 +35,7 @@ def without_wording(outcome: dict[str, Any]) -> dict[str, Any]:
 def contents(snapshot: Iterable[bytes]) -> list[Any]:
     """Returns what a snapshot of any release holds, in today's format and without its hash."""
     state, _ = codec.decode(snapshot)
+    state.founded_at = 0.0  # Releases before 0.6 do not record it, and neither outcomes nor hashes depend on it.
     return [msgpack.decode(piece) for piece in codec.encode(state, "")]
 
 

@@ -120,8 +120,13 @@ async def test_what_the_agent_still_has_is_not_sent_again(tmp_path: Path) -> Non
 
 
 async def test_attempts_that_the_state_does_not_count_are_ended(tmp_path: Path) -> None:
-    async with running_master(tmp_path) as master, agent(master, running=((77, 3, 2),)) as one:
-        assert (await one.next(Forget)).tasks == ((77, 3, 2),)
+    async with running_master(tmp_path) as master:
+        async with agent(master, running=((77, 3, 2),)) as never_seen:
+            assert "do not know" in (await never_seen.next(Refused)).reason
+        async with agent(master) as idle:
+            await idle.next(Welcome)
+        async with agent(master, running=((77, 3, 2),)) as known:
+            assert (await known.next(Forget)).tasks == ((77, 3, 2),)
 
 
 async def test_a_new_incarnation_means_that_the_old_ones_attempts_are_lost_and_run_again(tmp_path: Path) -> None:
