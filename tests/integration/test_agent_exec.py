@@ -281,6 +281,23 @@ async def test_of_a_function(
     assert results[1] == [directory, "red", "9"]
 
 
+async def test_a_file_written_after_the_end_of_a_function_does_not_reach_the_next(leader, tmp_path):
+    """A session may write, be killed and be forgotten before a slow worker looks for its marker."""
+    cloudpickle.register_pickle_by_value(__import__(__name__, fromlist=["x"]))
+    pickled = Payload(inline=cloudpickle.dumps(visited))
+    leader.job(1, JobSpec(kind="function", function_pickle=pickled, env={"COLOUR": "red"}))
+    argument = cloudpickle.dumps((None, (str(tmp_path),), {}))
+
+    async def result_of(task):
+        (tmp_path / f"end.{task}").touch()
+        await leader.assign(Assignment(1, task, 1, 8 + task, argument))
+        return cloudpickle.loads((await leader.report((1, task, 1))).result.inline)
+
+    directory, *_ = await result_of(0)
+    Path(directory, "late").touch()
+    assert await result_of(1) == [directory, "red", "9"]
+
+
 async def test_refusals(leader: FakeLeader, pair: tuple[FakeLeader, AgentProcess]) -> None:
     await run(leader, "sleep", "3020")
     assert await (await User(leader).enter("true", task=7)).over() == (

@@ -178,6 +178,7 @@ class Worker:
         if is_new_job and self._baseline is not None and not self._is_clean(self._baseline.end_job()):
             self._say("declined")
             return False
+        self._drop_late_files()
         started_at = time()
         if task.inputs:
             os.rename(task.inputs, self.scratch)  # over the empty one
@@ -274,16 +275,17 @@ class Worker:
             self._say("unforkable", [package])
         if self._output.end_task():
             self._output.discard()  # What the modules have printed is no output of the next task.
-        self._renew_scratch("")
         return not package
 
     def _await_exec_sessions(self) -> None:
-        """Waits until what users ran inside the last task is gone: the next one starts alone, in an empty directory."""
-        marker, directory = self._exec_marker, self._output.directory
-        if not os.access(marker, os.F_OK, dir_fd=directory):
-            return
-        while os.access(marker, os.F_OK, dir_fd=directory):
+        """Waits until what users ran inside the last task is gone, so that the next one starts alone."""
+        while os.access(self._exec_marker, os.F_OK, dir_fd=self._output.directory):
             sleep(0.002)  # the agent knows that the task has ended, and kills them
+
+    def _drop_late_files(self) -> None:
+        """Removes what was written since the last answer. An exec session may be gone before its marker is seen."""
+        if self._project is not None:
+            self._project.clean(took_s=0.0)
         self._renew_scratch("")
 
     def _tell_modules(self) -> None:
