@@ -9,7 +9,7 @@ from typing import Any, get_args
 import pytest
 from msgspec import msgpack
 
-from depalma.model.features import Capability, level_of_release
+from depalma.model.features import LEVEL_0_6, Capability, level_of_release
 from depalma.state.commands import AnyCommand
 from depalma.state.machine import ClusterStateMachine
 from depalma.state.snapshot import codec
@@ -32,10 +32,11 @@ def without_wording(outcome: dict[str, Any]) -> dict[str, Any]:
     return outcome
 
 
-def contents(snapshot: Iterable[bytes]) -> list[Any]:
+def contents(snapshot: Iterable[bytes], level: int) -> list[Any]:
     """Returns what a snapshot of any release holds, in today's format and without its hash."""
     state, _ = codec.decode(snapshot)
-    state.founded_at = 0.0  # Releases before 0.6 do not record it, and neither outcomes nor hashes depend on it.
+    if level < LEVEL_0_6:
+        state.founded_at = 0.0  # These releases do not record it, and neither outcomes nor hashes depend on it.
     return [msgpack.decode(piece) for piece in codec.encode(state, "")]
 
 
@@ -62,9 +63,9 @@ def test_outcomes_and_states_are_those_of_the_release(
                     kinds.add(fields[0])
             if not is_wording_hashed:
                 assert machine.state_hash == recorded["hash"], f"seed {seed}: masters would differ during an upgrade"
-            states.append(contents(recorded["snapshot"]))
+            states.append(contents(recorded["snapshot"], level))
             todays_snapshots.append(list(machine.snapshot()))
-            assert list(differences(states[-1], contents(todays_snapshots[-1]), f"seed {seed}")) == []
+            assert list(differences(states[-1], contents(todays_snapshots[-1], level), f"seed {seed}")) == []
 
     # A kind that is missing either claims a release that does not know it, or was not tried.
     assert kinds == {kind.__struct_config__.tag for kind in get_args(AnyCommand) if kind.since <= level}
@@ -72,4 +73,4 @@ def test_outcomes_and_states_are_those_of_the_release(
     # An old follower is given the snapshot of a new leader, and a master that goes back finds its own.
     file.write_bytes(msgpack.encode(todays_snapshots))
     release.run(IN_THE_RELEASE, "reread", file, folder=tmp_path)
-    assert list(differences(states, [contents(each) for each in msgpack.decode(file.read_bytes())])) == []
+    assert list(differences(states, [contents(each, level) for each in msgpack.decode(file.read_bytes())])) == []

@@ -466,8 +466,9 @@ def test_a_retry_is_warned_of_a_save_whose_program_failed_after_the_commit(clien
     job = python_in_script(client, lingers, line, checkpoint_every_s=8, retries=1)
     wait_until(lambda: job.view().checkpoint, lambda newest: newest and newest.version == 2)
     gate.write_text("")
-    doubt = "is committed, but" if has_script else "may be half written"
-    assert f"in an earlier attempt: the checkpoint {doubt}" in str(job.wait(60).tasks()[0])
+    task = str(job.wait(60).tasks()[0])
+    assert "in an earlier attempt: the checkpoint may be half written" in task
+    assert ("in an earlier attempt: the checkpoint is committed, but" in task) == has_script
 
 
 def test_a_helper_that_is_killed_with_its_script_has_not_crashed(client):

@@ -229,14 +229,13 @@ class Committer(AttemptListener):
             if not commits.stored:
                 return
             report = self._core.uploading.get(ref)
-            if self._crashes.may_have_committed_crash(ref):
+            is_soon_after = time.monotonic() < commits.unrequested_at_s + _SLOW_EXIT_S
+            if has_program_failed := self._crashes.may_have_committed_crash(ref):
                 self._crashes.warn_of_suspects(ref)
-            elif report and report.outcome == "failed" and time.monotonic() < commits.unrequested_at_s + _SLOW_EXIT_S:
+            if has_task_failed := is_soon_after and report is not None and report.outcome == "failed":
                 text = "the checkpoint may be half written: the task failed just after --checkpoint-every had taken it"
                 self._runner.emit(WarnUser(ref, _LATE_FAILURE, text))
-            else:
-                return
-            if _warnings_of(attempt) != commits.warnings:
+            if (has_program_failed or has_task_failed) and _warnings_of(attempt) != commits.warnings:
                 with contextlib.suppress(CheckpointFailed):  # The attempt is gone.
                     await self._ask_leader(attempt, commits.stored[-1])
 
