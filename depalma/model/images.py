@@ -24,6 +24,8 @@ HOST_CWD = "DEPALMA_HOST_CWD"
 REQUIRED_CWD = "/."
 #: A variable of the job: the host's directories, one on each line, that a Slurm script's prologue has to reach.
 OUTSIDE_DIRECTORIES = "DEPALMA_OUTSIDE_DIRECTORIES"
+#: Beside it: the id of the submit directory (submit_directory.py), a space, and its path.
+OUTSIDE_SUBMIT_DIR = "DEPALMA_OUTSIDE_SUBMIT_DIR"
 #: The Python of an image, unless the user names another one.
 IMAGE_PYTHON = "python3"
 #: As the only word of a command, this stands for the image's own command.

@@ -107,11 +107,13 @@ def environment(cluster: LocalCluster, tmp_path: Path) -> dict[str, str]:
 def ctl(environment: dict[str, str], tmp_path: Path) -> Ctl:
     """`ctl("jobs", "-o", "json", stdin="", code=0, env={})`; fails when the exit code is another one."""
 
-    def call(*arguments: str, stdin: str = "", code: int | None = 0, env: dict[str, str] | None = None) -> Done:
+    def call(
+        *arguments: str, stdin: str = "", code: int | None = 0, env: dict[str, str] | None = None, cwd: Path = tmp_path
+    ) -> Done:
         done = subprocess.run(
             [sys.executable, "-m", "depalma.ctl", *arguments],
             env={**environment, **(env or {})},
-            cwd=tmp_path,
+            cwd=cwd,
             input=stdin,
             capture_output=True,
             text=True,

@@ -487,6 +487,51 @@ def test_a_slurm_job_that_starts_in_the_image_finds_its_submit_directory(ctl, im
     assert (tmp_path / "0.out").read_text() == "model\nmine\n"
 
 
+@pytest.mark.parametrize("has_own_files_there", [False, True])
+def test_files_beside_the_submit_directory_are_named(ctl, client, image, tmp_path, has_own_files_there):
+    layout = Layout(tmp_path / "image")
+    layout.add_busybox("only", *FILES, member(f"{tmp_path}/own"[1:] if has_own_files_there else "own"))
+    line = "cd $SLURM_SUBMIT_DIR; pwd; touch ../result"
+    options = f"--container-image={layout.path}", "--container-workdir=/app", "--output=out", "--error=none"
+    job = ctl("sbatch", "--parsable", "--wait", *options, "--wrap", line).stdout
+    assert ((tmp_path / "out").read_text() == f"{tmp_path}\n") != has_own_files_there
+    assert re.search("are not kept: .*/result;", client.job(int(job)).tasks()[0].warnings[0])
+
+
+def test_another_directory_at_its_path_does_not_pass_for_the_submit_directory(ctl, client, image, tmp_path):
+    (tmp_path / "mine").mkdir()
+    options = f"--container-image={image()}", "--container-workdir=/app", "--output=logs/out", "--hold"
+    line = "cd $SLURM_SUBMIT_DIR; echo 1 >result"
+    job = ctl("sbatch", "--parsable", *options, "--wrap", line, cwd=tmp_path / "mine").stdout.strip()
+    (tmp_path / "mine").rename(tmp_path / "laptop")
+    (tmp_path / "mine").mkdir()
+    ctl("release", job)
+    files = files_of(client.job(int(job)).wait(100), tmp_path)
+    assert files["result"] == "1\n"
+    assert f"the task does not see your {tmp_path}/mine" in files["logs/out"]
+    assert not list((tmp_path / "mine").iterdir())
+
+
+def test_a_slurm_job_with_a_checkpoint_logs_on_the_host_and_stays_with_its_files(ctl, client, image, tmp_path):
+    (tmp_path / "job.sh").write_text("#!/bin/sh\n#DEPALMA --checkpoint ckpt\ncd $SLURM_SUBMIT_DIR; echo 1 >ckpt/step\n")
+    job = ctl("sbatch", "--parsable", "--wait", f"--container-image={image()}", "--output=out", "job.sh").stdout
+    assert f"the task does not see your {tmp_path}" in (tmp_path / "out").read_text()
+    assert client.job(int(job)).view().checkpoint
+
+
+def test_the_input_of_a_slurm_job_is_the_hosts_file(ctl, image, tmp_path):
+    (tmp_path / "model").write_text("mine\n")
+    options = f"--container-image={image()}", "--container-workdir=/app"
+    assert ctl("srun", *options, "--input=model", "cat").stdout == "mine\n"
+    ctl("sbatch", "--wait", *options, "-Jmodel", "--input=%x", "--output=out", "--error=none", "--wrap", "cat")
+    assert (tmp_path / "out").read_text() == "mine\n"
+
+
+def test_sbatch_in_an_image_says_that_its_job_runs_outside(ctl, image):
+    done = ctl("run", "--image", image(), "--", "depalmactl", "sbatch", "--test-only", "--wrap", "true")
+    assert "does not run in this task's image" in done.stderr
+
+
 def test_a_slurm_log_follows_a_link_or_falls_back_to_the_scratch_directory(ctl, client, image, tmp_path):
     for name in ("code", "disk"):
         (tmp_path / name).mkdir()

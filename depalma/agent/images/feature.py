@@ -21,6 +21,7 @@ from depalma.model.images import (
     IMAGE_COMMAND,
     JOB_IMAGE,
     OUTSIDE_DIRECTORIES,
+    OUTSIDE_SUBMIT_DIR,
     REQUIRED_CWD,
     Image,
     outside_prefix,
@@ -68,6 +69,7 @@ class ImageFeature(Feature):
         working_directory = for_this_host(image).working_directory
         lacks_command = process.role is Role.COMMAND and list(process.argv) == [IMAGE_COMMAND]
         outside = spec.env.get(OUTSIDE_DIRECTORIES, "").splitlines()
+        submit_directory_id, _, submit_directory = spec.env.get(OUTSIDE_SUBMIT_DIR, "").partition(" ")
         launch = self._runtime.launch(image, plan.user, plan.scratch, passed_on)._replace(
             variables=variables_of(image) | of_loader,
             cwd=spec.cwd,
@@ -82,6 +84,8 @@ class ImageFeature(Feature):
             has_image_command=lacks_command and not spec.entrypoint,
             outputs=spec.outputs,
             outside_directories=[(outside_prefix(path) + path, path) for path in outside if os.path.isabs(path)],
+            submit_directory=submit_directory,
+            submit_directory_id=submit_directory_id,
             has_gpus=may_get_gpus(spec),
             joins=process.role is Role.SESSION,
         )

@@ -27,6 +27,7 @@ from depalma.agent.monitor.image_roots import (
     KEPT_NOTE,
     LAUNCH,
     LINKED_NOTE,
+    OUTSIDE,
     OWN_DIRECTORY,
     PID_NOTE,
     ROOT_SUFFIX,
@@ -38,8 +39,8 @@ from depalma.agent.monitor.namespaces import READ, SHARED
 TOOLS, HOST, DRIVER = f"{OWN_DIRECTORY}/tools", f"{OWN_DIRECTORY}/host", f"{OWN_DIRECTORY}/driver"
 #: Where the image's working directory is, if a directory of the host covers its own path.
 _UNCOVERED = f"{OWN_DIRECTORY}/application"
-#: These two are for ctl/slurm/on_host/job.sh.
-_WARNINGS, _OUTSIDE = f"{OWN_DIRECTORY}/warnings", f"{OWN_DIRECTORY}/outside"
+#: ctl/slurm/on_host/job.sh copies this file into the job's log.
+_WARNINGS = f"{OWN_DIRECTORY}/warnings"
 #: The exit codes of `docker run`.
 CANNOT_ENTER, _CANNOT_START, _NOT_FOUND = 125, 126, 127
 _OF_THE_HOST = ("/dev", "/sys")
@@ -68,7 +69,9 @@ class Launch(NamedTuple):
     is_command: bool = False  #: it is a job's command, and no worker or helper
     has_files: bool = False  #: the job brings or keeps files in its scratch directory
     outputs: Sequence[str] = ()  #: those that the job declares
-    outside_directories: Sequence[tuple[str, str]] = ()  #: paths below `_OUTSIDE`, and what they show of the host
+    outside_directories: Sequence[tuple[str, str]] = ()  #: paths below `OUTSIDE`, and what they show of the host
+    submit_directory: str = ""  #: that of a Slurm script
+    submit_directory_id: str = ""
     has_gpus: bool = False
     joins: bool = False  #: it enters the namespaces of the running task that has the same `changes`
 
@@ -97,15 +100,18 @@ def _create(launch: Launch) -> None:
         shared.append(scratch_links.TOP)
     if launch.requires_host_cwd and not os.path.isdir(launch.cwd):
         _fail(_CANNOT_START, f"the working directory {launch.cwd} cannot be entered: this host has no such directory")
+    outside = _outside_directories(launch, shared)
     _make_new(launch.changes)
 
     namespaces.unshare_mounts()
-    paths = *_OF_THE_HOST, *shared, *lent.values(), *dict(launch.outside_directories).values(), launch.cwd
+    paths = *_OF_THE_HOST, *shared, *lent.values(), *outside.values(), launch.cwd
     opened = {path: os.open(path, os.O_PATH) for path in paths if os.path.exists(path)}
     with namespaces.overlay_as_root(launch.image, launch.changes, UPPER, former_root=f"{OWN_DIRECTORY}/former"):
         # This comes first: afterwards, mount points would pass for files of the image.
-        if launch.prefers_host_cwd or not (os.path.isdir(launch.cwd) and os.listdir(launch.cwd)):
+        if launch.prefers_host_cwd or not _has_entries(launch.cwd):
             shared.append(launch.cwd)
+        if launch.cwd and launch.submit_directory in outside.values() and not _has_entries(launch.submit_directory):
+            shared.append(launch.submit_directory)
         if launch.prefers_host_cwd and launch.cwd not in opened and os.path.isdir(launch.cwd):
             _warn(f"this host has no directory {launch.cwd}, so the task starts in the image's")
         shared = sorted(opened.keys() & shared)
@@ -118,8 +124,8 @@ def _create(launch: Launch) -> None:
             namespaces.mount_memory(_SHARED_MEMORY)
         for path in shared:
             namespaces.show(opened[path], os.path.realpath(path), SHARED)
-        os.makedirs(_OUTSIDE, exist_ok=True)
-        for inside, path in launch.outside_directories:
+        os.makedirs(OUTSIDE, exist_ok=True)
+        for inside, path in outside.items():
             if path in opened:
                 namespaces.show(opened[path], inside, SHARED)
         for inside, path in sorted(lent.items()):
@@ -131,6 +137,27 @@ def _create(launch: Launch) -> None:
     if driver:
         namespaces.drop_root_capabilities()  # The next step runs code of the image.
         driver.link_compatibility_libraries(f"{TOOLS}/python")
+
+
+def _outside_directories(launch: Launch, shared: list[str]) -> dict[str, str]:
+    """Returns those to be mounted. An unrelated directory at the path of the submit directory must not pass for it."""
+    wanted = dict(launch.outside_directories)
+    if not (wanted and launch.submit_directory):
+        return wanted
+    from depalma.agent.monitor.submit_directory import is_shared
+
+    if is_shared(launch.submit_directory, launch.submit_directory_id.encode()):
+        return wanted
+    visible = [*shared, launch.cwd] if launch.cwd else shared
+    return {
+        inside: path
+        for inside, path in wanted.items()
+        if _is_within(path, visible) or not _is_within(path, [launch.submit_directory])
+    }
+
+
+def _has_entries(directory: str) -> bool:
+    return os.path.isdir(directory) and bool(os.listdir(directory))
 
 
 def _is_within(path: str, directories: list[str]) -> bool:

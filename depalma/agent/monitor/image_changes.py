@@ -19,6 +19,7 @@ from depalma.agent.monitor.image_roots import (
     LOWER,
     MAX_ENTRIES,
     NOT_OF_APPLICATION,
+    OUTSIDE,
     ROOT_SUFFIX,
     STARTED,
     STARTER,
@@ -81,7 +82,8 @@ class ImageChanges:
         def may_be_result(entry: os.DirEntry[str]) -> bool:
             return not (entry.name.startswith(".") or entry.name in _CACHES or self._is_of_system(entry.path))
 
-        entries = _walk(os.path.normpath(self._upper + directory), may_be_result)
+        tops = directory, OUTSIDE  # The latter is hidden, but `$SLURM_SUBMIT_DIR/..` may lead there.
+        entries = (entry for top in tops for entry in _walk(os.path.normpath(self._upper + top), may_be_result))
         files = (entry.path.removeprefix(self._upper) for entry in entries if entry.is_file(follow_symlinks=False))
         return sorted(islice(files, _MAX_NAMES + 1))
 

@@ -19,6 +19,8 @@ MAX_ENTRIES = 2000
 OWN_DIRECTORY = "/.depalma"
 #: In the image: the script by which an entry point starts a shell line, and the file with the id of that process.
 STARTER, STARTED = f"{OWN_DIRECTORY}/start", f"{OWN_DIRECTORY}/started"
+#: In the image: directories of the host for a Slurm script, at `outside_prefix` of model/images.py.
+OUTSIDE = f"{OWN_DIRECTORY}/outside"
 #: The top directories of an image that hold its system, and neither an application's files nor results.
 SYSTEM_DIRECTORIES = frozenset({
     ".depalma", "bin", "boot", "dev", "etc", "lib", "lib32", "lib64", "proc", "run", "sbin", "sys", "tmp", "usr", "var",

@@ -23,14 +23,14 @@ def choose(
     mounts.check(directory)
     if messages is not None:
         messages.say(f"entering the working directory {directory}")
-    if _is_shared(directory, identity):
+    if is_shared(directory, identity):
         return directory, environment
     for name in environment.keys() & {SUBMIT_DIR, b"SLURM_SUBMIT_DIR"}:
         environment[name] = os.fsencode(scratch)
     return scratch, environment
 
 
-def _is_shared(directory: str, identity: bytes) -> bool:
+def is_shared(directory: str, identity: bytes) -> bool:
     """An equal path proves nothing, and disks made from one image have equal inodes: there it is older, though."""
     try:
         inode, changed_at = map(int, identity.split(b":"))

@@ -1,59 +1,85 @@
-"""Lets a Slurm script in an image reach its logs and its submit directory on the host.
+"""Lets a Slurm script in an image reach its submit directory, and the files of its standard streams, on the host.
 
-Slurm opens the logs before Pyxis enters the image. Ours are opened by the script's prologue, which runs inside, so the
-host mounts their directories there (`host_log` in on_host/job.sh).
+Slurm opens those files before Pyxis enters the image. Ours are opened by the script's prologue, which runs inside, so
+the host mounts their directories there (agent/images/launcher.py), and on_host/job.sh finds the mounts.
 
-In all functions, `values` are Slurm's options, and `cwd` is the job's working directory, or empty if it has none.
+In all functions, `values` are Slurm's options, and `start` is a result of `start_of`.
 """
 
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from pathlib import PurePosixPath
 from shlex import join, quote
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
-from depalma.model.images import OUTSIDE_DIRECTORIES, outside_prefix
+from depalma.client import submit_directory
+from depalma.model.images import OUTSIDE_DIRECTORIES, OUTSIDE_SUBMIT_DIR, outside_prefix
+from depalma.model.submit_directory import SUBMIT_DIR, SUBMIT_DIR_ID
 
-LOG_OPTIONS = ("output", "error")
-_NO_FILES = ("/dev/null", "/dev/std", "/dev/fd/", "/proc/")
+STREAM_OPTIONS = ("input", "output", "error")
+IN_SUBMIT_DIRECTORY, _IN_SCRATCH = ".", ""
+_NO_FILES = ("/dev/null", "/dev/zero", "/dev/std", "/dev/fd/", "/proc/")
 
 
-class _HostLog(NamedTuple):
+class _HostFile(NamedTuple):
     directory: str  #: to be mounted; the prologue makes any that are missing below it
     pattern: str  #: as an absolute path
 
 
-def _host_log(pattern: str, values: Mapping[str, str], cwd: str) -> _HostLog | None:
+def start_of(spec: Mapping[str, Any]) -> str:
+    """Returns where a job starts: its `cwd`, `IN_SUBMIT_DIRECTORY` or `_IN_SCRATCH`."""
+    return spec.get("cwd") or (IN_SUBMIT_DIRECTORY if SUBMIT_DIR_ID in spec["env"] else _IN_SCRATCH)
+
+
+def _host_file(pattern: str, values: Mapping[str, str], start: str) -> _HostFile | None:
     """Returns None if the pattern leads to the right place as it is."""
     if pattern in ("", "none", "all") or pattern.startswith(_NO_FILES):
         return None
-    starts_in_image = "container-workdir" in values
-    base = os.path.abspath(values.get("chdir", "") if starts_in_image else cwd)
+    starts_in_base = start != _IN_SCRATCH and "container-workdir" not in values
+    base = os.path.abspath(start if starts_in_base else values.get("chdir", ""))
     path = PurePosixPath(os.path.normpath(os.path.join(base, pattern)))
     # A directory such as `logs` is often a link to a larger disk.
     is_below_base = PurePosixPath(os.path.realpath(path.parent)).is_relative_to(os.path.realpath(base))
     parents = path.parents[:-1]  # without `/`
-    if not parents or (is_below_base and not starts_in_image and not os.path.isabs(pattern)):
+    if not parents or (starts_in_base and is_below_base and not os.path.isabs(pattern)):
         return None
     directory = next(filter(os.path.isdir, parents), parents[-1])
-    return _HostLog(str(directory), os.path.normpath(os.path.join(base.replace("%", "%%"), pattern)))
+    return _HostFile(str(directory), os.path.normpath(os.path.join(base.replace("%", "%%"), pattern)))
 
 
-def mount_variables(values: Mapping[str, str], cwd: str) -> dict[str, str]:
-    """Returns the variable that asks for the mounts, if any are needed."""
-    logs = (_host_log(os.path.expanduser(values.get(name, "")), values, cwd) for name in LOG_OPTIONS)
-    directories = {log.directory for log in logs if log}
-    if cwd and os.getcwd() != "/":  # A job without one starts in the submit directory, which is mounted for that.
-        directories.add(os.getcwd())
-    return {OUTSIDE_DIRECTORIES: "\n".join(sorted(directories))} if directories else {}
+def mount_variables(values: Mapping[str, str], start: str) -> dict[str, str]:
+    """Returns the variables that ask for the mounts."""
+    files = (_host_file(os.path.expanduser(values.get(name, "")), values, start) for name in STREAM_OPTIONS)
+    directories = {file.directory for file in files if file}
+    here, description = submit_directory.variables(), ""
+    if here and here[SUBMIT_DIR] != "/":
+        description = f"{here[SUBMIT_DIR_ID]} {here[SUBMIT_DIR]}"
+        if start != IN_SUBMIT_DIRECTORY:  # The directory where a task starts is mounted anyway.
+            directories.add(here[SUBMIT_DIR])
+    return {OUTSIDE_DIRECTORIES: "\n".join(sorted(directories)), OUTSIDE_SUBMIT_DIR: description}
 
 
-def log_word(pattern: str, values: Mapping[str, str], cwd: str) -> str:
-    """Returns the word of the shell that gives the pattern of a log."""
-    log = _host_log(os.path.expanduser(pattern), values, cwd)
-    if log is None:
+def submit_directory_lines(values: Mapping[str, str], start: str) -> Iterator[str]:
+    """Yields the prologue's line that sets $SLURM_SUBMIT_DIR, if it needs one."""
+    if start != IN_SUBMIT_DIRECTORY:
+        substitute = "$DEPALMA_SCRATCH" if "container-workdir" in values else "$PWD"
+        # After `cd $SLURM_SUBMIT_DIR`, a job with its own files still expects them and its checkpoint around it.
+        reach = "visible" if start == _IN_SCRATCH else "mounted"
+        yield f'find_submit_directory {outside_prefix(os.getcwd())} "{substitute}" {reach}'
+
+
+def stream_word(option: str, pattern: str, values: Mapping[str, str], start: str) -> str:
+    """Returns the word of the shell that gives the pattern of one of the `STREAM_OPTIONS`."""
+    pattern = os.path.expanduser(pattern)
+    file, path = _host_file(pattern, values, start), PurePosixPath(pattern)
+    if file is None:
         return quote(pattern)
-    arguments = outside_prefix(log.directory), log.directory, log.pattern, pattern
-    return f'"$(host_log {join(arguments)})"'
+    if option == "input" and path.is_absolute():
+        substitute = quote(pattern)  # The image may have it.
+    else:
+        scratch = '"$PWD"/' if start == _IN_SCRATCH else '"$DEPALMA_SCRATCH"/'
+        substitute = scratch + quote(path.name if path.is_absolute() or ".." in path.parts else pattern)
+    arguments = option, outside_prefix(file.directory), file.directory, file.pattern, pattern
+    return f'"$(host_file {join(arguments)} {substitute})"'

@@ -13,12 +13,12 @@ from typing import Any
 from depalma.ctl.slurm import task_ids
 from depalma.ctl.slurm.lab import DEFAULT_PARTITION
 from depalma.ctl.slurm.notation import Array, parse_memory
-from depalma.ctl.slurm.outside_image import log_word
+from depalma.ctl.slurm.outside_image import STREAM_OPTIONS, start_of, stream_word, submit_directory_lines
 from depalma.ctl.slurm.steps.layout import counts_text, spread
 from depalma.ctl.slurm.translation import Translation
 from depalma.files import whole_files
 from depalma.model import saved_text
-from depalma.model.images import Image, outside_prefix
+from depalma.model.images import Image
 
 #: Variables about the submitter's session or task, which would be wrong on the host, and the cluster's secrets.
 _NOT_EXPORTED = re.compile(
@@ -115,9 +115,8 @@ def prologue(slurm: Translation, spec: Mapping[str, Any]) -> Iterator[str]:
     limit_s = int(spec.get("timeout_s", 0))
     if slurm.nodes > 1:
         yield f"unset {' '.join(name for name in _OF_MEMBERS if name not in spec.get('env', ()))}"
-    if spec.get("image") and "cwd" in spec:
-        substitute = "$DEPALMA_SCRATCH" if "container-workdir" in slurm.values else "$PWD"
-        yield f'find_submit_directory {outside_prefix(os.getcwd())} "{substitute}"'
+    if spec.get("image"):
+        yield from submit_directory_lines(slurm.values, start_of(spec))
     yield f"begin_job {limit_s} {slurm.nodes}"
     directory = '"$PWD"' if "cwd" in spec else '"$SLURM_SUBMIT_DIR"'
     streams = {"input": "stdin", "output": "stdout", "error": "stderr"}
@@ -128,10 +127,11 @@ def prologue(slurm: Translation, spec: Mapping[str, Any]) -> Iterator[str]:
     # Tasks that share a file must not erase each other's lines.
     shared = spec.get("count", 1) > 1 and any(_is_shared(file) for file in files[1:])
     mode = "append" if shared or slurm.values.get("open-mode", "").lower().startswith("a") else "truncate"
-    logs = (
-        log_word(file, slurm.values, spec.get("cwd", "")) if spec.get("image") else quote(file) for file in files[1:]
+    words = (
+        stream_word(option, file, slurm.values, start_of(spec)) if spec.get("image") else quote(file)
+        for option, file in zip(STREAM_OPTIONS, files, strict=True)
     )
-    yield f"open_files {directory} {mode} {quote(files[0])} {' '.join(logs)}"
+    yield f"open_files {directory} {mode} {' '.join(words)}"
     if slurm.signal and limit_s > slurm.signal.before_s and "warn_signal" not in spec:
         for_script, signal, before_s = slurm.signal
         when = f"{signal} $((SLURM_JOB_END_TIME - {before_s}))"

@@ -16,6 +16,7 @@ from depalma.ctl.slurm.translation import COMMAND_LINE, Given, add_options
 from depalma.ctl.spec.post_job import post_job
 from depalma.ctl.spec.script import Script
 from depalma.ctl.spec.script_job import script_spec
+from depalma.model.images import JOB_IMAGE
 
 OPTIONS = SBATCH
 _SAME_NAMES = (
@@ -66,6 +67,8 @@ def job_of(lab: Lab, script: Script, options: Mapping[str, str], arguments: Sequ
     spec = script_spec(
         ctx, script, script.argv(arguments), default_name=script.name, upload="test-only" not in script.sbatch
     )
+    if JOB_IMAGE in os.environ and not spec.get("image"):
+        lab.session.warn("the job does not run in this task's image; give --container-image if it should")
     if "test-only" not in script.sbatch:
         return spec
     from depalma.ctl.spec.dry_run import show_trial

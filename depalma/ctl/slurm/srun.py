@@ -13,7 +13,7 @@ from depalma.ctl.commands.run import attend
 from depalma.ctl.interruptions import attending
 from depalma.ctl.slurm.lab import Lab
 from depalma.ctl.slurm.options import SRUN
-from depalma.ctl.slurm.outside_image import LOG_OPTIONS, log_word, mount_variables
+from depalma.ctl.slurm.outside_image import IN_SUBMIT_DIRECTORY, STREAM_OPTIONS, mount_variables, start_of, stream_word
 from depalma.ctl.slurm.prologue import LOAD_FUNCTIONS
 from depalma.ctl.slurm.sbatch import job_of
 from depalma.ctl.spec.job_options import stored
@@ -40,7 +40,7 @@ def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
     if spec is None:
         return 0
     if "container-image" in given:
-        spec["env"] |= mount_variables(given, spec.get("cwd", ""))
+        spec["env"] |= mount_variables(given, start_of(spec))
     if "pty" in options:
         from depalma.ctl.interactive import run_interactive
 
@@ -57,11 +57,12 @@ def _step_line(options: dict[str, str]) -> str:
     words = {
         name: shlex.quote(f"--{name}={options[name]}".removesuffix("=")) for name in _OF_THE_STEP if name in options
     }
-    logs = words.keys() & LOG_OPTIONS if "container-image" in options else ()
-    for name in logs:
-        words[name] = f"--{name}={log_word(options[name], options, options.get('chdir', ''))}"
+    streams = words.keys() & STREAM_OPTIONS if "container-image" in options else ()
+    start = options.get("chdir") or IN_SUBMIT_DIRECTORY
+    for name in streams:
+        words[name] = f"--{name}={stream_word(name, options[name], options, start)}"
     line = f'exec srun {" ".join(words.values())} -- "$@"'
-    return f"{LOAD_FUNCTIONS}; {line}" if logs else line
+    return f"{LOAD_FUNCTIONS}; {line}" if streams else line
 
 
 def _stdin(lab: Lab) -> bytes:

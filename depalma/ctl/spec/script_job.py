@@ -25,7 +25,7 @@ from msgspec.structs import replace
 from depalma.ctl.session import CliSession
 from depalma.ctl.slurm.bundle import write_bundle
 from depalma.ctl.slurm.lab import Lab
-from depalma.ctl.slurm.outside_image import mount_variables
+from depalma.ctl.slurm.outside_image import mount_variables, start_of
 from depalma.ctl.slurm.prologue import MPIRUN_FUNCTIONS, exported, prologue, variables
 from depalma.ctl.slurm.translation import at_line
 from depalma.ctl.spec.bash_functions import exported_functions
@@ -81,11 +81,11 @@ def script_spec(
         for name in [name for name in taken if re.search("[\ud800-\udfff]", taken[name])]:  # a spec holds only UTF-8
             lines.append("export " + shlex.quote(f"{name}={taken.pop(name)}"))
         spec["env"] = taken | variables(script.slurm, spec) | spec.get("env", {})
-        if image is not None:
-            spec["env"] |= mount_variables(script.slurm.values, spec.get("cwd", ""))
         stdin = script.slurm.values.get("input", "")
         if not options["stdin"] and os.path.isfile(stdin) and "after" not in spec:  # else the host opens it
             options["stdin"] = script.slurm.values.pop("input")
+        if image is not None:
+            spec["env"] |= mount_variables(script.slurm.values, start_of(spec))
         lines += prologue(script.slurm, spec)
         spec |= script.slurm.gang_fields(spec)
     if script.notes:

@@ -110,28 +110,38 @@ open_files() {
     [ -z "$5" ] || [ ! -f /.depalma/warnings ] || cat /.depalma/warnings >&2
 }
 
-# host_log PREFIX DIRECTORY ABSOLUTE PATTERN: prints a pattern that leads out of the image (outside_image.py).
-host_log() {
-    file_name / "$1$3"
+# host_file OPTION PREFIX DIRECTORY ABSOLUTE PATTERN SUBSTITUTE: prints a pattern that leads out of the image, or else
+# the substitute (outside_image.py).
+host_file() {
+    file_name / "$2$4"
     if [ ! -d /.depalma/outside ]; then
-        printf %s "$4" # The agent is older than 0.6.
-    elif [ -d "$1$2" ] && mkdir -p "${_d_name%/*}" 2>/dev/null && [ -w "${_d_name%/*}" ]; then
-        printf %s "$1$3"
+        printf %s "$5" # The agent is older than 0.6.
+    elif [ -d "$2$3" ] && can_open "$1" "$_d_name"; then
+        printf %s "$2$4"
     else
-        printf 'depalma: the task cannot write %s on this host, so that log is in its scratch directory\n' "$3" >&2
-        printf %s "$DEPALMA_SCRATCH/${3##*/}"
+        printf 'depalma: the task cannot reach %s on this host, so its --%s is %s\n' "$4" "$1" "$6" >&2
+        printf %s "$6"
     fi
 }
 
-# find_submit_directory PREFIX SUBSTITUTE: for a job that starts elsewhere. Its image may have other files at that path.
+# can_open OPTION PATH: a log needs only the nearest directory that exists.
+can_open() {
+    [ "$1" != input ] || { [ -r "$2" ]; return; }
+    while [ ! -e "$2" ]; do set -- "$1" "${2%/*}"; done
+    [ -w "$2" ]
+}
+
+# find_submit_directory PREFIX SUBSTITUTE visible|mounted: for a job that starts elsewhere. Its image may have other
+# files at that path. With `visible`, the host's directory counts only if it appears under its own path.
 find_submit_directory() {
-    if [ ! -d /.depalma/outside ] || [ "$SLURM_SUBMIT_DIR" = / ]; then
+    if [ ! -d /.depalma/outside ] || [ "$SLURM_SUBMIT_DIR" = / ] || [ "$1$SLURM_SUBMIT_DIR" -ef "$SLURM_SUBMIT_DIR" ]; then
         return
-    elif [ ! -d "$1$SLURM_SUBMIT_DIR" ]; then
-        SLURM_SUBMIT_DIR=$2
-    elif [ ! "$1$SLURM_SUBMIT_DIR" -ef "$SLURM_SUBMIT_DIR" ]; then
-        SLURM_SUBMIT_DIR=$1$SLURM_SUBMIT_DIR
+    elif [ "$3" = mounted ] && [ -d "$1$SLURM_SUBMIT_DIR" ]; then
+        _d_cause="the image has its own $SLURM_SUBMIT_DIR" SLURM_SUBMIT_DIR=$1$SLURM_SUBMIT_DIR
+    else
+        _d_cause="the task does not see your $SLURM_SUBMIT_DIR" SLURM_SUBMIT_DIR=$2
     fi
+    printf 'depalma: %s, so $SLURM_SUBMIT_DIR is %s\n' "$_d_cause" "$SLURM_SUBMIT_DIR" | tee -a /.depalma/warnings >&2
 }
 
 # signal_at SIGNAL TIME PID: the timer is no child of the process, which might wait for it, and does not outlive it long.
