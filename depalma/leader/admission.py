@@ -25,6 +25,8 @@ from depalma.state.printable_text import moment
 HELLO_TIMEOUT_S = 5.0
 #: A refused agent that has not asked again for so long is gone.
 CLONE_S = 30.0
+#: The agent of an unknown host exits when it is refused, so the refusal is reported for a day.
+_TURNED_AWAY_S, _MOST_TURNED_AWAY = 86400.0, 100
 _UNKNOWN_TASKS = Refused("this host has tasks that these masters do not know")
 
 
@@ -33,6 +35,7 @@ class _Refusals(NamedTuple):
 
     first_at: float  #: by the wall clock
     last_s: float  #: by the leader's own clock
+    is_for_unknown_tasks: bool
 
 
 def stranger(host: str) -> Refused:
@@ -70,6 +73,13 @@ class Admission:
         self._recording: dict[str, str] = {}  #: host → the incarnation that is being recorded for it
         self._clones: dict[str, tuple[str, float]] = {}  #: host → address of a second agent, and when it last asked
         self._refusals: dict[str, _Refusals] = {}  #: by host
+        self._turned_away: dict[str, float] = {}  #: unknown hosts, and when their agents last asked
+
+    def turned_away(self) -> list[str]:
+        """Returns the unknown hosts whose agents have asked lately, except those that are known to be removed."""
+        state, since = self._context.state, self._context.clock() - _TURNED_AWAY_S
+        names = (name for name, at in self._turned_away.items() if at > since)
+        return sorted(name for name in names if name not in state.hosts and name not in state.removed)
 
     def clones(self) -> dict[str, str]:
         """Returns the hosts whose name a second agent asks for while the first is connected, with its address."""
@@ -82,7 +92,7 @@ class Admission:
         host, since = self._context.state.hosts.get(name), self._refused_since(name)
         if since is None or host is None:
             return ""
-        if host.facts is None:
+        if self._refusals[name].is_for_unknown_tasks:
             return (
                 f"the agent of {name} has tasks that these masters do not know, and joins when their leases end; "
                 "if the masters have lost their state, put it back or restore a backup with --force; "
@@ -107,6 +117,9 @@ class Admission:
             listed = any(listed.name == name for listed in self._context.config.hosts)
             if listed and name not in self._context.state.removed:
                 raise NotAdmitted(Refused("the hosts of the cluster file are not recorded yet"))
+            self._turned_away[name] = self._context.clock()
+            if len(self._turned_away) > _MOST_TURNED_AWAY:
+                del self._turned_away[next(iter(self._turned_away))]
             raise NotAdmitted(_UNKNOWN_TASKS if self._may_lack_state_of(hello) else stranger(name))
         if host.removing:
             raise NotAdmitted(Refused(f"host {name} is being removed from the cluster", stop=True))
@@ -121,6 +134,7 @@ class Admission:
         self._recording[name] = hello.incarnation
         self._clones.pop(name, None)
         self._refusals.pop(name, None)
+        self._turned_away.pop(name, None)
         try:
             await self._replace_former_names(hello, host)
             await self._record(hello, host)
@@ -140,8 +154,8 @@ class Admission:
         is_unknown = host.facts is None or self._is_away_since_restore(host)
         if not (was_recorded_elsewhere or (is_unknown and (hello.running or hello.unreported))):
             return
-        if host.facts is None and self._may_lack_state_of(hello):
-            self._note_refusal(host.name)
+        if self._may_lack_state_of(hello):
+            self._note_refusal(host.name, is_for_unknown_tasks=True)
             raise NotAdmitted(_UNKNOWN_TASKS)
         reason = f"host {host.name} was given up, or has worked for another cluster or before a restore"
         raise NotAdmitted(Refused(reason, restart_incarnation=True))
@@ -156,8 +170,9 @@ class Admission:
         has_assigned_tasks = state.term > 0
         return state.restore is None and any(not has_assigned_tasks or job >= state.next_job for job, _, _ in leased)
 
-    def _note_refusal(self, name: str) -> None:
-        self._refusals[name] = _Refusals(self._refused_since(name) or self._context.wall(), self._context.clock())
+    def _note_refusal(self, name: str, *, is_for_unknown_tasks: bool = False) -> None:
+        first_at = self._refused_since(name) or self._context.wall()
+        self._refusals[name] = _Refusals(first_at, self._context.clock(), is_for_unknown_tasks)
 
     def _is_away_since_restore(self, host: Host) -> bool:
         restore = self._context.state.restore

@@ -143,6 +143,10 @@ class AgentSessions:
         """Returns the hosts whose name a second agent asks for, with its address."""
         return self._admission.clones()
 
+    def turned_away(self) -> list[str]:
+        """Returns the unknown hosts whose agents have asked lately."""
+        return self._admission.turned_away()
+
     def waiting_agent(self, host: str) -> str:
         """Returns advice if a new agent waits until the silent one of its host is given up; else nothing."""
         return self._admission.waiting(host)

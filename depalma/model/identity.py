@@ -36,6 +36,7 @@ class TrustView(Struct, frozen=True, kw_only=True):
     without_key: list[str]  #: hosts that cannot fetch new credentials, as their agent is too old
     clones: dict[str, str]  #: host → address of a second agent that asks for its name
     doubled: list[list[str]]  #: hosts that each offer the whole of the same machine
+    turned_away: list[str] = []  #: hosts that are not in the cluster, and whose agents have asked within a day
 
 
 class HostRevoked(Struct, frozen=True, kw_only=True):

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import yaml
 
 from depalma import Client, LocalCluster, config
 from depalma.agent.files.blob_cache import BlobCache
@@ -398,3 +399,43 @@ def test_a_master_that_starts_without_its_disk_for_a_moment_costs_no_task(lab, c
     lab.start("m1")
     job.wait(60).outputs(lab.directory / "outputs")
     assert (lab.directory / "outputs/got").read_text() == text
+
+
+@pytest.mark.parametrize("cluster", [{"agents": 2, "settings": {"lease_s": 200}}], indirect=True)
+def test_an_empty_state_that_is_started_again_later_costs_no_task_and_no_data(lab, cluster, client, ctl, wait_until):
+    own, aside, gate = cluster.directory / "m1", cluster.directory / "aside", lab.directory / "gate"
+    os.mkfifo(gate)
+    aside.mkdir(mode=0o700)
+
+    def start_the_other_state():
+        cluster.kill("m1")
+        between = own.rename(cluster.directory / "between")
+        aside.rename(own)
+        between.rename(aside)
+        lab.start("m1")
+
+    start_the_other_state()  # The first one stays without jobs.
+    with cluster.client() as real:
+        line = f"head -c {LARGE_BYTES} /dev/urandom >out"
+        real.command(["sh", "-c", line], outputs=["out"], on_host="h2").wait(100)
+        job = real.command(["cat", str(gate)], restartable=False, on_host="h1")
+        with gate.open("w"):
+            cluster.kill("h2")  # A report that is not yet acknowledged would keep it from joining.
+            start_the_other_state()
+            lab.start("h2")
+            for finding in ("has tasks that these masters do not know", "of a former cluster"):
+                wait_until(lambda: ctl("doctor", code=None).stdout, lambda text, finding=finding: finding in text)
+            start_the_other_state()
+        assert job.wait(60).state == "succeeded"
+
+
+@pytest.mark.parametrize("cluster", [{"agents": 2}], indirect=True)
+def test_doctor_names_a_host_that_the_masters_do_not_know(lab, cluster, ctl, wait_until):
+    file = cluster.directory / "cluster.yaml"
+    config = yaml.safe_load(file.read_text())
+    file.write_text(yaml.safe_dump(config | {"hosts": config["hosts"][:1]}))
+    lab.lose_masters_and_reboot()
+    lab.start("m1")
+    wait_until(lambda: "the cluster has no host h2" in ctl("doctor", code=None).stdout)
+    ctl("host", "add", "h2")
+    assert "the cluster has no host" not in ctl("doctor", code=None).stdout

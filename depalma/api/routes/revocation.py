@@ -85,6 +85,7 @@ async def trust(api: Api, request: web.Request) -> web.StreamResponse:
         without_key=[host.name for host in hosts if host.facts is not None and not _has_key(api, host)],
         clones=api.services.sessions.clones(),
         doubled=doubled(hosts),
+        turned_away=api.services.sessions.turned_away(),
     )
     return api.reply(request, view)
 

@@ -25,6 +25,7 @@ def advise_on_hosts(session: CliSession, only_on_hosts: Sequence[str]) -> None:
         "tasks go on from the newest checkpoints that are found on hosts; other data that is newer than the backup "
         f"is held there for {HOLD_DAYS} days, and `depalmactl doctor` shows it"
     )
+    session.narrate("hosts that were added after the backup, and are not in the cluster file, have to be added again")
 
 
 def hold_findings(held: dict[str, Any] | None, *, lacks_room: bool) -> Iterator[Finding]:

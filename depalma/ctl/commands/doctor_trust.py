@@ -35,6 +35,12 @@ def findings_of(view: dict[str, Any], now: float) -> Iterator[Finding]:
     for names in view["doubled"]:
         advice = "remove all but one, or divide it (depalmactl host set HOST --slots N)"
         yield Finding("warn", "identity", f"{listed(names)} are one machine and offer it more than once: {advice}")
+    if names := view.get("turned_away"):  # Masters before 0.6 do not say.
+        text = (
+            f"agents were turned away, since the cluster has no host {clean(listed(names, limit=10))}; if the masters "
+            "were restored or have begun empty, these may have newer data: `depalmactl host add` them, and start them"
+        )
+        yield Finding("warn", "identity", text)
     if names := view["without_key"]:
         advice = "upgrade the agent, or delete a revoked host.key in its directory and restart it"
         yield Finding("warn", "identity", f"{listed(names, limit=10)} cannot follow a change of secrets: {advice}")
