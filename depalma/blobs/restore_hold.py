@@ -4,8 +4,7 @@ Only the time of the restore is replicated. Each leader asks the hosts again, an
 
 A cluster that was never restored counts the hold from its founding. Masters that have lost their disks are easily
 started before anybody thinks of the backup. Their state names no blob, so they would collect all data on the hosts,
-which the restore is going to need. Such a state may stay below a mount point and be started again months later, so a
-cluster that has never had a job counts as founded at the start of its leader.
+which the restore is going to need.
 """
 
 from __future__ import annotations
@@ -54,8 +53,6 @@ class RestoreHold:
         self._blobs = blobs
         self._found: dict[HostLink, _Found] = {}
         self._on_followers: set[str] = set()  #: the noted archives that only they have
-        self._started_at = time.time()
-        self._has_begun_unused = False
 
     @property
     def _is_restored(self) -> bool:
@@ -63,9 +60,7 @@ class RestoreHold:
 
     def _after_beginning(self, seconds: float) -> float:
         state = self._blobs.state()
-        if state.restore is not None:
-            return state.restore.after(seconds)
-        return max(state.founded_at, self._started_at if self._has_begun_unused else 0.0) + seconds
+        return state.founded_at + seconds if state.restore is None else state.restore.after(seconds)
 
     def _is_on(self) -> bool:
         return time.time() < self._after_beginning(HOLD_S + _MARGIN_S)
@@ -97,7 +92,6 @@ class RestoreHold:
 
     async def look_for_former_cluster(self) -> None:
         """Asks the hosts of a young cluster. After a restore, the search for checkpoints does that."""
-        self._has_begun_unused |= self._blobs.state().next_job == 1
         if self._is_on() and not self._is_restored:
             await self.ask_hosts()
 
