@@ -397,3 +397,19 @@ def test_disk_use_returns_when_jobs_are_forgotten_but_no_new_reference_is_passed
             client._run(blobs.download(payload, len))  # which verifies it
         with pytest.raises(Rejected, match="no master and no live host"):
             submit_checksum(client, late)
+
+
+def test_a_drain_does_not_succeed_because_the_holders_of_its_data_are_gone(cluster, client, ctl, wait_until):
+    data = _random.randbytes(FOR_HOSTS)
+    submit_checksum(client, client._run(blobs.upload(data)), hold=True)
+    drained, other = files_of(cluster, data, ".kept")
+    cluster.kill(*{"h1", "h2", "h3"} - {drained, other})
+    assert client.drain_host(drained).state == "draining"
+    cluster.kill(other)
+    cluster.kill(drained)
+    try:
+        wait_until(lambda: any(not blob.hosts for blob in client.storage().too_few_copies))
+        done = ctl("host", "drain", drained, "--wait", code=1, env={"DEPALMA_CA": cluster.ca})
+        assert "no connected machine has" in done.stderr
+    finally:
+        client.undrain_host(drained)

@@ -84,8 +84,11 @@ def view_of(api: Api, host: Host) -> HostView:
 def _copies_obstacle(api: Api, host: Host) -> str:
     """Only the leader knows where copies are. A drained host is needed again if another one is lost afterwards."""
     blobs = api.services.blobs
-    is_emptied = host.state == "up" and host.drain is not None and not host.attempts
-    return blobs.copies.drain_obstacle(host.name) if blobs.leads and is_emptied else ""
+    if not blobs.leads or host.drain is None or host.attempts:
+        return ""
+    # Silence must not pass for the end of a drain. But a drained host is silent too, once it is switched off.
+    is_unfinished = host.state == "suspect" and (host.drain.done_at is None or blobs.copies.needed_from(host.name))
+    return blobs.copies.drain_obstacle(host.name) if host.state == "up" or is_unfinished else ""
 
 
 def _outliving(api: Api, host: Host) -> int:

@@ -91,7 +91,10 @@ class HostMethods:
 
     @api_method
     def wait_drained(self, name: str, timeout_s: float | None = None) -> ApiCall[HostView]:
-        """Returns when no task is left on the host, or its drain was cancelled. Errors: TimeoutError."""
+        """Returns when the host is drained, lost or down, or its drain was cancelled. Errors: TimeoutError.
+
+        Only the state `drained` says that other machines have its data.
+        """
         deadline = None if timeout_s is None else time.monotonic() + timeout_s
         while True:
             slice_s = SLICE_S if deadline is None else max(0.0, min(SLICE_S, deadline - time.monotonic()))
