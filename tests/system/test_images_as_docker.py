@@ -512,10 +512,10 @@ def test_another_directory_at_its_path_does_not_pass_for_the_submit_directory(ct
     assert not list((tmp_path / "mine").iterdir())
 
 
-def test_a_slurm_job_with_a_checkpoint_logs_on_the_host_and_stays_with_its_files(ctl, client, image, tmp_path):
+def test_a_slurm_job_with_a_checkpoint_stays_with_its_files(ctl, client, image, tmp_path):
     (tmp_path / "job.sh").write_text("#!/bin/sh\n#DEPALMA --checkpoint ckpt\ncd $SLURM_SUBMIT_DIR; echo 1 >ckpt/step\n")
     job = ctl("sbatch", "--parsable", "--wait", f"--container-image={image()}", "--output=out", "job.sh").stdout
-    assert f"the task does not see your {tmp_path}" in (tmp_path / "out").read_text()
+    assert f"the task does not see your {tmp_path}" in files_of(client.job(int(job)), tmp_path)["out"]
     assert client.job(int(job)).view().checkpoint
 
 

@@ -81,7 +81,11 @@ def python_and_loaders() -> list[Member]:
 def image(tmp_path_factory) -> str:
     top = tmp_path_factory.mktemp("image")
     torch = zipfile.ZipFile(io.BytesIO(wheel("torch", "2.6.0a0+nv25")))
+    plain = zipfile.ZipFile(io.BytesIO(wheel("plain", "1", module="dropped")))
+    of_pip = run("/usr/bin/python3", "-c", "import sysconfig; print(sysconfig.get_path('purelib'))").strip("/\n")
     layer = tar_of(
+        *(member(f"{of_pip}/{name}", plain.read(name)) for name in plain.namelist()),
+        member("wheels/plain-2-py3-none-any.whl", wheel("plain", "2")),
         *python_and_loaders(),
         *(member(f"usr/lib/python3/dist-packages/{name}", torch.read(name)) for name in torch.namelist()),
         member("etc/uv/uv.toml", b'offline = true\nno-index = true\nfind-links = ["/wheels"]'),
@@ -162,3 +166,11 @@ def test_every_job_says_what_was_replaced(client, image, wait_until):
     running = client.command(["python3", "-c", "import signal; signal.pause()"], **options)
     wait_until(lambda: running.logs(stream="stderr"), lambda text: warning in text)
     running.cancel()
+
+
+def test_a_package_that_pip_has_installed_in_the_image_is_replaced_whole(client, image):
+    program = "import importlib.util, plain; print(plain.VERSION, importlib.util.find_spec('dropped'))"
+    for host in DRIVERS:
+        job = client.command(["python3", "-c", program], image=image, packages=["plain==2"], on_host=host)
+        assert output_of(job) == "2 None"
+        assert job.view().warnings == ("among the added packages, plain 2 replaces the image's 1",)

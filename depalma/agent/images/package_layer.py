@@ -21,13 +21,10 @@ def pack(upper: str, target: str) -> None:
             path = os.path.join(upper, member.name)
             if member.name in _LEFT_OUT:
                 return None
-            if member.ischr():
-                directory, name = os.path.split(member.name)
-                return tarfile.TarInfo(os.path.join(directory, f".wh.{name}"))
-            if member.isdir() and "user.overlay.opaque" in os.listxattr(path):
+            if member.ischr() or (member.isdir() and "user.overlay.opaque" in os.listxattr(path)):
                 directory, name = os.path.split(member.name)
                 archive.addfile(tarfile.TarInfo(os.path.join(directory, f".wh.{name}")))
-            return member
+            return None if member.ischr() else member
 
         for name in sorted(os.listdir(upper)):
             archive.add(os.path.join(upper, name), name, filter=translated)

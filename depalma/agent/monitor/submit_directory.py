@@ -23,7 +23,7 @@ def choose(
     mounts.check(directory)
     if messages is not None:
         messages.say(f"entering the working directory {directory}")
-    if is_shared(directory, identity):
+    if is_shared(directory, identity) and os.access(directory, os.W_OK | os.X_OK):
         return directory, environment
     for name in environment.keys() & {SUBMIT_DIR, b"SLURM_SUBMIT_DIR"}:
         environment[name] = os.fsencode(scratch)
@@ -41,4 +41,4 @@ def is_shared(directory: str, identity: bytes) -> bool:
             os.close(fd)
     except (OSError, ValueError):
         return False
-    return found.st_ino == inode and found.st_ctime >= changed_at and os.access(directory, os.W_OK | os.X_OK)
+    return found.st_ino == inode and found.st_ctime >= changed_at

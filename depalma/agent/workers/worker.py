@@ -37,6 +37,7 @@ if "depalma" not in sys.modules:  # Started by file name.
 
 from depalma.agent.monitor import attempt_packages, scratch_links
 from depalma.agent.monitor.image_changes import ImageChanges, lost_files_warning
+from depalma.agent.monitor.image_roots import OWN_DIRECTORY
 from depalma.agent.workers import import_hook
 from depalma.agent.workers.baseline import Baseline
 from depalma.agent.workers.environment import Environment, add_python_path
@@ -137,6 +138,7 @@ class Worker:
         self._trashed = 0
         self._image = ImageChanges(self.scratch)
         self._image_directory = self._image.kept_directory()  #: the `cwd` of the calls, if it is in an image
+        self._is_in_image = os.path.isdir(OWN_DIRECTORY)
         self._warned: WorkerJob | None = None
         #: a time in the past: while the scratch directory has it, it is empty, which spares listing it
         self._empty_at_ns = int(time() - 3600) * 10**9 + self.pid
@@ -235,7 +237,7 @@ class Worker:
         return self._is_clean("the installed packages" if attempt_packages.is_used(self.scratch) else None)
 
     def _answer(self, task: WorkerTask, outcome: Outcome, usage: tuple[float, int] | None, started_at: float) -> None:
-        if self._image_directory:
+        if self._is_in_image:
             self._warn_of_files_in_image()
         wrote = False
         if self._output.end_task():
@@ -251,8 +253,14 @@ class Worker:
         self._say("ended", ref, tuple(outcome), usage, started_at, time(), wrote, left_files)
 
     def _warn_of_files_in_image(self) -> None:
-        """Tells each job once that its `cwd` is not kept. Files cannot be taken out of a root that is in use."""
-        if self._warned is not self._entered and (lost := self._image.lost_files(self._image_directory)):
+        """Tells each job once that such files are not kept. They cannot be taken out of a root that is in use."""
+        if self._warned is self._entered:
+            return
+        # The `cwd` may be in one of the system's directories, which the search from the root leaves out.
+        if (
+            lost := (self._image_directory and self._image.lost_files(self._image_directory))
+            or self._image.lost_files()
+        ):
             self._warned = self._entered
             with suppress(OSError):  # The function has closed its standard error.
                 os.write(2, os.fsencode(f"depalma: {lost_files_warning(lost)}\n"))

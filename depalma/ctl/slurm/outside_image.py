@@ -37,7 +37,9 @@ def _host_file(pattern: str, values: Mapping[str, str], start: str) -> _HostFile
     """Returns None if the pattern leads to the right place as it is."""
     if pattern in ("", "none", "all") or pattern.startswith(_NO_FILES):
         return None
-    starts_in_base = start != _IN_SCRATCH and "container-workdir" not in values
+    if start == _IN_SCRATCH and not os.path.isabs(pattern) and ".." not in pattern.split("/"):
+        return None  # It may be one of the job's own inputs or outputs.
+    starts_in_base = "container-workdir" not in values
     base = os.path.abspath(start if starts_in_base else values.get("chdir", ""))
     path = PurePosixPath(os.path.normpath(os.path.join(base, pattern)))
     # A directory such as `logs` is often a link to a larger disk.
@@ -79,7 +81,6 @@ def stream_word(option: str, pattern: str, values: Mapping[str, str], start: str
     if option == "input" and path.is_absolute():
         substitute = quote(pattern)  # The image may have it.
     else:
-        scratch = '"$PWD"/' if start == _IN_SCRATCH else '"$DEPALMA_SCRATCH"/'
-        substitute = scratch + quote(path.name if path.is_absolute() or ".." in path.parts else pattern)
+        substitute = '"$DEPALMA_SCRATCH"/' + quote(path.name if path.is_absolute() or ".." in path.parts else pattern)
     arguments = option, outside_prefix(file.directory), file.directory, file.pattern, pattern
     return f'"$(host_file {join(arguments)} {substitute})"'

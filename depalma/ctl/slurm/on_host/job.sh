@@ -119,7 +119,7 @@ host_file() {
     elif [ -d "$2$3" ] && can_open "$1" "$_d_name"; then
         printf %s "$2$4"
     else
-        printf 'depalma: the task cannot reach %s on this host, so its --%s is %s\n' "$4" "$1" "$6" >&2
+        printf 'depalma: the task cannot reach %s on this host, so its --%s is its own %s\n' "$4" "$1" "$6" >&2
         printf %s "$6"
     fi
 }
