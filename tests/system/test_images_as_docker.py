@@ -560,3 +560,9 @@ def test_a_copy_with_edits_keeps_an_image_whose_archive_is_gone(ctl, value, imag
     for package in ("one==1,two", "One==2"):
         ctl("submit", "--hold", "--like", "last", "--with", package)
     assert value("show", "last")["asked"]["image"]["packages"] == ["two", "One==2"]
+
+
+def test_many_temporary_files_do_not_hide_a_dropped_result(client, image):
+    line = "cd /tmp; touch $(seq 7000000 7002100); mkdir -p /nfs/run; echo 1 >/nfs/run/model"
+    job = client.command(shell(line), image=image()).wait(100)
+    assert "are not kept: /nfs/run/model;" in "".join(job.tasks()[0].warnings)

@@ -10,7 +10,7 @@ import os
 import stat
 from collections import deque
 from collections.abc import Callable, Iterator
-from itertools import islice
+from itertools import filterfalse, islice
 
 from depalma.agent.monitor.image_roots import (
     HOME_NOTE,
@@ -82,8 +82,10 @@ class ImageChanges:
         def may_be_result(entry: os.DirEntry[str]) -> bool:
             return not (entry.name.startswith(".") or entry.name in _CACHES or self._is_of_system(entry.path))
 
-        tops = directory, OUTSIDE  # The latter is hidden, but `$SLURM_SUBMIT_DIR/..` may lead there.
-        entries = (entry for top in tops for entry in _walk(os.path.normpath(self._upper + top), may_be_result))
+        # Temporary files must not use up the search of the rest. `$SLURM_SUBMIT_DIR/..` may lead to `OUTSIDE`.
+        tops = ("/", "/tmp", OUTSIDE) if directory == "/" else (directory,)
+        paths = filterfalse(os.path.islink, (os.path.normpath(self._upper + top) for top in tops))
+        entries = (entry for path in paths for entry in _walk(path, may_be_result))
         files = (entry.path.removeprefix(self._upper) for entry in entries if entry.is_file(follow_symlinks=False))
         return sorted(islice(files, _MAX_NAMES + 1))
 
@@ -92,7 +94,7 @@ class ImageChanges:
         if parent == "/tmp":
             # After `mkdir -p`, a task may believe that it writes to the host's directory of this name.
             return not os.path.isdir(f"/tmp/{name}")
-        return name == "site-packages" or (parent == "/" and name != "tmp" and name in SYSTEM_DIRECTORIES)
+        return name == "site-packages" or (parent == "/" and name in SYSTEM_DIRECTORIES)
 
     def _note(self, name: str) -> str:
         try:

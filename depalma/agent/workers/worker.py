@@ -253,14 +253,12 @@ class Worker:
         self._say("ended", ref, tuple(outcome), usage, started_at, time(), wrote, left_files)
 
     def _warn_of_files_in_image(self) -> None:
-        """Tells each job once that such files are not kept. They cannot be taken out of a root that is in use."""
+        """Tells each job once that files in its image are not kept. They cannot leave a root that is in use."""
         if self._warned is self._entered:
             return
         # The `cwd` may be in one of the system's directories, which the search from the root leaves out.
-        if (
-            lost := (self._image_directory and self._image.lost_files(self._image_directory))
-            or self._image.lost_files()
-        ):
+        in_cwd = self._image.lost_files(self._image_directory) if self._image_directory else []
+        if lost := in_cwd or self._image.lost_files():
             self._warned = self._entered
             with suppress(OSError):  # The function has closed its standard error.
                 os.write(2, os.fsencode(f"depalma: {lost_files_warning(lost)}\n"))
