@@ -103,12 +103,21 @@ class HostCopies:
 
         return [digest for digest in link.blobs if link.is_durable(digest) and is_needed(digest)]
 
+    def may_have_missing_data(self, host: str) -> bool:
+        """Returns whether a host is not connected, and may have a needed blob that no connected machine has."""
+        if self._links.of(host) is not None:
+            return False
+        is_missing = any(not self._links.holders(digest) for digest in self.required)
+        return is_missing and host in self._links.absent("")
+
     def drain_obstacle(self, host: str) -> str:
         """Returns why a host cannot be switched off yet; empty if no blob depends on it."""
         if self._links.state().feature_level < Capability.COPIES_ON_HOSTS:
             return ""
         if self._links.of(host) is None and host in self._links.awaited():
             return "its agent has not yet said which data it keeps"
+        if self.may_have_missing_data(host):
+            return "it may have data that no connected machine has"
         needed = self.needed_from(host)
         if not needed:
             return ""

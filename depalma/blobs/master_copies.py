@@ -18,9 +18,10 @@ from typing import TYPE_CHECKING
 
 from depalma.blobs.backlog import claims_on
 from depalma.blobs.chunked_files import RESUMABLE_IF_FULL_S
-from depalma.blobs.errors import BadBlob, NoMajority, NoRoom, UnknownBlob
+from depalma.blobs.errors import BadBlob, NoMajority, NoRoom, UnknownBlob, Unreachable
 from depalma.blobs.host_links import HostLink
 from depalma.event_loop import in_slices
+from depalma.model.digests import is_chunked
 from depalma.model.features import Capability
 from depalma.model.manifests import CHUNKED_FROM_BYTES
 
@@ -122,6 +123,13 @@ class MasterCopies:
             referenced = await self._blobs.referenced.scan() if lacking or self._links.durable_digests() else set()
             await in_slices(self._review(referenced, lacking))
             self._reviews_done = self._reviews_begun
+
+    async def review_all(self) -> None:
+        """Also finds the blobs whose holders are all away, which only the next round of upkeep would do."""
+        referenced = self._blobs.referenced
+        large = set(filter(is_chunked, referenced.durable(await referenced.scan())))
+        with contextlib.suppress(Unreachable):  # Without a majority, this master is about to stop leading.
+            await self.review(await self._blobs.on_no_master(large))
 
     def _review(self, referenced: set[str], lacking: set[str]) -> Generator[None, None, None]:
         copies, now_s = self._copies, time.monotonic()

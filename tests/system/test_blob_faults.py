@@ -399,7 +399,7 @@ def test_disk_use_returns_when_jobs_are_forgotten_but_no_new_reference_is_passed
             submit_checksum(client, late)
 
 
-def test_a_drain_does_not_succeed_because_the_holders_of_its_data_are_gone(cluster, client, ctl, wait_until):
+def test_a_drain_does_not_succeed_because_the_holders_of_its_data_are_gone(cluster, client, ctl):
     data = _random.randbytes(FOR_HOSTS)
     submit_checksum(client, client._run(blobs.upload(data)), hold=True)
     drained, other = files_of(cluster, data, ".kept")
@@ -408,7 +408,6 @@ def test_a_drain_does_not_succeed_because_the_holders_of_its_data_are_gone(clust
     cluster.kill(other)
     cluster.kill(drained)
     try:
-        wait_until(lambda: any(not blob.hosts for blob in client.storage().too_few_copies))
         done = ctl("host", "drain", drained, "--wait", code=1, env={"DEPALMA_CA": cluster.ca})
         assert "no connected machine has" in done.stderr
     finally:

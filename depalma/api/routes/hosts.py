@@ -87,8 +87,19 @@ def _copies_obstacle(api: Api, host: Host) -> str:
     if not blobs.leads or host.drain is None or host.attempts:
         return ""
     # Silence must not pass for the end of a drain. But a drained host is silent too, once it is switched off.
-    is_unfinished = host.state == "suspect" and (host.drain.done_at is None or blobs.copies.needed_from(host.name))
+    is_unfinished = host.state == "suspect" and (
+        host.drain.done_at is None
+        or blobs.copies.needed_from(host.name)
+        or blobs.copies.may_have_missing_data(host.name)
+    )
     return blobs.copies.drain_obstacle(host.name) if host.state == "up" or is_unfinished else ""
+
+
+async def _review_if_away(api: Api, name: str) -> None:
+    """A host that is not connected cannot say what it keeps, so its drain goes by what the other machines lack."""
+    blobs = api.services.blobs
+    if blobs.leads and name in blobs.hosts.absent(""):
+        await blobs.master_copies.review_all()
 
 
 def _outliving(api: Api, host: Host) -> int:
@@ -125,6 +136,7 @@ async def show(api: Api, request: web.Request) -> web.StreamResponse:
         await api.wait_until(ready, (HOSTS,), query_wait_s(request))
         while _copies_obstacle(api, find_host(api, name)) and time.monotonic() < deadline_s:
             await api.wait_until(bool, (), _COPIES_POLL_S)  # a pause that fails if this master stops leading
+        await _review_if_away(api, name)
     return api.reply(request, view_of(api, find_host(api, name)))
 
 
@@ -250,6 +262,7 @@ async def drain(api: Api, request: web.Request) -> web.StreamResponse:
         if wrong := range_problem("deadline_s", wanted.deadline_s, 0, MAX_DEADLINE_S):
             raise Problem(wrong.code, wrong.message)
         deadline_at = now() + wanted.deadline_s
+    await _review_if_away(api, name)
     awaits_copies = bool(api.services.blobs.copies.drain_obstacle(name))
     command = DrainHost(idempotency_key(request), name, deadline_at, now(), wanted.reason, wanted.by, awaits_copies)
     return _host(api, request, name, await api.execute(command))

@@ -242,7 +242,11 @@ def host_remove(session: CliSession, name: str, force: bool) -> None:
     help="After this time, stop the remaining tasks and run them elsewhere (default: let them finish).",
 )
 @click.option("--reason", default="", metavar="TEXT", help="Show this reason with the host.")
-@click.option("--wait", is_flag=True, help="Wait until no task runs on the host.")
+@click.option(
+    "--wait",
+    is_flag=True,
+    help="Wait until no task runs on the host and its data is copied. Fail if it is off and data is missing.",
+)
 @_NAME
 @click.pass_obj
 def host_drain(session: CliSession, name: str, deadline_s: float | None, reason: str, wait: bool) -> None:
