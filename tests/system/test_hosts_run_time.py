@@ -71,7 +71,7 @@ def test_a_drain_holds_through_the_death_of_the_leader_and_of_its_agent(
         *((task, 1) for task in range(4) if task not in there),
     }
     cluster.restart("h1")
-    assert client.host("h1").state == "drained"
+    assert client.wait_drained("h1", 60).state == "drained"  # once the new agent has said which data it keeps
 
     (tmp_path / "release").touch()
     assert job.wait(60).state == "succeeded"

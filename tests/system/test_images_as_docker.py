@@ -487,14 +487,23 @@ def test_a_slurm_job_that_starts_in_the_image_finds_its_submit_directory(ctl, im
     assert (tmp_path / "0.out").read_text() == "model\nmine\n"
 
 
+@pytest.fixture
+def submit_directory() -> Iterator[Path]:
+    """`tmp_path` may lie in /dev/shm, which is no part of an image."""
+    with tempfile.TemporaryDirectory(dir="/tmp") as top:
+        Path(top, "jobs").mkdir()
+        yield Path(top, "jobs")
+
+
 @pytest.mark.parametrize("has_own_files_there", [False, True])
-def test_files_beside_the_submit_directory_are_named(ctl, client, image, tmp_path, has_own_files_there):
+@pytest.mark.usefixtures("image")  # for its cache
+def test_files_beside_the_submit_directory_are_named(ctl, client, tmp_path, submit_directory, has_own_files_there):
     layout = Layout(tmp_path / "image")
-    layout.add_busybox("only", *FILES, member(f"{tmp_path}/own"[1:] if has_own_files_there else "own"))
+    layout.add_busybox("only", *FILES, member(f"{submit_directory}/own"[1:] if has_own_files_there else "own"))
     line = "cd $SLURM_SUBMIT_DIR; pwd; touch ../result"
     options = f"--container-image={layout.path}", "--container-workdir=/app", "--output=out", "--error=none"
-    job = ctl("sbatch", "--parsable", "--wait", *options, "--wrap", line).stdout
-    assert ((tmp_path / "out").read_text() == f"{tmp_path}\n") != has_own_files_there
+    job = ctl("sbatch", "--parsable", "--wait", *options, "--wrap", line, cwd=submit_directory).stdout
+    assert ((submit_directory / "out").read_text() == f"{submit_directory}\n") != has_own_files_there
     assert re.search("are not kept: .*/result;", client.job(int(job)).tasks()[0].warnings[0])
 
 
