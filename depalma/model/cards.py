@@ -14,6 +14,8 @@ from depalma.model.driver_requirements import DriverFacts, DriverRequirement
 
 #: Most cards of a host; 8 cards with MIG have 56 instances.
 MAX_CARDS = 256
+#: Most GPUs of a host that only states their number.
+MAX_GPUS = 100_000
 #: Longest UUID or model.
 MAX_NAME = 200
 _MOST = 1e18

@@ -8,7 +8,7 @@ from collections.abc import Container, Iterable, Mapping, Sequence
 from msgspec import Struct
 
 from depalma.model import AttemptRef, GpuLoad, HostFacts, HostState, Load
-from depalma.model.cards import Card, CardFilter
+from depalma.model.cards import MAX_GPUS, Card, CardFilter
 from depalma.model.features import LEVEL_0_1, Capability
 from depalma.model.gpu_fractions import WHOLE
 from depalma.model.health import failed_check
@@ -232,7 +232,7 @@ class Host:
         """Returns the numbers of the GPUs that tasks may get."""
         configured = self.gpus or (self.facts.gpus if self.facts is not None else 0)
         if not self.cards:
-            return range(configured)
+            return range(min(configured, MAX_GPUS))  # The log takes any number that an agent states.
         usable = [
             gpu for gpu, card in enumerate(self.cards) if not (card.is_missing or card.uuid in self.withheld_cards)
         ]

@@ -6,6 +6,7 @@ or replaced it is over for good, and nothing that it still says counts.
 
 from __future__ import annotations
 
+from depalma.model.cards import MAX_GPUS
 from depalma.model.features import Capability
 from depalma.model.restores import Restore
 from depalma.state.cluster_state import ClusterState
@@ -66,7 +67,7 @@ def groups_problem(groups: tuple[str, ...]) -> CommandRejected | None:
 
 def numbers_problem(slots: int | None, gpus: int | None, priority: int | None) -> CommandRejected | None:
     """Refuses numbers of a host that are out of range; None is fine."""
-    wrong = range_problem("slots", slots or 0, 0, _MAX_SLOTS) or range_problem("gpus", gpus or 0, 0, _MAX_SLOTS)
+    wrong = range_problem("slots", slots or 0, 0, _MAX_SLOTS) or range_problem("gpus", gpus or 0, 0, MAX_GPUS)
     return wrong or range_problem("priority", priority or 0, -_MAX_PRIORITY, _MAX_PRIORITY)
 
 

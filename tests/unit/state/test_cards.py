@@ -163,3 +163,9 @@ def test_every_plan_is_accepted_and_no_card_is_overbooked(bench, seed):
                 specs = [bench.state.jobs[ref[0]].spec for ref, each in host.attempts.items() if gpu in each.gpus]
                 assert sum(spec.gpu_memory_bytes for spec in specs) <= card.memory_bytes
                 assert all(spec.gpu_model in card.model.lower() for spec in specs)
+
+
+def test_an_absurd_count_of_gpus_does_not_use_up_the_memory_of_the_masters(bench):
+    host = bench.host("h1")
+    bench.ok(c.HostUp("h1", "h1-2", facts(gpus=2**53), bench.now))
+    assert host.gpu_count == 100_000
