@@ -9,8 +9,8 @@ import contextlib
 import os
 import stat
 from collections import deque
-from collections.abc import Callable, Iterator
-from itertools import filterfalse, islice
+from collections.abc import Callable, Iterable, Iterator
+from itertools import chain, islice
 
 from depalma.agent.monitor.image_roots import (
     HOME_NOTE,
@@ -28,6 +28,7 @@ from depalma.agent.monitor.image_roots import (
 )
 
 _MAX_NAMES = 5
+_UNSEARCHED = f"any beyond the {MAX_ENTRIES:,} new entries that were searched"
 _CACHES = ("__pycache__", ".cache")
 #: In the scratch directory: the files that could not be moved there one by one.
 _REST = "image-files"
@@ -76,18 +77,29 @@ class ImageChanges:
                     os.makedirs(directory, exist_ok=True)
                     _move(f"{written}/{name}", f"{directory}/{name}")
 
-    def lost_files(self, directory: str = "/") -> list[str]:
-        """Returns the first files below a directory that look like results: not hidden, cached or the system's."""
+    def lost_files(self) -> list[str]:
+        """Returns the first files of an ended command that look like results: not hidden, cached or the system's."""
+        # Temporary files must not use up the search of the rest. `$SLURM_SUBMIT_DIR/..` may lead to `OUTSIDE`.
+        return _first(chain.from_iterable(map(self._results_below, ("/", "/tmp", OUTSIDE))))
 
+    def lost_files_of_call(self, cwd: str, since_ns: int) -> list[str]:
+        """Does the same inside of a worker, whose root has the files of earlier jobs too, and hides the host's /tmp."""
+        # The `cwd` may be in one of the system's directories, which the search from the root leaves out.
+        return _first(chain.from_iterable(self._results_below(top, since_ns) for top in (cwd, "/") if top))
+
+    def _results_below(self, directory: str, since_ns: int = 0) -> Iterator[str]:
         def may_be_result(entry: os.DirEntry[str]) -> bool:
             return not (entry.name.startswith(".") or entry.name in _CACHES or self._is_of_system(entry.path))
 
-        # Temporary files must not use up the search of the rest. `$SLURM_SUBMIT_DIR/..` may lead to `OUTSIDE`.
-        tops = ("/", "/tmp", OUTSIDE) if directory == "/" else (directory,)
-        paths = filterfalse(os.path.islink, (os.path.normpath(self._upper + top) for top in tops))
-        entries = (entry for path in paths for entry in _walk(path, may_be_result))
-        files = (entry.path.removeprefix(self._upper) for entry in entries if entry.is_file(follow_symlinks=False))
-        return sorted(islice(files, _MAX_NAMES + 1))
+        top = os.path.normpath(self._upper + directory)
+        if os.path.islink(top):
+            return
+        walk = _Walk(top, may_be_result)
+        for entry in walk:
+            if entry.is_file(follow_symlinks=False) and _has_changed(entry, since_ns):
+                yield entry.path.removeprefix(self._upper)
+        if walk.is_cut_short and directory != "/tmp":
+            yield _UNSEARCHED
 
     def _is_of_system(self, path: str) -> bool:
         parent, name = os.path.split(path.removeprefix(self._upper))
@@ -120,6 +132,23 @@ def lost_files_warning(files: list[str]) -> str:
     return f"files in the image are not kept: {names}; write results to $DEPALMA_SCRATCH or a shared folder"
 
 
+def _first(files: Iterable[str]) -> list[str]:
+    """Returns one more than a warning names, if there are so many."""
+    found: set[str] = set()
+    for file in files:
+        found.add(file)
+        if len(found) > _MAX_NAMES:
+            break
+    return sorted(found)
+
+
+def _has_changed(entry: os.DirEntry[str], since_ns: int) -> bool:
+    try:
+        return not since_ns or entry.stat(follow_symlinks=False).st_ctime_ns >= since_ns
+    except OSError:  # A process that the call has left behind has just removed it.
+        return False
+
+
 def _move(source: str, target: str) -> None:
     mode = os.lstat(source).st_mode
     if stat.S_ISDIR(mode) and not mode & stat.S_IWUSR:  # A read-only directory cannot get another parent.
@@ -129,7 +158,7 @@ def _move(source: str, target: str) -> None:
 
 def _prune(top: str) -> None:
     """Removes what is not the task's work: the overlay's marks of deleted files, bytecode, and mount points."""
-    for entry in reversed(list(_walk(top, lambda entry: entry.name != ".depalma"))):
+    for entry in reversed(list(_Walk(top, lambda entry: entry.name != ".depalma"))):
         with contextlib.suppress(OSError):  # The directory is not empty.
             mode = entry.stat(follow_symlinks=False).st_mode
             if stat.S_ISDIR(mode):
@@ -138,16 +167,23 @@ def _prune(top: str) -> None:
                 os.unlink(entry.path)
 
 
-def _walk(top: str, is_wanted: Callable[[os.DirEntry[str]], bool]) -> Iterator[os.DirEntry[str]]:
-    """Yields the entries that are nearest to the top. Links are not followed."""
-    pending, seen = deque([top]), 0
-    while pending and seen < MAX_ENTRIES:
-        entries = _entries(pending.popleft())
-        seen += len(entries)
-        for entry in filter(is_wanted, entries):
-            yield entry
-            if entry.is_dir(follow_symlinks=False):
-                pending.append(entry.path)
+class _Walk:
+    """The entries that are nearest to the top. Links are not followed."""
+
+    def __init__(self, top: str, is_wanted: Callable[[os.DirEntry[str]], bool]) -> None:
+        self._top, self._is_wanted = top, is_wanted
+        self.is_cut_short = False
+
+    def __iter__(self) -> Iterator[os.DirEntry[str]]:
+        pending, seen = deque([self._top]), 0
+        while pending and not self.is_cut_short:
+            entries = _entries(pending.popleft())
+            seen += len(entries)
+            self.is_cut_short = seen >= MAX_ENTRIES
+            for entry in filter(self._is_wanted, entries):
+                yield entry
+                if entry.is_dir(follow_symlinks=False):
+                    pending.append(entry.path)
 
 
 def _entries(directory: str) -> list[os.DirEntry[str]]:

@@ -23,7 +23,7 @@ import warnings
 from collections.abc import Callable
 from contextlib import nullcontext, suppress
 from os import urandom
-from time import process_time, sleep, time  # by name: a task may patch the module
+from time import clock_gettime_ns, process_time, sleep, time  # by name: a task may patch the module
 from typing import TYPE_CHECKING, Any
 
 if "depalma" not in sys.modules:  # Started by file name.
@@ -77,6 +77,8 @@ _ITEM = struct.Struct("<2Q")
 _HIDDEN_FILES = (__file__, import_hook.__file__, coroutines.__file__, "<frozen importlib.")
 #: A shorter task cannot have run pip.
 _QUICKEST_PIP_S = 0.005
+#: CLOCK_REALTIME_COARSE, by which Linux stamps files. It is a few milliseconds behind `time`.
+_CLOCK_OF_FILES = 5
 
 
 class WorkerJob:
@@ -139,6 +141,7 @@ class Worker:
         self._image = ImageChanges(self.scratch)
         self._image_directory = self._image.kept_directory()  #: the `cwd` of the calls, if it is in an image
         self._is_in_image = os.path.isdir(OWN_DIRECTORY)
+        self._entered_at_ns = 0
         self._warned: WorkerJob | None = None
         #: a time in the past: while the scratch directory has it, it is empty, which spares listing it
         self._empty_at_ns = int(time() - 3600) * 10**9 + self.pid
@@ -256,9 +259,7 @@ class Worker:
         """Tells each job once that files in its image are not kept. They cannot leave a root that is in use."""
         if self._warned is self._entered:
             return
-        # The `cwd` may be in one of the system's directories, which the search from the root leaves out.
-        in_cwd = self._image.lost_files(self._image_directory) if self._image_directory else []
-        if lost := in_cwd or self._image.lost_files():
+        if lost := self._image.lost_files_of_call(self._image_directory, self._entered_at_ns):
             self._warned = self._entered
             with suppress(OSError):  # The function has closed its standard error.
                 os.write(2, os.fsencode(f"depalma: {lost_files_warning(lost)}\n"))
@@ -363,6 +364,8 @@ class Worker:
             add_python_path(f"{job.python_path}:{attempt_packages.site_of(self.scratch)}", relative=False)
         loading.enter(self.root, job.user_code, of_user=job.of_user)
         self._entered, self._task_variables = job, {}
+        if self._is_in_image:
+            self._entered_at_ns = clock_gettime_ns(_CLOCK_OF_FILES)
         self._attempt_and_fence = None
         levels = job.environment.get(LOG_LEVELS, "")
         if levels != self._log_levels.applied:

@@ -1,0 +1,41 @@
+"""Which of the files that a task has written into its image are named."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from depalma.agent.monitor.image_changes import ImageChanges, lost_files_warning
+from depalma.agent.monitor.image_roots import MAX_ENTRIES, ROOT_SUFFIX, UPPER
+
+
+@pytest.fixture
+def changes(tmp_path):
+    return ImageChanges(f"{tmp_path}/w1")
+
+
+@pytest.fixture
+def write(tmp_path):
+    def write(name):
+        path = Path(f"{tmp_path}/w1{ROOT_SUFFIX}/{UPPER}{name}")
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.touch()
+        return path.stat().st_ctime_ns
+
+    return write
+
+
+def test_a_call_is_told_of_its_own_files_and_not_of_earlier_ones(changes, write):
+    since_ns = max(write(f"/out/{number}") for number in range(10)) + 1
+    assert changes.lost_files_of_call("", since_ns) == []
+
+    while write("/out/deep/own") < since_ns:  # The clock of files ticks every few milliseconds.
+        pass
+    assert changes.lost_files_of_call("/out", since_ns) == ["/out/deep/own"]
+
+
+def test_a_search_that_is_cut_short_says_so(changes, write):
+    for number in range(MAX_ENTRIES):
+        write(f"/out/{number}/result")
+    assert "any beyond the 2,000 new entries" in lost_files_warning(changes.lost_files())
