@@ -55,7 +55,8 @@ class HostCopies:
         self.wanted = wanted
         self.majority = 1  #: of the masters
         self.required: set[str] = set()  #: the referenced blobs whose durability rests on hosts
-        self.staying: Collection[str] = ()  #: those of them that the masters are not going to fetch
+        self.knows_missing_data = False  #: `required` also has the blobs of hosts that this leader has never heard
+        self.staying: Collection[str] = ()  #: the required blobs that the masters are not going to fetch
         self.bound_for_masters: Collection[str] = ()  #: what they are going to fetch, even if nothing names it yet
         self.problems: dict[str, str] = {}  #: by digest, why the last repair failed
         self._ensuring = SharedTasks()
@@ -91,38 +92,42 @@ class HostCopies:
         return hosts[name].identity.machine or name
 
     def needed_from(self, host: str) -> list[str]:
-        """Returns the blobs of a host that the masters have yet to fetch, or that would lack a copy without it."""
-        link = self._links.of(host)
+        """Returns the blobs that a host has last listed, and that it must not take with it."""
+        link = self._links.latest(host)
         if link is None:
             return []
+        return [digest for digest in link.blobs if link.is_durable(digest) and self._is_needed(digest, host)]
 
-        def is_needed(digest: str) -> bool:
-            if digest in self._unreferenced_since:
-                return digest in self.bound_for_masters
-            return digest not in self.staying or self.count(digest, without=host) < self.wanted
+    def _is_needed(self, digest: str, host: str) -> bool:
+        """Returns whether the masters have yet to fetch a blob, or it would lack a copy without a host."""
+        if digest in self._unreferenced_since:
+            return digest in self.bound_for_masters
+        return digest not in self.staying or self.count(digest, without=host) < self.wanted
 
-        return [digest for digest in link.blobs if link.is_durable(digest) and is_needed(digest)]
-
-    def may_have_missing_data(self, host: str) -> bool:
-        """Returns whether a host is not connected, and may have a needed blob that no connected machine has."""
-        if self._links.of(host) is not None:
-            return False
-        is_missing = any(not self._links.holders(digest) for digest in self.required)
-        return is_missing and host in self._links.absent("")
-
-    def drain_obstacle(self, host: str) -> str:
-        """Returns why a host cannot be switched off yet; empty if no blob depends on it."""
-        if self._links.state().feature_level < Capability.COPIES_ON_HOSTS:
+    def drain_obstacle(self, name: str) -> str:
+        """Returns why the cluster cannot do without a host yet; empty if no blob depends on it."""
+        state = self._links.state()
+        host = state.hosts.get(name)
+        if not host or not host.facts or min(state.feature_level, host.feature_level) < Capability.COPIES_ON_HOSTS:
             return ""
-        if self._links.of(host) is None and host in self._links.awaited():
-            return "its agent has not yet said which data it keeps"
-        if self.may_have_missing_data(host):
-            return "it may have data that no connected machine has"
-        needed = self.needed_from(host)
+        if host.state in ("lost", "down"):
+            is_all_in_reach = self.knows_missing_data and all(map(self._links.holders, self.required))
+            return "" if is_all_in_reach else "it may have data that no connected machine has"
+        if self._links.of(name) is None:
+            return "" if self._has_left_after_drain(host) else "its agent has not yet said which data it keeps"
+        needed = self.needed_from(name)
         if not needed:
             return ""
         problem = next((f": {self.problems[digest]}" for digest in needed if digest in self.problems), "")
         return f"waiting for other machines to copy its data ({len(needed)} left){problem}"
+
+    def _has_left_after_drain(self, host: Host) -> bool:
+        """Silence must not pass for the end of a drain. But a drained host is silent too, once it is switched off."""
+        if host.state != "suspect" or host.drain is None or host.drain.done_at is None:
+            return False
+        if self._links.latest(host.name) is not None:
+            return not self.needed_from(host.name)
+        return self.knows_missing_data and not any(self._is_needed(digest, host.name) for digest in self.required)
 
     def _stays(self, name: str) -> bool:
         host, link = self._links.state().hosts.get(name), self._links.of(name)

@@ -211,6 +211,10 @@ class HostLinks:
         link = self._links.get(host)
         return link if link is not None and link.is_open and host in self.state().hosts else None
 
+    def latest(self, host: str) -> HostLink | None:
+        """Returns a host's link even if it is closed; None if the host is lost, or has had none in this term."""
+        return self._links.get(host)
+
     def understands(self, link: HostLink, capability: int) -> bool:
         """Returns whether the agent behind a link is new enough for an order."""
         host = self.state().hosts.get(link.host)

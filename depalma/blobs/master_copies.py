@@ -123,9 +123,12 @@ class MasterCopies:
             referenced = await self._blobs.referenced.scan() if lacking or self._links.durable_digests() else set()
             await in_slices(self._review(referenced, lacking))
             self._reviews_done = self._reviews_begun
+            if on_no_master is not None:
+                self._copies.knows_missing_data = True
 
     async def review_all(self) -> None:
         """Also finds the blobs whose holders are all away, which only the next round of upkeep would do."""
+        await self._links.wait_after_election()
         referenced = self._blobs.referenced
         large = set(filter(is_chunked, referenced.durable(await referenced.scan())))
         with contextlib.suppress(Unreachable):  # Without a majority, this master is about to stop leading.

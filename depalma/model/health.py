@@ -15,12 +15,14 @@ _REASON = re.compile(r"unhealthy \((\w+)\): ")
 _MAX_TEXT = 300
 #: The check of a silent host whose new agent is not admitted yet.
 AGENT_WAITS = "agent"
+#: The check of a drained host that is lost or down while data is out of reach.
+DATA_LEFT = "data"
 
 
 class HostProblem(Struct, frozen=True, gc=False):
     """One thing that is wrong with a host. Everybody may read it, so it quotes nothing of a task."""
 
-    #: disk, python, mount, gpu, clock, script, tasks, job or agent
+    #: disk, python, mount, gpu, clock, script, tasks, job, agent or data
     check: Annotated[str, Meta(pattern="^[a-z]{1,20}$")]
     text: str
 

@@ -410,5 +410,6 @@ def test_a_drain_does_not_succeed_because_the_holders_of_its_data_are_gone(clust
     try:
         done = ctl("host", "drain", drained, "--wait", code=1, env={"DEPALMA_CA": cluster.ca})
         assert "no connected machine has" in done.stderr
+        assert [problem.check for problem in client.wait_drained(drained, 60).problems] == ["data"]
     finally:
         client.undrain_host(drained)

@@ -31,7 +31,7 @@ from depalma.api.schemas import (
 from depalma.leader.change_notifier import HOSTS
 from depalma.model import HostView, LoadHistory
 from depalma.model.features import Capability
-from depalma.model.health import AGENT_WAITS, HostProblem
+from depalma.model.health import AGENT_WAITS, DATA_LEFT, HostProblem
 from depalma.model.lease import outlives_agent
 from depalma.model.views import GroupView, HostLoad, HostRemoval, Processes
 from depalma.state.commands import (
@@ -84,15 +84,19 @@ def view_of(api: Api, host: Host) -> HostView:
 def _copies_obstacle(api: Api, host: Host) -> str:
     """Only the leader knows where copies are. A drained host is needed again if another one is lost afterwards."""
     blobs = api.services.blobs
-    if not blobs.leads or host.drain is None or host.attempts:
+    if not blobs.leads or host.drain is None or host.attempts or host.state in ("lost", "down"):
         return ""
-    # Silence must not pass for the end of a drain. But a drained host is silent too, once it is switched off.
-    is_unfinished = host.state == "suspect" and (
-        host.drain.done_at is None
-        or blobs.copies.needed_from(host.name)
-        or blobs.copies.may_have_missing_data(host.name)
-    )
-    return blobs.copies.drain_obstacle(host.name) if host.state == "up" or is_unfinished else ""
+    return blobs.copies.drain_obstacle(host.name)
+
+
+def _view_of_drain(api: Api, name: str) -> HostView:
+    """Also judges a host that is lost or down. That looks at all blobs on hosts, which is too slow for lists."""
+    host, blobs = find_host(api, name), api.services.blobs
+    view = view_of(api, host)
+    is_away = host.drain is not None and host.state in ("lost", "down")
+    if blobs.leads and is_away and (obstacle := blobs.copies.drain_obstacle(name)):
+        return replace(view, problems=(HostProblem(DATA_LEFT, obstacle), *view.problems))
+    return view
 
 
 async def _review_if_away(api: Api, name: str) -> None:
@@ -137,6 +141,7 @@ async def show(api: Api, request: web.Request) -> web.StreamResponse:
         while _copies_obstacle(api, find_host(api, name)) and time.monotonic() < deadline_s:
             await api.wait_until(bool, (), _COPIES_POLL_S)  # a pause that fails if this master stops leading
         await _review_if_away(api, name)
+        return api.reply(request, _view_of_drain(api, name))
     return api.reply(request, view_of(api, find_host(api, name)))
 
 
@@ -244,7 +249,9 @@ async def remove(api: Api, request: web.Request) -> web.StreamResponse:
     """Removes a host."""
     name, by = request.match_info["host"], request.query.get("by", "")
     copies = api.services.blobs.copies
-    has_last_copy = any(len(copies.durable_holders(digest)) == 1 for digest in copies.needed_from(name))
+    has_last_copy = any(
+        all(link.host == name for link in copies.durable_holders(digest)) for digest in copies.needed_from(name)
+    )
     if has_last_copy and not query_flag(request, "force"):
         advice = f"let other hosts copy it (depalmactl host drain {name} --wait), or lose it with --force"
         raise Problem("wrong_state", f"host {name} has the last copy of some data; {advice}")
@@ -265,7 +272,11 @@ async def drain(api: Api, request: web.Request) -> web.StreamResponse:
     await _review_if_away(api, name)
     awaits_copies = bool(api.services.blobs.copies.drain_obstacle(name))
     command = DrainHost(idempotency_key(request), name, deadline_at, now(), wanted.reason, wanted.by, awaits_copies)
-    return _host(api, request, name, await api.execute(command))
+    applied = await api.execute(command)
+    if awaits_copies:
+        # The copying begins now, and the host's latest blobs are missed if it is lost before the next round of upkeep.
+        await api.services.blobs.master_copies.review()
+    return api.reply(request, _view_of_drain(api, name), version=applied.version)
 
 
 async def undrain(api: Api, request: web.Request) -> web.StreamResponse:

@@ -93,7 +93,8 @@ class HostMethods:
     def wait_drained(self, name: str, timeout_s: float | None = None) -> ApiCall[HostView]:
         """Returns when the host is drained, lost or down, or its drain was cancelled. Errors: TimeoutError.
 
-        Only the state `drained` says that other machines have its data.
+        Only the state `drained` says that other machines have its data. A host that is lost or down has the check
+        `data` among its `problems` while any data is on no connected machine.
         """
         deadline = None if timeout_s is None else time.monotonic() + timeout_s
         while True:

@@ -17,7 +17,6 @@ from depalma.ctl.option_values import DURATION, Whole, parse_counts
 from depalma.ctl.render.output import show_value
 from depalma.ctl.render.text_format import clean, count, listed
 from depalma.ctl.session import CliSession
-from depalma.errors import Rejected
 
 __all__ = ["group", "host", "host_invite", "pause", "unpause"]
 
@@ -266,6 +265,8 @@ def host_drain(session: CliSession, name: str, deadline_s: float | None, reason:
 
 def _drained(session: CliSession, name: str, view: dict[str, Any]) -> dict[str, Any]:
     """Waits until the host is drained. Errors: Failure if the drain was taken back, or may have left data behind."""
+    from depalma.model.health import DATA_LEFT
+
     told = ""
     while view["state"] == "draining" or view["running"]:
         view = session.get(_path(name), wait=f"{_SLICE_S:.3f}s", until="drained")
@@ -274,19 +275,11 @@ def _drained(session: CliSession, name: str, view: dict[str, Any]) -> dict[str, 
         if view["state"] == "draining" and not view["running"] and view["reason"] != told:
             told = view["reason"]  # its data is being copied to other hosts
             session.narrate(clean(f"host {name}: {told}"))
-    if view["state"] in ("lost", "down") and _is_data_out_of_reach(session):
-        text = f"host {name} is {view['state']}, and may have data that no connected machine has; see depalmactl doctor"
-        raise failures.Failure(text, code="undrained")
+    for problem in view.get("problems", ()):
+        if problem["check"] == DATA_LEFT:
+            text = f"host {name} is {view['state']}, and {problem['text']}; see depalmactl doctor"
+            raise failures.Failure(text, code="undrained")
     return view
-
-
-def _is_data_out_of_reach(session: CliSession) -> bool:
-    try:
-        return any(not blob["hosts"] for blob in session.get("/v1/storage")["too_few_copies"])
-    except Rejected as error:
-        if error.code != "not_found":  # Masters without that route keep no data on hosts.
-            raise
-        return False
 
 
 @host.command("undrain", examples=("depalmactl host undrain h1",))

@@ -1,0 +1,70 @@
+"""When a drained host may be switched off, by what the leader knows of the copies on hosts."""
+
+from __future__ import annotations
+
+import pytest
+
+from depalma.blobs.host_copies import HostCopies
+from depalma.blobs.host_links import HostLink, HostLinks
+from depalma.leader.data_locations import DataLocations
+from depalma.model.blob_protocol import Holding, Holdings
+from depalma.model.features import CURRENT_LEVEL
+from depalma.state import commands as c
+from tests.unit.state.conftest import Bench
+
+
+class Leader:
+    """A new leader. The state has three hosts, and calls h1 drained."""
+
+    def __init__(self):
+        self.bench = bench = Bench()
+        for name in ("h1", "h2", "h3"):
+            bench.host(name)
+        bench.ok(c.RaiseFeatureLevel(CURRENT_LEVEL, ("m1",), bench.tick()))
+        bench.ok(c.DrainHost("", "h1", None, bench.now))
+        self.links = HostLinks(lambda: bench.state, DataLocations())
+        self.copies = HostCopies(self.links, wanted=2)
+
+    def connect(self, name, *digests):
+        self.links.receive(HostLink(name, None, bool), Holdings(dict.fromkeys(digests, Holding(1, True)), 9))
+
+    def review(self, *required):
+        self.copies.required = self.copies.staying = set(required)
+        self.copies.knows_missing_data = True
+
+    def obstacle(self, state):
+        self.bench.state.hosts["h1"].state = state
+        self.links.hosts_changed(["h1"])
+        return self.copies.drain_obstacle("h1")
+
+
+@pytest.mark.parametrize("was_connected", [True, False])
+def test_a_silent_holder_is_needed_until_there_are_enough_other_copies(was_connected):
+    leader = Leader()
+    leader.review("result")
+    leader.connect("h2", "result")
+    if was_connected:
+        leader.connect("h1", "result")
+    assert leader.obstacle("suspect")
+
+    leader.connect("h3", "result")
+    assert not leader.obstacle("suspect")
+
+
+def test_a_drained_host_that_is_switched_off_does_not_answer_for_the_data_of_others():
+    leader = Leader()
+    leader.review("result")
+    leader.connect("h1")
+    assert not leader.obstacle("suspect")
+
+
+@pytest.mark.parametrize("state", ["suspect", "lost", "down"])
+def test_a_new_leader_lets_no_absent_host_go_before_it_knows_what_is_missing(state):
+    leader = Leader()
+    assert leader.obstacle(state)
+
+    leader.review("result")
+    assert leader.obstacle(state)
+
+    leader.review()
+    assert not leader.obstacle(state)
