@@ -19,22 +19,9 @@ from tests.support.fake_leader import AgentProcess, FakeLeader
 cloudpickle.register_pickle_by_value(sys.modules[__name__])
 
 
-pytestmark = pytest.mark.asyncio(loop_scope="module")
-
-
 @pytest.fixture(scope="module")
 def agent_settings() -> dict[str, Any]:
     return {"output_limit_bytes": 100_000}
-
-
-@pytest.fixture
-def leader(renewed: FakeLeader) -> FakeLeader:
-    return renewed
-
-
-@pytest.fixture
-def agent(pair: tuple[FakeLeader, AgentProcess]) -> AgentProcess:
-    return pair[1]
 
 
 def function(target: Callable[..., Any] | str, **fields: Any) -> JobSpec:
@@ -80,6 +67,8 @@ def cannot_be_pickled() -> Any:
     return (x for x in ())
 
 
+# A worker is replaced at any time if it lacks a slow import of another one, so the agent is new and has only one.
+@pytest.mark.parametrize("agent_settings", [{"slots": 1}], ids=["one slot"])
 @pytest.mark.parametrize(
     ("target", "words", "exit_code", "number"),
     [
@@ -107,7 +96,7 @@ async def test_a_bad_function_in_its_own_process_costs_not_even_the_worker(
     await leader.assign(*good[:10], *bad, *good[10:])
     reports = [await leader.report((1, index, 1)) for index in range(20)]
 
-    assert len({value(report) for report in reports}) <= 2  # their parents are the workers of the two slots
+    assert len({value(report) for report in reports}) == 1  # Their parent is the worker.
     for index in range(3):
         report = await leader.report((2, index, 1))
         assert report.outcome == "failed"

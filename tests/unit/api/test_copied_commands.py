@@ -75,7 +75,8 @@ async def test_an_edit_of_the_shown_command_keeps_its_columns(lab: Lab, ctl: Ctl
 
 async def test_what_the_copy_of_a_map_cannot_run_is_refused(ctl: Ctl, monkeypatch) -> None:
     await write_script()
-    await ctl(f"map t.sh {{1}} ::: {' '.join(map(str, range(10_000)))}")
+    values = " ".join(f"{number:0400}" for number in range(500))  # enough bytes for a blob
+    await ctl(f"map t.sh {{1}} ::: {values}")
     assert "only 1 column" in await ctl("submit --like 2 t.sh {2}", 5)
     assert "name it again" in await ctl("submit --like 2 --input abc", 5)
     await ctl("submit --like 2 t.sh {}")
