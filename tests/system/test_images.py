@@ -293,8 +293,10 @@ def test_functions_run_with_the_python_of_the_image(ann, app, registry, layout):
     assert "are not kept: /app/old/score" in writing.logs(stream="stderr")
     elsewhere = ann.map("os:system", ["mkdir /nfs; echo 1 >/nfs/model"], image=app)
     assert "/nfs/model; write results to" in elsewhere.wait(100).logs(stream="stderr")
+    assert "/nfs/model" in elsewhere.tasks()[0].warnings[0]
+    ann.map("os:system", ["mkdir /many; cd /many; seq 2100 | xargs touch"], image=app).wait(100)
     temporary = ann.map("os:system", ["mkdir /tmp/work; echo 1 >/tmp/work/part"], image=app)
-    assert "/tmp/work" not in temporary.wait(100).logs(stream="stderr")
+    assert "not kept" not in temporary.wait(100).logs(stream="stderr")
     if sys.version_info[:2] == (3, 11):
         large = ann.map(lambda name: Path(name).read_bytes() * 10**6, ["/app/data"], image=app)
         assert list(large.results(100)) == [b"data" * 10**6]

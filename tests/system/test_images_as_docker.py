@@ -575,3 +575,12 @@ def test_many_temporary_files_do_not_hide_a_dropped_result(client, image):
     line = "cd /tmp; touch $(seq 7000000 7002100); mkdir -p /nfs/run; echo 1 >/nfs/run/model"
     job = client.command(shell(line), image=image()).wait(100)
     assert "are not kept: /nfs/run/model;" in "".join(job.tasks()[0].warnings)
+
+
+@pytest.mark.parametrize("cwd", ["/app", "/"])
+def test_thousands_of_written_files_are_outputs_beside_an_input(client, image, tmp_path, cwd):
+    (tmp_path / "table").write_text("table\n")
+    line = "seq 6000 | sed s/$/.png/ | xargs touch"
+    job = client.command(shell(line), image=image(), cwd=cwd, inputs=[tmp_path / "table"], outputs=["*.png"])
+    assert files_of(job, tmp_path).keys() == {f"{number}.png" for number in range(1, 6001)}
+    assert job.tasks()[0].left_files is None

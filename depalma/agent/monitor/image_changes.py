@@ -1,6 +1,7 @@
 """Keeps or names the files that a task has written into its image, before its root is thrown away.
 
-Standard library only. The monitor must not be held up, so each step stops after about `MAX_ENTRIES` entries.
+Standard library only. The monitor enforces leases and must not be held up. So files are moved in small steps, between
+which it does its other work, and a search for files to name ends after `MAX_ENTRIES` entries.
 """
 
 from __future__ import annotations
@@ -8,9 +9,10 @@ from __future__ import annotations
 import contextlib
 import os
 import stat
+import sys
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
-from itertools import chain, islice
+from collections.abc import Generator, Iterable, Iterator
+from itertools import islice
 
 from depalma.agent.monitor.image_roots import (
     HOME_NOTE,
@@ -30,8 +32,14 @@ from depalma.agent.monitor.image_roots import (
 _MAX_NAMES = 5
 _UNSEARCHED = f"any beyond the {MAX_ENTRIES:,} new entries that were searched"
 _CACHES = ("__pycache__", ".cache")
-#: In the scratch directory: the files that could not be moved there one by one.
+#: In the scratch directory: the files whose names were taken there.
 _REST = "image-files"
+#: By directory, the entries that belong to the system. Applications often live beside them, as in /usr/src/app.
+_OF_SYSTEM = {
+    "/": SYSTEM_DIRECTORIES - {"usr", "var"},
+    "/usr": {"bin", "games", "include", "lib", "lib32", "lib64", "libexec", "local", "sbin", "share"},
+    "/var": {"backups", "cache", "db", "lib", "lock", "log", "mail", "run", "spool", "tmp"},
+}
 
 
 class ImageChanges:
@@ -50,63 +58,70 @@ class ImageChanges:
         """Returns the directory of the image in which the process works; empty if there is none."""
         return self._note(KEPT_NOTE)
 
-    def keep(self) -> None:
-        """Moves what an ended command has written where it started into its scratch directory. Errors: OSError."""
+    def keep(self) -> Iterator[None]:
+        """Moves what an ended command has written where it started into its scratch directory, one entry a step."""
         kept, linked = self.kept_directory(), self._note(LINKED_NOTE)
         written, target = os.path.normpath(self._upper + kept), os.path.normpath(f"{self._scratch}/{linked}")
         if not kept or not self._is_plain_directory(target):
             return
         if linked:
-            self._remove_links(kept, target)
+            yield from _remove_links(kept, target)
         if not self._is_plain_directory(written):
             return
-        _prune(written)
-        names = {entry.name for entry in _entries(written)}
-        if kept == "/":
-            names = {name for name in names if linked or not os.path.isdir(f"{self._lower}/{name}")}
-            names -= NOT_OF_APPLICATION
-        elif len(names) == MAX_ENTRIES:
-            os.rename(written, f"{target}/{_REST}" if _entries(target) else target)
-            return
-        if kept == self._note(HOME_NOTE):  # Programs store logins there, as in `.netrc`.
-            names = {name for name in names if not name.startswith(".")}
-        for name in names.difference(_CACHES):
-            directory = f"{target}/{_REST}" if os.path.lexists(f"{target}/{name}") else target
-            if not os.path.islink(directory) and not os.path.lexists(f"{directory}/{name}"):
+        yield from _prune(written)
+        is_home = kept == self._note(HOME_NOTE)
+
+        def stays(name: str) -> bool:
+            if name in _CACHES or (is_home and name.startswith(".")):  # Programs store logins there, as in `.netrc`.
+                return True
+            if kept != "/":
+                return False
+            return name in NOT_OF_APPLICATION or (not linked and os.path.isdir(f"{self._lower}/{name}"))
+
+        for entry in (yield from _listed(written)):
+            if not stays(entry.name):
                 with contextlib.suppress(OSError):  # The other entries are still moved, and `lost_files` has this one.
-                    os.makedirs(directory, exist_ok=True)
-                    _move(f"{written}/{name}", f"{directory}/{name}")
+                    _move_into(target, entry)
+            yield
 
     def lost_files(self) -> list[str]:
         """Returns the first files of an ended command that look like results: not hidden, cached or the system's."""
-        # Temporary files must not use up the search of the rest. `$SLURM_SUBMIT_DIR/..` may lead to `OUTSIDE`.
-        return _first(chain.from_iterable(map(self._results_below, ("/", "/tmp", OUTSIDE))))
+        # After `mkdir -p`, a task may believe that it writes to a directory of the host's /tmp.
+        temporary = (
+            f"/tmp/{entry.name}" for entry in filter(self._may_be_result, _first_entries(f"{self._upper}/tmp"))
+        )
+        # `$SLURM_SUBMIT_DIR/..` may lead to `OUTSIDE`.
+        return self._first_results(["/", OUTSIDE, *filter(os.path.isdir, temporary)])
 
     def lost_files_of_call(self, cwd: str, since_ns: int) -> list[str]:
         """Does the same inside of a worker, whose root has the files of earlier jobs too, and hides the host's /tmp."""
         # The `cwd` may be in one of the system's directories, which the search from the root leaves out.
-        return _first(chain.from_iterable(self._results_below(top, since_ns) for top in (cwd, "/") if top))
+        return self._first_results([cwd or "/", "/"], since_ns)
 
-    def _results_below(self, directory: str, since_ns: int = 0) -> Iterator[str]:
-        def may_be_result(entry: os.DirEntry[str]) -> bool:
-            return not (entry.name.startswith(".") or entry.name in _CACHES or self._is_of_system(entry.path))
+    def is_too_full_to_search(self, cwd: str) -> bool:
+        """Returns whether the files in a worker's root would hide those that its next job writes."""
+        return _UNSEARCHED in self.lost_files_of_call(cwd, since_ns=sys.maxsize)
 
-        top = os.path.normpath(self._upper + directory)
-        if os.path.islink(top):
-            return
-        walk = _Walk(top, may_be_result)
-        for entry in walk:
-            if entry.is_file(follow_symlinks=False) and _has_changed(entry, since_ns):
-                yield entry.path.removeprefix(self._upper)
-        if walk.is_cut_short and directory != "/tmp":
-            yield _UNSEARCHED
+    def _first_results(self, directories: Iterable[str], since_ns: int = 0) -> list[str]:
+        """Returns one more file than a warning names, if there are so many; the nearest to the directories first."""
+        tops = {os.path.normpath(self._upper + directory) for directory in directories}
+        pending, left = deque(sorted(filter(self._is_plain_directory, tops))), MAX_ENTRIES
+        found: list[str] = []
+        while pending and left > 0:
+            entries = _first_entries(pending.popleft())
+            left -= len(entries)
+            for entry in filter(self._may_be_result, entries):
+                if entry.is_dir(follow_symlinks=False) and entry.path not in tops:
+                    pending.append(entry.path)
+                elif entry.is_file(follow_symlinks=False) and _has_changed(entry, since_ns):
+                    found.append(entry.path.removeprefix(self._upper))
+                if len(found) > _MAX_NAMES:
+                    return sorted(found)
+        return sorted(found) if left > 0 else [*sorted(found), _UNSEARCHED]
 
-    def _is_of_system(self, path: str) -> bool:
-        parent, name = os.path.split(path.removeprefix(self._upper))
-        if parent == "/tmp":
-            # After `mkdir -p`, a task may believe that it writes to the host's directory of this name.
-            return not os.path.isdir(f"/tmp/{name}")
-        return name == "site-packages" or (parent == "/" and name in SYSTEM_DIRECTORIES)
+    def _may_be_result(self, entry: os.DirEntry[str]) -> bool:
+        parent, name = os.path.split(entry.path.removeprefix(self._upper))
+        return not (name.startswith(".") or name in (*_CACHES, "site-packages") or name in _OF_SYSTEM.get(parent, ()))
 
     def _note(self, name: str) -> str:
         try:
@@ -116,30 +131,16 @@ class ImageChanges:
 
     def _is_plain_directory(self, path: str) -> bool:
         """The task may have replaced any part of the path by a link, which would mean another place out here."""
+        if path == self._upper:  # A worker asks this after each call.
+            return True
         slots = os.path.dirname(self._scratch)
-        return os.path.realpath(path) == os.path.realpath(slots) + path.removeprefix(slots) and os.path.isdir(path)
-
-    def _remove_links(self, directory: str, target: str) -> None:
-        for entry in _entries(self._lower + directory) + _entries(self._upper + directory):  # with mount points
-            with contextlib.suppress(OSError):  # The job has its own entry of this name.
-                if os.readlink(f"{target}/{entry.name}") == os.path.join(directory, entry.name):
-                    os.unlink(f"{target}/{entry.name}")
+        return os.path.isdir(path) and os.path.realpath(path) == os.path.realpath(slots) + path.removeprefix(slots)
 
 
 def lost_files_warning(files: list[str]) -> str:
     """Returns the sentence for the task's user."""
     names = ", ".join(files[:_MAX_NAMES]) + (" and more" if len(files) > _MAX_NAMES else "")
     return f"files in the image are not kept: {names}; write results to $DEPALMA_SCRATCH or a shared folder"
-
-
-def _first(files: Iterable[str]) -> list[str]:
-    """Returns one more than a warning names, if there are so many."""
-    found: set[str] = set()
-    for file in files:
-        found.add(file)
-        if len(found) > _MAX_NAMES:
-            break
-    return sorted(found)
 
 
 def _has_changed(entry: os.DirEntry[str], since_ns: int) -> bool:
@@ -149,46 +150,65 @@ def _has_changed(entry: os.DirEntry[str], since_ns: int) -> bool:
         return False
 
 
-def _move(source: str, target: str) -> None:
-    mode = os.lstat(source).st_mode
+def _move_into(directory: str, entry: os.DirEntry[str]) -> None:
+    """Moves an entry without replacing another one. Errors: OSError."""
+    if os.path.lexists(f"{directory}/{entry.name}"):
+        directory = f"{directory}/{_REST}"
+        if os.path.islink(directory) or os.path.lexists(f"{directory}/{entry.name}"):
+            return
+        os.makedirs(directory, exist_ok=True)
+    mode = os.lstat(entry.path).st_mode
     if stat.S_ISDIR(mode) and not mode & stat.S_IWUSR:  # A read-only directory cannot get another parent.
-        os.chmod(source, mode | stat.S_IWUSR)
-    os.rename(source, target)
+        os.chmod(entry.path, mode | stat.S_IWUSR)
+    os.rename(entry.path, f"{directory}/{entry.name}")
 
 
-def _prune(top: str) -> None:
-    """Removes what is not the task's work: the overlay's marks of deleted files, bytecode, and mount points."""
-    for entry in reversed(list(_Walk(top, lambda entry: entry.name != ".depalma"))):
-        with contextlib.suppress(OSError):  # The directory is not empty.
-            mode = entry.stat(follow_symlinks=False).st_mode
-            if stat.S_ISDIR(mode):
-                os.rmdir(entry.path)
-            elif stat.S_ISCHR(mode) or os.path.dirname(entry.path).endswith("/__pycache__"):
+def _remove_links(of_image: str, directory: str) -> Iterator[None]:
+    """Removes the launcher's links from a directory to the entries of a directory of the image."""
+    for entry in (yield from _listed(directory)):
+        with contextlib.suppress(OSError):
+            if entry.is_symlink() and os.readlink(entry.path) == os.path.join(of_image, entry.name):
                 os.unlink(entry.path)
+        yield
 
 
-class _Walk:
-    """The entries that are nearest to the top. Links are not followed."""
-
-    def __init__(self, top: str, is_wanted: Callable[[os.DirEntry[str]], bool]) -> None:
-        self._top, self._is_wanted = top, is_wanted
-        self.is_cut_short = False
-
-    def __iter__(self) -> Iterator[os.DirEntry[str]]:
-        pending, seen = deque([self._top]), 0
-        while pending and not self.is_cut_short:
-            entries = _entries(pending.popleft())
-            seen += len(entries)
-            self.is_cut_short = seen >= MAX_ENTRIES
-            for entry in filter(self._is_wanted, entries):
-                yield entry
+def _prune(top: str) -> Iterator[None]:
+    """Removes what is not the task's work: the overlay's marks of deleted files, bytecode, and mount points."""
+    directories = [top]
+    for directory in directories:  # The list grows meanwhile.
+        for entry in (yield from _listed(directory)):
+            with contextlib.suppress(OSError):  # The directory is read-only.
                 if entry.is_dir(follow_symlinks=False):
-                    pending.append(entry.path)
+                    if entry.name != ".depalma":
+                        directories.append(entry.path)
+                elif directory.endswith("/__pycache__") or _marks_deletion(entry):
+                    os.unlink(entry.path)
+            yield
+        yield
+    for directory in reversed(directories[1:]):
+        with contextlib.suppress(OSError):  # It is not empty.
+            os.rmdir(directory)
+        yield
 
 
-def _entries(directory: str) -> list[os.DirEntry[str]]:
-    try:
-        with os.scandir(directory) as entries:
-            return list(islice(entries, MAX_ENTRIES))
-    except OSError:  # It does not exist, or the task has taken its permissions away.
-        return []
+def _marks_deletion(entry: os.DirEntry[str]) -> bool:
+    return not entry.is_file(follow_symlinks=False) and stat.S_ISCHR(os.lstat(entry.path).st_mode)
+
+
+def _listed(directory: str) -> Generator[None, None, list[os.DirEntry[str]]]:
+    """Lists a directory in steps. A listing that is changed while it is read may skip entries."""
+    found = []
+    for entry in _entries(directory):
+        found.append(entry)
+        yield
+    return found
+
+
+def _first_entries(directory: str) -> list[os.DirEntry[str]]:
+    return list(islice(_entries(directory), MAX_ENTRIES))
+
+
+def _entries(directory: str) -> Iterator[os.DirEntry[str]]:
+    # The directory may not exist, or the task may have taken its permissions away.
+    with contextlib.suppress(OSError), os.scandir(directory) as entries:
+        yield from entries

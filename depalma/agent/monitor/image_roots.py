@@ -12,7 +12,7 @@ PID_NOTE = "pid"  #: the id of the task's first process
 KEPT_NOTE = "kept"  #: the directory of the image whose new and changed files are kept
 LINKED_NOTE = "linked"  #: the directory of the task that has got links to the entries of that directory
 HOME_NOTE = "home"  #: the home directory of the task
-#: The most entries of a directory that the launcher links, and that the monitor looks at.
+#: The most entries of a directory that the launcher links, and that are searched for dropped files.
 MAX_ENTRIES = 2000
 
 #: In the image: all that Depalma adds.
@@ -21,7 +21,7 @@ OWN_DIRECTORY = "/.depalma"
 STARTER, STARTED = f"{OWN_DIRECTORY}/start", f"{OWN_DIRECTORY}/started"
 #: In the image: directories of the host for a Slurm script, at `outside_prefix` of model/images.py.
 OUTSIDE = f"{OWN_DIRECTORY}/outside"
-#: The top directories of an image that hold its system, and neither an application's files nor results.
+#: The top directories of an image that hold its system.
 SYSTEM_DIRECTORIES = frozenset({
     ".depalma", "bin", "boot", "dev", "etc", "lib", "lib32", "lib64", "proc", "run", "sbin", "sys", "tmp", "usr", "var",
 })  # fmt: skip

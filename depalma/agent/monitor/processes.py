@@ -53,6 +53,8 @@ _LOOK_S = 0.2
 #: A little longer than between two pings of the agent, which wake this process anyway.
 _CALM_S = 1.1
 _KILL_AGAIN_S = 0.05
+#: One sweep spends so long on moving files out of images.
+_KEEPING_S = 0.05
 #: /proc may list too few children while some of them end, so the list is read again at this interval.
 _SWEEP_S = 1.0
 #: Ends that nobody waits for are collected for so long. With 2 ms, short commands took 50 % more processor time.
@@ -479,6 +481,8 @@ class Monitor:
                 for watch in self._watches_with_pauses():
                     watch.tick(boottime())
                 self.reap()
+                if any(process.keeping for process in self.by_key.values()):
+                    self.sweep()
 
     # ------------------------------------------------------------ ends
 
@@ -543,13 +547,15 @@ class Monitor:
         """Finds orphans, kills those whose task has ended, and tells the end of tasks of which nothing is left."""
         own = os.getpid()
         known = self._attribute_orphans()
+        keep_until_s = time.monotonic() + _KEEPING_S
         # What was started inside a task comes before the task: it was started later.
         for process in [process for process in reversed(self.by_key.values()) if process.status is not None]:
             process.orphans &= known
             for pid in process.orphans:
                 process_tree.send_to_descendants(pid, signal.SIGKILL)
                 process_tree.send(pid, own, signal.SIGKILL)
-            if not process.orphans and not self._kill_exec_processes(process) and not self._end_relay(process):
+            is_gone = not process.orphans and not self._kill_exec_processes(process) and not self._end_relay(process)
+            if is_gone and self.slot_directories.keep_image_files(process, keep_until_s):
                 self._finish(process)
 
     def _end_relay(self, task: SpawnedProcess) -> bool:

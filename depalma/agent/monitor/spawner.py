@@ -9,11 +9,12 @@ from __future__ import annotations
 
 import contextlib
 import itertools
+import math
 import os
 import signal
 import socket
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
 from typing import Any, NoReturn
@@ -93,6 +94,7 @@ class SpawnedProcess:
         "in_submit_dir",
         "is_saving",
         "keep_scratch",
+        "keeping",
         "key",
         "kill_at",
         "leaf",
@@ -131,6 +133,7 @@ class SpawnedProcess:
         self.limit_watch: LimitWatch | None = None  #: if it has limits
         self.cause: LimitExceeded | None = None  #: why the monitor killed it
         self.in_image = False
+        self.keeping: Iterator[None] | None = None  #: the remaining steps that move its files out of its image
         self.wrote = False  #: there is output of it
         self.left_files = self.in_submit_dir = False  #: see `ProcessExit`
         self.exec_processes: list[SpawnedProcess] = []  #: what users run inside it
@@ -275,6 +278,13 @@ class SlotDirectories:
             self._scratch_ready.add(slot)
         return path
 
+    def keep_image_files(self, process: SpawnedProcess, until_s: float) -> bool:
+        """Moves an ended command's files out of its image until a monotonic time. Returns whether all are out."""
+        if not process.in_image or process.slot < 0:
+            return True
+        process.keeping = process.keeping or ImageChanges(f"{self.scratch}/{process.slot}").keep()
+        return all(time.monotonic() < until_s for _ in process.keeping)
+
     def leave_image(self, process: SpawnedProcess) -> tuple[str, str]:
         """Keeps or names what a command has written into its image, while its standard error is still open.
 
@@ -283,13 +293,11 @@ class SlotDirectories:
         if not process.in_image or process.slot < 0:
             return "", ""
         changes, warning = ImageChanges(f"{self.scratch}/{process.slot}"), ""
-        has_skipped_command = changes.has_skipped_command()
-        with contextlib.suppress(OSError):  # What could not be moved is named below.
-            changes.keep()
+        self.keep_image_files(process, until_s=math.inf)  # Steps are left only when all tasks have been killed.
         if lost := changes.lost_files():
             warning = lost_files_warning(lost)
             output_pipes.add_to_stderr(os.fsencode(f"depalma: {warning}\n"), process.pipes)
-        if has_skipped_command and process.status is not None and os.WIFEXITED(process.status):
+        if changes.has_skipped_command() and process.status is not None and os.WIFEXITED(process.status):
             process.status = process.status or 126 << 8
             return _SKIPPED_COMMAND, warning
         return "", warning

@@ -180,7 +180,7 @@ class Worker:
         """Runs a task and answers. Returns whether this process is fit for another one."""
         job = self.jobs[task.job_key]
         is_new_job = job is not self._entered
-        if is_new_job and self._baseline is not None and not self._is_clean(self._baseline.end_job()):
+        if is_new_job and self._baseline is not None and not self._is_clean(self._end_job(self._baseline)):
             self._say("declined")
             return False
         self._drop_late_files()
@@ -197,6 +197,12 @@ class Worker:
         if job.limits:
             return self._run_isolated(task, job, started_at)
         return self._run_here(task, started_at)
+
+    def _end_job(self, baseline: Baseline) -> str | None:
+        """Returns what the last job has changed so that this worker cannot run another one."""
+        if self._warned is self._entered and self._image.is_too_full_to_search(self._image_directory):
+            return "thousands of files in its image"
+        return baseline.end_job()
 
     def _run_here(self, task: WorkerTask, started_at: float) -> bool:
         """Runs a task in this process. Returns whether that is clean afterwards."""
@@ -240,8 +246,9 @@ class Worker:
         return self._is_clean("the installed packages" if attempt_packages.is_used(self.scratch) else None)
 
     def _answer(self, task: WorkerTask, outcome: Outcome, usage: tuple[float, int] | None, started_at: float) -> None:
+        ref = task.job, task.task, task.attempt
         if self._is_in_image:
-            self._warn_of_files_in_image()
+            self._warn_of_files_in_image(ref)
         wrote = False
         if self._output.end_task():
             wrote = self._output.keep(f"{self.root}/output/{task.job}/{task.task}.{task.attempt}")
@@ -252,17 +259,17 @@ class Worker:
             self._project.clean(time() - started_at)
         left_files = self._renew_scratch(task.keep_scratch)
         self._tell_modules()
-        ref = task.job, task.task, task.attempt
         self._say("ended", ref, tuple(outcome), usage, started_at, time(), wrote, left_files)
 
-    def _warn_of_files_in_image(self) -> None:
+    def _warn_of_files_in_image(self, ref: tuple[int, int, int]) -> None:
         """Tells each job once that files in its image are not kept. They cannot leave a root that is in use."""
         if self._warned is self._entered:
             return
         if lost := self._image.lost_files_of_call(self._image_directory, self._entered_at_ns):
-            self._warned = self._entered
+            self._warned, warning = self._entered, lost_files_warning(lost)
+            self._say("dropped", ref, warning)
             with suppress(OSError):  # The function has closed its standard error.
-                os.write(2, os.fsencode(f"depalma: {lost_files_warning(lost)}\n"))
+                os.write(2, os.fsencode(f"depalma: {warning}\n"))
 
     def _is_clean(self, change: str | None) -> bool:
         """Takes the result of a check, and tells the agent of a change."""

@@ -10,7 +10,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from depalma.agent.core.events import LocalAttempt
+from depalma.agent.core.events import DROPPED_FILES, LocalAttempt
+from depalma.agent.core.warning_text import as_warning
 from depalma.agent.core.worker_key import WorkerKey
 from depalma.agent.launch.plan import LaunchPlan
 from depalma.agent.monitor.task_limits import TaskLimits
@@ -51,7 +52,7 @@ class WorkerHandle:
         self.tainted: tuple[int, str] | None = None  #: why it ends: the job, and what its task has changed
         self.key = 0  #: the monitor's name for it
         self.jobs: dict[int, None] = {}  #: the last few jobs that it was told about
-        self.sent: dict[AttemptRef, None] = {}  #: sent and not answered, oldest first
+        self.sent: dict[AttemptRef, LocalAttempt] = {}  #: sent and not answered, oldest first
         self.spool_stem = ""  #: the path of its spool files without their ending; set before the process starts
         self._output_readers: list[OutputReader] = []
         self._job_files: set[Path] = set()
@@ -113,7 +114,7 @@ class WorkerHandle:
             self.jobs[attempt.job.key] = None
             if len(self.jobs) > _JOBS:
                 del self.jobs[next(iter(self.jobs))]
-        self.sent[attempt.ref] = None
+        self.sent[attempt.ref] = attempt
         return True
 
     def recall(self) -> tuple[AttemptRef, ...]:
@@ -170,6 +171,8 @@ class WorkerHandle:
                     # keeping its slot for the rest of the grace time.
                     self.near.shutdown(socket.SHUT_WR)
                 return report
+            case ("dropped", ref, str(warning)):
+                self.sent[ref].warnings[DROPPED_FILES] = as_warning(warning)
             case ("learnt", libraries, of_code_tree):
                 self._imports.append((libraries, of_code_tree))
                 self.imported.update(libraries, of_code_tree)

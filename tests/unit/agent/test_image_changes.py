@@ -39,3 +39,10 @@ def test_a_search_that_is_cut_short_says_so(changes, write):
     for number in range(MAX_ENTRIES):
         write(f"/out/{number}/result")
     assert "any beyond the 2,000 new entries" in lost_files_warning(changes.lost_files())
+
+
+def test_applications_below_the_directories_of_the_system_are_searched(changes, write):
+    for name in ("/usr/src/app/result", "/var/www/page", "/usr/lib/a.so", "/var/log/apt", "/tmp/depalma-part"):
+        write(name)
+    assert changes.lost_files() == ["/usr/src/app/result", "/var/www/page"]
+    assert "/tmp/depalma-part" in changes.lost_files_of_call("/tmp", 0)
