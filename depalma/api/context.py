@@ -79,6 +79,7 @@ class Api:
         }  # fmt: skip
         self._request_locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._thread_in_use = asyncio.Lock()
+        self.removing_host = asyncio.Lock()  #: Two hosts must not each be let go because the other has their data.
         self.requests: dict[int, int] = {}  #: responses by status, for the metrics
         self._known_urls: tuple[object, dict[str, str]] = (None, {})
 

@@ -96,13 +96,38 @@ class HostCopies:
         link = self._links.latest(host)
         if link is None:
             return []
-        return [digest for digest in link.blobs if link.is_durable(digest) and self._is_needed(digest, host)]
+        return [digest for digest in link.blobs if self.relies_on(link, digest) and self._is_needed(digest, host)]
+
+    def relies_on(self, link: HostLink, digest: str) -> bool:
+        """Returns whether the copy that a host has listed is one of those on which the durability of a blob rests."""
+        if link.is_durable(digest):
+            # A host that is away cannot be told that the masters have its blob.
+            return link.is_open or digest in self.required or digest in self.bound_for_masters
+        # After a restore, or the loss of its holders, a blob may be left only in caches.
+        return digest in self.required and link.blobs[digest].is_readable and not self.durable_holders(digest)
+
+    def has_last_copy(self, host: str) -> bool:
+        """Returns whether the removal of a host would take the last copy of a blob that the masters lack."""
+        hosts = self._links.state().hosts
+
+        def has_other_copy(digest: str) -> bool:
+            holders = self.durable_holders(digest) or self._links.holders(digest)
+            return any(link.host != host and not hosts[link.host].removing for link in holders)
+
+        return not all(map(has_other_copy, self.needed_from(host)))
 
     def _is_needed(self, digest: str, host: str) -> bool:
         """Returns whether the masters have yet to fetch a blob, or it would lack a copy without a host."""
         if digest in self._unreferenced_since:
             return digest in self.bound_for_masters
         return digest not in self.staying or self.count(digest, without=host) < self.wanted
+
+    def may_have_missing_data(self, host: str) -> bool:
+        """Returns whether a host is not connected while a required blob is on no connected machine."""
+        return host in self._links.absent("") and not self._is_all_in_reach()
+
+    def _is_all_in_reach(self) -> bool:
+        return self.knows_missing_data and all(map(self._links.holders, self.required))
 
     def drain_obstacle(self, name: str) -> str:
         """Returns why the cluster cannot do without a host yet; empty if no blob depends on it."""
@@ -111,8 +136,7 @@ class HostCopies:
         if not host or not host.facts or min(state.feature_level, host.feature_level) < Capability.COPIES_ON_HOSTS:
             return ""
         if host.state in ("lost", "down"):
-            is_all_in_reach = self.knows_missing_data and all(map(self._links.holders, self.required))
-            return "" if is_all_in_reach else "it may have data that no connected machine has"
+            return "" if self._is_all_in_reach() else "it may have data that no connected machine has"
         if self._links.of(name) is None:
             return "" if self._has_left_after_drain(host) else "its agent has not yet said which data it keeps"
         needed = self.needed_from(name)

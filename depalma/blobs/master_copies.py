@@ -227,8 +227,9 @@ class MasterCopies:
     async def take_over_from(self, link: HostLink) -> None:
         """Returns when the masters have all that they can take from a host that is shutting down."""
         link.is_leaving = True
-        await self.review()
-        while link.is_open and any(link.is_durable(digest) for digest in link.blobs if digest in self._reserved):
+        await (self.review() if self._copies.knows_missing_data else self.review_all())
+        is_relied_on = partial(self._copies.relies_on, link)
+        while link.is_open and any(map(is_relied_on, link.blobs.keys() & self._reserved.keys())):
             self._progress.clear()
             await self._progress.wait()
 

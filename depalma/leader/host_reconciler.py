@@ -53,7 +53,8 @@ class HostReconciler:
         return [
             NoteCopies(name, host.drain.at, context.wall())
             for name, host in context.state.hosts.items()
-            if host.drain is not None and host.drain.awaits_copies and not context.blobs.copies.drain_obstacle(name)
+            if host.drain is not None and host.drain.awaits_copies
+            if context.blobs.copies.knows_missing_data and not context.blobs.copies.drain_obstacle(name)
         ]
 
     def reconcile(self, name: str) -> None:

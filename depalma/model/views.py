@@ -384,11 +384,12 @@ class GroupView(Struct, frozen=True):
     free_slots: int = 0  #: of hosts that take work now
 
 
-class HostRemoval(Struct, frozen=True):
+class HostRemoval(Struct, frozen=True, omit_defaults=True):
     """Result of removing a host."""
 
     removed: bool
     waits_for: int  #: tasks that must be dead before it is
+    warning: str = ""  #: that it is not connected, and may have data that is missing
 
 
 class EventPage(Struct, frozen=True):

@@ -175,6 +175,25 @@ def test_hosts_that_shut_down_together_hand_over_first(lab: LabWithDisks, client
     assert len(read(lab, job.id)) == SIZE_BYTES
 
 
+def test_a_host_hands_over_the_last_copy_even_from_its_cache(lab: LabWithDisks, client: Client) -> None:
+    slow_down(lab, *MASTERS, bits_per_s=SLOW_BITS_PER_S // 16)
+    client.drain_host("h3")
+    value = client.submit(os.urandom, SIZE_BYTES)
+    soon("the value is there", value.done)
+    (job,) = client.jobs()
+    client.undrain_host("h3")
+    assert list(client.map(len, [value], on_host="h3").results(120)) == [SIZE_BYTES]
+    lab.cut_power("h1", "h2")
+    soon("only a cache has it", lambda: [blob for blob in client.storage().too_few_copies if not blob.hosts])
+    soon("its holders are lost", lambda: [host.state for host in client.hosts()].count("lost") == 2)
+    assert client.drain_host("h3").state == "draining"
+
+    slow_down(lab, *MASTERS)
+    stop_agents(lab)
+
+    assert len(read(lab, job.id)) == SIZE_BYTES
+
+
 def test_a_frozen_follower_holds_up_no_hand_over(lab: LabWithDisks, client: Client) -> None:
     frozen = lab.followers()[0]
     lab.signal(signal.SIGSTOP, frozen)

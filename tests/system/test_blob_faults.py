@@ -7,8 +7,10 @@ import hashlib
 import os
 import pickle
 import random
+import signal
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -413,3 +415,21 @@ def test_a_drain_does_not_succeed_because_the_holders_of_its_data_are_gone(clust
         assert [problem.check for problem in client.wait_drained(drained, 60).problems] == ["data"]
     finally:
         client.undrain_host(drained)
+
+
+def test_the_holders_of_data_are_not_all_removed_without_a_word(wait_until):
+    with (
+        LocalCluster(3, 2, settings={**STEADY, "max_blob_bytes": 10 * MIB}, start_s=START_S) as own,
+        own.client() as client,
+    ):
+        wait_until(lambda: len(client.storage().hosts) == 2)
+        submit_checksum(client, client._run(blobs.upload(_random.randbytes(FOR_HOSTS))), hold=True)
+
+        with ThreadPoolExecutor() as threads:
+            removals = [threads.submit(client.remove_host, name) for name in ("h1", "h2")]
+        assert sorted("the last copy" in str(removal.exception()) for removal in removals) == [False, True]
+
+        (last,) = client.hosts()
+        own.kill(last.name, signal.SIGTERM)
+        wait_until(lambda: client.host(last.name).state == "lost")
+        assert "no connected machine has" in client.remove_host(last.name).warning

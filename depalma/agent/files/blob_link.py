@@ -87,7 +87,9 @@ class BlobLink:
     async def hand_over(self) -> None:
         """Gives the masters a limited time to fetch what they lack, before the agent stops."""
         is_disposable = (self._cache.directory / protocol.DISPOSABLE_MARK).exists()
-        if is_disposable or not (self._masters_catch_up and self._cache.durable):
+        # Only the leader knows whether a cached blob is the last copy. That is too rare to wait for an election.
+        may_be_needed = self._cache.durable or (self._cache.chunked.sizes and self._blobs.is_linked.is_set())
+        if is_disposable or not (self._masters_catch_up and may_be_needed):
             return
         try:
             async with asyncio.timeout(protocol.HAND_OVER_S):

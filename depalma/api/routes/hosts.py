@@ -99,10 +99,10 @@ def _view_of_drain(api: Api, name: str) -> HostView:
     return view
 
 
-async def _review_if_away(api: Api, name: str) -> None:
-    """A host that is not connected cannot say what it keeps, so its drain goes by what the other machines lack."""
+async def _look_for_missing_data(api: Api, name: str) -> None:
+    """Finds what the masters lack now, if a host cannot say what it keeps or this leader has not looked yet."""
     blobs = api.services.blobs
-    if blobs.leads and name in blobs.hosts.absent(""):
+    if blobs.leads and (name in blobs.hosts.absent("") or not blobs.copies.knows_missing_data):
         await blobs.master_copies.review_all()
 
 
@@ -140,7 +140,7 @@ async def show(api: Api, request: web.Request) -> web.StreamResponse:
         await api.wait_until(ready, (HOSTS,), query_wait_s(request))
         while _copies_obstacle(api, find_host(api, name)) and time.monotonic() < deadline_s:
             await api.wait_until(bool, (), _COPIES_POLL_S)  # a pause that fails if this master stops leading
-        await _review_if_away(api, name)
+        await _look_for_missing_data(api, name)
         return api.reply(request, _view_of_drain(api, name))
     return api.reply(request, view_of(api, find_host(api, name)))
 
@@ -249,15 +249,19 @@ async def remove(api: Api, request: web.Request) -> web.StreamResponse:
     """Removes a host."""
     name, by = request.match_info["host"], request.query.get("by", "")
     copies = api.services.blobs.copies
-    has_last_copy = any(
-        all(link.host == name for link in copies.durable_holders(digest)) for digest in copies.needed_from(name)
-    )
-    if has_last_copy and not query_flag(request, "force"):
-        advice = f"let other hosts copy it (depalmactl host drain {name} --wait), or lose it with --force"
-        raise Problem("wrong_state", f"host {name} has the last copy of some data; {advice}")
-    applied = await api.execute(RemoveHost(idempotency_key(request), name, query_flag(request, "force"), now(), by))
+    force, warning = query_flag(request, "force"), ""
+    await _look_for_missing_data(api, name)
+    async with api.removing_host:
+        if not force and copies.has_last_copy(name):
+            advice = f"let other hosts copy it (depalmactl host drain {name} --wait), or lose it with --force"
+            raise Problem("wrong_state", f"host {name} has the last copy of some data; {advice}")
+        if copies.may_have_missing_data(name):
+            warning = (
+                f"host {name} may have data that no connected machine has; see depalmactl doctor before you wipe it"
+            )
+        applied = await api.execute(RemoveHost(idempotency_key(request), name, force, now(), by))
     assert isinstance(applied.value, int)
-    return api.reply(request, HostRemoval(not applied.value, applied.value), version=applied.version)
+    return api.reply(request, HostRemoval(not applied.value, applied.value, warning), version=applied.version)
 
 
 async def drain(api: Api, request: web.Request) -> web.StreamResponse:
@@ -269,7 +273,7 @@ async def drain(api: Api, request: web.Request) -> web.StreamResponse:
         if wrong := range_problem("deadline_s", wanted.deadline_s, 0, MAX_DEADLINE_S):
             raise Problem(wrong.code, wrong.message)
         deadline_at = now() + wanted.deadline_s
-    await _review_if_away(api, name)
+    await _look_for_missing_data(api, name)
     awaits_copies = bool(api.services.blobs.copies.drain_obstacle(name))
     command = DrainHost(idempotency_key(request), name, deadline_at, now(), wanted.reason, wanted.by, awaits_copies)
     applied = await api.execute(command)

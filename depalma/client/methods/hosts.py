@@ -10,6 +10,7 @@ import msgspec
 
 from depalma.client.api_call import ApiCall, api_method
 from depalma.client.calls import SLICE_S, listed, send, typed
+from depalma.client.display import log_warnings
 from depalma.client.http.transport import segment, with_query
 from depalma.client.job_fields import texts
 from depalma.client.login import login_name
@@ -75,7 +76,9 @@ class HostMethods:
         """Removes a host. Errors: Rejected (host_busy) while it has running tasks, unless `force`: then it gets no more
         tasks, and is removed once those that it has are surely dead; they run again elsewhere."""
         path = with_query(f"/v1/hosts/{segment(name)}", {"force": force, "by": login_name()})
-        return msgspec.convert((yield from send("DELETE", path, None)), HostRemoval)
+        answer = yield from send("DELETE", path, None)
+        log_warnings(answer)
+        return msgspec.convert(answer, HostRemoval)
 
     @api_method
     def set_owner(self, /, name: str, **fields: float | str | bool | None) -> ApiCall[HostView]:

@@ -110,7 +110,8 @@ def _too_few_copies(blob: dict[str, Any], wanted: int) -> Finding:
     owners = [f"data set {name}" for name in blob["data_sets"]] + [f"job {job}" for job in blob["jobs"]]
     what = f"blob {blob['id']} of {listed(owners, limit=3) or 'the code log or a schedule'}"
     if not blob["hosts"]:
-        advice = blob["problem"] or "see whether all hosts are up"
+        usual_advice = "the masters are fetching it" if blob.get("awaits_masters") else "see whether all hosts are up"
+        advice = blob["problem"] or usual_advice
         where = "is on no connected host" if blob["size_bytes"] is None else "is only in the caches of hosts"
         return Finding("fail", "copies", f"{what} {where}; {advice}")
     copies = f"{wanted - blob['missing_copies']} of {wanted} copies (on {listed(blob['hosts'])})"

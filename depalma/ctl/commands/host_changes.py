@@ -219,6 +219,8 @@ def host_remove(session: CliSession, name: str, force: bool) -> None:
         show_value(session, {"name": name, **answer}, [], key="name")
     elif session.output == "name":
         show_value(session, {"name": name}, [], key="name")
+    if "warning" in answer:
+        session.warn(clean(answer["warning"]))
     if answer["removed"]:
         session.narrate(f"host {clean(name)}: removed")
     else:

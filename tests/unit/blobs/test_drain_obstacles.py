@@ -25,8 +25,8 @@ class Leader:
         self.links = HostLinks(lambda: bench.state, DataLocations())
         self.copies = HostCopies(self.links, wanted=2)
 
-    def connect(self, name, *digests):
-        self.links.receive(HostLink(name, None, bool), Holdings(dict.fromkeys(digests, Holding(1, True)), 9))
+    def connect(self, name, *digests, is_durable=True):
+        self.links.receive(HostLink(name, None, bool), Holdings(dict.fromkeys(digests, Holding(1, is_durable)), 9))
 
     def review(self, *required):
         self.copies.required = self.copies.staying = set(required)
@@ -68,3 +68,23 @@ def test_a_new_leader_lets_no_absent_host_go_before_it_knows_what_is_missing(sta
 
     leader.review()
     assert not leader.obstacle(state)
+
+
+def test_a_cached_copy_is_needed_while_there_is_no_durable_one():
+    leader = Leader()
+    leader.review("result")
+    leader.connect("h1", "result", "on the masters", is_durable=False)
+    assert "(1 left)" in leader.obstacle("up")
+    assert leader.copies.has_last_copy("h1")
+
+    leader.connect("h2", "result")
+    assert not leader.obstacle("up")
+    assert not leader.copies.has_last_copy("h1")
+
+
+def test_a_silent_host_is_not_needed_for_what_the_masters_have_fetched_since():
+    leader = Leader()
+    leader.connect("h1", "result")
+    leader.review()
+    assert not leader.obstacle("suspect")
+    assert not leader.copies.has_last_copy("h1")
