@@ -584,3 +584,12 @@ def test_thousands_of_written_files_are_outputs_beside_an_input(client, image, t
     job = client.command(shell(line), image=image(), cwd=cwd, inputs=[tmp_path / "table"], outputs=["*.png"])
     assert files_of(job, tmp_path).keys() == {f"{number}.png" for number in range(1, 6001)}
     assert job.tasks()[0].left_files is None
+
+
+@pytest.mark.parametrize("cwd", ["/app", "/"])
+def test_empty_directories_caches_and_absolute_links_are_kept_but_no_mount_points(client, image, tmp_path, cwd):
+    line = "mkdir -p hits repo/refs .cache; echo 1 >.cache/x; echo 9 >e9; ln -s ${PWD%/}/e9 best"
+    client.command(shell(line), image=image(), cwd=cwd).wait(100).outputs(tmp_path / "got", everything=True)
+    found = {str(path.relative_to(tmp_path / "got")) for path in (tmp_path / "got").rglob("*")}
+    assert found == {"hits", "repo", "repo/refs", ".cache", ".cache/x", "e9", "best"}
+    assert (tmp_path / "got/best").read_text() == "9\n"

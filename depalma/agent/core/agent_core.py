@@ -728,6 +728,7 @@ class AgentCore:
         """Takes an attempt off its executor, with the outcome that was seen."""
         executor = self.executors.by_id[attempt.executor]
         self.executors.ended(attempt, now)
+        warnings.take_back_late_timeout(attempt, now)
         if report.error_code:
             outcomes.note_expiry(attempt, report.error_code)
         if executor.is_worker and attempt.ref in self.leases.granted:
@@ -927,7 +928,7 @@ class AgentCore:
                     executor.start_timed_out = True
                     self.executors.stop(executor, 0.0, self._actions)
                 continue
-            self._check_time_limit(head, age_s)
+            self._check_time_limit(head, age_s, now)
             if len(executor.queue) > 1 and age_s > stalled_s:
                 # This task is longer than the others of its job: what was handed ahead must not wait for it.
                 head.job.average_s, head.job.prefetch = max(head.job.average_s, age_s), 1
@@ -938,8 +939,10 @@ class AgentCore:
         self._give_back(now)
         self._finish_event(now)
 
-    def _check_time_limit(self, attempt: LocalAttempt, age_s: float) -> None:
+    def _check_time_limit(self, attempt: LocalAttempt, age_s: float, now: float) -> None:
         limit_s = attempt.job.spec.timeout_s
+        if attempt.notice is None and not attempt.forced_outcome:
+            attempt.undisturbed_until_s = now
         if limit_s and age_s >= max(limit_s, ANNOUNCE_AFTER_S) and not attempt.forced_outcome:
             self._end(attempt, "timed_out", f"ran longer than its limit of {limit_s:g} s")
         elif limit_s and not attempt.should_stop and warnings.is_near_time_limit(attempt, age_s):

@@ -342,9 +342,9 @@ class LocalAttempt:
 
     __slots__ = (
         "announced", "argument", "asked_lease_s", "assigned_s", "commits_at_exit", "deciding_exits", "executor",
-        "forced_outcome", "gpu_use", "grace_s", "idle_in_gang_s", "is_cancelled", "job", "last_values",
-        "may_have_checkpoint", "missing_needs", "notice",
-        "outliving", "polls", "ports", "reason", "ref", "state", "warnings", "was_used", "worker_key",
+        "exited_ago_s", "forced_outcome", "gpu_use", "grace_s", "idle_in_gang_s", "is_cancelled", "job", "last_values",
+        "may_have_checkpoint", "missing_needs", "notice", "outliving", "polls", "ports", "reason", "ref", "state",
+        "undisturbed_until_s", "warnings", "was_used", "worker_key",
     )  # fmt: skip
 
     def __init__(self, ref: AttemptRef, job: LocalJob, argument: Assignment, assigned_s: float) -> None:
@@ -376,6 +376,8 @@ class LocalAttempt:
         self.last_values: LastValues = ()  #: what it has reported, once it has ended
         self.gpu_use: GpuUse | None = None  #: once it has ended
         self.deciding_exits: tuple[tuple[str, int], ...] | bool = ()  #: see `ProcessExit`; the runner sets them
+        self.exited_ago_s = 0.0  #: how long after its exit the monitor has told of it; the runner sets it
+        self.undisturbed_until_s = 0.0  #: it is known to have been neither warned nor stopped before this time
         self.commits_at_exit = False  #: it has exited, and left a checkpoint
         self.may_have_checkpoint = bool(argument.checkpoint)  #: a version that its next commit would replace
 

@@ -51,6 +51,16 @@ def _may_stop_early(attempt: LocalAttempt) -> bool:
     return attempt.polls or bool(attempt.job.spec.checkpoint or attempt.job.spec.resume_on_timeout)
 
 
+def take_back_late_timeout(attempt: LocalAttempt, now: float) -> None:
+    """Forgets a time limit that was reached only while the files of an ended command were leaving its image."""
+    if now - attempt.exited_ago_s >= attempt.undisturbed_until_s:
+        return
+    if attempt.forced_outcome == "timed_out":
+        attempt.forced_outcome = attempt.reason = ""
+    if attempt.notice is not None and attempt.notice.outcome == "timed_out":
+        attempt.notice = None
+
+
 def note_end(attempt: LocalAttempt) -> None:
     """Gives an attempt that has ended after a warning the outcome of which it was warned."""
     notice = attempt.notice

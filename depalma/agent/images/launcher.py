@@ -27,6 +27,7 @@ from depalma.agent.monitor.image_roots import (
     KEPT_NOTE,
     LAUNCH,
     LINKED_NOTE,
+    MOUNT_POINT_TIME,
     OUTSIDE,
     OWN_DIRECTORY,
     PID_NOTE,
@@ -123,20 +124,28 @@ def _create(launch: Launch) -> None:
         if os.path.isdir(_SHARED_MEMORY):
             namespaces.mount_memory(_SHARED_MEMORY)
         for path in shared:
-            namespaces.show(opened[path], os.path.realpath(path), SHARED)
+            _mount(opened[path], os.path.realpath(path), SHARED)
         os.makedirs(OUTSIDE, exist_ok=True)
         for inside, path in outside.items():
             if path in opened:
                 namespaces.show(opened[path], inside, SHARED)
         for inside, path in sorted(lent.items()):
             if path in opened:
-                namespaces.show(opened[path], inside, READ)
+                _mount(opened[path], inside, READ)
     os.makedirs("/tmp", exist_ok=True)
     if launch.starts_in_image:
         os.makedirs(launch.working_directory, exist_ok=True)
     if driver:
         namespaces.drop_root_capabilities()  # The next step runs code of the image.
         driver.link_compatibility_libraries(f"{TOOLS}/python")
+
+
+def _mount(source: int, path: str, access: str) -> None:
+    """Mounts something of the host where a task may write beside it. A new mount point must not pass for a result."""
+    if os.path.isdir(source) and not os.path.exists(path):
+        os.makedirs(path)
+        os.utime(path, (MOUNT_POINT_TIME, MOUNT_POINT_TIME))
+    namespaces.show(source, path, access)
 
 
 def _outside_directories(launch: Launch, shared: list[str]) -> dict[str, str]:

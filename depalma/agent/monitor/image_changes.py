@@ -11,7 +11,7 @@ import os
 import stat
 import sys
 from collections import deque
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from itertools import islice
 
 from depalma.agent.monitor.image_roots import (
@@ -20,6 +20,7 @@ from depalma.agent.monitor.image_roots import (
     LINKED_NOTE,
     LOWER,
     MAX_ENTRIES,
+    MOUNT_POINT_TIME,
     NOT_OF_APPLICATION,
     OUTSIDE,
     ROOT_SUFFIX,
@@ -31,6 +32,7 @@ from depalma.agent.monitor.image_roots import (
 
 _MAX_NAMES = 5
 _UNSEARCHED = f"any beyond the {MAX_ENTRIES:,} new entries that were searched"
+_BYTECODE = "/__pycache__"
 _CACHES = ("__pycache__", ".cache")
 #: In the scratch directory: the files whose names were taken there.
 _REST = "image-files"
@@ -68,16 +70,23 @@ class ImageChanges:
             yield from _remove_links(kept, target)
         if not self._is_plain_directory(written):
             return
-        yield from _prune(written)
+        links = yield from _prune(written)
         is_home = kept == self._note(HOME_NOTE)
 
         def stays(name: str) -> bool:
-            if name in _CACHES or (is_home and name.startswith(".")):  # Programs store logins there, as in `.netrc`.
+            if is_home and name.startswith("."):  # Programs store logins there, as in `.netrc`.
                 return True
             if kept != "/":
                 return False
             return name in NOT_OF_APPLICATION or (not linked and os.path.isdir(f"{self._lower}/{name}"))
 
+        def keeps_its_name(name: str) -> bool:
+            return not stays(name) and not os.path.lexists(f"{target}/{name}")
+
+        for link in links:
+            with contextlib.suppress(OSError):
+                _make_relative(link, kept, written, keeps_its_name)
+            yield
         for entry in (yield from _listed(written)):
             if not stays(entry.name):
                 with contextlib.suppress(OSError):  # The other entries are still moved, and `lost_files` has this one.
@@ -172,23 +181,44 @@ def _remove_links(of_image: str, directory: str) -> Iterator[None]:
         yield
 
 
-def _prune(top: str) -> Iterator[None]:
-    """Removes what is not the task's work: the overlay's marks of deleted files, bytecode, and mount points."""
-    directories = [top]
+def _prune(top: str) -> Generator[None, None, list[str]]:
+    """Removes the overlay's marks of deleted files, bytecode, and mount points. Returns the symbolic links."""
+    directories, links = [top], []
     for directory in directories:  # The list grows meanwhile.
         for entry in (yield from _listed(directory)):
             with contextlib.suppress(OSError):  # The directory is read-only.
-                if entry.is_dir(follow_symlinks=False):
-                    if entry.name != ".depalma":
-                        directories.append(entry.path)
-                elif directory.endswith("/__pycache__") or _marks_deletion(entry):
+                if entry.is_symlink():
+                    links.append(entry.path)
+                elif entry.is_dir():
+                    directories.append(entry.path)
+                elif directory.endswith(_BYTECODE) or _marks_deletion(entry):
                     os.unlink(entry.path)
             yield
         yield
+    emptied = set()
     for directory in reversed(directories[1:]):
         with contextlib.suppress(OSError):  # It is not empty.
-            os.rmdir(directory)
+            if (
+                directory in emptied
+                or directory.endswith(_BYTECODE)
+                or os.lstat(directory).st_mtime == MOUNT_POINT_TIME
+            ):
+                os.rmdir(directory)
+                emptied.add(os.path.dirname(directory))
         yield
+    return links
+
+
+def _make_relative(link: str, of_image: str, written: str, is_moved: Callable[[str], bool]) -> None:
+    """Lets an absolute link follow its target from a directory of the image. Errors: OSError."""
+    target = os.readlink(link)
+    if not os.path.isabs(target):
+        return
+    below = os.path.relpath(target, of_image)
+    first = below.partition("/")[0]
+    if first != ".." and is_moved(first) and os.path.lexists(f"{written}/{below}"):
+        os.unlink(link)
+        os.symlink(os.path.relpath(f"{written}/{below}", os.path.dirname(link)), link)
 
 
 def _marks_deletion(entry: os.DirEntry[str]) -> bool:

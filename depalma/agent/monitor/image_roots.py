@@ -12,6 +12,8 @@ PID_NOTE = "pid"  #: the id of the task's first process
 KEPT_NOTE = "kept"  #: the directory of the image whose new and changed files are kept
 LINKED_NOTE = "linked"  #: the directory of the task that has got links to the entries of that directory
 HOME_NOTE = "home"  #: the home directory of the task
+#: The time of change that tells the launcher's mount points from a task's empty directories. Archives often use 0.
+MOUNT_POINT_TIME = 86_399
 #: The most entries of a directory that the launcher links, and that are searched for dropped files.
 MAX_ENTRIES = 2000
 

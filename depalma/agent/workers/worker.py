@@ -23,7 +23,7 @@ import warnings
 from collections.abc import Callable
 from contextlib import nullcontext, suppress
 from os import urandom
-from time import clock_gettime_ns, process_time, sleep, time  # by name: a task may patch the module
+from time import process_time, sleep, time  # by name: a task may patch the module
 from typing import TYPE_CHECKING, Any
 
 if "depalma" not in sys.modules:  # Started by file name.
@@ -36,10 +36,10 @@ if "depalma" not in sys.modules:  # Started by file name.
         sys.path.append(package_root)
 
 from depalma.agent.monitor import attempt_packages, scratch_links
-from depalma.agent.monitor.image_changes import ImageChanges, lost_files_warning
 from depalma.agent.monitor.image_roots import OWN_DIRECTORY
 from depalma.agent.workers import import_hook
 from depalma.agent.workers.baseline import Baseline
+from depalma.agent.workers.dropped_files import DroppedFiles
 from depalma.agent.workers.environment import Environment, add_python_path
 from depalma.agent.workers.forks import new_modules, newest_module
 from depalma.agent.workers.library_globals import LibraryGlobals
@@ -77,8 +77,6 @@ _ITEM = struct.Struct("<2Q")
 _HIDDEN_FILES = (__file__, import_hook.__file__, coroutines.__file__, "<frozen importlib.")
 #: A shorter task cannot have run pip.
 _QUICKEST_PIP_S = 0.005
-#: CLOCK_REALTIME_COARSE, by which Linux stamps files. It is a few milliseconds behind `time`.
-_CLOCK_OF_FILES = 5
 
 
 class WorkerJob:
@@ -138,11 +136,7 @@ class Worker:
         self._attempt_and_fence: tuple[int, int] | None = None  #: as the environment has them, if that is known
         self._pip_variables: dict[tuple[str | None, str], dict[str, str]] = {}  #: by `WorkerJob.search_paths`
         self._trashed = 0
-        self._image = ImageChanges(self.scratch)
-        self._image_directory = self._image.kept_directory()  #: the `cwd` of the calls, if it is in an image
-        self._is_in_image = os.path.isdir(OWN_DIRECTORY)
-        self._entered_at_ns = 0
-        self._warned: WorkerJob | None = None
+        self._dropped = DroppedFiles(self.scratch) if os.path.isdir(OWN_DIRECTORY) else None
         #: a time in the past: while the scratch directory has it, it is empty, which spares listing it
         self._empty_at_ns = int(time() - 3600) * 10**9 + self.pid
         self._newest = newest_module()
@@ -180,7 +174,7 @@ class Worker:
         """Runs a task and answers. Returns whether this process is fit for another one."""
         job = self.jobs[task.job_key]
         is_new_job = job is not self._entered
-        if is_new_job and self._baseline is not None and not self._is_clean(self._end_job(self._baseline)):
+        if is_new_job and self._entered is not None and not self._is_clean(self._end_job(self._entered)):
             self._say("declined")
             return False
         self._drop_late_files()
@@ -198,11 +192,11 @@ class Worker:
             return self._run_isolated(task, job, started_at)
         return self._run_here(task, started_at)
 
-    def _end_job(self, baseline: Baseline) -> str | None:
+    def _end_job(self, last: WorkerJob) -> str | None:
         """Returns what the last job has changed so that this worker cannot run another one."""
-        if self._warned is self._entered and self._image.is_too_full_to_search(self._image_directory):
+        if self._dropped is not None and self._dropped.would_hide_others() and not last.environment.get(KEEP_STATE):
             return "thousands of files in its image"
-        return baseline.end_job()
+        return self._baseline.end_job() if self._baseline is not None else None
 
     def _run_here(self, task: WorkerTask, started_at: float) -> bool:
         """Runs a task in this process. Returns whether that is clean afterwards."""
@@ -247,8 +241,10 @@ class Worker:
 
     def _answer(self, task: WorkerTask, outcome: Outcome, usage: tuple[float, int] | None, started_at: float) -> None:
         ref = task.job, task.task, task.attempt
-        if self._is_in_image:
-            self._warn_of_files_in_image(ref)
+        if self._dropped is not None and (warning := self._dropped.after_call()):
+            self._say("dropped", ref, warning)
+            with suppress(OSError):  # The function has closed its standard error.
+                os.write(2, os.fsencode(f"depalma: {warning}\n"))
         wrote = False
         if self._output.end_task():
             wrote = self._output.keep(f"{self.root}/output/{task.job}/{task.task}.{task.attempt}")
@@ -260,16 +256,6 @@ class Worker:
         left_files = self._renew_scratch(task.keep_scratch)
         self._tell_modules()
         self._say("ended", ref, tuple(outcome), usage, started_at, time(), wrote, left_files)
-
-    def _warn_of_files_in_image(self, ref: tuple[int, int, int]) -> None:
-        """Tells each job once that files in its image are not kept. They cannot leave a root that is in use."""
-        if self._warned is self._entered:
-            return
-        if lost := self._image.lost_files_of_call(self._image_directory, self._entered_at_ns):
-            self._warned, warning = self._entered, lost_files_warning(lost)
-            self._say("dropped", ref, warning)
-            with suppress(OSError):  # The function has closed its standard error.
-                os.write(2, os.fsencode(f"depalma: {warning}\n"))
 
     def _is_clean(self, change: str | None) -> bool:
         """Takes the result of a check, and tells the agent of a change."""
@@ -371,8 +357,8 @@ class Worker:
             add_python_path(f"{job.python_path}:{attempt_packages.site_of(self.scratch)}", relative=False)
         loading.enter(self.root, job.user_code, of_user=job.of_user)
         self._entered, self._task_variables = job, {}
-        if self._is_in_image:
-            self._entered_at_ns = clock_gettime_ns(_CLOCK_OF_FILES)
+        if self._dropped is not None:
+            self._dropped.begin_job()
         self._attempt_and_fence = None
         levels = job.environment.get(LOG_LEVELS, "")
         if levels != self._log_levels.applied:

@@ -8,6 +8,8 @@ import pytest
 
 from depalma.agent.monitor.image_changes import ImageChanges, lost_files_warning
 from depalma.agent.monitor.image_roots import MAX_ENTRIES, ROOT_SUFFIX, UPPER
+from depalma.agent.workers import dropped_files
+from depalma.agent.workers.dropped_files import DroppedFiles
 
 
 @pytest.fixture
@@ -46,3 +48,19 @@ def test_applications_below_the_directories_of_the_system_are_searched(changes, 
         write(name)
     assert changes.lost_files() == ["/usr/src/app/result", "/var/www/page"]
     assert "/tmp/depalma-part" in changes.lost_files_of_call("/tmp", 0)
+
+
+def test_short_calls_do_not_each_search_the_files_of_an_earlier_job(tmp_path, write, monkeypatch):
+    dropped = DroppedFiles(f"{tmp_path}/w1")
+    last_ns = max(write(f"/data/{number}/part") for number in range(900))
+    assert "/data/" in dropped.after_call()
+    while write("/tmp/tick") <= last_ns + 10**7:
+        pass
+    dropped.begin_job()
+    monkeypatch.setattr(dropped_files, "monotonic", lambda: 1.0)
+    assert dropped.after_call() == ""
+
+    write("/own")
+    assert dropped.after_call() == ""
+    monkeypatch.setattr(dropped_files, "monotonic", lambda: 100.0)
+    assert "not kept: /own;" in dropped.after_call()

@@ -125,6 +125,18 @@ def test_a_time_limit_counts_from_the_start(rig_of: Any) -> None:
     assert rig.one(actions, KeepReports).reports[0].error == "ran longer than its limit of 1 s"
 
 
+@pytest.mark.parametrize("warning", [{}, {"warn_signal": "USR1", "warn_before_s": 0.5, "resume_on_timeout": 1}])
+@pytest.mark.parametrize(("exited_ago_s", "outcome"), [(4.0, "succeeded"), (1.0, "timed_out")])
+def test_the_time_in_which_files_leave_an_image_does_not_count(rig_of: Any, warning, exited_ago_s, outcome) -> None:
+    rig = rig_of(slots=1)
+    rig.assign((1, 0, 1), spec=JobSpec(kind="command", argv=("x",), timeout_s=3.0, **warning))
+    for step_s in (2.6, 0.5, 2.0):
+        rig(Tick(), after_s=step_s)
+
+    rig.core.attempts[1, 0, 1].exited_ago_s = exited_ago_s
+    assert rig.outcomes(rig.end((1, 0, 1))) == {(1, 0, 1): outcome}
+
+
 def test_waiting_attempts_go_back_when_no_slot_becomes_free(rig_of: Any) -> None:
     rig = rig_of(slots=1)
     rig.assign((1, 0, 1), (1, 1, 1))
