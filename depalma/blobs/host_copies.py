@@ -184,6 +184,8 @@ class HostCopies:
         near = meeting_hosts(state, holders[0].host) if holders else ()
 
         def is_usable(link: HostLink) -> bool:
+            if not self._links.understands(link, Capability.MASTERS_CATCH_UP):
+                return False  # Its agent would stop without handing the blob over.
             is_idle = digest in link.blobs or state.hosts[link.host].presence is None
             return link.is_durable(digest) or (is_idle and not link.is_shunned)
 
@@ -355,6 +357,11 @@ class HostCopies:
         self.problems = {digest: self.problems[digest] for digest in uneven if digest in self.problems}
         for digest in sorted(uneven, key=lambda digest: (self.count(digest), digest)):
             self._repairs.start(digest, partial(self._repair, digest))
+
+    async def take_over_from(self, link: HostLink) -> None:
+        """Tries once to copy the blobs that stay on hosts, and that would be out of reach without a leaving one."""
+        last = [digest for digest in self.needed_from(link.host) if digest in self.staying and not self.count(digest)]
+        await asyncio.gather(*(self._repairs.run(digest, partial(self._repair, digest)) for digest in last))
 
     async def _repair(self, digest: str) -> None:
         async with self._repair_turn:

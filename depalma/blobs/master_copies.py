@@ -225,13 +225,14 @@ class MasterCopies:
         return time.monotonic() - self._behind_since_s if self.backlog else 0.0
 
     async def take_over_from(self, link: HostLink) -> None:
-        """Returns when the masters have all that they can take from a host that is shutting down."""
+        """Returns when other machines have all that they can take from a host that is shutting down."""
         link.is_leaving = True
         await (self.review() if self._copies.knows_missing_data else self.review_all())
         is_relied_on = partial(self._copies.relies_on, link)
         while link.is_open and any(map(is_relied_on, link.blobs.keys() & self._reserved.keys())):
             self._progress.clear()
             await self._progress.wait()
+        await self._copies.take_over_from(link)
 
     # ------------------------------------------------------------ one blob
 

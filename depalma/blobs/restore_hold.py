@@ -149,6 +149,20 @@ class RestoreHold:
         unused = highest_of_each_task(candidates)
         return heapq.nlargest(_MOST_LISTED, unused, key=lambda note: note.committed_at)
 
+    async def holds_checkpoint_on(self, host: str) -> bool:
+        """Returns whether a host has the note or the archive of a checkpoint that `view` offers to administrators.
+
+        No other machine can take its place: a copy would be newer than the restore, and so would not be held.
+        """
+        link = self._blobs.hosts.of(host)
+        if link is None or not (self._is_restored and self._is_on()):
+            return False
+        if link not in self._found:
+            await self._ask(link)
+        noted = set(self._found[link].notes) if link in self._found else set()
+        offered = filter(self.has_archive, await in_slices(self.unused_notes()))
+        return any(note in noted or note.digest in link.blobs for note in offered)
+
     async def view(self) -> HeldData | None:
         """Returns what is held; None if there is no hold."""
         blobs = self._blobs

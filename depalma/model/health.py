@@ -17,12 +17,14 @@ _MAX_TEXT = 300
 AGENT_WAITS = "agent"
 #: The check of a drained host that is lost or down while data is out of reach.
 DATA_LEFT = "data"
+#: The check of a drained host with a checkpoint that is held after a restore.
+HELD_LEFT = "held"
 
 
 class HostProblem(Struct, frozen=True, gc=False):
     """One thing that is wrong with a host. Everybody may read it, so it quotes nothing of a task."""
 
-    #: disk, python, mount, gpu, clock, script, tasks, job, agent or data
+    #: disk, python, mount, gpu, clock, script, tasks, job, agent, data or held
     check: Annotated[str, Meta(pattern="^[a-z]{1,20}$")]
     text: str
 

@@ -253,6 +253,18 @@ def test_a_drain_waits_for_another_copy(cluster: LocalCluster, client: Client) -
     client.undrain_host(drained)
 
 
+def test_holders_that_shut_down_together_hand_over_to_another_host(cluster: LocalCluster, client: Client) -> None:
+    data = _random.randbytes(FOR_HOSTS)
+    submit_checksum(client, client._run(blobs.upload(data)), hold=True)
+
+    with ThreadPoolExecutor() as threads:
+        list(
+            threads.map(lambda host: cluster.kill(host, signal.SIGTERM, timeout_s=60), files_of(cluster, data, ".kept"))
+        )
+
+    assert is_downloaded(client, data)
+
+
 def test_a_local_cluster_that_starts_again_with_fewer_agents_has_its_last_results(
     tmp_path: Path, wait_until: WaitUntil
 ) -> None:

@@ -226,6 +226,8 @@ def test_other_jobs_crowd_out_neither_a_running_tasks_version_nor_a_held_one(lab
     for _ in range(3):
         commit_once(client)
     assert [each.digest for each in client.storage().held_after_restore.checkpoints] == [held]
+    assert "held after the restore" in ctl("host", "drain", "h1").stderr
+    assert "held after the restore" in ctl("host", "remove", "h1", code=5).stderr
 
 
 @pytest.mark.parametrize("is_disk_lost", [False, True])

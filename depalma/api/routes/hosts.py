@@ -31,7 +31,7 @@ from depalma.api.schemas import (
 from depalma.leader.change_notifier import HOSTS
 from depalma.model import HostView, LoadHistory
 from depalma.model.features import Capability
-from depalma.model.health import AGENT_WAITS, DATA_LEFT, HostProblem
+from depalma.model.health import AGENT_WAITS, DATA_LEFT, HELD_LEFT, HostProblem
 from depalma.model.lease import outlives_agent
 from depalma.model.views import GroupView, HostLoad, HostRemoval, Processes
 from depalma.state.commands import (
@@ -60,6 +60,7 @@ ASK_S = 0.8
 HISTORY_S = 3600.0  #: what agents keep
 MAX_DEADLINE_S = 366 * 86_400.0
 _COPIES_POLL_S = 0.2
+_HAS_HELD = "has checkpoints that are held after the restore and cannot move (depalmactl doctor lists them)"
 _ADD = BodyDecoder(HostToAdd)
 _CHANGE = BodyDecoder(HostChange)
 _DRAIN = BodyDecoder(DrainToBegin)
@@ -89,14 +90,16 @@ def _copies_obstacle(api: Api, host: Host) -> str:
     return blobs.copies.drain_obstacle(host.name)
 
 
-def _view_of_drain(api: Api, name: str) -> HostView:
-    """Also judges a host that is lost or down. That looks at all blobs on hosts, which is too slow for lists."""
-    host, blobs = find_host(api, name), api.services.blobs
-    view = view_of(api, host)
+async def _view_of_drain(api: Api, name: str) -> HostView:
+    """Also says what a drain cannot move. That looks at all blobs on hosts, which is too slow for lists."""
+    blobs = api.services.blobs
+    problems = [HostProblem(HELD_LEFT, f"it {_HAS_HELD}")] if await blobs.restore_hold.holds_checkpoint_on(name) else []
+    host = find_host(api, name)
     is_away = host.drain is not None and host.state in ("lost", "down")
     if blobs.leads and is_away and (obstacle := blobs.copies.drain_obstacle(name)):
-        return replace(view, problems=(HostProblem(DATA_LEFT, obstacle), *view.problems))
-    return view
+        problems.append(HostProblem(DATA_LEFT, obstacle))
+    view = view_of(api, host)
+    return replace(view, problems=(*problems, *view.problems))
 
 
 async def _look_for_missing_data(api: Api, name: str) -> None:
@@ -141,7 +144,7 @@ async def show(api: Api, request: web.Request) -> web.StreamResponse:
         while _copies_obstacle(api, find_host(api, name)) and time.monotonic() < deadline_s:
             await api.wait_until(bool, (), _COPIES_POLL_S)  # a pause that fails if this master stops leading
         await _look_for_missing_data(api, name)
-        return api.reply(request, _view_of_drain(api, name))
+        return api.reply(request, await _view_of_drain(api, name))
     return api.reply(request, view_of(api, find_host(api, name)))
 
 
@@ -251,6 +254,8 @@ async def remove(api: Api, request: web.Request) -> web.StreamResponse:
     copies = api.services.blobs.copies
     force, warning = query_flag(request, "force"), ""
     await _look_for_missing_data(api, name)
+    if not force and await api.services.blobs.restore_hold.holds_checkpoint_on(name):
+        raise Problem("wrong_state", f"host {name} {_HAS_HELD}; fetch those that you need, then use --force")
     async with api.removing_host:
         if not force and copies.has_last_copy(name):
             advice = f"let other hosts copy it (depalmactl host drain {name} --wait), or lose it with --force"
@@ -280,7 +285,7 @@ async def drain(api: Api, request: web.Request) -> web.StreamResponse:
     if awaits_copies:
         # The copying begins now, and the host's latest blobs are missed if it is lost before the next round of upkeep.
         await api.services.blobs.master_copies.review()
-    return api.reply(request, _view_of_drain(api, name), version=applied.version)
+    return api.reply(request, await _view_of_drain(api, name), version=applied.version)
 
 
 async def undrain(api: Api, request: web.Request) -> web.StreamResponse:

@@ -257,10 +257,15 @@ def host_drain(session: CliSession, name: str, deadline_s: float | None, reason:
     then `drained`. At the deadline, tasks get SIGTERM and later SIGKILL. Those that are not restartable end as lost.
     Repeat the command to change the deadline.
     """
+    from depalma.model.health import HELD_LEFT
+
     body = {"deadline_s": deadline_s, "reason": reason, "by": login_name()}
     view = session.send("POST", _path(name, "drain"), body)
     if wait:
         view = _drained(session, name, view)
+    for problem in view.get("problems", ()):
+        if problem["check"] == HELD_LEFT:
+            session.warn(clean(f"host {name}: {problem['text']}"))
     left = f", {count(view['running'], 'task')} left" if view["running"] else ""
     _show(session, view, f"{view['state']}{left}")
 
