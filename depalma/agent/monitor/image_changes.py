@@ -51,6 +51,7 @@ class ImageChanges:
         self._scratch = scratch
         self._top = scratch + ROOT_SUFFIX
         self._lower, self._upper = f"{self._top}/{LOWER}", f"{self._top}/{UPPER}"
+        self._searched: set[str] = set()  #: the directories of the last search
 
     def has_skipped_command(self) -> bool:
         """Returns whether the entry point was given a shell line or a script, and has not started it."""
@@ -107,22 +108,27 @@ class ImageChanges:
         # The `cwd` may be in one of the system's directories, which the search from the root leaves out.
         return self._first_results([cwd or "/", "/"], since_ns)
 
+    def has_new_entries(self, since_ns: int) -> bool:
+        """Returns whether a directory of the last search has changed, which is much quicker than another search."""
+        return not self._searched or any(_has_changed(directory, since_ns) for directory in self._searched)
+
     def is_too_full_to_search(self, cwd: str) -> bool:
         """Returns whether the files in a worker's root would hide those that its next job writes."""
         return _UNSEARCHED in self.lost_files_of_call(cwd, since_ns=sys.maxsize)
 
     def _first_results(self, directories: Iterable[str], since_ns: int = 0) -> list[str]:
         """Returns one more file than a warning names, if there are so many; the nearest to the directories first."""
-        tops = {os.path.normpath(self._upper + directory) for directory in directories}
-        pending, left = deque(sorted(filter(self._is_plain_directory, tops))), MAX_ENTRIES
+        self._searched = {os.path.normpath(self._upper + directory) for directory in directories}
+        pending, left = deque(sorted(filter(self._is_plain_directory, self._searched))), MAX_ENTRIES
         found: list[str] = []
         while pending and left > 0:
             entries = _first_entries(pending.popleft())
             left -= len(entries)
             for entry in filter(self._may_be_result, entries):
-                if entry.is_dir(follow_symlinks=False) and entry.path not in tops:
+                if entry.is_dir(follow_symlinks=False) and entry.path not in self._searched:
+                    self._searched.add(entry.path)
                     pending.append(entry.path)
-                elif entry.is_file(follow_symlinks=False) and _has_changed(entry, since_ns):
+                elif entry.is_file(follow_symlinks=False) and _has_changed(entry.path, since_ns):
                     found.append(entry.path.removeprefix(self._upper))
                 if len(found) > _MAX_NAMES:
                     return sorted(found)
@@ -140,8 +146,6 @@ class ImageChanges:
 
     def _is_plain_directory(self, path: str) -> bool:
         """The task may have replaced any part of the path by a link, which would mean another place out here."""
-        if path == self._upper:  # A worker asks this after each call.
-            return True
         slots = os.path.dirname(self._scratch)
         return os.path.isdir(path) and os.path.realpath(path) == os.path.realpath(slots) + path.removeprefix(slots)
 
@@ -152,10 +156,10 @@ def lost_files_warning(files: list[str]) -> str:
     return f"files in the image are not kept: {names}; write results to $DEPALMA_SCRATCH or a shared folder"
 
 
-def _has_changed(entry: os.DirEntry[str], since_ns: int) -> bool:
+def _has_changed(path: str, since_ns: int) -> bool:
     try:
-        return not since_ns or entry.stat(follow_symlinks=False).st_ctime_ns >= since_ns
-    except OSError:  # A process that the call has left behind has just removed it.
+        return not since_ns or os.lstat(path).st_ctime_ns >= since_ns
+    except OSError:  # It has been removed, or is a `cwd` in which nothing was written yet.
         return False
 
 

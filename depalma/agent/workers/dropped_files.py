@@ -22,7 +22,7 @@ class DroppedFiles:
     def __init__(self, scratch: str) -> None:
         self._image = ImageChanges(scratch)
         self._cwd = self._image.kept_directory()
-        self._job_began_ns = 0
+        self._job_began_ns = self._searched_ns = 0
         self._has_warned = self._has_warned_job = False
         self._rests_until_s = 0.0
 
@@ -34,7 +34,10 @@ class DroppedFiles:
         """Returns a warning about the files of the current job, at most once; otherwise an empty text."""
         if self._has_warned_job or monotonic() < self._rests_until_s:
             return ""
-        began_s = thread_time()
+        # Before the first warning there is no file that a call could overwrite, so only new entries matter.
+        if not (self._has_warned or self._image.has_new_entries(self._searched_ns)):
+            return ""
+        began_s, self._searched_ns = thread_time(), clock_gettime_ns(_CLOCK_OF_FILES)
         lost = self._image.lost_files_of_call(self._cwd, self._job_began_ns)
         if self._has_warned:
             self._rests_until_s = monotonic() + _REST_FACTOR * (thread_time() - began_s)

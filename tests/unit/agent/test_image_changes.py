@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from pathlib import Path
 
 import pytest
@@ -10,6 +11,10 @@ from depalma.agent.monitor.image_changes import ImageChanges, lost_files_warning
 from depalma.agent.monitor.image_roots import MAX_ENTRIES, ROOT_SUFFIX, UPPER
 from depalma.agent.workers import dropped_files
 from depalma.agent.workers.dropped_files import DroppedFiles
+
+
+def clock_of_files_ns():
+    return time.clock_gettime_ns(dropped_files._CLOCK_OF_FILES)
 
 
 @pytest.fixture
@@ -54,7 +59,7 @@ def test_short_calls_do_not_each_search_the_files_of_an_earlier_job(tmp_path, wr
     dropped = DroppedFiles(f"{tmp_path}/w1")
     last_ns = max(write(f"/data/{number}/part") for number in range(900))
     assert "/data/" in dropped.after_call()
-    while write("/tmp/tick") <= last_ns + 10**7:
+    while clock_of_files_ns() <= last_ns:
         pass
     dropped.begin_job()
     monkeypatch.setattr(dropped_files, "monotonic", lambda: 1.0)
@@ -64,3 +69,13 @@ def test_short_calls_do_not_each_search_the_files_of_an_earlier_job(tmp_path, wr
     assert dropped.after_call() == ""
     monkeypatch.setattr(dropped_files, "monotonic", lambda: 100.0)
     assert "not kept: /own;" in dropped.after_call()
+
+
+def test_a_file_is_found_in_a_directory_that_earlier_calls_have_left_empty(tmp_path, write):
+    dropped, made_ns = DroppedFiles(f"{tmp_path}/w1"), write("/out/deep/.hidden")
+    while clock_of_files_ns() <= made_ns:
+        pass
+    assert dropped.after_call() == dropped.after_call() == ""
+
+    write("/out/deep/result")
+    assert "not kept: /out/deep/result;" in dropped.after_call()
