@@ -32,8 +32,9 @@ from depalma.agent.monitor import (
 )
 from depalma.agent.monitor.cgroups import GROUPS, ControlGroups, TaskGroup
 from depalma.agent.monitor.fork_exec import RESET, ChildMessages, Program, append_to, closed, leave_spare, told
-from depalma.agent.monitor.image_changes import ImageChanges, lost_files_warning
+from depalma.agent.monitor.image_changes import ImageChanges
 from depalma.agent.monitor.image_roots import LAUNCH, ROOT_SUFFIX
+from depalma.agent.monitor.image_search import ImageSearch, lost_files_warning
 from depalma.agent.monitor.lifeline import DEADLINE
 from depalma.agent.monitor.messages import ExecRequest, SpawnRequest
 from depalma.agent.monitor.mounts import MayHang
@@ -294,7 +295,7 @@ class SlotDirectories:
             return "", ""
         changes, warning = ImageChanges(f"{self.scratch}/{process.slot}"), ""
         self.keep_image_files(process, until_s=math.inf)  # Steps are left only when all tasks have been killed.
-        if lost := changes.lost_files():
+        if lost := ImageSearch(changes).lost_files():
             warning = lost_files_warning(lost)
             output_pipes.add_to_stderr(os.fsencode(f"depalma: {warning}\n"), process.pipes)
         if changes.has_skipped_command() and process.status is not None and os.WIFEXITED(process.status):

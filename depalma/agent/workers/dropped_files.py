@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from time import clock_gettime_ns, monotonic, thread_time  # by name: a task may patch the module
 
-from depalma.agent.monitor.image_changes import ImageChanges, lost_files_warning
+from depalma.agent.monitor.image_changes import ImageChanges
+from depalma.agent.monitor.image_search import ImageSearch, lost_files_warning
 
 #: CLOCK_REALTIME_COARSE, by which Linux stamps files. It is a few milliseconds behind `time.time`.
 _CLOCK_OF_FILES = 5
@@ -20,8 +21,8 @@ class DroppedFiles:
     """The written files of the worker with this scratch directory."""
 
     def __init__(self, scratch: str) -> None:
-        self._image = ImageChanges(scratch)
-        self._cwd = self._image.kept_directory()
+        changes = ImageChanges(scratch)
+        self._image, self._cwd = ImageSearch(changes), changes.kept_directory()
         self._job_began_ns = self._searched_ns = 0
         self._has_warned = self._has_warned_job = False
         self._rests_until_s = 0.0

@@ -7,8 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from depalma.agent.monitor.image_changes import ImageChanges, lost_files_warning
+from depalma.agent.monitor.image_changes import ImageChanges
 from depalma.agent.monitor.image_roots import MAX_ENTRIES, ROOT_SUFFIX, UPPER
+from depalma.agent.monitor.image_search import ImageSearch, lost_files_warning
 from depalma.agent.workers import dropped_files
 from depalma.agent.workers.dropped_files import DroppedFiles
 
@@ -18,8 +19,8 @@ def clock_of_files_ns():
 
 
 @pytest.fixture
-def changes(tmp_path):
-    return ImageChanges(f"{tmp_path}/w1")
+def search(tmp_path):
+    return ImageSearch(ImageChanges(f"{tmp_path}/w1"))
 
 
 @pytest.fixture
@@ -33,26 +34,26 @@ def write(tmp_path):
     return write
 
 
-def test_a_call_is_told_of_its_own_files_and_not_of_earlier_ones(changes, write):
+def test_a_call_is_told_of_its_own_files_and_not_of_earlier_ones(search, write):
     since_ns = max(write(f"/out/{number}") for number in range(10)) + 1
-    assert changes.lost_files_of_call("", since_ns) == []
+    assert search.lost_files_of_call("", since_ns) == []
 
     while write("/out/deep/own") < since_ns:  # The clock of files ticks every few milliseconds.
         pass
-    assert changes.lost_files_of_call("/out", since_ns) == ["/out/deep/own"]
+    assert search.lost_files_of_call("/out", since_ns) == ["/out/deep/own"]
 
 
-def test_a_search_that_is_cut_short_says_so(changes, write):
+def test_a_search_that_is_cut_short_says_so(search, write):
     for number in range(MAX_ENTRIES):
         write(f"/out/{number}/result")
-    assert "any beyond the 2,000 new entries" in lost_files_warning(changes.lost_files())
+    assert "any beyond the 2,000 new entries" in lost_files_warning(search.lost_files())
 
 
-def test_applications_below_the_directories_of_the_system_are_searched(changes, write):
+def test_applications_below_the_directories_of_the_system_are_searched(search, write):
     for name in ("/usr/src/app/result", "/var/www/page", "/usr/lib/a.so", "/var/log/apt", "/tmp/depalma-part"):
         write(name)
-    assert changes.lost_files() == ["/usr/src/app/result", "/var/www/page"]
-    assert "/tmp/depalma-part" in changes.lost_files_of_call("/tmp", 0)
+    assert search.lost_files() == ["/usr/src/app/result", "/var/www/page"]
+    assert "/tmp/depalma-part" in search.lost_files_of_call("/tmp", 0)
 
 
 def test_short_calls_do_not_each_search_the_files_of_an_earlier_job(tmp_path, write, monkeypatch):

@@ -1,0 +1,93 @@
+"""Names the files that a task has written into its image, and that are thrown away with its root.
+
+Standard library only. A search holds up the monitor or a worker, so it ends after `MAX_ENTRIES` entries.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections import deque
+from collections.abc import Iterable
+from itertools import islice
+
+from depalma.agent.monitor.image_changes import ImageChanges, entries_of
+from depalma.agent.monitor.image_roots import MAX_ENTRIES, OUTSIDE, SYSTEM_DIRECTORIES
+
+_MAX_NAMES = 5
+_UNSEARCHED = f"any beyond the {MAX_ENTRIES:,} new entries that were searched"
+_OF_PYTHON = ("__pycache__", "site-packages")
+#: By directory, the entries that belong to the system. Applications often live beside them, as in /usr/src/app.
+_OF_SYSTEM = {
+    "/": SYSTEM_DIRECTORIES - {"usr", "var"},
+    "/usr": {"bin", "games", "include", "lib", "lib32", "lib64", "libexec", "local", "sbin", "share"},
+    "/var": {"backups", "cache", "db", "lib", "lock", "log", "mail", "run", "spool", "tmp"},
+}
+
+
+class ImageSearch:
+    """Searches what one process has written to its root."""
+
+    def __init__(self, changes: ImageChanges) -> None:
+        self._changes, self._upper = changes, changes.upper
+        self._searched: set[str] = set()  #: the directories of the last search
+
+    def lost_files(self) -> list[str]:
+        """Returns the first files of an ended command that look like results: not hidden, cached or the system's."""
+        # After `mkdir -p`, a task may believe that it writes to a directory of the host's /tmp.
+        in_tmp = _first_entries(f"{self._upper}/tmp")
+        temporary = (f"/tmp/{entry.name}" for entry in in_tmp if self._may_be_result(entry))
+        # `$SLURM_SUBMIT_DIR/..` may lead to `OUTSIDE`.
+        return self._first_results(["/", OUTSIDE, *filter(os.path.isdir, temporary)])
+
+    def lost_files_of_call(self, cwd: str, since_ns: int) -> list[str]:
+        """Does the same inside of a worker, whose root has the files of earlier jobs too, and hides the host's /tmp."""
+        # The `cwd` may be in one of the system's directories, which the search from the root leaves out.
+        return self._first_results([cwd or "/", "/"], since_ns)
+
+    def has_new_entries(self, since_ns: int) -> bool:
+        """Returns whether a directory of the last search has changed, which is much quicker than another search."""
+        return not self._searched or any(_has_changed(directory, since_ns) for directory in self._searched)
+
+    def is_too_full_to_search(self, cwd: str) -> bool:
+        """Returns whether the files in a worker's root would hide those that its next job writes."""
+        return _UNSEARCHED in self.lost_files_of_call(cwd, since_ns=sys.maxsize)
+
+    def _first_results(self, directories: Iterable[str], since_ns: int = 0) -> list[str]:
+        """Returns one more file than a warning names, if there are so many; the nearest to the directories first."""
+        self._searched = {os.path.normpath(self._upper + directory) for directory in directories}
+        pending, left = deque(sorted(filter(self._changes.is_plain_directory, self._searched))), MAX_ENTRIES
+        found: list[str] = []
+        while pending and left > 0:
+            entries = _first_entries(pending.popleft())
+            left -= len(entries)
+            for entry in filter(self._may_be_result, entries):
+                if entry.is_dir(follow_symlinks=False) and entry.path not in self._searched:
+                    self._searched.add(entry.path)
+                    pending.append(entry.path)
+                elif entry.is_file(follow_symlinks=False) and _has_changed(entry.path, since_ns):
+                    found.append(entry.path.removeprefix(self._upper))
+                if len(found) > _MAX_NAMES:
+                    return sorted(found)
+        return sorted(found) if left > 0 else [*sorted(found), _UNSEARCHED]
+
+    def _may_be_result(self, entry: os.DirEntry[str]) -> bool:
+        parent, name = os.path.split(entry.path.removeprefix(self._upper))
+        return not (name.startswith(".") or name in _OF_PYTHON or name in _OF_SYSTEM.get(parent, ()))
+
+
+def lost_files_warning(files: list[str]) -> str:
+    """Returns the sentence for the task's user."""
+    names = ", ".join(files[:_MAX_NAMES]) + (" and more" if len(files) > _MAX_NAMES else "")
+    return f"files in the image are not kept: {names}; write results to $DEPALMA_SCRATCH or a shared folder"
+
+
+def _has_changed(path: str, since_ns: int) -> bool:
+    try:
+        return not since_ns or os.lstat(path).st_ctime_ns >= since_ns
+    except OSError:  # It has been removed, or is a `cwd` in which nothing was written yet.
+        return False
+
+
+def _first_entries(directory: str) -> list[os.DirEntry[str]]:
+    return list(islice(entries_of(directory), MAX_ENTRIES))
