@@ -49,14 +49,14 @@ class ImageSearch:
         """Returns whether a directory of the last search has changed, which is much quicker than another search."""
         return not self._searched or any(_has_changed(directory, since_ns) for directory in self._searched)
 
-    def is_too_full_to_search(self, cwd: str) -> bool:
-        """Returns whether the files in a worker's root would hide those that its next job writes."""
-        return _UNSEARCHED in self.lost_files_of_call(cwd, since_ns=sys.maxsize)
+    def has_entries(self, cwd: str, count: int) -> bool:
+        """Returns whether the search for the files of a call has to pass at least so many entries."""
+        return _UNSEARCHED in self._first_results([cwd or "/", "/"], since_ns=sys.maxsize, most=count)
 
-    def _first_results(self, directories: Iterable[str], since_ns: int = 0) -> list[str]:
+    def _first_results(self, directories: Iterable[str], since_ns: int = 0, most: int = MAX_ENTRIES) -> list[str]:
         """Returns one more file than a warning names, if there are so many; the nearest to the directories first."""
         self._searched = {os.path.normpath(self._upper + directory) for directory in directories}
-        pending, left = deque(sorted(filter(self._changes.is_plain_directory, self._searched))), MAX_ENTRIES
+        pending, left = deque(sorted(filter(self._changes.is_plain_directory, self._searched))), most
         found: list[str] = []
         while pending and left > 0:
             entries = _first_entries(pending.popleft())

@@ -194,8 +194,8 @@ class Worker:
 
     def _end_job(self, last: WorkerJob) -> str | None:
         """Returns what the last job has changed so that this worker cannot run another one."""
-        if self._dropped is not None and self._dropped.would_hide_others() and not last.environment.get(KEEP_STATE):
-            return "thousands of files in its image"
+        if self._dropped is not None and self._dropped.are_too_many() and not last.environment.get(KEEP_STATE):
+            return "many files in its image"
         return self._baseline.end_job() if self._baseline is not None else None
 
     def _run_here(self, task: WorkerTask, started_at: float) -> bool:

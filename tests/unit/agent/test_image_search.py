@@ -43,9 +43,11 @@ def test_a_call_is_told_of_its_own_files_and_not_of_earlier_ones(search, write):
     assert search.lost_files_of_call("/out", since_ns) == ["/out/deep/own"]
 
 
-def test_a_search_that_is_cut_short_says_so(search, write):
+def test_a_search_that_is_cut_short_says_so(search, write, tmp_path):
+    write("/out/deep/result")
+    (result,) = tmp_path.rglob("result")
     for number in range(MAX_ENTRIES):
-        write(f"/out/{number}/result")
+        (result.parents[1] / f".{number}").hardlink_to(result)
     assert "any beyond the 2,000 new entries" in lost_files_warning(search.lost_files())
 
 
@@ -56,20 +58,27 @@ def test_applications_below_the_directories_of_the_system_are_searched(search, w
     assert "/tmp/depalma-part" in search.lost_files_of_call("/tmp", 0)
 
 
-def test_short_calls_do_not_each_search_the_files_of_an_earlier_job(tmp_path, write, monkeypatch):
-    dropped = DroppedFiles(f"{tmp_path}/w1")
-    last_ns = max(write(f"/data/{number}/part") for number in range(900))
-    assert "/data/" in dropped.after_call()
-    while clock_of_files_ns() <= last_ns:
+def test_the_last_of_many_short_calls_is_warned_beside_the_files_of_an_earlier_job(tmp_path, write):
+    dropped, written_ns = DroppedFiles(f"{tmp_path}/w1"), write("/data/earlier")
+    assert "/data/earlier" in dropped.after_call()
+    while clock_of_files_ns() <= written_ns:
         pass
     dropped.begin_job()
-    monkeypatch.setattr(dropped_files, "monotonic", lambda: 1.0)
-    assert dropped.after_call() == ""
+    assert not any(dropped.after_call() for _ in range(50))
 
     write("/own")
-    assert dropped.after_call() == ""
-    monkeypatch.setattr(dropped_files, "monotonic", lambda: 100.0)
     assert "not kept: /own;" in dropped.after_call()
+
+
+def test_a_worker_with_many_files_is_too_full_for_another_job(tmp_path, write):
+    dropped = DroppedFiles(f"{tmp_path}/w1")
+    write("/data/first")
+    assert dropped.after_call()
+    assert not dropped.are_too_many()
+
+    for number in range(100):
+        write(f"/data/{number}")
+    assert dropped.are_too_many()
 
 
 def test_a_file_is_found_in_a_directory_that_earlier_calls_have_left_empty(tmp_path, write):
