@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import logging
+from collections.abc import Collection
 from typing import TYPE_CHECKING
 
 from depalma.blobs.errors import BadBlob, UnknownBlob
@@ -13,6 +14,7 @@ from depalma.model.blob_protocol import NoteCommit
 from depalma.model.digests import is_chunked
 from depalma.model.features import Capability
 from depalma.model.restores import CommitNote
+from depalma.state.queries.noted_versions import notes_of_archive
 
 if TYPE_CHECKING:
     from depalma.blobs.service import BlobService
@@ -25,21 +27,31 @@ _ANSWER_S = 5.0
 
 async def note_on_hosts(blobs: BlobService, note: CommitNote, producer: str) -> None:
     """Returns when the hosts have answered. The commit holds even if none of them can note it."""
-
-    async def tell(link: HostLink) -> None:
-        blobs.hosts.locations.allow(link.host, note.digest)
-        try:
-            await link.call(NoteCommit(note), _ANSWER_S)
-        except (UnknownBlob, BadBlob) as error:
-            log.warning("version %d of task %d.%d is not noted: %s", note.version, note.job, note.task, error)
-
     # After an election, the connections for blobs come a moment later.
     if blobs.hosts.of(producer) is None or len(blobs.hosts.connected()) == 1:
         await blobs.hosts.wait_for_hosts()
     links = set(blobs.hosts.holders(note.digest) if is_chunked(note.digest) else ())
     if len(links) < 2 or blobs.hosts.of(producer) not in links:  # Even a note alone leads to the masters' copy.
         links.update(_with_peer(blobs, note, producer))
-    await asyncio.gather(*(tell(link) for link in links if blobs.hosts.understands(link, Capability.COMMIT_NOTES)))
+    await asyncio.gather(*(_tell(blobs, link, note) for link in links))
+
+
+async def note_on_new_holders(blobs: BlobService, digest: str, links: Collection[HostLink]) -> None:
+    """Sends the note after an archive that was copied to more hosts, since its first ones may never come back."""
+    if blobs.state().feature_level < Capability.COMMIT_NOTES or digest not in blobs.referenced.short_lived:
+        return
+    notes = [note for job in blobs.referenced.jobs(digest) for note in notes_of_archive(job, digest)]
+    await asyncio.gather(*(_tell(blobs, link, note) for link in links for note in notes))
+
+
+async def _tell(blobs: BlobService, link: HostLink, note: CommitNote) -> None:
+    if not blobs.hosts.understands(link, Capability.COMMIT_NOTES):
+        return
+    blobs.hosts.locations.allow(link.host, note.digest)
+    try:
+        await link.call(NoteCommit(note), _ANSWER_S)
+    except (UnknownBlob, BadBlob) as error:
+        log.warning("version %d of task %d.%d is not noted: %s", note.version, note.job, note.task, error)
 
 
 def _with_peer(blobs: BlobService, note: CommitNote, producer: str) -> list[HostLink]:

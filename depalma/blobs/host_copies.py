@@ -59,6 +59,8 @@ class HostCopies:
         self.staying: Collection[str] = ()  #: the required blobs that the masters are not going to fetch
         self.bound_for_masters: Collection[str] = ()  #: what they are going to fetch, even if nothing names it yet
         self.problems: dict[str, str] = {}  #: by digest, why the last repair failed
+        #: Gets the digest of a repaired blob, and its new holders.
+        self.after_repair: Callable[[str, Collection[HostLink]], Awaitable[None]] | None = None
         self._ensuring = SharedTasks()
         self._copying_to_peers = SharedTasks()
         self._repairs = SharedTasks()
@@ -367,7 +369,7 @@ class HostCopies:
         async with self._repair_turn:
             if self.count(digest) < self.wanted:
                 await self._links.wait_for_hosts()
-            size_bytes = self._links.size_bytes(digest)
+            size_bytes, former = self._links.size_bytes(digest), self.durable_holders(digest)
             try:
                 if size_bytes is not None and digest in self.staying:
                     await self.ensure(digest, size_bytes)
@@ -375,6 +377,9 @@ class HostCopies:
                 if digest not in self.problems:
                     log.warning("blob %s has too few copies: %s", digest, error)
                 self.problems[digest] = str(error)
+            new = set(self.durable_holders(digest)).difference(former)
+            if new and self.after_repair is not None:
+                await self.after_repair(digest, new)
 
     # ------------------------------------------------------------ garbage collection
 

@@ -149,6 +149,10 @@ class RestoreHold:
         unused = highest_of_each_task(candidates)
         return heapq.nlargest(_MOST_LISTED, unused, key=lambda note: note.committed_at)
 
+    def may_hold_on_absent(self, host: str) -> bool:
+        """Returns whether a host cannot be asked what it has from before a recent restore."""
+        return self._is_restored and self._is_on() and host in self._blobs.hosts.absent("")
+
     async def holds_checkpoint_on(self, host: str) -> bool:
         """Returns whether a host has the note or the archive of a checkpoint that `view` offers to administrators.
 

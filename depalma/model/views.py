@@ -389,7 +389,7 @@ class HostRemoval(Struct, frozen=True, omit_defaults=True):
 
     removed: bool
     waits_for: int  #: tasks that must be dead before it is
-    warning: str = ""  #: that it is not connected, and may have data that is missing
+    warning: str = ""  #: that it may have data which the cluster lacks
 
 
 class EventPage(Struct, frozen=True):

@@ -227,7 +227,9 @@ def test_other_jobs_crowd_out_neither_a_running_tasks_version_nor_a_held_one(lab
         commit_once(client)
     assert [each.digest for each in client.storage().held_after_restore.checkpoints] == [held]
     assert "held after the restore" in ctl("host", "drain", "h1").stderr
-    assert "held after the restore" in ctl("host", "remove", "h1", code=5).stderr
+    refusal = ctl("host", "remove", "h1", code=5).stderr
+    assert "held after the restore" in refusal
+    assert "host drain h1 --wait" in refusal
 
 
 @pytest.mark.parametrize("is_disk_lost", [False, True])
@@ -436,3 +438,27 @@ def test_doctor_names_a_host_that_the_masters_do_not_know(lab, cluster, ctl, wai
     wait_until(lambda: "the cluster has no host h2" in ctl("doctor", code=None).stdout)
     ctl("host", "add", "h2")
     assert "the cluster has no host" not in ctl("doctor", code=None).stdout
+
+
+@pytest.mark.parametrize("cluster", [{"agents": 4}], indirect=True)
+def test_a_version_that_a_drain_has_moved_is_found_without_its_first_hosts(lab, cluster, client, ctl, wait_until):
+    for host in ("h3", "h4"):
+        client.drain_host(host)
+    lab.train_up_to(0)
+    job = lab.train("long", LARGE_BYTES, grace_s=0)
+    ctl("snapshot", "save", "saved.snap")
+    lab.train_up_to(2)
+    wait_until(lambda: lab.committed("long.0") == 2)
+    ctl("hold", str(job.id))
+    for host in ("h3", "h4"):
+        client.undrain_host(host)
+    for host in ("h1", "h2"):
+        ctl("host", "drain", host, "--deadline", "0", "--wait")
+    lab.lose_masters_and_reboot("h1", "h2", "h3", "h4")
+    ctl("snapshot", "restore", "saved.snap", "-f", str(lab.file))
+    lab.start("m1", "h3", "h4")
+    removals = [client.remove_host(host) for host in ("h1", "h2")]
+    client.undrain_host("h3")
+
+    assert wait_until(lambda: lab.steps("long.0", "began")[1:]) == [2]
+    assert all("before you wipe it" in removal.warning for removal in removals)

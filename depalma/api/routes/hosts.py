@@ -251,22 +251,39 @@ async def reset_owner(api: Api, request: web.Request) -> web.StreamResponse:
 async def remove(api: Api, request: web.Request) -> web.StreamResponse:
     """Removes a host."""
     name, by = request.match_info["host"], request.query.get("by", "")
-    copies = api.services.blobs.copies
-    force, warning = query_flag(request, "force"), ""
+    force = query_flag(request, "force")
     await _look_for_missing_data(api, name)
-    if not force and await api.services.blobs.restore_hold.holds_checkpoint_on(name):
-        raise Problem("wrong_state", f"host {name} {_HAS_HELD}; fetch those that you need, then use --force")
     async with api.removing_host:
-        if not force and copies.has_last_copy(name):
-            advice = f"let other hosts copy it (depalmactl host drain {name} --wait), or lose it with --force"
-            raise Problem("wrong_state", f"host {name} has the last copy of some data; {advice}")
-        if copies.may_have_missing_data(name):
-            warning = (
-                f"host {name} may have data that no connected machine has; see depalmactl doctor before you wipe it"
-            )
+        if not force:
+            await _check_removal(api, name)
+        warning = _removal_warning(api, name)
         applied = await api.execute(RemoveHost(idempotency_key(request), name, force, now(), by))
     assert isinstance(applied.value, int)
     return api.reply(request, HostRemoval(not applied.value, applied.value, warning), version=applied.version)
+
+
+async def _check_removal(api: Api, name: str) -> None:
+    """Refuses a host that would take data with it. Errors: Problem."""
+    blobs = api.services.blobs
+    has_held = await blobs.restore_hold.holds_checkpoint_on(name)
+    if blobs.copies.has_last_copy(name):
+        advice = f"let other hosts copy it (depalmactl host drain {name} --wait), or lose it with --force"
+        held = f", and {_HAS_HELD}" if has_held else ""
+        raise Problem("wrong_state", f"host {name} has the last copy of some data{held}; {advice}")
+    if has_held:
+        # The advice names the drain, because --force also stops tasks and skips the check above.
+        advice = f"fetch those that you need, run `depalmactl host drain {name} --wait`, and only then use --force"
+        raise Problem("wrong_state", f"host {name} {_HAS_HELD}; {advice}")
+
+
+def _removal_warning(api: Api, name: str) -> str:
+    blobs = api.services.blobs
+    if blobs.copies.has_last_copy(name) or blobs.copies.may_have_missing_data(name):
+        return f"host {name} may have data that no connected machine has; see depalmactl doctor before you wipe it"
+    if blobs.restore_hold.may_hold_on_absent(name):
+        advice = "to see them, add it again and start its agent before you wipe it"
+        return f"host {name} may have checkpoints that are newer than the restored backup; {advice}"
+    return ""
 
 
 async def drain(api: Api, request: web.Request) -> web.StreamResponse:

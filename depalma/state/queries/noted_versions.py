@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterable
+from itertools import chain
 
 import msgspec
 
@@ -57,6 +58,17 @@ def whole_versions(job: Job, index: int, notes: Iterable[CommitNote]) -> list[Wh
         by_commit.setdefault((note.fence, note.committed_at), {})[note.task] = note
     whole = [tuple(parts[member] for member in members) for parts in by_commit.values() if sorted(parts) == members]
     return sorted(whole, key=lambda version: version[0].rank, reverse=True)
+
+
+def notes_of_archive(job: Job, digest: str) -> list[CommitNote]:
+    """Returns the notes of a job's whole versions that have this archive."""
+    checkpoints = job.resumption.checkpoints if job.resumption else {}
+    notes = []
+    for index, kept in checkpoints.items():
+        if any(version and version.digest == digest for version in (kept.current, kept.other)):
+            parts = chain.from_iterable(whole_versions(job, index, ()))
+            notes += [note for note in parts if note.task == index and note.digest == digest]
+    return notes
 
 
 def is_unused(state: ClusterState, note: CommitNote) -> bool:
