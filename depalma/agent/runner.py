@@ -294,7 +294,8 @@ class Runner:
             error = f"{note}; {error}" if error else note
             directory = directory or DirectoryReport()  # the masters look for such notes only in jobs that have one
         command.attempt.deciding_exits = end.deciding_exits
-        command.attempt.exited_ago_s = time.time() - end.ended_at
+        if not end.error_code:  # A time limit also has to end output that hangs after the exit.
+            command.attempt.exited_ago_s = time.time() - end.ended_at
         report = replace(bare_report(command.attempt, outcome, error), exit_code=exit_code, signal=number, fault=fault)
         report = replace(report, started_at=end.started_at, finished_at=end.ended_at, usage=end.usage)
         return replace(report, error_code=end.error_code, directory=directory)
