@@ -46,7 +46,7 @@ def test_an_older_agent_that_joins_later_gets_all_code_but_no_task_with_chunked_
         assert list(job.wait(60).results()) == [zlib.crc32(data)]
 
 
-def test_hosts_and_clients_of_0_5_pass_large_values_from_host_to_host(
+def test_large_values_go_to_the_masters_at_once_among_hosts_and_clients_of_0_5(
     tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     old = released("0.5", tmp_path_factory)
@@ -68,8 +68,7 @@ with depalma.Client(sys.argv[1].split(","), token_file=sys.argv[2]) as client:
 
         job = int(old.run("-c", program, ",".join(cluster.urls), cluster.token_file, folder=tmp_path).stdout)
 
-        assert len(list(tmp_path.glob("h3/blobs/cache/*.manifest"))) == 2
-        wait_until(lambda: not client.storage().blobs_on_hosts, what="the masters have caught up")
+        assert not list(tmp_path.glob("h3/blobs/cache/*.manifest")), "an agent that hands nothing over is no peer"
         for host in ("h2", "h3"):
             cluster.end(host)
         assert list(map(len, client.job(job).results())) == [5_000_000]
