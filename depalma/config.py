@@ -17,6 +17,7 @@ from msgspec import Struct
 from depalma.errors import ConfigError
 from depalma.files import whole_files, yaml_files
 from depalma.model import MasterAddress, mail, saved_text
+from depalma.model.cards import MAX_GPUS
 from depalma.model.hosts import host_and_port
 from depalma.model.lease import LeaseTimes, SurvivalRule, lease_times
 from depalma.model.names import with_normalised_names
@@ -288,7 +289,7 @@ def _host_problem(host: HostConfig) -> str:
         return str(wrong)
     for field, number, low, high in (
         ("slots", host.slots, 0, 100_000),
-        ("gpus", host.gpus, 0, 100_000),
+        ("gpus", host.gpus, 0, MAX_GPUS),
         ("priority", host.priority, -1_000_000, 1_000_000),
         *((f"resources.{name}", number, 0, 1 << 50) for name, number in host.resources.items()),
     ):

@@ -27,6 +27,7 @@ from depalma.agent.monitor.image_roots import (
 _BYTECODE = "/__pycache__"
 #: In the scratch directory: the files whose names were taken there.
 _REST = "image-files"
+_NEW_LINK = ".depalma-link"
 
 
 class ImageChanges:
@@ -145,8 +146,10 @@ def _make_relative(link: str, of_image: str, written: str, is_moved: Callable[[s
     below = os.path.relpath(target, of_image)
     first = below.partition("/")[0]
     if first != ".." and is_moved(first) and os.path.lexists(f"{written}/{below}"):
-        os.unlink(link)
-        os.symlink(os.path.relpath(f"{written}/{below}", os.path.dirname(link)), link)
+        # The new link is made first, so that a full disk leaves the old one.
+        directory = os.path.dirname(link)
+        os.symlink(os.path.relpath(f"{written}/{below}", directory), f"{directory}/{_NEW_LINK}")
+        os.replace(f"{directory}/{_NEW_LINK}", link)
 
 
 def _marks_deletion(entry: os.DirEntry[str]) -> bool:
