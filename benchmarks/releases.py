@@ -3,6 +3,7 @@
 
     benchmarks/releases.py 0.3
     benchmarks/releases.py 0.3 --rounds 40 --only functions,failover
+    benchmarks/releases.py 0.5 --only functions,one_call --image python:3.11-slim
 
 Each side has a cluster of its own source: three masters, two agents with a slot each. After a round that warms them,
 they take turns of a second or less, first one ahead and then the other. Prints one JSON line a figure: both medians,
@@ -145,19 +146,20 @@ FIGURES: dict[str, tuple[Callable[[Any, Any], float], str]] = {
 }
 
 
-def serve() -> None:
+def serve(image: str) -> None:
     """One side: answers each name of a figure with its value."""
     from depalma import LocalCluster
 
-    with LocalCluster(masters=3, agents=2, slots=1) as cluster, cluster.client() as client:
+    options = {"image": image} if image else {}  # Releases before 0.5 do not know the argument.
+    with LocalCluster(masters=3, agents=2, slots=1) as cluster, cluster.client(**options) as client:
         for line in sys.stdin:
             print(FIGURES[line.strip()][0](cluster, client), flush=True)
 
 
-def side(source: Path) -> subprocess.Popen[str]:
+def side(source: Path, image: str) -> subprocess.Popen[str]:
     env = {**os.environ, "PYTHONPATH": str(source)}
     env.pop("PYTHONDONTWRITEBYTECODE", None)  # an installed package is compiled
-    argv = [sys.executable, str(Path(__file__).resolve()), "--side"]
+    argv = [sys.executable, str(Path(__file__).resolve()), "--side", image]
     return subprocess.Popen(argv, env=env, cwd=source, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
 
 
@@ -181,15 +183,16 @@ def main() -> None:
     parser.add_argument("release", help="a release such as 0.3, or a commit of this checkout's history")
     parser.add_argument("--rounds", type=int, default=20)
     parser.add_argument("--only", default=",".join(FIGURES), help="some of: %(default)s")
+    parser.add_argument("--image", default="", help="the image of the client's jobs, by name or absolute path")
     options = parser.parse_args()
     if unknown := set(options.only.split(",")) - FIGURES.keys():
         parser.error(f"--only: {min(unknown)!r} given; there are: {', '.join(FIGURES)}")
     with tempfile.TemporaryDirectory(prefix="depalma-release-") as directory:
         unpack(options.release, Path(directory))
-        with side(Path(directory)) as old, side(ROOT) as new:
+        with side(Path(directory), options.image) as old, side(ROOT, options.image) as new:
             for figure in options.only.split(","):
                 print(json.dumps(compare(figure, old, new, max(2, options.rounds))), flush=True)
 
 
 if __name__ == "__main__":
-    serve() if sys.argv[1:] == ["--side"] else main()
+    serve(sys.argv[2]) if sys.argv[1:2] == ["--side"] else main()
