@@ -70,3 +70,27 @@ async def test_tasks_that_hang_cost_their_host_nothing_else(
     for task in range(4):
         await leader.assign(Assignment(5, task, 1, 1))
         assert (await leader.report((5, task, 1))).outcome == "succeeded"
+
+
+#: Stops the monitor's child that copies the output into the file $0, as a file server that hangs would.
+STOP_RELAY = """
+echo first
+until [ -s "$0" ]; do sleep 0.05; done
+for pid in $(cat /proc/$PPID/task/$PPID/children); do
+    for file in /proc/$pid/fd/*; do
+        if [ "$file" -ef "$0" ]; then kill -STOP $pid; fi
+    done
+done
+echo last
+"""
+
+
+@pytest.mark.long
+async def test_the_time_limit_ends_output_that_hangs_after_the_exit(leader, agent, tmp_path):
+    log = f"/proc/self/root{tmp_path}/log"  # The monitor takes that for a file system that may hang.
+    leader.job(1, command("sh", "-c", STOP_RELAY, log, stdout=log, timeout_s=10.0))
+    await leader.assign(Assignment(1, 0, 1, 1))
+
+    report = await leader.report((1, 0, 1), for_s=60.0)
+
+    assert (report.outcome, report.error_code, report.exit_code) == ("timed_out", "time_limit", 0)

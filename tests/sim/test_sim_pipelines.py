@@ -15,13 +15,12 @@ from tests.support.simulation import Simulation, run
 SEEDS = range(10_005, 10_045, 10)
 
 
-def test_pipelines_end_although_results_are_lost() -> None:
-    computed_again = 0
-    for seed in SEEDS:
-        simulation = Simulation(seed)
-        assert simulation.go().load == "PipelineLoad"
-        succeeded = simulation.load.hosts.executions.succeeded
-        computed_again += len(succeeded) - len({ref[:2] for ref in succeeded})
+@pytest.mark.parametrize("seed", SEEDS)
+def test_pipelines_end_although_results_are_lost(seed: int) -> None:
+    simulation = Simulation(seed)
+    assert simulation.go().load == "PipelineLoad"
+    succeeded = simulation.load.hosts.executions.succeeded
+    computed_again = len(succeeded) - len({ref[:2] for ref in succeeded})
     assert computed_again > 0
 
 
