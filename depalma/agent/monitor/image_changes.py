@@ -98,10 +98,25 @@ def _move_into(directory: str, entry: os.DirEntry[str]) -> None:
         if os.path.islink(directory) or os.path.lexists(f"{directory}/{entry.name}"):
             return
         os.makedirs(directory, exist_ok=True)
-    mode = os.lstat(entry.path).st_mode
-    if stat.S_ISDIR(mode) and not mode & stat.S_IWUSR:  # A read-only directory cannot get another parent.
-        os.chmod(entry.path, mode | stat.S_IWUSR)
-    os.rename(entry.path, f"{directory}/{entry.name}")
+    with _writable(os.path.dirname(entry.path)), _writable(entry.path):  # A directory's `..` changes too.
+        os.rename(entry.path, f"{directory}/{entry.name}")
+
+
+@contextlib.contextmanager
+def _writable(path: str) -> Iterator[None]:
+    """Lets a directory be changed although the task has made it read-only. Other entries stay as they are."""
+    mode = os.lstat(path).st_mode
+    if not stat.S_ISDIR(mode) or mode & stat.S_IWUSR:
+        yield
+        return
+    directory = os.open(path, os.O_DIRECTORY | os.O_NOFOLLOW)  # It may have another path afterwards.
+    try:
+        os.fchmod(directory, mode | stat.S_IWUSR)
+        yield
+    finally:
+        with contextlib.suppress(OSError):
+            os.fchmod(directory, mode)
+        os.close(directory)
 
 
 def _remove_links(of_image: str, directory: str) -> Iterator[None]:
@@ -118,13 +133,14 @@ def _prune(top: str) -> Generator[None, None, list[str]]:
     directories, links = [top], []
     for directory in directories:  # The list grows meanwhile.
         for entry in (yield from _listed(directory)):
-            with contextlib.suppress(OSError):  # The directory is read-only.
+            with contextlib.suppress(OSError):
                 if entry.is_symlink():
                     links.append(entry.path)
                 elif entry.is_dir():
                     directories.append(entry.path)
                 elif directory.endswith(_BYTECODE) or _marks_deletion(entry):
-                    os.unlink(entry.path)
+                    with _writable(directory):
+                        os.unlink(entry.path)
             yield
         yield
     emptied = set()
@@ -148,8 +164,9 @@ def _make_relative(link: str, of_image: str, written: str, is_moved: Callable[[s
     if first != ".." and is_moved(first) and os.path.lexists(f"{written}/{below}"):
         # The new link is made first, so that a full disk leaves the old one.
         directory = os.path.dirname(link)
-        os.symlink(os.path.relpath(f"{written}/{below}", directory), f"{directory}/{_NEW_LINK}")
-        os.replace(f"{directory}/{_NEW_LINK}", link)
+        with _writable(directory):
+            os.symlink(os.path.relpath(f"{written}/{below}", directory), f"{directory}/{_NEW_LINK}")
+            os.replace(f"{directory}/{_NEW_LINK}", link)
 
 
 def _marks_deletion(entry: os.DirEntry[str]) -> bool:

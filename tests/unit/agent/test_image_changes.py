@@ -1,0 +1,30 @@
+"""The files that a command has written in its image move to its scratch directory as they are."""
+
+import os
+import stat
+import subprocess
+import sys
+
+from depalma.agent.monitor.image_roots import KEPT_NOTE, ROOT_SUFFIX, UPPER
+
+KEEP = "import sys; from depalma.agent.monitor.image_changes import ImageChanges as C; list(C(sys.argv[1]).keep())"
+OBEYING_MODES = ["setpriv", "--bounding-set", "-dac_override"] if os.geteuid() == 0 else []
+
+
+def test_read_only_directories_keep_their_modes_and_links(tmp_path):
+    scratch, root = tmp_path / "0", tmp_path / f"0{ROOT_SUFFIX}"
+    written = root / UPPER / "app"
+    scratch.mkdir()
+    (written / "results/best").mkdir(parents=True)
+    (root / KEPT_NOTE).symlink_to("/app")
+    (written / "model").write_text("weights")
+    for name in ("results/best", "results", "."):
+        (written / name / "link").symlink_to("/app/model")
+        (written / name).chmod(0o555)
+
+    subprocess.run([*OBEYING_MODES, sys.executable, "-c", KEEP, scratch], check=True)
+
+    assert (scratch / "link").read_text() == "weights"
+    for name in ("results/best", "results"):
+        assert (scratch / name / "link").read_text() == "weights"
+        assert stat.S_IMODE((scratch / name).stat().st_mode) == 0o555
