@@ -48,6 +48,7 @@ SCRIPTS = {
     "app/write.sh": 'echo new >"$1"',
     "bin/solver": "echo system",
     "env/bin/solver": "echo environment",
+    "env/job.sh": 'eval "$1"',
     "app/start.sh": "exec sh main.sh",
     "app/main.sh": "cat model table >results/sum",
 }
@@ -265,6 +266,18 @@ def test_a_script_runs_or_the_job_says_why_not(ctl, image, tmp_path):
         assert ctl("run", "--image", image(entrypoint=entry_point), "job.sh", "a b").stdout == "computed a b\n"
     assert "--entrypoint ''" in ctl("run", "--image", image(entrypoint=["true"]), "job.sh", code=126).stderr
     assert ctl("run", "--like", "last", "--entrypoint", "").stdout == "computed \n"
+
+
+@pytest.mark.parametrize("words", ["ash -c", "/bin/sh -ec", "sh -o errexit -lCc", "sh -e /env/job.sh"])
+def test_no_spelling_of_a_shell_line_is_swallowed(client, image, words):
+    command = [*words.split(), "echo computed; false; echo went on"]
+    alone, skipped, *wrapped = (
+        client.command(command, image=image(entrypoint=entry_point))
+        for entry_point in ([], ["true"], TAKES_TEXT, ["activate"])
+    )
+    assert skipped.wait(100).tasks()[0].exit_code == 126
+    assert alone.wait(100).logs().startswith("computed\n")
+    assert [job.wait(100).logs() for job in wrapped] == [alone.logs()] * 2
 
 
 def test_the_entry_point_goes_with_the_image_of_the_settings(ctl, cluster, image, tmp_path, monkeypatch):

@@ -9,15 +9,16 @@ import shlex
 from depalma.agent.monitor.image_roots import STARTED, STARTER
 
 SHELLS = ("sh", "bash", "dash", "ash", "ksh", "zsh")
-#: How clients begin the command of a shell line or a script.
-_LINE_STARTS = (["/bin/sh", "-c"], ["sh", "-c"], ["bash", "-c"])
+#: How clients begin the command of a shell line or a script. These have no options that another shell would lack.
+_PLAIN_STARTS = (["/bin/sh", "-c"], ["sh", "-c"], ["bash", "-c"])
+_OPTION_C = re.compile("-[a-zA-Z]*c[a-zA-Z]*")
 
 
 def text_position(words: list[str]) -> int | None:
     """Returns where the text of `bash -lc TEXT` and its like stands, or would stand; None if no shell takes one."""
     follows_shell = False
     for position, word in enumerate(words):
-        if follows_shell and re.fullmatch(r"-[a-z]*c[a-z]*", word):
+        if follows_shell and _OPTION_C.fullmatch(word):
             return position + 1
         is_option = word.startswith(("-", "+")) or word == "pipefail"
         follows_shell = os.path.basename(word) in SHELLS or (follows_shell and is_option)
@@ -31,7 +32,11 @@ def ignores_arguments(entry_point: list[str]) -> bool:
 
 def is_shell_line(command: list[str]) -> bool:
     """Returns whether a command runs a shell line or a script."""
-    return len(command) > 2 and command[:2] in _LINE_STARTS
+    if not command or os.path.basename(command[0]) not in SHELLS:
+        return False
+    # The name alone is not enough: it may be an argument for the entry point, such as a language or a subcommand.
+    has_text = any(map(_OPTION_C.fullmatch, command[1:-1]))
+    return has_text or any(word.endswith((".sh", ".bash", ".zsh")) for word in command[1:])
 
 
 def arguments_for(entry_point: list[str], command: list[str]) -> list[str]:
@@ -42,7 +47,7 @@ def arguments_for(entry_point: list[str], command: list[str]) -> list[str]:
         is_program = len(command) > 1 and shlex.quote(command[0]) == command[0]
         return [shlex.join(command)] if takes_text and is_program else command
     has_right_shell = command[0] != "bash" or "bash" in map(os.path.basename, entry_point)
-    if takes_text and len(command) == 3 and has_right_shell:
+    if takes_text and command[:-1] in _PLAIN_STARTS and has_right_shell:
         return command[2:]  # The line may use what only this shell has, such as the functions of its login files.
 
     # No rule can tell whether a program runs its arguments. So the line leaves a mark, for which the monitor looks.
