@@ -5,16 +5,18 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import logging
-from collections.abc import Collection
+from collections import defaultdict
 from typing import TYPE_CHECKING
 
-from depalma.blobs.errors import BadBlob, UnknownBlob
+from depalma.blobs.errors import BadBlob, UnknownBlob, Unreachable
 from depalma.blobs.host_links import HostLink
+from depalma.event_loop import in_slices
 from depalma.model.blob_protocol import NoteCommit
 from depalma.model.digests import is_chunked
 from depalma.model.features import Capability
 from depalma.model.restores import CommitNote
-from depalma.state.queries.noted_versions import notes_of_archive
+from depalma.state.queries.noted_versions import notes_of_archives
+from depalma.state.steps import Steps
 
 if TYPE_CHECKING:
     from depalma.blobs.service import BlobService
@@ -36,22 +38,52 @@ async def note_on_hosts(blobs: BlobService, note: CommitNote, producer: str) -> 
     await asyncio.gather(*(_tell(blobs, link, note) for link in links))
 
 
-async def note_on_new_holders(blobs: BlobService, digest: str, links: Collection[HostLink]) -> None:
-    """Sends the note after an archive that was copied to more hosts, since its first ones may never come back."""
-    if blobs.state().feature_level < Capability.COMMIT_NOTES or digest not in blobs.referenced.short_lived:
+async def note_on_holders(blobs: BlobService) -> None:
+    """Sends the notes of checkpoints that stay on hosts after their copies, since the first hosts may never come back.
+
+    Each new connection gets them again, so neither an election nor a broken link needs a repair of its own.
+    """
+    copies = blobs.copies
+    lacking: dict[HostLink, list[str]] = defaultdict(list)
+    for digest in copies.to_note:
+        for link in copies.holders_without_notes(digest):
+            lacking[link].append(digest)
+    if not lacking:
         return
-    notes = [note for job in blobs.referenced.jobs(digest) for note in notes_of_archive(job, digest)]
-    await asyncio.gather(*(_tell(blobs, link, note) for link in links for note in notes))
+    notes = await in_slices(_notes_by_archive(blobs, set[str]().union(*lacking.values())))
+
+    async def send_to(link: HostLink) -> None:
+        for digest in lacking[link]:
+            for note in notes.get(digest, ()):
+                if not await _tell(blobs, link, note):
+                    return  # The next review tries again.
+            if digest in link.blobs:
+                link.noted.add(digest)
+
+    await asyncio.gather(*map(send_to, lacking))
 
 
-async def _tell(blobs: BlobService, link: HostLink, note: CommitNote) -> None:
-    if not blobs.hosts.understands(link, Capability.COMMIT_NOTES):
-        return
-    blobs.hosts.locations.allow(link.host, note.digest)
-    try:
-        await link.call(NoteCommit(note), _ANSWER_S)
-    except (UnknownBlob, BadBlob) as error:
-        log.warning("version %d of task %d.%d is not noted: %s", note.version, note.job, note.task, error)
+def _notes_by_archive(blobs: BlobService, digests: set[str]) -> Steps[dict[str, list[CommitNote]]]:
+    notes: dict[str, list[CommitNote]] = defaultdict(list)
+    for job in list(blobs.state().jobs.values()):
+        if job.resumption is not None and not digests.isdisjoint(blobs.referenced.of_job(job.id)):
+            for note in notes_of_archives(job, digests):
+                notes[note.digest].append(note)
+                yield
+        yield
+    return notes
+
+
+async def _tell(blobs: BlobService, link: HostLink, note: CommitNote) -> bool:
+    """Returns False if the host has not answered. One that cannot write notes must not hold up a drain for ever."""
+    if blobs.hosts.understands(link, Capability.COMMIT_NOTES):
+        blobs.hosts.locations.allow(link.host, note.digest)
+        try:
+            await link.call(NoteCommit(note), _ANSWER_S)
+        except (UnknownBlob, BadBlob) as error:
+            log.warning("version %d of task %d.%d is not noted: %s", note.version, note.job, note.task, error)
+            return not isinstance(error, Unreachable)
+    return True
 
 
 def _with_peer(blobs: BlobService, note: CommitNote, producer: str) -> list[HostLink]:

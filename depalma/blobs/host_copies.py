@@ -57,10 +57,9 @@ class HostCopies:
         self.required: set[str] = set()  #: the referenced blobs whose durability rests on hosts
         self.knows_missing_data = False  #: `required` also has the blobs of hosts that this leader has never heard
         self.staying: Collection[str] = ()  #: the required blobs that the masters are not going to fetch
+        self.to_note: Collection[str] = ()  #: those of them that may be checkpoints, whose holders need notes
         self.bound_for_masters: Collection[str] = ()  #: what they are going to fetch, even if nothing names it yet
         self.problems: dict[str, str] = {}  #: by digest, why the last repair failed
-        #: Gets the digest of a repaired blob, and its new holders.
-        self.after_repair: Callable[[str, Collection[HostLink]], Awaitable[None]] | None = None
         self._ensuring = SharedTasks()
         self._copying_to_peers = SharedTasks()
         self._repairs = SharedTasks()
@@ -80,6 +79,11 @@ class HostCopies:
     def durable_holders(self, digest: str) -> list[HostLink]:
         """Returns the connected hosts that have a durable copy."""
         return [link for link in self._links.holders(digest) if link.is_durable(digest)]
+
+    def holders_without_notes(self, digest: str) -> list[HostLink]:
+        """Returns the durable holders of a blob that have yet to be told whose checkpoint it is."""
+        holders = self.durable_holders(digest) if digest in self.to_note else []
+        return [link for link in holders if digest not in link.noted]
 
     def count(self, digest: str, without: str = "") -> int:
         """Returns how many machines have a durable copy, without one host and those that are being drained."""
@@ -139,9 +143,10 @@ class HostCopies:
             return ""
         if host.state in ("lost", "down"):
             return "" if self._is_all_in_reach() else "it may have data that no connected machine has"
-        if self._links.of(name) is None:
+        link = self._links.of(name)
+        if link is None:
             return "" if self._has_left_after_drain(host) else "its agent has not yet said which data it keeps"
-        needed = self.needed_from(name)
+        needed = self.needed_from(name) or list(filter(self.holders_without_notes, link.blobs))
         if not needed:
             return ""
         problem = next((f": {self.problems[digest]}" for digest in needed if digest in self.problems), "")
@@ -369,7 +374,7 @@ class HostCopies:
         async with self._repair_turn:
             if self.count(digest) < self.wanted:
                 await self._links.wait_for_hosts()
-            size_bytes, former = self._links.size_bytes(digest), self.durable_holders(digest)
+            size_bytes = self._links.size_bytes(digest)
             try:
                 if size_bytes is not None and digest in self.staying:
                     await self.ensure(digest, size_bytes)
@@ -377,9 +382,6 @@ class HostCopies:
                 if digest not in self.problems:
                     log.warning("blob %s has too few copies: %s", digest, error)
                 self.problems[digest] = str(error)
-            new = set(self.durable_holders(digest)).difference(former)
-            if new and self.after_repair is not None:
-                await self.after_repair(digest, new)
 
     # ------------------------------------------------------------ garbage collection
 

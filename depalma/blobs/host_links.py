@@ -52,6 +52,7 @@ class HostLink:
         self.blobs: dict[str, Holding] = {}
         self.room_bytes = self.budget_bytes = 0
         self.cleaned_jobs: set[int] = set()  #: the removed jobs whose left files the host has deleted
+        self.noted: set[str] = set()  #: the blobs whose commit notes, if they have any, it has been sent
         self.parts: Collection[str] = ()  #: the blobs that it has begun to receive
         self.incoming_bytes = 0  #: of the blobs that it is copying as a peer
         self.is_open = True
@@ -161,6 +162,7 @@ class HostLinks:
         holders = self._by_digest.setdefault(digest, {})
         if holding is None:
             link.blobs.pop(digest, None)
+            link.noted.discard(digest)
             holders.pop(link.host, None)
             self.locations.discard(link.host, digest)
         else:

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 
 from depalma.blobs.backlog import claims_on
 from depalma.blobs.chunked_files import RESUMABLE_IF_FULL_S
+from depalma.blobs.commit_notes import note_on_holders
 from depalma.blobs.errors import BadBlob, NoMajority, NoRoom, UnknownBlob, Unreachable
 from depalma.blobs.host_links import HostLink
 from depalma.event_loop import in_slices
@@ -158,6 +159,9 @@ class MasterCopies:
         self.backlog = dict.fromkeys(digest for digest in chosen if digest in copies.required)
         copies.repair(copies.required - self.backlog.keys())
         self._start_work(urgent, patient)
+        if self._blobs.state().feature_level >= Capability.COMMIT_NOTES:
+            copies.to_note = self._blobs.referenced.short_lived.intersection(copies.staying)
+            self._blobs.tasks.start((self, note_on_holders), partial(note_on_holders, self._blobs))
 
     def _choose(self) -> Generator[None, None, list[str]]:
         """Sets room aside for as many blobs as possible, and returns those that have room, in their order."""
@@ -233,6 +237,7 @@ class MasterCopies:
             self._progress.clear()
             await self._progress.wait()
         await self._copies.take_over_from(link)
+        await note_on_holders(self._blobs)
 
     # ------------------------------------------------------------ one blob
 

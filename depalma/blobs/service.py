@@ -25,7 +25,6 @@ import msgspec
 from depalma import items
 from depalma.blobs.admission import Admission
 from depalma.blobs.chunked_files import budget_of, drop_from_page_cache
-from depalma.blobs.commit_notes import note_on_new_holders
 from depalma.blobs.errors import BadBlob, NoMajority, NoRoom, UnknownBlob, Unreachable
 from depalma.blobs.freeing import Freeing
 from depalma.blobs.host_copies import HostCopies
@@ -166,7 +165,6 @@ class BlobService:
         self.hosts = HostLinks(self.state, locations)
         self.copies = HostCopies(self.hosts, self.copies.wanted, min(self.limit_bytes, self.budget_bytes))
         self.copies.majority = self._majority
-        self.copies.after_repair = partial(note_on_new_holders, self)
         self.master_copies = MasterCopies(self)
         self._peer_copies.clear()  # The former leader may have freed blobs within their grace period.
 

@@ -458,8 +458,24 @@ def test_a_version_that_a_drain_has_moved_is_found_without_its_first_hosts(lab, 
     lab.lose_masters_and_reboot("h1", "h2", "h3", "h4")
     ctl("snapshot", "restore", "saved.snap", "-f", str(lab.file))
     lab.start("m1", "h3", "h4")
+    assert "newer than the restored backup" in ctl("host", "drain", "h1").stderr
     removals = [client.remove_host(host) for host in ("h1", "h2")]
     client.undrain_host("h3")
 
     assert wait_until(lambda: lab.steps("long.0", "began")[1:]) == [2]
-    assert all("before you wipe it" in removal.warning for removal in removals)
+    assert all("newer than the restored backup; before you wipe it" in removal.warning for removal in removals)
+
+
+@pytest.mark.parametrize("cluster", [{"agents": 2}], indirect=True)
+def test_a_holder_that_has_missed_its_note_gets_it_when_it_is_back(cluster, client, wait_until):
+    note = cluster.directory / "h2/blobs/commits" / commit_once(client)
+    written = note.read_bytes()
+
+    for killed in (["h2"], ["m1", "h2"]):
+        for name in killed:
+            cluster.kill(name)
+        note.unlink()
+        for name in killed:
+            cluster.restart(name, wait_s=0)
+        wait_until(note.exists)
+        assert note.read_bytes() == written

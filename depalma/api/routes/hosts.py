@@ -61,6 +61,7 @@ HISTORY_S = 3600.0  #: what agents keep
 MAX_DEADLINE_S = 366 * 86_400.0
 _COPIES_POLL_S = 0.2
 _HAS_HELD = "has checkpoints that are held after the restore and cannot move (depalmactl doctor lists them)"
+_NEWER = "checkpoints that are newer than the restored backup"
 _ADD = BodyDecoder(HostToAdd)
 _CHANGE = BodyDecoder(HostChange)
 _DRAIN = BodyDecoder(DrainToBegin)
@@ -94,6 +95,8 @@ async def _view_of_drain(api: Api, name: str) -> HostView:
     """Also says what a drain cannot move. That looks at all blobs on hosts, which is too slow for lists."""
     blobs = api.services.blobs
     problems = [HostProblem(HELD_LEFT, f"it {_HAS_HELD}")] if await blobs.restore_hold.holds_checkpoint_on(name) else []
+    if blobs.restore_hold.may_hold_on_absent(name):
+        problems.append(HostProblem(HELD_LEFT, f"it may have {_NEWER}; start its agent before you wipe it"))
     host = find_host(api, name)
     is_away = host.drain is not None and host.state in ("lost", "down")
     if blobs.leads and is_away and (obstacle := blobs.copies.drain_obstacle(name)):
@@ -278,12 +281,13 @@ async def _check_removal(api: Api, name: str) -> None:
 
 def _removal_warning(api: Api, name: str) -> str:
     blobs = api.services.blobs
+    kinds = []
     if blobs.copies.has_last_copy(name) or blobs.copies.may_have_missing_data(name):
-        return f"host {name} may have data that no connected machine has; see depalmactl doctor before you wipe it"
+        kinds.append("data that no connected machine has")
     if blobs.restore_hold.may_hold_on_absent(name):
-        advice = "to see them, add it again and start its agent before you wipe it"
-        return f"host {name} may have checkpoints that are newer than the restored backup; {advice}"
-    return ""
+        kinds.append(_NEWER)
+    advice = "before you wipe it, add it again, start its agent, and see depalmactl doctor"
+    return f"host {name} may have {' and '.join(kinds)}; {advice}" if kinds else ""
 
 
 async def drain(api: Api, request: web.Request) -> web.StreamResponse:

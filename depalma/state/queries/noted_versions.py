@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from itertools import chain
 
 import msgspec
@@ -60,15 +60,14 @@ def whole_versions(job: Job, index: int, notes: Iterable[CommitNote]) -> list[Wh
     return sorted(whole, key=lambda version: version[0].rank, reverse=True)
 
 
-def notes_of_archive(job: Job, digest: str) -> list[CommitNote]:
-    """Returns the notes of a job's whole versions that have this archive."""
-    checkpoints = job.resumption.checkpoints if job.resumption else {}
-    notes = []
-    for index, kept in checkpoints.items():
-        if any(version and version.digest == digest for version in (kept.current, kept.other)):
+def notes_of_archives(job: Job, digests: set[str]) -> Iterator[CommitNote]:
+    """Yields the notes of a job's whole versions that have one of these archives. The job may change meanwhile."""
+    seen: set[int] = set()
+    for index, kept in list(job.resumption.checkpoints.items()) if job.resumption else ():
+        if index not in seen and any(version and version.digest in digests for version in (kept.current, kept.other)):
+            seen.update(committing_members(job, index))
             parts = chain.from_iterable(whole_versions(job, index, ()))
-            notes += [note for note in parts if note.task == index and note.digest == digest]
-    return notes
+            yield from (note for note in parts if note.digest in digests)
 
 
 def is_unused(state: ClusterState, note: CommitNote) -> bool:

@@ -98,3 +98,17 @@ def test_an_agent_that_would_not_hand_over_is_no_peer():
 
     leader.bench.ok(c.HostUp("h3", "h3-1", facts(version="0.5.0"), leader.bench.now))
     assert leader.copies.peers("result", 1) == []
+
+
+def test_a_drain_waits_for_the_notes_of_the_checkpoints_that_it_has_moved():
+    leader = Leader()
+    leader.review("weights")
+    leader.copies.to_note = {"weights"}
+    leader.connect("h1", "weights", is_durable=False)
+    for name in ("h2", "h3"):
+        leader.connect(name, "weights")
+
+    for name in ("h2", "h3"):
+        assert leader.copies.drain_obstacle("h1")
+        leader.links.of(name).noted.add("weights")
+    assert not leader.copies.drain_obstacle("h1")
