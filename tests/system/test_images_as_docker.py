@@ -46,6 +46,7 @@ SCRIPTS = {
     "bin/prepare": '. ./settings.sh; exec "$@"',
     "app/settings.sh": "export ACTIVE=yes",
     "app/write.sh": 'echo new >"$1"',
+    "bin/words.sh": 'printf "[%s]" "$@"',
     "bin/solver": "echo system",
     "env/bin/solver": "echo environment",
     "env/job.sh": 'eval "$1"',
@@ -278,6 +279,23 @@ def test_no_spelling_of_a_shell_line_is_swallowed(client, image, words):
     assert skipped.wait(100).tasks()[0].exit_code == 126
     assert alone.wait(100).logs().startswith("computed\n")
     assert [job.wait(100).logs() for job in wrapped] == [alone.logs()] * 2
+
+
+@pytest.mark.parametrize(
+    ("wrapper", "command"),
+    [
+        ('exec "$@" --data /x', ["sh", "/bin/words.sh", "a b"]),
+        ('exec "$@" --data /x', [*shell('words.sh "$@"'), "sh", "a b"]),
+        ('case "$*" in *--gpu) echo found;; esac; exec "$@"', [*shell('words.sh "$@"'), "sh", "a b", "--gpu"]),
+        ('exec "$1" "$2" --first "$3"', ["sh", "/bin/words.sh", "a b"]),
+        ('eval "$@"', ["sh", "-e", "/bin/words.sh", "-c", "$HOME", "&&", "echo", "second"]),
+    ],
+)
+def test_an_entry_point_reads_and_extends_the_arguments_of_a_script(client, image, wrapper, command):
+    entry_point = [*shell(wrapper), "wrapper"]
+    as_in_docker = client.command([*entry_point, *command], image=image())
+    job = client.command(command, image=image(entrypoint=entry_point))
+    assert job.wait(100).logs() == as_in_docker.wait(100).logs() != ""
 
 
 def test_the_entry_point_goes_with_the_image_of_the_settings(ctl, cluster, image, tmp_path, monkeypatch):

@@ -32,11 +32,24 @@ def ignores_arguments(entry_point: list[str]) -> bool:
 
 def is_shell_line(command: list[str]) -> bool:
     """Returns whether a command runs a shell line or a script."""
+    return _words_in_starter(command) > 0
+
+
+def _words_in_starter(command: list[str]) -> int:
+    """Returns how many of the first words are hidden from the entry point; 0 if they run no shell line or script.
+
+    An entry point may read its arguments, so few are hidden. But `exec $@` or `eval "$@"` would tear apart the text
+    of a line, and the values of a map that follow it.
+    """
     if not command or os.path.basename(command[0]) not in SHELLS:
-        return False
-    # The name alone is not enough: it may be an argument for the entry point, such as a language or a subcommand.
-    has_text = any(map(_OPTION_C.fullmatch, command[1:-1]))
-    return has_text or any(word.endswith((".sh", ".bash", ".zsh")) for word in command[1:])
+        return 0
+    for position, word in enumerate(command):
+        if word.endswith((".sh", ".bash", ".zsh")):
+            return position + 1
+        if _OPTION_C.fullmatch(word) and position + 1 < len(command):
+            needing_quotes = [place for place, other in enumerate(command) if shlex.quote(other) != other]
+            return max([position + 1, *needing_quotes]) + 1
+    return 0  # The name of a shell alone may be an argument for the entry point, such as a language or a subcommand.
 
 
 def arguments_for(entry_point: list[str], command: list[str]) -> list[str]:
@@ -50,12 +63,12 @@ def arguments_for(entry_point: list[str], command: list[str]) -> list[str]:
     if takes_text and command[:-1] in _PLAIN_STARTS and has_right_shell:
         return command[2:]  # The line may use what only this shell has, such as the functions of its login files.
 
+    is_bare_shell = text_position([*entry_point, "-c"]) == len(entry_point) + 1
+    hidden = len(command) if takes_text or is_bare_shell else _words_in_starter(command)
     # No rule can tell whether a program runs its arguments. So the line leaves a mark, for which the monitor looks.
     with open(STARTER, "wb") as starter:
-        starter.write(os.fsencode(f"echo $$ >{STARTED}\nexec {shlex.join(command)}\n"))
+        starter.write(os.fsencode(f'echo $$ >{STARTED}\nexec {shlex.join(command[:hidden])} "$@"\n'))
     text = f". {STARTER}"
     if takes_text:
         return [text]
-    is_bare_shell = text_position([*entry_point, "-c"]) == len(entry_point) + 1
-    # Words without spaces also survive `exec $@` and `eval "$@"`.
-    return ["-c", text] if is_bare_shell else [command[0], STARTER]
+    return ["-c", text] if is_bare_shell else [command[0], STARTER, *command[hidden:]]

@@ -148,7 +148,8 @@ def _prune(top: str) -> Generator[None, None, list[str]]:
         with contextlib.suppress(OSError):  # It is not empty.
             is_mount_point = os.lstat(directory).st_mtime == MOUNT_POINT_TIME
             if is_mount_point or directory.endswith(_BYTECODE) or directory in emptied:
-                os.rmdir(directory)
+                with _writable(os.path.dirname(directory)):
+                    os.rmdir(directory)
                 emptied.add(os.path.dirname(directory))
         yield
     return links

@@ -55,7 +55,8 @@ _helper_keys = itertools.count(-(1 << 50), -1)  # far from all keys of the agent
 _REPORT_FD = b"DEPALMA_REPORT_FD"
 _SKIPPED_COMMAND = (
     "the image's entry point has ended without running the script or shell line; "
-    "leave the entry point out with --entrypoint '', or give it plain arguments after --"
+    "if stderr names no other cause, leave the entry point out with --entrypoint '', "
+    "or give it plain arguments after --"
 )
 _SETTLED_S = 0.5
 _PEAK_ERROR_KIB = 1024  #: the kernel's counters of memory are not exact

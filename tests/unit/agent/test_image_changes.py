@@ -16,6 +16,7 @@ def test_read_only_directories_keep_their_modes_and_links(tmp_path):
     written = root / UPPER / "app"
     scratch.mkdir()
     (written / "results/best").mkdir(parents=True)
+    (written / "results/__pycache__").mkdir()
     (root / KEPT_NOTE).symlink_to("/app")
     (written / "model").write_text("weights")
     for name in ("results/best", "results", "."):
@@ -24,6 +25,7 @@ def test_read_only_directories_keep_their_modes_and_links(tmp_path):
 
     subprocess.run([*OBEYING_MODES, sys.executable, "-c", KEEP, scratch], check=True)
 
+    assert not (scratch / "results/__pycache__").exists()
     assert (scratch / "link").read_text() == "weights"
     for name in ("results/best", "results"):
         assert (scratch / name / "link").read_text() == "weights"
