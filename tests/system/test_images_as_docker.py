@@ -49,6 +49,7 @@ SCRIPTS = {
     "bin/words.sh": 'printf "[%s]" "$@"',
     "bin/solver": "echo system",
     "env/bin/solver": "echo environment",
+    "env/.profile": "set -- intel64",
     "env/job.sh": 'eval "$1"',
     "app/start.sh": "exec sh main.sh",
     "app/main.sh": "cat model table >results/sum",
@@ -286,7 +287,7 @@ def test_no_spelling_of_a_shell_line_is_swallowed(client, image, words):
     [
         ('exec "$@" --data /x', ["sh", "/bin/words.sh", "a b"]),
         ('exec "$@" --data /x', [*shell('words.sh "$@"'), "sh", "a b"]),
-        ('case "$*" in *--gpu) echo found;; esac; exec "$@"', [*shell('words.sh "$@"'), "sh", "a b", "--gpu"]),
+        ('case "$*" in *--gpu*) echo found;; esac; exec "$@"', [*shell('words.sh "$@"'), "sh", "a b", "--gpu", "ö"]),
         ('exec "$1" "$2" --first "$3"', ["sh", "/bin/words.sh", "a b"]),
         ('eval "$@"', ["sh", "-e", "/bin/words.sh", "-c", "$HOME", "&&", "echo", "second"]),
     ],
@@ -296,6 +297,17 @@ def test_an_entry_point_reads_and_extends_the_arguments_of_a_script(client, imag
     as_in_docker = client.command([*entry_point, *command], image=image())
     job = client.command(command, image=image(entrypoint=entry_point))
     assert job.wait(100).logs() == as_in_docker.wait(100).logs() != ""
+
+
+def test_the_words_of_a_map_are_the_arguments_of_the_entry_point(ctl, image):
+    words = "fit", "{1.}.out", "{2}", "{%}", ":::", "a b.txt", ":::", "$HOME"
+    ctl("map", "--wait", "--image", image(entrypoint=["words.sh"]), "--", *words)
+    assert re.fullmatch(r"\[fit]\[a b.out]\[\$HOME]\[\d+]", ctl("logs", "last").stdout.strip())
+
+
+def test_the_parameters_of_a_login_shell_are_not_those_of_a_script(client, image):
+    job = client.command(["sh", "/bin/words.sh", "a"], image=image(entrypoint=["sh", "-lc"]), env={"HOME": "/env"})
+    assert job.wait(100).logs() == "[a]"
 
 
 def test_the_entry_point_goes_with_the_image_of_the_settings(ctl, cluster, image, tmp_path, monkeypatch):

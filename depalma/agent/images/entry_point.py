@@ -12,6 +12,7 @@ SHELLS = ("sh", "bash", "dash", "ash", "ksh", "zsh")
 #: How clients begin the command of a shell line or a script. These have no options that another shell would lack.
 _PLAIN_STARTS = (["/bin/sh", "-c"], ["sh", "-c"], ["bash", "-c"])
 _OPTION_C = re.compile("-[a-zA-Z]*c[a-zA-Z]*")
+_PLAIN_WORD = re.compile(r"[\w@%+=:,./-]+")
 
 
 def text_position(words: list[str]) -> int | None:
@@ -47,7 +48,7 @@ def _words_in_starter(command: list[str]) -> int:
         if word.endswith((".sh", ".bash", ".zsh")):
             return position + 1
         if _OPTION_C.fullmatch(word) and position + 1 < len(command):
-            needing_quotes = [place for place, other in enumerate(command) if shlex.quote(other) != other]
+            needing_quotes = [place for place, other in enumerate(command) if not _PLAIN_WORD.fullmatch(other)]
             return max([position + 1, *needing_quotes]) + 1
     return 0  # The name of a shell alone may be an argument for the entry point, such as a language or a subcommand.
 
@@ -64,11 +65,15 @@ def arguments_for(entry_point: list[str], command: list[str]) -> list[str]:
         return command[2:]  # The line may use what only this shell has, such as the functions of its login files.
 
     is_bare_shell = text_position([*entry_point, "-c"]) == len(entry_point) + 1
-    hidden = len(command) if takes_text or is_bare_shell else _words_in_starter(command)
-    # No rule can tell whether a program runs its arguments. So the line leaves a mark, for which the monitor looks.
+    if takes_text or is_bare_shell:
+        _write_starter(shlex.join(command))
+        return [f". {STARTER}"] if takes_text else ["-c", f". {STARTER}"]
+    hidden = _words_in_starter(command)
+    _write_starter(f'{shlex.join(command[:hidden])} "$@"')
+    return [command[0], STARTER, *command[hidden:]]
+
+
+def _write_starter(line: str) -> None:
+    """No rule can tell whether a program runs its arguments. So the line leaves a mark, for which the monitor looks."""
     with open(STARTER, "wb") as starter:
-        starter.write(os.fsencode(f'echo $$ >{STARTED}\nexec {shlex.join(command[:hidden])} "$@"\n'))
-    text = f". {STARTER}"
-    if takes_text:
-        return [text]
-    return ["-c", text] if is_bare_shell else [command[0], STARTER, *command[hidden:]]
+        starter.write(os.fsencode(f"echo $$ >{STARTED}\nexec {line}\n"))

@@ -26,7 +26,8 @@ from depalma.model.images import (
     Image,
     outside_prefix,
 )
-from depalma.model.jobs import JobSpec, may_get_gpus
+from depalma.model.jobs import JOB_SLOT, JobSpec, may_get_gpus
+from depalma.model.map_words import words_of_task
 from depalma.model.submit_directory import SUBMIT_DIR_ID
 
 
@@ -90,6 +91,8 @@ class ImageFeature(Feature):
             joins=process.role is Role.SESSION,
         )
         argv = _image_command(spec, image) if lacks_command else process.argv
+        if launch.is_command and launch.entry_point:
+            argv = words_of_task(argv, variables.get(JOB_SLOT, ""))
         return process._replace(
             argv=launch.command(*argv),
             variables=variables | launch.environment(),
