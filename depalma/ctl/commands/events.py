@@ -135,6 +135,9 @@ def _last_events(session: CliSession, wanted: _Filter, last: int | None) -> tupl
         start = max(end - page_size, answer["oldest"] - 1, 0)
         try:
             page = list(_until_now(session, start, end))
+            if not page:  # A restore has skipped a trillion numbers, and kept only the last few events before them.
+                start = answer["oldest"] - 1
+                page = list(_until_now(session, start, end))
         except Rejected as error:
             if error.code != "events_gone":
                 raise
