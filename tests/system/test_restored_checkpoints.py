@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import json
 import os
 import shutil
 import signal
@@ -479,3 +480,28 @@ def test_a_holder_that_has_missed_its_note_gets_it_when_it_is_back(cluster, clie
             cluster.restart(name, wait_s=0)
         wait_until(note.exists)
         assert note.read_bytes() == written
+
+
+@pytest.mark.parametrize("size_bytes", [SMALL_BYTES, LARGE_BYTES])
+@pytest.mark.parametrize("cluster", [{"agents": 2}], indirect=True)
+def test_a_job_that_has_only_read_a_checkpoint_inherits_anew(lab, client, ctl, wait_until, size_bytes):
+    lab.train_up_to(0)
+    training = lab.train("long", size_bytes, grace_s=0)
+    words = ["sh", "-c", "cat ckpt/step; depalmactl checkpoint >&2"]
+    evaluation = client.command(words, checkpoint=f"ckpt=job:{training.id}", env={"PATH": os.defpath})
+    ctl("snapshot", "save", "saved.snap")
+    lab.train_up_to(1)
+    wait_until(lambda: lab.committed("long.0") == 1)
+    training.cancel()
+    assert evaluation.wait(60).logs() == "1\n"
+
+    lab.lose_masters_and_reboot("h1", "h2")
+    ctl("snapshot", "restore", "saved.snap", "-f", str(lab.file))
+    lab.start("m1", "h1", "h2")
+    lab.train_up_to(3)
+    wait_until(lambda: lab.committed("long.0") == 3)
+    training.cancel()
+
+    assert client.job(evaluation.id).wait(60).logs() == "3\n"
+    (found,) = json.loads(ctl("events", "--kind", "job.checkpoint_found", "-o", "json").stdout)
+    assert found["job"] == training.id

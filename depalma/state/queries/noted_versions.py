@@ -70,6 +70,16 @@ def notes_of_archives(job: Job, digests: set[str]) -> Iterator[CommitNote]:
             yield from (note for note in parts if note.digest in digests)
 
 
+def archives_of_version(job: Job, note: CommitNote) -> Iterator[str]:
+    """Yields the archive of a note, and those that the members of its gang have committed with it."""
+    yield note.digest
+    for member in committing_members(job, note.task):
+        if kept := job.resumption and job.resumption.checkpoints.get(member):
+            for version in filter(None, (kept.current, kept.other)):
+                if (version.fence, version.committed_at) == (note.fence, note.committed_at):
+                    yield version.digest
+
+
 def is_unused(state: ClusterState, note: CommitNote) -> bool:
     """Returns whether a noted version is further on than all that the state has of its task, or has given up."""
     job = job_of(state, note)
