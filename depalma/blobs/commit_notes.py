@@ -15,7 +15,7 @@ from depalma.model.blob_protocol import NoteCommit
 from depalma.model.digests import is_chunked
 from depalma.model.features import Capability
 from depalma.model.restores import CommitNote
-from depalma.state.queries.noted_versions import archives_of_version, notes_of_archives
+from depalma.state.queries.noted_versions import is_inherited, notes_of_archives
 from depalma.state.steps import Steps
 
 if TYPE_CHECKING:
@@ -87,8 +87,7 @@ async def _is_inherited(blobs: BlobService, note: CommitNote) -> bool:
         return False
     await asyncio.sleep(0)  # A sweep has thousands of heirs.
     await blobs.referenced.refresh()
-    of_source = blobs.referenced.of_job(source)
-    return all(digest in of_source for digest in archives_of_version(job, note))
+    return is_inherited(job, note, blobs.referenced.of_job(source))
 
 
 async def _tell(blobs: BlobService, link: HostLink, note: CommitNote) -> bool:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from itertools import chain
 
 import msgspec
@@ -70,14 +70,15 @@ def notes_of_archives(job: Job, digests: set[str]) -> Iterator[CommitNote]:
             yield from (note for note in parts if note.digest in digests)
 
 
-def archives_of_version(job: Job, note: CommitNote) -> Iterator[str]:
-    """Yields the archive of a note, and those that the members of its gang have committed with it."""
-    yield note.digest
-    for member in committing_members(job, note.task):
-        if kept := job.resumption and job.resumption.checkpoints.get(member):
-            for version in filter(None, (kept.current, kept.other)):
-                if (version.fence, version.committed_at) == (note.fence, note.committed_at):
-                    yield version.digest
+def is_inherited(heir: Job, note: CommitNote, of_source: Container[str]) -> bool:
+    """Returns whether a task has never committed, or its whole gang has only committed its source's archives again."""
+    checkpoints = heir.resumption.checkpoints if heir.resumption else {}
+    if note.task in checkpoints and not checkpoints[note.task].fence:
+        return True  # The source need not have that archive any more, as after a retry.
+    of_gang = filter(None, map(checkpoints.get, committing_members(heir, note.task)))
+    versions = (version for kept in of_gang for version in (kept.current, kept.other) if version)
+    parts = (version for version in versions if version.committed_at == note.committed_at)
+    return note.digest in of_source and all(part.digest in of_source for part in parts)
 
 
 def is_unused(state: ClusterState, note: CommitNote) -> bool:

@@ -14,7 +14,7 @@ from depalma.model.features import LEVEL_0_6
 from depalma.model.restores import CommitNote
 from depalma.state import commands as c
 from depalma.state.jobs import Job
-from depalma.state.queries.noted_versions import job_of, note_of, whole_versions
+from depalma.state.queries.noted_versions import is_inherited, job_of, note_of, whole_versions
 from depalma.state.resumption import Version
 from tests.unit.state.test_going_on import heir_of
 from tests.unit.state.test_state_resumption import commit, end, handed_out, start
@@ -115,3 +115,21 @@ def test_a_found_version_keeps_the_warnings_of_the_backup(bench):
     bench.ok(replace(commit(bench, job, "a"), warnings=(CommitWarning("files", "one is left out"),)))
     bench.ok(adoption(bench, job, noted(job, "f", 9)))
     assert job.resumption.checkpoints[0].all_warnings == (CommitWarning("files", "one is left out"),)
+
+
+def test_a_version_is_inherited_until_any_member_of_the_gang_has_changed_it(bench):
+    first = bench.submit(checkpoint="ckpt")
+    heir = heir_of(bench, first, 2, gang=2)
+    start(bench, first)
+    bench.ok(commit(bench, first, "a"))
+    end(bench, first, "succeeded")
+    start(bench, heir, 0, 1)
+
+    def verdicts(*of_source):
+        return [is_inherited(heir, note, of_source) for note in whole_versions(heir, 0, ())[0]]
+
+    assert verdicts() == [True, True]
+    for letters, expected in (("aa", True), ("ab", False)):
+        for index, letter in enumerate(letters):
+            bench.ok(commit(bench, heir, letter, index=index))
+        assert verdicts("a" * 64) == [expected] * 2
