@@ -15,7 +15,7 @@ from depalma.model.blob_protocol import NoteCommit
 from depalma.model.digests import is_chunked
 from depalma.model.features import Capability
 from depalma.model.restores import CommitNote
-from depalma.state.queries.noted_versions import is_inherited, notes_of_archives
+from depalma.state.queries.noted_versions import notes_of_archives
 from depalma.state.steps import Steps
 
 if TYPE_CHECKING:
@@ -29,8 +29,6 @@ _ANSWER_S = 5.0
 
 async def note_on_hosts(blobs: BlobService, note: CommitNote, producer: str) -> None:
     """Returns when the hosts have answered. The commit holds even if none of them can note it."""
-    if await _is_inherited(blobs, note):
-        return
     # After an election, the connections for blobs come a moment later.
     if blobs.hosts.of(producer) is None or len(blobs.hosts.connected()) == 1:
         await blobs.hosts.wait_for_hosts()
@@ -57,7 +55,7 @@ async def note_on_holders(blobs: BlobService) -> None:
     async def send_to(link: HostLink) -> None:
         for digest in lacking[link]:
             for note in notes.get(digest, ()):
-                if not (await _is_inherited(blobs, note) or await _tell(blobs, link, note)):
+                if not await _tell(blobs, link, note):
                     return  # The next review tries again.
             if digest in link.blobs:
                 link.noted.add(digest)
@@ -74,20 +72,6 @@ def _notes_by_archive(blobs: BlobService, digests: set[str]) -> Steps[dict[str, 
                 yield
         yield
     return notes
-
-
-async def _is_inherited(blobs: BlobService, note: CommitNote) -> bool:
-    """Returns whether a version has only what its job got by `--checkpoint DIR=job:N`.
-
-    Such a version gets no note. Job N may get further after a restore, and the note would keep its heir behind.
-    """
-    job = blobs.state().jobs.get(note.job)
-    source = next((one.job for one in job.spec.after if one.checkpoint), None) if job else None
-    if job is None or source is None:
-        return False
-    await asyncio.sleep(0)  # A sweep has thousands of heirs.
-    await blobs.referenced.refresh()
-    return is_inherited(job, note, blobs.referenced.of_job(source))
 
 
 async def _tell(blobs: BlobService, link: HostLink, note: CommitNote) -> bool:

@@ -26,7 +26,7 @@ from depalma.scheduler.pauses import ALL_TASKS, Pauses
 from depalma.state.commands import AdoptCheckpoints
 from depalma.state.handlers.found_checkpoints import can_adopt
 from depalma.state.jobs import Job
-from depalma.state.queries.noted_versions import WholeVersion, job_of, whole_versions
+from depalma.state.queries.noted_versions import WholeVersion, job_of, own_number, whole_versions
 from depalma.state.queue.gangs import committing_members
 from depalma.state.resumption import KEPT_VERSIONS
 from depalma.state.steps import Steps
@@ -152,6 +152,9 @@ class CheckpointSearch:
             return
         known, versions = job.checkpoint_number(index), whole_versions(job, index, notes)
         to_beat = 0 if await self._has_lost_current(job, index) else known
+        if not own_number(job, index) and all(note.version <= known for note in notes):
+            # The task has inherited from a job that got further after the restore. Its own work still comes first.
+            versions, to_beat = [version for version in versions if version[0] in notes], 0
         chosen: list[WholeVersion] = []
         for version in versions:
             if len(chosen) == KEPT_VERSIONS or (not chosen and version[0].version <= to_beat):

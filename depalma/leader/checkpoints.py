@@ -17,7 +17,7 @@ from depalma.model.features import Capability
 from depalma.model.protocol import CheckpointAnswer, CheckpointStored
 from depalma.model.restores import CommitNote
 from depalma.state.commands import CommitCheckpoint
-from depalma.state.queries.noted_versions import note_of, whole_versions
+from depalma.state.queries.noted_versions import is_inherited, note_of, whole_versions
 from depalma.state.steps import Steps
 
 log = logging.getLogger(__name__)
@@ -58,7 +58,8 @@ async def _note_version(context: LeaderContext, command: CommitCheckpoint) -> No
     newest = next(iter(whole_versions(job, index, ())), ())
     if any(note.task == index and note.digest == command.checkpoint.digest for note in newest):
         hosts = {note: job.running[note.task].host if note.task in job.running else command.host for note in newest}
-        await asyncio.gather(*(note_on_hosts(context.blobs, note, host) for note, host in hosts.items()))
+        own = (note for note in newest if not is_inherited(job, note))
+        await asyncio.gather(*(note_on_hosts(context.blobs, note, hosts[note]) for note in own))
 
 
 async def note_resumed_versions(context: LeaderContext) -> None:
@@ -84,7 +85,8 @@ def _resumed_versions(context: LeaderContext) -> Steps[set[tuple[CommitNote, str
             version = kept.current if kept else None
             if job is None or version is None or version.fence == attempt.fence:
                 continue
-            if version.digest in link.blobs or not is_chunked(version.digest):
-                resumed.add((note_of(job, index, version), link.host))
+            note = note_of(job, index, version)
+            if (note.digest in link.blobs or not is_chunked(note.digest)) and not is_inherited(job, note):
+                resumed.add((note, link.host))
         yield
     return resumed

@@ -482,26 +482,56 @@ def test_a_holder_that_has_missed_its_note_gets_it_when_it_is_back(cluster, clie
         assert note.read_bytes() == written
 
 
-@pytest.mark.parametrize("size_bytes", [SMALL_BYTES, LARGE_BYTES])
-@pytest.mark.parametrize("cluster", [{"agents": 2}], indirect=True)
-def test_a_job_that_has_only_read_a_checkpoint_inherits_anew(lab, client, ctl, wait_until, size_bytes):
+@pytest.mark.parametrize("cluster", [{"agents": 4}], indirect=True)
+def test_an_heirs_own_commit_beats_a_higher_inherited_version(lab, cluster, client, ctl, wait_until):
     lab.train_up_to(0)
-    training = lab.train("long", size_bytes, grace_s=0)
-    words = ["sh", "-c", "cat ckpt/step; depalmactl checkpoint >&2"]
-    evaluation = client.command(words, checkpoint=f"ckpt=job:{training.id}", env={"PATH": os.defpath})
+    training = lab.train("long", SMALL_BYTES, grace_s=0)
+    script = "cat ckpt/step >>$0; [ -e $1 ] && exec sleep 600; echo 100 >ckpt/step"
+    words = ["sh", "-c", script, f"{lab.directory}/heir.began", f"{lab.directory}/restored"]
+    heir = client.command(words, checkpoint=f"ckpt=job:{training.id}", grace_s=0)
     ctl("snapshot", "save", "saved.snap")
     lab.train_up_to(1)
     wait_until(lambda: lab.committed("long.0") == 1)
     training.cancel()
-    assert evaluation.wait(60).logs() == "1\n"
+    digest = heir.wait(60).tasks()[0].checkpoint.digest
+    late = {note.parts[-4] for note in cluster.directory.glob(f"h*/blobs/commits/{digest}")}
 
-    lab.lose_masters_and_reboot("h1", "h2")
+    lab.lose_masters_and_reboot("h1", "h2", "h3", "h4")
+    (lab.directory / "restored").touch()
     ctl("snapshot", "restore", "saved.snap", "-f", str(lab.file))
-    lab.start("m1", "h1", "h2")
+    lab.start("m1", *{"h1", "h2", "h3", "h4"} - late)
+    for host in late:  # That spares the minute for which they are awaited.
+        client.remove_host(host)
     lab.train_up_to(3)
     wait_until(lambda: lab.committed("long.0") == 3)
     training.cancel()
+    assert wait_until(lambda: lab.steps("heir", "began")[1:]) == [3]
+    for host in late:
+        ctl("host", "add", host)
+        lab.start(host)
 
-    assert client.job(evaluation.id).wait(60).logs() == "3\n"
-    (found,) = json.loads(ctl("events", "--kind", "job.checkpoint_found", "-o", "json").stdout)
-    assert found["job"] == training.id
+    assert wait_until(lambda: lab.steps("heir", "began")[2:]) == [100]
+    # This filter has to pass the jump in the numbers of events.
+    events = json.loads(ctl("events", "--kind", "job.checkpoint_found", "-o", "json").stdout)
+    assert events[-1]["job"] == heir.id
+
+
+@pytest.mark.parametrize("cluster", [{"agents": 1}], indirect=True)
+def test_a_moved_task_has_its_own_version_noted_but_no_inherited_one(lab, cluster, client, wait_until):
+    source = client.command(["sh", "-c", "echo 1 >ckpt/step"], checkpoint="ckpt").wait(60)
+    words = ["sh", "-c", "cat ckpt/step >>$0; exec sleep 600", f"{lab.directory}/heir.began"]
+    client.command(words, checkpoint=f"ckpt=job:{source.id}", grace_s=0)
+    training = lab.train("long", SMALL_BYTES, grace_s=0)
+    wait_until(lambda: lab.committed("long.0") and lab.steps("heir", "began"))
+    notes = cluster.directory / "h1/blobs/commits"
+
+    def noted_jobs():
+        return {note["job"] for file in notes.glob("[0-9a-f]" * 64) for note in json.loads(file.read_text())}
+
+    cluster.kill("h1", signal.SIGTERM, timeout_s=60)
+    shutil.rmtree(notes)
+    lab.start("h1")
+    wait_until(lambda: lab.steps("heir", "began")[1:] and training.id in noted_jobs())
+    cluster.kill("h1", signal.SIGTERM, timeout_s=60)
+
+    assert noted_jobs() == {training.id}

@@ -61,7 +61,9 @@ class NoteFiles:
         async with self._writing:
             known = by_digest.get(note.digest, [])
             if note not in known:
-                notes = [*known, note][-_MOST_OF_ONE_BLOB:]
+                notes = [*known, note]
+                if len(notes) > _MOST_OF_ONE_BLOB:
+                    del notes[1]  # The first is of the task that has made these bytes.
                 await asyncio.to_thread(self._write, note.digest + ending, notes)
                 by_digest[note.digest] = notes
                 self._forget_superseded(note)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Container, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from itertools import chain
 
 import msgspec
@@ -61,27 +61,37 @@ def whole_versions(job: Job, index: int, notes: Iterable[CommitNote]) -> list[Wh
 
 
 def notes_of_archives(job: Job, digests: set[str]) -> Iterator[CommitNote]:
-    """Yields the notes of a job's whole versions that have one of these archives. The job may change meanwhile."""
+    """Yields the notes of a job's own whole versions with one of these archives. The job may change meanwhile."""
     seen: set[int] = set()
     for index, kept in list(job.resumption.checkpoints.items()) if job.resumption else ():
         if index not in seen and any(version and version.digest in digests for version in (kept.current, kept.other)):
             seen.update(committing_members(job, index))
             parts = chain.from_iterable(whole_versions(job, index, ()))
-            yield from (note for note in parts if note.digest in digests)
+            yield from (note for note in parts if note.digest in digests and not is_inherited(job, note))
 
 
-def is_inherited(heir: Job, note: CommitNote, of_source: Container[str]) -> bool:
-    """Returns whether a task has never committed, or its whole gang has only committed its source's archives again."""
-    checkpoints = heir.resumption.checkpoints if heir.resumption else {}
-    if note.task in checkpoints and not checkpoints[note.task].fence:
-        return True  # The source need not have that archive any more, as after a retry.
-    of_gang = filter(None, map(checkpoints.get, committing_members(heir, note.task)))
-    versions = (version for kept in of_gang for version in (kept.current, kept.other) if version)
-    parts = (version for version in versions if version.committed_at == note.committed_at)
-    return note.digest in of_source and all(part.digest in of_source for part in parts)
+def is_inherited(job: Job, note: CommitNote) -> bool:
+    """Returns whether a version of the state may be the one that its task got by `--checkpoint DIR=job:N`.
+
+    Such a version gets no note: job N may get further after a restore, and the note would keep its heir behind.
+    The state does not mark it. So the older one of two own versions can pass for it, but never the newest.
+    """
+    kept = job.resumption.checkpoints.get(note.task) if job.resumption else None
+    if kept is None or kept.current is None or not any(dependency.checkpoint for dependency in job.spec.after):
+        return False
+    oldest = min(kept.current, kept.other or kept.current, key=lambda version: version.number)
+    # `left_by` is 0 in an inherited version, and None in one that was found after a restore.
+    return note.version == oldest.number and oldest.left_by == 0 and oldest.fence != kept.fence
+
+
+def own_number(job: Job, index: int) -> int:
+    """Returns the number of the newest version that a task has committed itself; 0 if there is none."""
+    kept = job.resumption.checkpoints.get(index) if job.resumption else None
+    newest = kept.newest if kept else None
+    return 0 if newest is None or is_inherited(job, note_of(job, index, newest)) else newest.number
 
 
 def is_unused(state: ClusterState, note: CommitNote) -> bool:
     """Returns whether a noted version is further on than all that the state has of its task, or has given up."""
     job = job_of(state, note)
-    return job is None or (not job.removed and note.version > job.checkpoint_number(note.task))
+    return job is None or (not job.removed and note.version > own_number(job, note.task))

@@ -163,3 +163,12 @@ async def test_notes_without_archives_do_not_pile_up(host: BlobTransfer) -> None
         await host.cache.notes.add(CommitNote(1, 0, "", version, manifest_of(bytes(version)).digest, 1, 1.0, 1))
     restarted = BlobCache(host.cache.directory.parents[1], 1000)
     assert sorted(note.version for note in restarted.notes.of_evicted()) == [4, 5]
+
+
+async def test_tasks_that_commit_the_same_bytes_do_not_crowd_out_the_one_that_made_them(host, monkeypatch):
+    monkeypatch.setattr("depalma.agent.checkpoints.note_files._MOST_OF_ONE_BLOB", 3)
+    await add(host, b"weights", version=4)
+    (first,) = host.cache.notes
+    for job in range(2, 7):
+        await host.cache.notes.add(replace(first, job=job))
+    assert [note.job for note in host.cache.notes] == [1, 5, 6]

@@ -14,7 +14,7 @@ from depalma.model.features import LEVEL_0_6
 from depalma.model.restores import CommitNote
 from depalma.state import commands as c
 from depalma.state.jobs import Job
-from depalma.state.queries.noted_versions import is_inherited, job_of, note_of, whole_versions
+from depalma.state.queries.noted_versions import is_unused, job_of, note_of, notes_of_archives, whole_versions
 from depalma.state.resumption import Version
 from tests.unit.state.test_going_on import heir_of
 from tests.unit.state.test_state_resumption import commit, end, handed_out, start
@@ -117,7 +117,7 @@ def test_a_found_version_keeps_the_warnings_of_the_backup(bench):
     assert job.resumption.checkpoints[0].all_warnings == (CommitWarning("files", "one is left out"),)
 
 
-def test_a_version_is_inherited_until_any_member_of_the_gang_has_changed_it(bench):
+def test_only_the_own_versions_of_an_heir_are_noted_and_hide_found_ones(bench):
     first = bench.submit(checkpoint="ckpt")
     heir = heir_of(bench, first, 2, gang=2)
     start(bench, first)
@@ -125,11 +125,16 @@ def test_a_version_is_inherited_until_any_member_of_the_gang_has_changed_it(benc
     end(bench, first, "succeeded")
     start(bench, heir, 0, 1)
 
-    def verdicts(*of_source):
-        return [is_inherited(heir, note, of_source) for note in whole_versions(heir, 0, ())[0]]
+    def noted_versions(job):
+        return [note.version for note in notes_of_archives(job, {"a" * 64})]
 
-    assert verdicts() == [True, True]
-    for letters, expected in (("aa", True), ("ab", False)):
-        for index, letter in enumerate(letters):
-            bench.ok(commit(bench, heir, letter, index=index))
-        assert verdicts("a" * 64) == [expected] * 2
+    assert noted_versions(first) == [1]
+    for index in (0, 1):
+        assert noted_versions(heir) == []
+        assert is_unused(bench.state, noted(heir, "f", 1))
+        bench.ok(commit(bench, heir, "a", index=index))
+    assert noted_versions(heir) == [2, 2]
+    assert not is_unused(bench.state, noted(heir, "f", 1))
+
+    bench.ok(replace(adoption(bench, heir), versions=((noted(heir, "a", 9), noted(heir, "a", 9, 1)),)))
+    assert noted_versions(heir) == [9, 9]
