@@ -1,7 +1,7 @@
 """The program that enters an image and then becomes the task's program. Standard library only.
 
-It is started as `launcher.py COMMAND...`, with a `Launch` in a variable. Nothing can be imported once the root has
-changed, and each import delays every start.
+It is started as `start_launcher.py COMMAND...`, with a `Launch` in a variable. Nothing can be imported once the root
+has changed, and each import delays every start.
 """
 
 from __future__ import annotations
@@ -14,9 +14,6 @@ import time
 import warnings  # noqa: F401  # `os.execvpe` would import it too late.
 from collections.abc import Sequence
 from typing import NamedTuple, NoReturn
-
-if __name__ == "__main__":  # Started isolated (-I -S): the package is found above this file.
-    sys.path.insert(0, os.path.abspath(f"{__file__}/../../../.."))
 
 from depalma.agent.images import entry_point
 from depalma.agent.images.application_files import ApplicationFiles, left_behind
@@ -78,7 +75,7 @@ class Launch(NamedTuple):
 
     def command(self, *words: str) -> list[str]:
         """Returns the command line that runs a program inside. It needs `environment`."""
-        return [sys.executable, "-I", "-S", __file__, *words]
+        return [sys.executable, "-I", "-S", f"{os.path.dirname(__file__)}/start_launcher.py", *words]
 
     def environment(self) -> dict[str, str]:
         """Returns the launcher's own variable. On a command line, everybody could read the image's variables."""
@@ -318,7 +315,3 @@ def main(command: list[str]) -> NoReturn:
         _fail(_NOT_FOUND, f"{command[0]}: command not found in the image")
     except OSError as error:
         _fail(_CANNOT_START, f"{command[0]}: {error.strerror}")
-
-
-if __name__ == "__main__":
-    main(sys.argv[1:])
