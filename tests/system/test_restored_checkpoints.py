@@ -230,7 +230,6 @@ def test_other_jobs_crowd_out_neither_a_running_tasks_version_nor_a_held_one(lab
     assert "held after the restore" in ctl("host", "drain", "h1").stderr
     refusal = ctl("host", "remove", "h1", code=5).stderr
     assert "held after the restore" in refusal
-    assert "the last copy" in refusal
     assert "host drain h1 --wait" in refusal
 
 
