@@ -23,7 +23,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO
 
-from depalma.agent.files.agent_directory import move, opened_directory
+from depalma.agent.files.agent_directory import move, opened_directory, remove_recursively
 from depalma.agent.monitor.namespaces import call
 from depalma.agent.sandboxes.untrusted_files import open_regular
 from depalma.deploy.launch import boot_id
@@ -138,6 +138,11 @@ class EnvironmentDirectory:
         """Moves a file or directory to the agent's trash, if it exists."""
         with contextlib.suppress(FileNotFoundError):
             move(str(path), f"{self._trash}/environment.{secrets.token_hex(8)}")
+
+    def delete_discarded(self) -> None:
+        """Deletes the environments in the trash (blocks). From 0.14 on, uv prunes no file that has another link."""
+        for path in self._trash.glob("environment.*"):
+            remove_recursively(path)
 
     def size_bytes(self) -> int:
         """Returns the disk space of all files, each counted once however many links it has (blocks)."""

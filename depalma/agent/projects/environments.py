@@ -397,6 +397,7 @@ class ProjectEnvironments:
                 if not kept:
                     directory.clear()
                     return
+                await asyncio.to_thread(directory.delete_discarded)
                 done = await self._run_installer(user, "prune", *kept, timeout_s=_PRUNE_FOR_S)
                 if done.exit_code:
                     raise OSError(done.output or done.reason)

@@ -75,6 +75,7 @@ def test_environments_share_files_and_pruning_frees_only_what_none_has(tmp_path:
     assert 4_000_000 < before_bytes < 6_000_000, "the wheel, and one copy for both the cache and the environment"
     host.install(TWO, lock_of(common))
     host.remove(ONE)
+    host.delete_discarded()
     host.run("prune", TWO)
     assert host.size_bytes() < before_bytes - 3_900_000
     host.install(ONE, lock_of(common))
