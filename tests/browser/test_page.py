@@ -487,6 +487,23 @@ def test_a_command_that_fits_no_host_is_told_so_and_runs_when_a_what_if_is_appli
     expect(page.locator(".card", has=page.get_by_role("heading", name="Asked for"))).to_contain_text("200 MiB")
 
 
+def test_a_message_stays_for_its_whole_time_although_that_of_the_last_one_ends(own_page: Page, lab: Lab) -> None:
+    report = "async (text) => (await import('/ui/static/parts/actions.js')).perform(() => {}, text)"
+    own_page.clock.install()
+    sign_in(own_page, lab.url("m1"), lab.tokens["ada"])
+    messages = own_page.locator(".messages")
+    own_page.clock.pause_at(own_page.evaluate("Date.now()") / 1000 + 60)
+    own_page.evaluate(report, "The first.")
+    own_page.clock.run_for(1000)
+
+    own_page.evaluate(report, "The second.")
+    own_page.clock.fast_forward(5500)  # As on a busy machine, no frame is drawn meanwhile.
+
+    assert "The second." in messages.inner_text()
+    own_page.clock.run_for(1000)
+    assert "The second." not in messages.inner_text()
+
+
 def test_options_without_a_row_of_their_own_are_shown_by_their_kind(page: Page, lab: Lab) -> None:
     options = {"survive_s": 7200, "scratch_bytes": 3 << 30, "restartable": False, "limits": {"db": 2}, "start_at": 1e9}
     job = lab.call("POST", "/v1/jobs", {"kind": "command", "argv": ["true"], "prefer": ["disk=ssd"], **options})["id"]

@@ -4,12 +4,25 @@
 // the fields. `short` fields stand side by side, and `rare` ones are folded away. `run` may return {message, warnings}
 // to report, or {secret, message} for something that is shown once.
 
-import { html, useEffect, useId, useLayoutEffect, useRef, useState } from "../core/html.js";
+import { html, useId, useLayoutEffect, useRef, useState } from "../core/html.js";
 import { Store, useStore } from "../core/store.js";
 import { Command, CopyButton, Notice, Problem } from "./layout.js";
 
 const asked = new Store(null);
 const outcome = new Store(null);
+let hiding;
+
+/**
+ * Shows a message for a while. `useEffect` would cancel the former timer only after the next frame, and until then
+ * that timer could hide the new message.
+ */
+function report({ message, failed, warnings = [] }) {
+  const fine = !failed && !warnings.length;
+  const look = fine ? { tone: "good", icon: "check" } : { tone: failed ? "bad" : "warn" };
+  outcome.set({ text: [message, ...warnings].join(" "), look });
+  clearTimeout(hiding);
+  hiding = setTimeout(() => outcome.set(null), fine ? 6000 : 20_000);
+}
 
 export const ask = (action) => asked.set(action);
 
@@ -23,9 +36,9 @@ export function removal(what, owner) {
 export async function perform(run, message) {
   try {
     await run();
-    if (message) outcome.set({ message });
+    if (message) report({ message });
   } catch (error) {
-    outcome.set({ message: error.message, failed: true });
+    report({ message: error.message, failed: true });
   }
 }
 
@@ -90,11 +103,11 @@ function Form({ action, close }) {
     try {
       const answer = await action.run(values);
       if (answer?.secret) return setProgress({ result: answer });
-      outcome.set({ message: answer?.message ?? `${action.title}: done.`, warnings: answer?.warnings });
+      report({ message: answer?.message ?? `${action.title}: done.`, warnings: answer?.warnings });
       close();
     } catch (error) {
       setProgress({ error });
-      if (asked.value !== action) outcome.set({ message: `${action.title}: ${error.message}`, failed: true });
+      if (asked.value !== action) report({ message: `${action.title}: ${error.message}`, failed: true });
     }
   };
   const change = (changes) => setValues((before) => ({ ...before, ...changes }));
@@ -168,12 +181,5 @@ export function ActionDialog() {
 
 export function Outcome() {
   const shown = useStore(outcome);
-  const { message, failed, warnings = [] } = shown ?? {};
-  const fine = !failed && !warnings.length;
-  useEffect(() => {
-    const timer = setTimeout(() => outcome.set(null), fine ? 6000 : 20_000);
-    return () => clearTimeout(timer);
-  }, [shown]);
-  const look = fine ? { tone: "good", icon: "check" } : { tone: failed ? "bad" : "warn" };
-  return shown && html`<${Notice} ...${look}>${[message, ...warnings].join(" ")}<//>`;
+  return shown && html`<${Notice} ...${shown.look}>${shown.text}<//>`;
 }
