@@ -4,7 +4,9 @@
 depalmactl run --with ray --hosts 2 --cpus 2 ray_cluster.py
 """
 
+import contextlib
 import os
+import signal
 import socket
 import subprocess
 import sys
@@ -19,6 +21,8 @@ ADDRESSES = os.environ["DEPALMA_GANG_ADDRESSES"].split(",")
 HEAD = f"{os.environ['MASTER_ADDR']}:{os.environ['MASTER_PORT']}"
 #: Rank 0 listens here once the head runs. The others send a byte when they have joined, and stay until it hangs up.
 MEETING_POINT = ADDRESSES[0], int(os.environ["DEPALMA_GANG_PORTS"].split(",")[0])
+#: Ray gives its own helpers 15 s to start, which a busy host can miss (issue 65983 of ray-project/ray).
+STARTS = 3
 
 
 def main() -> None:
@@ -44,7 +48,14 @@ def start_ray(*options: str) -> None:
     Path(home, "ray_bootstrap_config.yaml").write_text("max_workers: 0\n")
     command = [sys.executable, "-m", "ray.scripts.scripts", "start", f"--node-ip-address={ADDRESSES[RANK]}"]
     command += [f"--num-cpus={cpus}", f"--num-gpus={gpus}", *options]
-    subprocess.run(command, env={**os.environ, "HOME": home}, stdout=subprocess.DEVNULL, check=True)
+    for _ in range(STARTS):
+        start = subprocess.Popen(command, env={**os.environ, "HOME": home}, stdout=subprocess.DEVNULL, process_group=0)
+        if start.wait() == 0:
+            return
+        print("Ray has not started.", file=sys.stderr)
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(start.pid, signal.SIGKILL)  # What is left of it would keep the head's port.
+    sys.exit(f"Ray has failed to start {STARTS} times.")
 
 
 def lead() -> None:

@@ -52,6 +52,14 @@ for step in range(step + 1, 4):
 print("total", total)
 dist.destroy_process_group()
 """
+#: Ray's node gives up on an agent that does not report, as on a busy host.
+LOSE_FIRST_RAY_AGENT = """
+import os, sys
+mark = os.path.dirname(__file__) + "/lost"
+if "dashboard/agent.py" in " ".join(sys.orig_argv[:3]) and not os.path.exists(mark):
+    os.mkdir(mark)
+    os._exit(1)
+"""
 
 
 @pytest.fixture(scope="module")
@@ -255,7 +263,9 @@ def check_dask_is_closed_to_others(lab: SeparateHosts, told: dict[str, Any]) -> 
             stranger.wrap_socket(plain)
 
 
-def test_the_example_starts_ray_on_two_hosts(lab: SeparateHosts) -> None:
+def test_the_example_starts_ray_on_two_hosts_although_its_first_start_fails(lab: SeparateHosts) -> None:
+    (lab.shared / "ray").mkdir()
+    (lab.shared / "ray/sitecustomize.py").write_text(LOSE_FIRST_RAY_AGENT)
     for host in lab.agents:  # Whatever Ray may want of the world, it has no way there.
         assert not run(*lab.network.inside(host, "ip", "route", "show", "default"))
     options = [
@@ -265,10 +275,13 @@ def test_the_example_starts_ray_on_two_hosts(lab: SeparateHosts) -> None:
         "2",
         "--env",
         f"RAY_DEFAULT_OBJECT_STORE_MAX_MEMORY_BYTES={10**8}",
+        "--env",
+        f"PYTHONPATH={lab.shared}/ray",
     ]
     done = lab.ctl("run", *options, str(ROOT / "examples/ray_cluster.py"), code=None)
     assert done.returncode == 0, done.stderr + lab.ctl("logs", "--stderr", "last.1").stdout
     assert len(set(re.findall(r"(h\d) has summed up 4999950000", done.stdout))) == 2
+    assert "Ray has not started" in done.stderr
 
 
 def test_the_output_of_one_rank_is_enough(lab: SeparateHosts, client: Client) -> None:
