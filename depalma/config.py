@@ -69,6 +69,11 @@ class HostConfig(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     ssh: str = ""  #: how `ssh` reaches its machine; empty = host
     resources: dict[str, int] = {}  #: amounts of custom resources, such as licences
 
+    @property
+    def directory(self) -> Path:
+        """The agent's directory, for a process on its machine."""
+        return Path(self.dir or f"~/.local/state/depalma/agent-{self.name}").expanduser()
+
 
 class Settings(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """The settings of a cluster; the defaults suit a local network."""

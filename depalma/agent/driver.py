@@ -143,7 +143,7 @@ class Agent:
         self._host = host
         self._token = token
         slots = host.slots or allotment.cpus()
-        self._root = Path(host.dir or f"~/.local/state/depalma/agent-{host.name}").expanduser().absolute()
+        self._root = host.directory.absolute()
         self._facts = facts(slots, host.gpus, host.host)
         self._core = AgentCore(slots=slots, python=python_version(), incarnation=secrets.token_hex(8))
         self._pace = TickPace(self._core)

@@ -54,7 +54,7 @@ def running(cluster: str) -> Iterator[JoinedAgent]:
         host = file.parent.name
         try:
             config = cluster_file.load(file)
-            lock = (Path(config.host(host).dir or state / f"agent-{host}").expanduser() / "lock").resolve()
+            lock = (config.host(host).directory / "lock").resolve()
             process = psutil.Process(int(lock.read_text().split()[0]))
             # The pid may be from before a reboot, or from another machine.
             if config.cluster == cluster and any(opened.path == str(lock) for opened in process.open_files()):

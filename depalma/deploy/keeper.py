@@ -23,7 +23,7 @@ from msgspec import Struct
 
 from depalma import __version__
 from depalma.client.http.connections import FAILURES, HttpConnection
-from depalma.deploy import launch
+from depalma.deploy import agent_data, launch
 from depalma.deploy.messages import (
     REPLY_MARK,
     DaemonReport,
@@ -147,6 +147,7 @@ class RecordedDaemon:
         with self.locked():
             differs = self._differs(spec)
             former_data = self._data_directory(spec) if spec.hand_over else None
+            former_directories = self._agent_directories(spec.id, *spec.former_names)
             if spec.files:
                 self.write(spec.files)
             if self.identity and self.record and differs != "restart":
@@ -163,6 +164,9 @@ class RecordedDaemon:
                 problem = self._hand_over(spec, patience_s)
                 return self.report(did="" if problem else "restarted", problem=problem, note=self._note())
             forced = self._end(patience_s) if restarted or self._service.supervisor_pid() else False
+            notes = [f"the previous process had to be killed after {patience_s:g} s" if forced else ""]
+            for directory in self._agent_directories(spec.id):
+                notes.append(agent_data.take_over(former_directories, directory))
             control.start(self._service, definition)
             problem = self._await_start(spec, "readyz" if restarted else "healthz")
             # A new master has made its directory by now.
@@ -173,8 +177,7 @@ class RecordedDaemon:
                 did = "restarted"
             else:
                 did = "started"
-            note = f"the previous process had to be killed after {patience_s:g} s" if forced else ""
-            return self.report(did=did, problem=problem, note=self._note(note))
+            return self.report(did=did, problem=problem, note=self._note("; ".join(filter(None, notes))))
 
     def _hand_over(self, spec: DaemonSpec, patience_s: float) -> str:
         """Has the supervisor replace the agent; returns why that failed, or nothing.
@@ -223,6 +226,17 @@ class RecordedDaemon:
             return config.master(spec.id).dir if spec.role == "master" else config.host(spec.id).dir
         except ConfigError:  # the daemon will say that itself
             return ""
+
+    def _agent_directories(self, *names: str) -> list[Path]:
+        """Returns the directories that the cluster files on this machine give these agents; none for a master."""
+        from depalma import config as cluster_file
+
+        found = []
+        for name in names if self.role == "agent" else ():
+            with contextlib.suppress(ConfigError):  # It has not run here, or has joined with a file of its own.
+                config = cluster_file.load(self.directory.with_name(f"agent-{name}") / "cluster.yaml")
+                found.append(Path.home() / config.host(name).directory)
+        return found
 
     def _await_start(self, spec: DaemonSpec, page: str) -> str:
         """Waits until a master answers, or an agent has survived its start; returns why it failed, or nothing.

@@ -30,6 +30,7 @@ class DaemonSpec(Struct, frozen=True, kw_only=True):
     config: str = ""  #: its cluster file, if that is not in its directory: it joined with an invitation
     autostart: bool = False  #: start it when the machine boots
     hand_over: bool = False  #: an agent that is restarted leaves its commands to the next one
+    former_names: tuple[str, ...] = ()  #: the stopped agents of this machine whose blobs an agent takes over
 
     @property
     def name(self) -> str:

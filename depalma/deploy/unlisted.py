@@ -30,6 +30,7 @@ class Unlisted:
         self._names_in_file = {host.name for host in config.hosts}
         self._listed = {d.name: Placed(machine, d) for machine in fleet.machines.values() for d in machine.daemons}
         self._autostart = any(daemon.autostart for _, daemon in self._listed.values())
+        self._renamed: list[Placed] = []  #: the stopped agents of former names
         self.hosts: Sequence[HostView] | None = None  #: as the masters list them; None: they do not answer
 
     def find_machines(self) -> list[Machine]:
@@ -66,7 +67,7 @@ class Unlisted:
         return found
 
     def retire(self, client: Client) -> None:
-        """Stops replaced agents when their tasks have ended, and removes former names from the cluster."""
+        """Stops replaced agents when their tasks have ended."""
         fleet = self._fleet
         by_name = {agent.daemon.id: agent for agent in self.replaced()}
         with contextlib.closing(draining.emptied(client, by_name, fleet.options.drain_s, fleet.tell)) as batches:
@@ -79,8 +80,21 @@ class Unlisted:
             if self._is_renamed(agent.machine, name) and not (fleet.problem(*agent) or fleet.report(*agent).running):
                 if name not in by_name:
                     fleet.send("stop", [agent])  # or it would start at the next boot
-                _remove(client, name)
-                fleet.amend(*agent, did="removed")
+                self._renamed.append(agent)
+
+    def with_former_names(self, agents: Sequence[Placed]) -> list[Placed]:
+        """Returns the agents, each with the names that `retire` has found replaced on its machine."""
+
+        def names_on(machine: Machine) -> tuple[str, ...]:
+            return tuple(former.daemon.id for former in self._renamed if former.machine is machine)
+
+        return [Placed(machine, replace(daemon, former_names=names_on(machine))) for machine, daemon in agents]
+
+    def remove_former_names(self, client: Client) -> None:
+        """Call it when the new agents have connected. Until then, the data of a removed host would count as lost."""
+        for agent in self._renamed:
+            _remove(client, agent.daemon.id)
+            self._fleet.amend(*agent, did="removed")
 
     def remember(self) -> None:
         """Writes the inventory. A daemon leaves it when it is no host any more, unless it is known to run."""

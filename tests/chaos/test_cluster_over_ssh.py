@@ -361,6 +361,35 @@ def states(client: Client) -> dict[str, str]:
     return {host.name: host.state for host in client.hosts()}
 
 
+def test_the_only_copy_of_a_checkpoint_follows_its_host_to_a_new_name_and_directory(
+    needs: Callable[..., None], tmp_path: Path, environments: Path
+) -> None:
+    needs("sshd", "ssh", "ssh-keygen")
+    settings = {"max_blob_bytes": 2**21, "copies": 1}
+    with lab("a b", tmp_path, environments) as made:
+        made.write({"m1": "a"}, {"old": "b"}, **settings)
+        made.ctl("init")
+        made.ctl("up", "--offline", "--no-autostart")
+        with made.client() as client:
+            line = "head -c 3000000 /dev/urandom >state/weights; sha256sum state/weights >state/sum"
+            job = client.command(["sh", "-c", line], checkpoint="state").wait(60)
+
+            def check_checkpoint() -> None:
+                check = client.command(["sha256sum", "-c", "state/sum"], checkpoint=f"state=job:{job.id}")
+                assert check.wait(60).logs() == "state/weights: OK\n"
+
+            made.write({"m1": "a"}, {"new": "b"}, **settings)
+            rows, said = made.ctl("up", "--no-autostart")
+            assert actions(rows).items() >= {"old": "removed", "new": "started"}.items()
+            assert "may have data" not in said
+            check_checkpoint()
+
+            made.change(lambda config: config["hosts"][0].update(dir="~/elsewhere"))
+            made.ctl("up", "--no-autostart")
+            check_checkpoint()
+        made.ctl("down")
+
+
 def test_hosts_that_the_file_does_not_name(needs: Callable[..., None], tmp_path: Path, environments: Path) -> None:
     needs("sshd", "ssh", "ssh-keygen")
     with lab("a b c", tmp_path, environments, ip_version=6) as made:
