@@ -20,7 +20,7 @@ from typing import Any
 import click
 import msgspec
 import pytest
-from playwright.sync_api import Browser, Locator, Page, expect
+from playwright.sync_api import Browser, Locator, Page, Route, expect
 
 from depalma.client import blobs
 from depalma.ctl.main import cli
@@ -1138,7 +1138,14 @@ def test_data_with_too_few_copies_is_named(page: Page, lab: Lab) -> None:
     visit(page, f"/jobs/{job}")
     expect(page.locator("main")).to_contain_text("is kept on h1, h2 instead of the masters")
 
-    lab.call("POST", "/v1/hosts/h2/drain", {})
+    def with_held_checkpoint(route: Route) -> None:  # tests/system has the restore that leads to this answer.
+        held = {"check": "held", "text": "it has checkpoints that cannot move"}
+        route.fulfill(json=route.fetch().json() | {"problems": [held]})
+
+    page.route("**/v1/hosts/h2/drain", with_held_checkpoint, times=1)
+    visit(page, "/hosts/h2")
+    act(page, button(page, "Drain"))
+    expect(page.locator(".messages")).to_contain_text("It has checkpoints that cannot move.")
 
     page.locator(".alerts p", has_text="too few copies").get_by_role("link").click()
     expect(row(page, "1 of 2").get_by_role("link", name=str(job), exact=True)).to_be_visible()

@@ -114,5 +114,8 @@ def _too_few_copies(blob: dict[str, Any], wanted: int) -> Finding:
         advice = blob["problem"] or usual_advice
         where = "is on no connected host" if blob["size_bytes"] is None else "is only in the caches of hosts"
         return Finding("fail", "copies", f"{what} {where}; {advice}")
-    copies = f"{wanted - blob['missing_copies']} of {wanted} copies (on {listed(blob['hosts'])})"
+    counted, where = wanted - blob["missing_copies"], f"on {listed(blob['hosts'])}"
+    if counted < len(blob["hosts"]):
+        where += "; a host that is drained or leaving does not count, and a machine counts once"
+    copies = f"{counted} of {wanted} copies ({where})"
     return Finding("warn", "copies", f"{what} has {copies}: {blob['problem'] or 'another is being made'}")

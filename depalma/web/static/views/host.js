@@ -12,6 +12,9 @@ import { Card, Facts, Figure, loaded, Page, tags, when } from "../parts/layout.j
 import { Marks } from "../parts/marks.js";
 import { HostState } from "../parts/state.js";
 
+/** Only the answer to a drain has these problems, so the host's page would never show them. */
+const leavesData = ({ check }) => check === "data" || check === "held";
+
 const drain = (name) => ({
   title: `Drain ${name}`,
   verb: "Drain",
@@ -25,8 +28,11 @@ const drain = (name) => ({
     },
   ],
   command: (values) => ctl("host", "drain", name, flags(values)),
-  run: ({ reason, deadline }) =>
-    post(`/v1/hosts/${name}/drain`, { reason, deadline_s: deadline ? parseDuration(deadline) : null }),
+  run: async ({ reason, deadline }) => {
+    const body = { reason, deadline_s: deadline ? parseDuration(deadline) : null };
+    const { problems = [] } = await post(`/v1/hosts/${name}/drain`, body);
+    return { warnings: problems.filter(leavesData).map(({ text }) => `${capital(text)}.`) };
+  },
 });
 
 const undrain = (name) => ({
