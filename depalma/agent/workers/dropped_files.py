@@ -6,7 +6,7 @@ a worker does not know which call is the last of a job. A worker with many files
 
 from __future__ import annotations
 
-from time import clock_gettime_ns  # by name: a task may patch the module
+from time import clock_gettime_ns, sleep, time_ns  # by name: a task may patch the module
 
 from depalma.agent.monitor.image_changes import ImageChanges
 from depalma.agent.monitor.image_search import ImageSearch, lost_files_warning
@@ -15,6 +15,17 @@ from depalma.agent.monitor.image_search import ImageSearch, lost_files_warning
 _CLOCK_OF_FILES = 5
 #: Searching more entries than these would cost several times as much as a short call.
 _MOST_ENTRIES = 100
+#: The clock of files ticks at least every 10 ms.
+_LONGEST_TICK_MS = 10
+
+
+def _await_tick() -> None:
+    """Returns when new files get later times than those so far, or soon if the clock was set back."""
+    now_ns = time_ns()
+    for _ in range(2 * _LONGEST_TICK_MS):
+        if clock_gettime_ns(_CLOCK_OF_FILES) > now_ns:
+            return
+        sleep(0.001)
 
 
 class DroppedFiles:
@@ -28,6 +39,8 @@ class DroppedFiles:
 
     def begin_job(self) -> None:
         """Takes all files so far for those of earlier jobs."""
+        if self._has_warned_job:
+            _await_tick()
         self._job_began_ns, self._has_warned_job = clock_gettime_ns(_CLOCK_OF_FILES), False
 
     def after_call(self) -> str:

@@ -59,10 +59,9 @@ def test_applications_below_the_directories_of_the_system_are_searched(search, w
 
 
 def test_the_last_of_many_short_calls_is_warned_beside_the_files_of_an_earlier_job(tmp_path, write):
-    dropped, written_ns = DroppedFiles(f"{tmp_path}/w1"), write("/data/earlier")
+    dropped = DroppedFiles(f"{tmp_path}/w1")
+    write("/data/earlier")
     assert "/data/earlier" in dropped.after_call()
-    while clock_of_files_ns() <= written_ns:
-        pass
     dropped.begin_job()
     assert not any(dropped.after_call() for _ in range(50))
 
