@@ -58,8 +58,8 @@ def _template(
     command: TypedCommand, rows: Sequence[Row], headings: Sequence[str] = (), *, literal_braces: bool = False
 ) -> Template:
     widths = min(map(len, rows)), max(map(len, rows))
-    words, is_file = _words(command, headings), not isinstance(command, str)
-    return Template(words, *widths, literal_braces=literal_braces, is_file=is_file, headings=headings)
+    words, is_word = _words(command, headings), not isinstance(command, str)
+    return Template(words, *widths, literal_braces=literal_braces, is_word=is_word, headings=headings)
 
 
 def _words(command: TypedCommand, headings: Sequence[str]) -> list[str]:

@@ -66,17 +66,17 @@ class Template:
         most: int = 1,
         *,
         literal_braces: bool = False,
-        is_file: bool = False,
+        is_word: bool = False,
         headings: Sequence[str] = (),
     ) -> None:
-        """`is_file`: the first word names a file, so it is no shell line even if it looks like one.
+        """`is_word`: the first word is a file or an argument, and no shell line even if it looks like one.
 
         `headings` name the columns. They travel in each argument, which agents of all releases accept.
         """
         self._headings = dict(enumerate(headings, 1))
         self._fewest, self._most = fewest, most
         self._literal_braces = literal_braces
-        self._is_shell_line = len(words) == 1 and bool(SHELL_CHARACTERS.search(words[0])) and not is_file
+        self._is_shell_line = len(words) == 1 and bool(SHELL_CHARACTERS.search(words[0])) and not is_word
         if not literal_braces and (found := _UNSUPPORTED.search(" ".join(words))):
             raise TemplateError(f"{found[0]}: Perl expressions and those of --plus are not supported ({_AS_THEY_ARE})")
         self.has_places = any(map(self._replacements, words))  #: it says where the values go

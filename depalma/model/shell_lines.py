@@ -10,6 +10,8 @@ import re
 
 #: A word without any of these means the same to a shell as it does as the name of a program.
 SHELL_CHARACTERS = re.compile(r"[\s|&;<>()$`\\\"'*?\[#~=%]")
+#: A shell would refuse an option as a line, and take a lone `lr=0.1` for an assignment that runs nothing.
+_ARGUMENT = re.compile(r"""[-+].*|[\w.@{}-]+=[^\s|&;<>()$`\\"']*""", re.DOTALL)
 _COMMAND_START = r"(?:^|[;&|(){`])[ \t]*+(?:(?:if|then|elif|else|while|until|do|!|\w+=[^\s;&|(){`]*)[ \t]+)*"
 _ARGUMENTS = r"[ \t](?:[^;&|\n(]{0,200}[ \t])?"
 #: What only bash has at the place of a command.
@@ -44,6 +46,11 @@ _HERE_DOCUMENT = r"""<<-?[ \t]*(?P<quote>['"\\]?)(?P<end>[A-Za-z_][\w-]*)['"]?""
 _TOKEN = rf"(?s)\\.|\$\(|<<<|[\w \t]+|{_HERE_DOCUMENT}|."
 #: Stands for quoted text: it is part of a word, and means nothing to any of the patterns.
 _QUOTED = "\0"
+
+
+def is_argument(word: str) -> bool:
+    """Returns whether a lone word is an option or a setting, as for the entry point of an image, and no shell line."""
+    return bool(_ARGUMENT.fullmatch(word))
 
 
 def shell_for(text: str) -> str:

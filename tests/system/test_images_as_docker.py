@@ -305,6 +305,21 @@ def test_the_words_of_a_map_are_the_arguments_of_the_entry_point(ctl, image):
     assert re.fullmatch(r"\[fit]\[a b.out]\[\$HOME]\[\d+]", ctl("logs", "last").stdout.strip())
 
 
+@pytest.mark.parametrize("word", ["lr=0.1", "+model.layers=[1,2]", "--name=a b"])
+def test_a_lone_option_or_setting_is_an_argument_of_the_entry_point(ctl, image, word):
+    tool = image(entrypoint=["words.sh"])
+    assert ctl("run", "--image", tool, "--", word).stdout == f"[{word}]"
+    ctl("map", "--wait", "--image", tool, "--", word + "{}", ":::", "5")
+    assert ctl("logs", "last").stdout.strip() == f"[{word}5]"
+
+
+@pytest.mark.parametrize("shell_words", ["sh -c --", "sh -c -e", "sh -o errexit -c", "sh -o errexit"])
+def test_a_shell_with_any_options_runs_the_whole_command(client, image, shell_words):
+    commands = [shell("words.sh 'a b'"), *([["words.sh", "a b"]] if "-c" in shell_words else [])]
+    jobs = [client.command(command, image=image(entrypoint=shell_words.split())) for command in commands]
+    assert {job.wait(100).logs() for job in jobs} == {"[a b]"}
+
+
 def test_the_parameters_of_a_login_shell_are_not_those_of_a_script(client, image):
     job = client.command(["sh", "/bin/words.sh", "a"], image=image(entrypoint=["sh", "-lc"]), env={"HOME": "/env"})
     assert job.wait(100).logs() == "[a]"

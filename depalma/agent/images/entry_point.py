@@ -12,18 +12,28 @@ SHELLS = ("sh", "bash", "dash", "ash", "ksh", "zsh")
 #: How clients begin the command of a shell line or a script. These have no options that another shell would lack.
 _PLAIN_STARTS = (["/bin/sh", "-c"], ["sh", "-c"], ["bash", "-c"])
 _OPTION_C = re.compile("-[a-zA-Z]*c[a-zA-Z]*")
+_OPTION_WITH_VALUE = re.compile("[-+][a-zA-Z]*[oO][a-zA-Z]*|--rcfile|--init-file")
 _PLAIN_WORD = re.compile(r"[\w@%+=:,./-]+")
 
 
 def text_position(words: list[str]) -> int | None:
     """Returns where the text of `bash -lc TEXT` and its like stands, or would stand; None if no shell takes one."""
-    follows_shell = False
     for position, word in enumerate(words):
-        if follows_shell and _OPTION_C.fullmatch(word):
-            return position + 1
-        is_option = word.startswith(("-", "+")) or word == "pipefail"
-        follows_shell = os.path.basename(word) in SHELLS or (follows_shell and is_option)
+        if os.path.basename(word) in SHELLS:
+            options = _shell_options(words[position + 1 :])
+            if any(map(_OPTION_C.fullmatch, options)):
+                return position + 1 + len(options)
     return None
+
+
+def _shell_options(words: list[str]) -> list[str]:
+    """Returns those of the words after a shell that are its options or their values."""
+    count = 0
+    while count < len(words) and words[count].startswith(("-", "+")):
+        if words[count] == "--":
+            return words[: count + 1]
+        count += 2 if _OPTION_WITH_VALUE.fullmatch(words[count]) else 1
+    return words[:count]
 
 
 def ignores_arguments(entry_point: list[str]) -> bool:
@@ -58,7 +68,7 @@ def arguments_for(entry_point: list[str], command: list[str]) -> list[str]:
     takes_text = text_position(entry_point) == len(entry_point)
     if not is_shell_line(command):
         # Of `python train.py`, `bash -c` would run only `python`, and succeed.
-        is_program = len(command) > 1 and shlex.quote(command[0]) == command[0]
+        is_program = len(command) > 1 and _PLAIN_WORD.fullmatch(command[0])
         return [shlex.join(command)] if takes_text and is_program else command
     has_right_shell = command[0] != "bash" or "bash" in map(os.path.basename, entry_point)
     if takes_text and command[:-1] in _PLAIN_STARTS and has_right_shell:

@@ -32,6 +32,7 @@ from depalma.ctl.spec.job_options import payload_of
 from depalma.ctl.spec.post_job import post_job
 from depalma.model.jobs import SCRIPT_START
 from depalma.model.map_template import REPLACEMENT, Row, Template, TemplateError, filled, with_positions
+from depalma.model.shell_lines import is_argument
 
 if TYPE_CHECKING:
     from depalma.ctl.map.printer import Printer
@@ -228,9 +229,11 @@ def _command(ctx: click.Context, words: Sequence[str]) -> Command:
 def _tasks(words: Sequence[str], headings: Row, rows: list[Row], options: Options) -> _Tasks:
     widths = min(map(len, rows)), max(map(len, rows))
     try:
-        is_file = os.path.exists(words[0])
+        # In `map SEED=1 ::: ./a ./b`, the values are the programs that follow the assignment.
+        with_place = words[0] if REPLACEMENT.search(words[0]) else words[0] + " {}"
+        is_word = os.path.exists(words[0]) or is_argument(with_place)
         template = Template(
-            words, *widths, literal_braces=options["literal_braces"], is_file=is_file, headings=headings
+            words, *widths, literal_braces=options["literal_braces"], is_word=is_word, headings=headings
         )
         if options["tagstring"]:
             Template([options["tagstring"]], *widths)  # for its refusals

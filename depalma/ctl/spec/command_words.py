@@ -19,7 +19,7 @@ from depalma.ctl.spec.option_layers import combined, defaults_of
 from depalma.ctl.spec.project_options import image_of, project_of
 from depalma.model import saved_text
 from depalma.model.job_names import default_name
-from depalma.model.shell_lines import SHELL_CHARACTERS, shell_for
+from depalma.model.shell_lines import SHELL_CHARACTERS, is_argument, shell_for
 
 if TYPE_CHECKING:
     from depalma.ctl.spec.script import Script
@@ -119,7 +119,7 @@ def job_spec(
 
 
 def _is_shell_line(word: str) -> bool:
-    if not word.strip() or os.path.exists(word) or not SHELL_CHARACTERS.search(word):
+    if not word.strip() or os.path.exists(word) or not SHELL_CHARACTERS.search(word) or is_argument(word):
         return False
     # The path of a program on the hosts may have blanks and brackets too: `/opt/Fiji (old)/run`.
     program = word.split()[0]

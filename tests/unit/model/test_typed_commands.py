@@ -38,6 +38,9 @@ def edited_argv(job: JobSpec, text: str) -> tuple[str, ...]:
         (["python", "train.py", "{1}", "{2}", "7"], 2, ()),
         (["train.sh", "{1}", "{2/.}", "7"], 2, SCRIPT_START),
         (["train.sh", "{}", "7"], 1, SCRIPT_START),
+        (["lr={}", "epochs=7"], 1, ()),  # arguments of an image's entry point
+        (["lr={1}", "{2}", "7"], 2, ()),
+        (["--lr={}", "7"], 1, ()),
         (["convert {} {.}.png {#} {%} 7"], 1, ()),
         (["""awk '{print $1, 7}' "{}.x" 'a {} b' > $(basename {}).txt"""], 1, ()),
     ],
@@ -47,6 +50,10 @@ def test_a_map_is_shown_as_typed_and_can_be_edited(words: list[str], columns: in
     assert command_line(job) == " ".join(words)
     edited = [word.replace("7", "8") for word in words]
     assert edited_argv(job, " ".join(edited)) == map_job(edited, columns, starter).argv
+
+
+def test_a_variable_before_an_edited_program_needs_a_shell() -> None:
+    assert edited_command(JobSpec(kind="command", argv=("fit", "lr=1")), "SEED=2 fit lr=1") == "SEED=2 fit lr=1"
 
 
 def test_a_shell_line_after_a_program_means_what_it_means_to_map() -> None:
