@@ -5,6 +5,7 @@ The masters do not have every large value, so the former directory may hold the 
 
 from __future__ import annotations
 
+import contextlib
 import fcntl
 from collections.abc import Iterable
 from pathlib import Path
@@ -12,10 +13,21 @@ from pathlib import Path
 from depalma.files.durable import sync_to_disk
 
 
-def take_over(former_directories: Iterable[Path], directory: Path) -> str:
-    """Moves the blobs of the first of these directories that can give them. Returns a note on those left behind."""
+def take_over(former_directories: Iterable[Path], directory: Path) -> None:
+    """Moves the blobs of the first of these directories that can give them, unless `directory` has its own.
+
+    Blobs on another disk stay there, since a copy could take hours.
+    """
+    for former in former_directories:
+        if (former / "blobs").is_dir() and not (directory / "blobs").exists():
+            with contextlib.suppress(OSError):  # `left_behind` tells of it.
+                _move_blobs(former, directory)
+
+
+def left_behind(former_directories: Iterable[Path], directory: Path) -> str:
+    """Returns a note on the other directories that still have durable blobs; empty if there are none."""
     others = [former for former in former_directories if former.resolve() != directory.resolve()]
-    left = [former for former in others if not _move_blobs(former, directory) and _has_durable_blobs(former)]
+    left = [former for former in others if any(former.glob("blobs/cache/*.kept"))]
     if not left:
         return ""
     return (
@@ -24,20 +36,9 @@ def take_over(former_directories: Iterable[Path], directory: Path) -> str:
     )
 
 
-def _move_blobs(former: Path, directory: Path) -> bool:
-    """Returns False if they stay. A copy to another disk could take hours, so none is made."""
-    if not (former / "blobs").is_dir() or (directory / "blobs").exists():
-        return False
-    try:
-        with open(former / "lock", "ab") as lock:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)  # Another agent may have that directory by now.
-            directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-            (former / "blobs").rename(directory / "blobs")
-        sync_to_disk(directory)
-    except OSError:
-        return False
-    return True
-
-
-def _has_durable_blobs(directory: Path) -> bool:
-    return any(directory.glob("blobs/cache/*.kept"))
+def _move_blobs(former: Path, directory: Path) -> None:
+    with open(former / "lock", "ab") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)  # Another agent may have that directory by now.
+        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        (former / "blobs").rename(directory / "blobs")
+    sync_to_disk(directory)

@@ -15,7 +15,7 @@ import platform
 import signal
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from pathlib import Path
 
 import msgspec
@@ -142,8 +142,11 @@ class RecordedDaemon:
         obstacle = definition.obstacle if definition else ""
         return "; ".join(filter(None, (text, obstacle))) if obstacle and not any(self._ways().values()) else text
 
-    def start(self, spec: DaemonSpec, patience_s: float) -> DaemonReport:
-        """Starts the daemon, or restarts it if it is out of date; otherwise leaves it alone."""
+    def start(self, spec: DaemonSpec, patience_s: float, left_to_others: Collection[str] = ()) -> DaemonReport:
+        """Starts the daemon, or restarts it if it is out of date; otherwise leaves it alone.
+
+        `left_to_others`: the former names whose blobs an agent that starts after this one may still take over.
+        """
         with self.locked():
             differs = self._differs(spec)
             former_data = self._data_directory(spec) if spec.hand_over else None
@@ -166,7 +169,9 @@ class RecordedDaemon:
             forced = self._end(patience_s) if restarted or self._service.supervisor_pid() else False
             notes = [f"the previous process had to be killed after {patience_s:g} s" if forced else ""]
             for directory in self._agent_directories(spec.id):
-                notes.append(agent_data.take_over(former_directories, directory))
+                agent_data.take_over(former_directories, directory)
+                offered = self._agent_directories(*left_to_others)
+                notes.append(agent_data.left_behind([d for d in former_directories if d not in offered], directory))
             control.start(self._service, definition)
             problem = self._await_start(spec, "readyz" if restarted else "healthz")
             # A new master has made its directory by now.
@@ -356,7 +361,9 @@ def handle(request: HelperRequest) -> HelperReply:
         elif request.action == "look":
             reports.append(daemon.look(named[name]))
         else:
-            reports.append(daemon.start(named[name], request.patience_s))
+            later = [named[other] for other in names[names.index(name) + 1 :] if other in named]
+            left_to_others = {former for spec in later for former in spec.former_names}
+            reports.append(daemon.start(named[name], request.patience_s, left_to_others))
     return HelperReply(version=__version__, python=platform.python_version(), reports=tuple(reports))
 
 

@@ -30,7 +30,7 @@ class Unlisted:
         self._names_in_file = {host.name for host in config.hosts}
         self._listed = {d.name: Placed(machine, d) for machine in fleet.machines.values() for d in machine.daemons}
         self._autostart = any(daemon.autostart for _, daemon in self._listed.values())
-        self._renamed: list[Placed] = []  #: the stopped agents of former names
+        self._retired: list[Placed] = []  #: stopped agents whose machine has other agents in the file now
         self.hosts: Sequence[HostView] | None = None  #: as the masters list them; None: they do not answer
 
     def find_machines(self) -> list[Machine]:
@@ -77,24 +77,29 @@ class Unlisted:
         idle = [seen for seen in self._seen if seen.role == "agent" and seen.id in away and not seen.joined]
         former = {seen.id: self._placed(fleet.machines[seen.machine], seen.id) for seen in idle} | by_name
         for name, agent in former.items():
-            if self._is_renamed(agent.machine, name) and not (fleet.problem(*agent) or fleet.report(*agent).running):
-                if name not in by_name:
+            successors = [daemon.id for daemon in agent.machine.only("agent")]
+            if successors and name not in successors and not (fleet.problem(*agent) or fleet.report(*agent).running):
+                if name not in by_name and name not in self._names_in_file:
                     fleet.send("stop", [agent])  # or it would start at the next boot
-                self._renamed.append(agent)
+                self._retired.append(agent)
 
     def with_former_names(self, agents: Sequence[Placed]) -> list[Placed]:
-        """Returns the agents, each with the names that `retire` has found replaced on its machine."""
+        """Returns the agents. Those that do not run yet have the names that `retire` has found on their machines."""
 
-        def names_on(machine: Machine) -> tuple[str, ...]:
-            return tuple(former.daemon.id for former in self._renamed if former.machine is machine)
+        def with_names(machine: Machine, daemon: DaemonSpec) -> Placed:
+            names = tuple(former.daemon.id for former in self._retired if former.machine is machine)
+            return Placed(machine, replace(daemon, former_names=names))
 
-        return [Placed(machine, replace(daemon, former_names=names_on(machine))) for machine, daemon in agents]
+        return [agent if self._fleet.report(*agent).running else with_names(*agent) for agent in agents]
 
     def remove_former_names(self, client: Client) -> None:
         """Call it when the new agents have connected. Until then, the data of a removed host would count as lost."""
-        for agent in self._renamed:
-            _remove(client, agent.daemon.id)
-            self._fleet.amend(*agent, did="removed")
+        fleet = self._fleet
+        for machine, former in self._retired:
+            has_failed = any(fleet.problem(machine, successor) for successor in machine.only("agent"))
+            if former.id not in self._names_in_file and not has_failed:
+                _remove(client, former.id)
+                fleet.amend(machine, former, did="removed")
 
     def remember(self) -> None:
         """Writes the inventory. A daemon leaves it when it is no host any more, unless it is known to run."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import json
 import os
 import signal
@@ -361,32 +362,38 @@ def states(client: Client) -> dict[str, str]:
     return {host.name: host.state for host in client.hosts()}
 
 
-def test_the_only_copy_of_a_checkpoint_follows_its_host_to_a_new_name_and_directory(
+def test_the_only_copies_of_checkpoints_follow_their_hosts_to_new_names_and_directories(
     needs: Callable[..., None], tmp_path: Path, environments: Path
 ) -> None:
     needs("sshd", "ssh", "ssh-keygen")
     settings = {"max_blob_bytes": 2**21, "copies": 1}
     with lab("a b", tmp_path, environments) as made:
-        made.write({"m1": "a"}, {"old": "b"}, **settings)
+        made.write({"m1": "a"}, {"h1": "a", "h2": "b", "h3": "b"}, **settings)
         made.ctl("init")
         made.ctl("up", "--offline", "--no-autostart")
         with made.client() as client:
             line = "head -c 3000000 /dev/urandom >state/weights; sha256sum state/weights >state/sum"
-            job = client.command(["sh", "-c", line], checkpoint="state").wait(60)
+            jobs = [client.command(["sh", "-c", line], checkpoint="state", on_host=h).wait(60) for h in states(client)]
 
-            def check_checkpoint() -> None:
-                check = client.command(["sha256sum", "-c", "state/sum"], checkpoint=f"state=job:{job.id}")
-                assert check.wait(60).logs() == "state/weights: OK\n"
+            def apply_the_file() -> None:
+                rows, said = made.ctl("up", "--no-autostart")
+                assert "may have data" not in said
+                assert "are left" not in str(rows)
+                for job in jobs:
+                    # A download leaves no copy on another host, which would hide a loss in the next step.
+                    saved = job.checkpoint(tempfile.mkdtemp(dir=tmp_path))
+                    assert hashlib.sha256((saved / "weights").read_bytes()).hexdigest() in (saved / "sum").read_text()
 
-            made.write({"m1": "a"}, {"new": "b"}, **settings)
-            rows, said = made.ctl("up", "--no-autostart")
-            assert actions(rows).items() >= {"old": "removed", "new": "started"}.items()
-            assert "may have data" not in said
-            check_checkpoint()
+            made.write({"m1": "a"}, {"h2": "a", "h4": "b", "h5": "b"}, **settings)
+            apply_the_file()
+            assert states(client) == dict.fromkeys(("h2", "h4", "h5"), "up")
 
-            made.change(lambda config: config["hosts"][0].update(dir="~/elsewhere"))
-            made.ctl("up", "--no-autostart")
-            check_checkpoint()
+            made.ctl("down")
+            made.write({"m1": "a"}, {"h4": "a", "h2": "b", "h6": "b"}, **settings)
+            apply_the_file()
+
+            made.change(lambda config: [host.update(dir=f"~/moved-{host['name']}") for host in config["hosts"]])
+            apply_the_file()
         made.ctl("down")
 
 

@@ -5,7 +5,7 @@ import os
 import pytest
 
 from depalma.agent.files.agent_directory import lock_directory
-from depalma.deploy.agent_data import take_over
+from depalma.deploy.agent_data import left_behind, take_over
 
 
 @pytest.fixture
@@ -16,8 +16,10 @@ def former(tmp_path):
 
 
 def test_blobs_move_to_a_new_directory(former, tmp_path):
-    assert take_over([former], former) == ""
-    assert take_over([tmp_path / "never used", former], tmp_path / "new/agent") == ""
+    take_over([former], former)
+    assert left_behind([former], former) == ""
+    take_over([tmp_path / "never used", former], tmp_path / "new/agent")
+    assert left_behind([former], tmp_path / "new/agent") == ""
     assert list(tmp_path.rglob("*.kept")) == [tmp_path / "new/agent/blobs/cache/a.kept"]
 
 
@@ -30,6 +32,7 @@ def test_a_running_agent_keeps_its_blobs(former, tmp_path):
 
 def test_durable_blobs_that_cannot_move_are_named(former, tmp_path):
     (tmp_path / "new/blobs").mkdir(parents=True)
-    assert f"left in {former};" in take_over([former], tmp_path / "new")
+    take_over([former], tmp_path / "new")
+    assert f"left in {former};" in left_behind([former], tmp_path / "new")
     (former / "blobs/cache/a.kept").unlink()
-    assert take_over([former], tmp_path / "new") == ""
+    assert left_behind([former], tmp_path / "new") == ""
