@@ -10,8 +10,10 @@ import re
 
 #: A word without any of these means the same to a shell as it does as the name of a program.
 SHELL_CHARACTERS = re.compile(r"[\s|&;<>()$`\\\"'*?\[#~=%]")
-#: A shell would refuse an option as a line, and take a lone `lr=0.1` for an assignment that runs nothing.
-_ARGUMENT = re.compile(r"""[-+].*|[\w.@{}-]+=[^\s|&;<>()$`\\"']*""", re.DOTALL)
+#: `key=value`, where the value is one word for a shell and runs nothing.
+_SETTING = r"""[\w.@{}-]++=(?:[^\s|&;<>\\"']|\\.|'[^']*+'|"(?:[^"\\]|\\.)*+")*+"""
+#: As a line, a shell would refuse an option, and take settings for assignments. Hydra's `model/opt=adam` is one too.
+_OPTION_OR_SETTINGS = rf"(?s)[-+].*|(?!.*(?:`|\$\()){_SETTING}(?:\s++{_SETTING})*+|[\w./-]++=[\w.,{{}}/-]*+"
 _COMMAND_START = r"(?:^|[;&|(){`])[ \t]*+(?:(?:if|then|elif|else|while|until|do|!|\w+=[^\s;&|(){`]*)[ \t]+)*"
 _ARGUMENTS = r"[ \t](?:[^;&|\n(]{0,200}[ \t])?"
 #: What only bash has at the place of a command.
@@ -50,7 +52,7 @@ _QUOTED = "\0"
 
 def is_argument(word: str) -> bool:
     """Returns whether a lone word is an option or a setting, as for the entry point of an image, and no shell line."""
-    return bool(_ARGUMENT.fullmatch(word))
+    return bool(re.fullmatch(_OPTION_OR_SETTINGS, word))
 
 
 def shell_for(text: str) -> str:

@@ -12,7 +12,7 @@ from functools import lru_cache
 
 from depalma.model.jobs import SCRIPT_START, JobSpec, shown_argv
 from depalma.model.map_template import ASSIGN, REPLACEMENT, original_line
-from depalma.model.shell_lines import shell_for
+from depalma.model.shell_lines import is_argument, shell_for
 
 #: A shell line, or the words of a program or script. Its replacement strings are still in it.
 TypedCommand = str | tuple[str, ...]
@@ -64,6 +64,8 @@ def edited_command(spec: JobSpec, text: str) -> TypedCommand:
     if text == earlier:
         return spec.argv
     keeps_script = has_script(spec) and text.split()[0] == earlier.split()[0] and SCRIPT_START[2] not in text
+    if is_argument(text) and not keeps_script:
+        return tuple(shlex.split(text))
     was_program = spec.argv[3:] == _MAP_ARGUMENTS and spec.argv[2].removeprefix(ASSIGN).startswith("exec ")
     # If `lr=0.1` was no shell line, it was an argument of an image's entry point.
     had_setting = _ASSIGNMENT.match(earlier) and (was_program or not shell_line(spec))

@@ -305,7 +305,7 @@ def test_the_words_of_a_map_are_the_arguments_of_the_entry_point(ctl, image):
     assert re.fullmatch(r"\[fit]\[a b.out]\[\$HOME]\[\d+]", ctl("logs", "last").stdout.strip())
 
 
-@pytest.mark.parametrize("word", ["lr=0.1", "+model.layers=[1,2]", "--name=a b"])
+@pytest.mark.parametrize("word", ["lr=0.1", "+model.layers=[1,2]", "--name=a b", 'name="a b"${now}', "model/opt="])
 def test_a_lone_option_or_setting_is_an_argument_of_the_entry_point(ctl, image, word):
     tool = image(entrypoint=["words.sh"])
     assert ctl("run", "--image", tool, "--", word).stdout == f"[{word}]"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import shlex
 import subprocess
 import sys
 
@@ -16,7 +17,9 @@ from depalma.model.job_names import default_name
 from depalma.model.jobs import SCRIPT_START
 from depalma.model.map_copies import mapped_again
 from depalma.model.map_template import Template
+from depalma.model.shell_lines import is_argument
 from depalma.model.typed_commands import command_line, edited_command
+from tests.support.seeds import SEED
 
 
 def map_job(words: list[str], columns: int = 1, starter: tuple[str, ...] = ()) -> JobSpec:
@@ -50,6 +53,20 @@ def test_a_map_is_shown_as_typed_and_can_be_edited(words: list[str], columns: in
     assert command_line(job) == " ".join(words)
     edited = [word.replace("7", "8") for word in words]
     assert edited_argv(job, " ".join(edited)) == map_job(edited, columns, starter).argv
+
+
+@pytest.mark.parametrize("first", ["lr=0.1", "--lr=1", "layers=[1,2]", "fit"])
+@pytest.mark.parametrize("text", ["lr=2", "lr=0.2  layers=[1,2]", "name='a b' out=${now}", "--lr=2 layers=[1]"])
+def test_edited_settings_stay_arguments(first: str, text: str) -> None:
+    assert edited_command(JobSpec(kind="command", argv=(first,)), text) == tuple(shlex.split(text))
+
+
+def test_no_line_that_runs_something_is_an_argument() -> None:
+    rng, pieces = random.Random(SEED), ["a=", "a=", "1", "RAN", "$(RAN)", "${a}", *" \n\\'\"`;&|()[]"]
+    texts = {"a=" + "".join(rng.choices(pieces, k=rng.randint(1, 6))) for _ in range(300)}
+    for text in filter(is_argument, texts):
+        script = f"RAN() {{ echo ran >&2; }}; eval {shlex.quote(text)}"
+        assert b"ran" not in subprocess.run(["sh", "-c", script], capture_output=True, check=False).stderr, text
 
 
 def test_a_variable_before_an_edited_program_needs_a_shell() -> None:
