@@ -258,6 +258,17 @@ def test_an_archive_without_shell_or_python_commits_a_checkpoint(ann, layout, tm
     assert job.tasks()[0].checkpoint.version >= 1
 
 
+@pytest.mark.parametrize("is_function", [False, True])
+def test_a_task_that_empties_its_shared_memory_keeps_the_path_of_its_checkpoint(ann, app, is_function):
+    line = 'rm -rf /dev/shm/* || true; path=$DEPALMA_CHECKPOINT; mkdir -p "$path"; echo "$path" >"$path/path"'
+    if is_function:
+        job = ann.map("os:system", [line], image=app, checkpoint="ckpt")
+    else:
+        job = ann.command(shell(line), image=app, checkpoint="ckpt")
+    output_of(job)
+    assert (job.checkpoint() / "path").read_text() == f"/dev/shm/depalma-tasks/scratch/{job.id}_0/ckpt\n"
+
+
 def test_a_private_image_is_only_its_users(ann, cluster, tokens, layout, top):
     layout.add("private", tar_of(member("secret", b"weights")), base="debian")
     with running_registry(top / "private", needs_login=True) as private:

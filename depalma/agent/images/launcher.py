@@ -94,11 +94,12 @@ def _create(launch: Launch) -> None:
     here, etc_files = os.getcwd(), EtcFiles()
     if here != "/" and not _is_within(here, shared):
         shared.append(here)  # The job runs in the directory from which it was submitted.
-    if scratch_links.HAS_LINKS in os.environ:
-        shared.append(scratch_links.TOP)
     if launch.requires_host_cwd and not os.path.isdir(launch.cwd):
         _fail(_CANNOT_START, f"the working directory {launch.cwd} cannot be entered: this host has no such directory")
     outside = _outside_directories(launch, shared)
+    if scratch_links.HAS_LINKS in os.environ:
+        lent[scratch_links.TOP] = scratch_links.TOP
+        outside[scratch_links.WRITABLE_IN_IMAGE] = scratch_links.DIRECTORY
     _make_new(launch.changes)
 
     namespaces.unshare_mounts()

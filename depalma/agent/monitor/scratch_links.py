@@ -11,8 +11,12 @@ from __future__ import annotations
 import contextlib
 import os
 
+from depalma.agent.monitor.image_roots import OWN_DIRECTORY
+
 TOP = "/dev/shm/depalma-tasks"
 DIRECTORY = f"{TOP}/scratch"
+#: In an image, `TOP` is read-only, so that `rm -rf /dev/shm/*` leaves the links. Workers make theirs by this path.
+WRITABLE_IN_IMAGE = f"{OWN_DIRECTORY}/scratch-links"
 #: This variable is set for all processes of a sandbox that has the directory.
 HAS_LINKS = "DEPALMA_SCRATCH_LINKS"
 _CHECKPOINT = b"DEPALMA_CHECKPOINT"
@@ -22,7 +26,8 @@ def stable_path(path: str, scratch: str, job: int, task: int) -> str:
     """Returns a path below a task's scratch directory by way of the task's link; as it is if there can be no link."""
     if HAS_LINKS not in os.environ or not path.startswith(f"{scratch}/"):
         return path
-    link = f"{DIRECTORY}/{job}_{task}"
+    name = f"{job}_{task}"
+    link = f"{WRITABLE_IN_IMAGE if os.path.isdir(WRITABLE_IN_IMAGE) else DIRECTORY}/{name}"
     try:
         with contextlib.suppress(FileNotFoundError):
             if os.readlink(link) != scratch:  # An earlier attempt has run on another slot.
@@ -31,7 +36,7 @@ def stable_path(path: str, scratch: str, job: int, task: int) -> str:
             os.symlink(scratch, link)
     except OSError:  # Another task of the user has emptied or filled /dev/shm.
         return path
-    return link + path.removeprefix(scratch)
+    return f"{DIRECTORY}/{name}{path.removeprefix(scratch)}"
 
 
 def use_stable_checkpoint(environment: dict[bytes, bytes]) -> None:
