@@ -19,8 +19,8 @@ def take_over(former_directories: Iterable[Path], directory: Path) -> None:
     Blobs on another disk stay there, since a copy could take hours.
     """
     for former in former_directories:
-        if (former / "blobs").is_dir() and not (directory / "blobs").exists():
-            with contextlib.suppress(OSError):  # `left_behind` tells of it.
+        with contextlib.suppress(OSError):  # `left_behind` tells of it.
+            if (former / "blobs").is_dir() and not (directory / "blobs").exists():
                 _move_blobs(former, directory)
 
 

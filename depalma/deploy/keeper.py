@@ -145,7 +145,7 @@ class RecordedDaemon:
     def start(self, spec: DaemonSpec, patience_s: float, left_to_others: Collection[str] = ()) -> DaemonReport:
         """Starts the daemon, or restarts it if it is out of date; otherwise leaves it alone.
 
-        `left_to_others`: the former names whose blobs an agent that starts after this one may still take over.
+        `left_to_others`: the names whose directories other agents of this request use, or may still take over.
         """
         with self.locked():
             differs = self._differs(spec)
@@ -238,7 +238,8 @@ class RecordedDaemon:
 
         found = []
         for name in names if self.role == "agent" else ():
-            with contextlib.suppress(ConfigError):  # It has not run here, or has joined with a file of its own.
+            # It has not run here, has joined with a file of its own, or has a `dir` such as `~nobody/x`.
+            with contextlib.suppress(ConfigError, RuntimeError):
                 config = cluster_file.load(self.directory.with_name(f"agent-{name}") / "cluster.yaml")
                 found.append(Path.home() / config.host(name).directory)
         return found
@@ -361,8 +362,9 @@ def handle(request: HelperRequest) -> HelperReply:
         elif request.action == "look":
             reports.append(daemon.look(named[name]))
         else:
-            later = [named[other] for other in names[names.index(name) + 1 :] if other in named]
-            left_to_others = {former for spec in later for former in spec.former_names}
+            position = request.daemons.index(named[name])
+            earlier, later = request.daemons[:position], request.daemons[position + 1 :]
+            left_to_others = {spec.id for spec in earlier} | {former for spec in later for former in spec.former_names}
             reports.append(daemon.start(named[name], request.patience_s, left_to_others))
     return HelperReply(version=__version__, python=platform.python_version(), reports=tuple(reports))
 

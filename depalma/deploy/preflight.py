@@ -31,6 +31,9 @@ def findings(needs: dict[str, Any]) -> dict[str, Any]:
     missing = [*_modules(), *_kernel(), *_clock(needs["now"]), *_names(needs["masters"])]
     missing += _directory_problems(state, RELEASE_BYTES if needs["release"] else 0)
     directories = {name: Path.home() / os.path.expanduser(directory) for name, directory in needs["folders"].items()}
+    for written in needs["folders"].values():
+        if os.path.expanduser(written).startswith("~"):
+            missing.append(f"the `dir` {written} names an account that is not here; your home directory is ~/")
     for directory in directories.values():
         missing += _directory_problems(directory, 0)
     own = [state / directory for directory in needs["cluster_folders"]]

@@ -74,11 +74,13 @@ class Unlisted:
             for batch in batches:
                 fleet.send("stop", [by_name[n] for n, tasks in batch.items() if may_stop(fleet, by_name[n], tasks)])
         away = {host.name for host in self.hosts or () if not draining.is_connected(host)}
-        idle = [seen for seen in self._seen if seen.role == "agent" and seen.id in away and not seen.joined]
-        former = {seen.id: self._placed(fleet.machines[seen.machine], seen.id) for seen in idle} | by_name
-        for name, agent in former.items():
-            successors = [daemon.id for daemon in agent.machine.only("agent")]
-            if successors and name not in successors and not (fleet.problem(*agent) or fleet.report(*agent).running):
+        # A name that is still in the file may be connected, from its new machine.
+        not_here = away | self._names_in_file
+        idle = [seen for seen in self._seen if seen.id in not_here and self._has_successors(seen)]
+        former = {(seen.machine, seen.id): self._placed(fleet.machines[seen.machine], seen.id) for seen in idle}
+        former |= {(agent.machine.target, name): agent for name, agent in by_name.items()}
+        for (_, name), agent in former.items():
+            if agent.machine.only("agent") and not (fleet.problem(*agent) or fleet.report(*agent).running):
                 if name not in by_name and name not in self._names_in_file:
                     fleet.send("stop", [agent])  # or it would start at the next boot
                 self._retired.append(agent)
@@ -162,7 +164,17 @@ class Unlisted:
     def _is_renamed(self, machine: Machine, host: str) -> bool:
         return bool(machine.only("agent")) and host not in self._names_in_file
 
+    def _has_successors(self, seen: Seen) -> bool:
+        """Returns whether the file names other agents on the machine of this one, and no longer this one."""
+        machine = self._fleet.machines.get(seen.machine)
+        names = [daemon.id for daemon in machine.only("agent")] if machine else []
+        return seen.role == "agent" and not seen.joined and bool(names) and seen.id not in names
+
     def _still_matters(self, seen: Seen) -> bool:
+        if self._has_successors(seen):  # Its blobs wait for them, on a machine that may be off.
+            machine = self._fleet.machines[seen.machine]
+            if not all(self._fleet.report(machine, successor).running for successor in machine.only("agent")):
+                return True
         if listed := self._listed.get(f"{seen.role}-{seen.id}"):
             return not self._fleet.report(*listed).running
         return self._is_member(seen.id) if seen.role == "agent" else self.hosts is None

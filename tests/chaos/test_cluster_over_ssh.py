@@ -390,9 +390,22 @@ def test_the_only_copies_of_checkpoints_follow_their_hosts_to_new_names_and_dire
 
             made.ctl("down")
             made.write({"m1": "a"}, {"h4": "a", "h2": "b", "h6": "b"}, **settings)
+            made.ssh.stop("b")
+            made.ctl("up", "--no-autostart", code=1)
+            made.ssh.start("b")
+            made.ssh.wait("b")
             apply_the_file()
 
             made.change(lambda config: [host.update(dir=f"~/moved-{host['name']}") for host in config["hosts"]])
+            apply_the_file()
+
+            # No directory changes, so nothing is left in the one that the neighbour uses.
+            made.change(lambda config: [host.update(name=f"new-{host['name']}") for host in config["hosts"]])
+            apply_the_file()
+
+            made.change(lambda config: config["hosts"][0].update(dir="~moved-h4"))
+            made.ctl("up", "--no-autostart", code=1)
+            made.change(lambda config: config["hosts"][0].update(dir="~/moved-h4"))
             apply_the_file()
         made.ctl("down")
 

@@ -87,13 +87,15 @@ def test_the_check_names_everything_and_leaves_nothing(tmp_path: Path, monkeypat
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setitem(sys.modules, "sqlite3", None)
     monkeypatch.setattr(preflight, "RELEASE_BYTES", 2**70)
-    needs = {"now": time.time() + 86_400, "release": True, "folders": {"master m1": "~/m1"}}
+    needs = {"now": time.time() + 86_400, "release": True, "folders": {"master m1": "~m1/state"}}
 
-    module, clock, room = preflight.findings({**needs, "masters": [], "ports": [], "cluster_folders": []})["missing"]
+    found = preflight.findings({**needs, "masters": [], "ports": [], "cluster_folders": []})
 
+    module, clock, room, account = found["missing"]
     assert "has no module sqlite3" in module
     assert "24.0 hours behind" in clock
     assert "MiB free" in room
+    assert "~m1/state names an account that is not here" in account
     assert not list(tmp_path.iterdir())
 
 
