@@ -269,6 +269,10 @@ def test_a_task_that_empties_its_shared_memory_keeps_the_path_of_its_checkpoint(
     assert (job.checkpoint() / "path").read_text() == f"/dev/shm/depalma-tasks/scratch/{job.id}_0/ckpt\n"
 
 
+def test_a_command_without_a_checkpoint_may_empty_its_shared_memory(ann, app):
+    assert output_of(ann.command(shell("touch /dev/shm/own; rm -rf /dev/shm/*; ls /dev/shm"), image=app)) == ""
+
+
 def test_a_private_image_is_only_its_users(ann, cluster, tokens, layout, top):
     layout.add("private", tar_of(member("secret", b"weights")), base="debian")
     with running_registry(top / "private", needs_login=True) as private:

@@ -97,7 +97,8 @@ def _create(launch: Launch) -> None:
     if launch.requires_host_cwd and not os.path.isdir(launch.cwd):
         _fail(_CANNOT_START, f"the working directory {launch.cwd} cannot be entered: this host has no such directory")
     outside = _outside_directories(launch, shared)
-    if scratch_links.HAS_LINKS in os.environ:
+    may_have_checkpoint = "DEPALMA_CHECKPOINT" in os.environ or not launch.is_command  # A worker serves many jobs.
+    if scratch_links.HAS_LINKS in os.environ and may_have_checkpoint:
         lent[scratch_links.TOP] = scratch_links.TOP
         outside[scratch_links.WRITABLE_IN_IMAGE] = scratch_links.DIRECTORY
     _make_new(launch.changes)
