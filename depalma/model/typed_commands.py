@@ -22,7 +22,7 @@ _ONLY_IN_SHELLS = frozenset({".", "source", "eval", "exec", "exit", "cd", "comma
 #: What follows the shell line in the `argv` of a map.
 _MAP_ARGUMENTS = ("sh", "{}")
 _EXEC_SCRIPT = shlex.join(["exec", *SCRIPT_START]) + " "
-_ASSIGNMENT = re.compile(r"\w+\+?=")
+_OPERATOR = re.compile(r"[|&;<>`]|\$\(")
 #: Longer lines are not analysed, because a list shows thousands of jobs.
 _MAX_CHARACTERS = 2_000
 
@@ -64,12 +64,13 @@ def edited_command(spec: JobSpec, text: str) -> TypedCommand:
     if text == earlier:
         return spec.argv
     keeps_script = has_script(spec) and text.split()[0] == earlier.split()[0] and SCRIPT_START[2] not in text
-    if is_argument(text) and not keeps_script:
-        return tuple(shlex.split(text))
     was_program = spec.argv[3:] == _MAP_ARGUMENTS and spec.argv[2].removeprefix(ASSIGN).startswith("exec ")
-    # If `lr=0.1` was no shell line, it was an argument of an image's entry point.
-    had_setting = _ASSIGNMENT.match(earlier) and (was_program or not shell_line(spec))
-    words = _plain_words(text) if had_setting or not _ASSIGNMENT.match(text) else ()
+    if spec.image and not keeps_script:
+        first_word = earlier.partition(" ")[0].lstrip("'")
+        had_arguments = (was_program or not shell_line(spec)) and is_argument(first_word)
+        if is_argument(text) or (had_arguments and is_argument(text.split()[0]) and not _OPERATOR.search(text)):
+            return tuple(shlex.split(text))  # They are for the image's entry point, as `lr=0.1 --fast` is.
+    words = _plain_words(text)
     if words and (not shell_line(spec) or (was_program and not REPLACEMENT.search(text))):
         return (*SCRIPT_START, *words) if keeps_script else words
     if ASSIGN in text and spec.arguments is not None:  # It would run the values as commands.
@@ -99,7 +100,8 @@ def _plain_words(text: str) -> tuple[str, ...]:
     except ValueError:  # The shell has forms of quoting that `shlex` lacks.
         return ()
     is_plain = _joined([REPLACEMENT.sub("x", word) for word in words]) == REPLACEMENT.sub("x", text)
-    return words if words[0] not in _ONLY_IN_SHELLS and (is_plain or _joined(words) == text) else ()
+    is_program = "=" not in words[0] and words[0] not in _ONLY_IN_SHELLS
+    return words if is_program and (is_plain or _joined(words) == text) else ()
 
 
 def _joined(words: Sequence[str]) -> str:

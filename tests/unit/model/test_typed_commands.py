@@ -8,11 +8,13 @@ import subprocess
 import sys
 
 import pytest
+from msgspec.structs import replace
 
 from depalma import items
 from depalma.model import JobSpec, Payload
 from depalma.model.exception_lines import exception_in
 from depalma.model.id_lists import ids_text, parse_ids
+from depalma.model.images import Image
 from depalma.model.job_names import default_name
 from depalma.model.jobs import SCRIPT_START
 from depalma.model.map_copies import mapped_again
@@ -20,6 +22,8 @@ from depalma.model.map_template import Template
 from depalma.model.shell_lines import is_argument
 from depalma.model.typed_commands import command_line, edited_command
 from tests.support.seeds import SEED
+
+IMAGE = Image(reference="tool")
 
 
 def map_job(words: list[str], columns: int = 1, starter: tuple[str, ...] = ()) -> JobSpec:
@@ -41,9 +45,6 @@ def edited_argv(job: JobSpec, text: str) -> tuple[str, ...]:
         (["python", "train.py", "{1}", "{2}", "7"], 2, ()),
         (["train.sh", "{1}", "{2/.}", "7"], 2, SCRIPT_START),
         (["train.sh", "{}", "7"], 1, SCRIPT_START),
-        (["lr={}", "epochs=7"], 1, ()),  # arguments of an image's entry point
-        (["lr={1}", "{2}", "7"], 2, ()),
-        (["--lr={}", "7"], 1, ()),
         (["convert {} {.}.png {#} {%} 7"], 1, ()),
         (["""awk '{print $1, 7}' "{}.x" 'a {} b' > $(basename {}).txt"""], 1, ()),
     ],
@@ -58,7 +59,24 @@ def test_a_map_is_shown_as_typed_and_can_be_edited(words: list[str], columns: in
 @pytest.mark.parametrize("first", ["lr=0.1", "--lr=1", "layers=[1,2]", "fit"])
 @pytest.mark.parametrize("text", ["lr=2", "lr=0.2  layers=[1,2]", "name='a b' out=${now}", "--lr=2 layers=[1]"])
 def test_edited_settings_stay_arguments(first: str, text: str) -> None:
-    assert edited_command(JobSpec(kind="command", argv=(first,)), text) == tuple(shlex.split(text))
+    assert edited_command(JobSpec(kind="command", argv=(first,), image=IMAGE), text) == tuple(shlex.split(text))
+
+
+@pytest.mark.parametrize("first", ["lr=0.1", "--lr=1", "layers=[1,2]"])
+@pytest.mark.parametrize("text", ["lr=2 +layers=[1,2] model/opt=adam", "lr=2 ~db --fast data.csv"])
+def test_any_words_may_follow_an_edited_setting_in_an_image(first: str, text: str) -> None:
+    assert edited_command(JobSpec(kind="command", argv=(first,), image=IMAGE), text) == tuple(text.split())
+
+
+@pytest.mark.parametrize(("words", "columns"), [("lr={} epochs=7", 1), ("lr={1} {2} 7", 2), ("--lr={} 7", 1)])
+def test_the_edited_settings_of_a_map_stay_arguments(words: str, columns: int) -> None:
+    job, edited = replace(map_job(words.split(), columns), image=IMAGE), words.replace("7", "8")
+    assert edited_argv(job, edited) == map_job(edited.split(), columns).argv
+
+
+def test_without_an_image_an_edited_assignment_is_for_the_shell() -> None:
+    assert edited_command(JobSpec(kind="command", argv=("SEED=1", "env")), "SEED=2 env") == "SEED=2 env"
+    assert edited_argv(map_job(["SEED=1"]), "SEED=2") == map_job(["SEED=2"]).argv
 
 
 def test_no_line_that_runs_something_is_an_argument() -> None:
@@ -70,7 +88,10 @@ def test_no_line_that_runs_something_is_an_argument() -> None:
 
 
 def test_a_variable_before_an_edited_program_needs_a_shell() -> None:
-    assert edited_command(JobSpec(kind="command", argv=("fit", "lr=1")), "SEED=2 fit lr=1") == "SEED=2 fit lr=1"
+    assert (
+        edited_command(JobSpec(kind="command", argv=("fit", "lr=1"), image=IMAGE), "SEED=2 fit lr=1")
+        == "SEED=2 fit lr=1"
+    )
 
 
 def test_a_shell_line_after_a_program_means_what_it_means_to_map() -> None:
