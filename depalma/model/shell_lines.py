@@ -11,9 +11,9 @@ import re
 #: A word without any of these means the same to a shell as it does as the name of a program.
 SHELL_CHARACTERS = re.compile(r"[\s|&;<>()$`\\\"'*?\[#~=%]")
 #: `key=value`, where the value is one word for a shell and runs nothing.
-_SETTING = r"""[\w.@{}-]++=(?:[^\s|&;<>\\"']|\\.|'[^']*+'|"(?:[^"\\]|\\.)*+")*+"""
+_SETTING = r"""[\w.@{}-]+=(?:[^\s|&;<>\\"']|\\.|'[^']*'|"(?:[^"\\]|\\.)*")*"""
 #: As a line, a shell would refuse an option, and take settings for assignments. Hydra's `model/opt=adam` is one too.
-_OPTION_OR_SETTINGS = rf"(?s)[-+].*|(?!.*(?:`|\$\()){_SETTING}(?:\s++{_SETTING})*+|[\w./-]++=[\w.,{{}}-]*+"
+_OPTION_OR_SETTINGS = rf"(?s)[-+].*|(?!.*(?:`|\$\()){_SETTING}(?:\s+{_SETTING})*|[\w./-]+=[\w.,{{}}-]*"
 _COMMAND_START = r"(?:^|[;&|(){`])[ \t]*+(?:(?:if|then|elif|else|while|until|do|!|\w+=[^\s;&|(){`]*)[ \t]+)*"
 _ARGUMENTS = r"[ \t](?:[^;&|\n(]{0,200}[ \t])?"
 #: What only bash has at the place of a command.

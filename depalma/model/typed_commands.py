@@ -66,7 +66,7 @@ def edited_command(spec: JobSpec, text: str) -> TypedCommand:
     keeps_script = has_script(spec) and text.split()[0] == earlier.split()[0] and SCRIPT_START[2] not in text
     was_program = spec.argv[3:] == _MAP_ARGUMENTS and spec.argv[2].removeprefix(ASSIGN).startswith("exec ")
     if spec.image and not keeps_script:
-        first_word = earlier.partition(" ")[0].lstrip("'")
+        first_word = earlier.partition(" ")[0].strip("'")
         had_arguments = (was_program or not shell_line(spec)) and is_argument(first_word)
         if is_argument(text) or (had_arguments and is_argument(text.split()[0]) and not _OPERATOR.search(text)):
             return tuple(shlex.split(text))  # They are for the image's entry point, as `lr=0.1 --fast` is.

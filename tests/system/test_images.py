@@ -260,7 +260,8 @@ def test_an_archive_without_shell_or_python_commits_a_checkpoint(ann, layout, tm
 
 @pytest.mark.parametrize("is_function", [False, True])
 def test_a_task_that_empties_its_shared_memory_keeps_the_path_of_its_checkpoint(ann, app, is_function):
-    line = 'rm -rf /dev/shm/* || true; path=$DEPALMA_CHECKPOINT; mkdir -p "$path"; echo "$path" >"$path/path"'
+    # The pattern is narrow, since the cluster of this test may have its own directories in /dev/shm.
+    line = 'rm -rf /dev/shm/depalma-* || true; path=$DEPALMA_CHECKPOINT; mkdir -p "$path"; echo "$path" >"$path/path"'
     if is_function:
         job = ann.map("os:system", [line], image=app, checkpoint="ckpt")
     else:
@@ -269,8 +270,8 @@ def test_a_task_that_empties_its_shared_memory_keeps_the_path_of_its_checkpoint(
     assert (job.checkpoint() / "path").read_text() == f"/dev/shm/depalma-tasks/scratch/{job.id}_0/ckpt\n"
 
 
-def test_a_command_without_a_checkpoint_may_empty_its_shared_memory(ann, app):
-    assert output_of(ann.command(shell("touch /dev/shm/own; rm -rf /dev/shm/*; ls /dev/shm"), image=app)) == ""
+def test_a_command_without_a_checkpoint_has_no_read_only_links_in_its_shared_memory(ann, app):
+    assert output_of(ann.command(shell("rm -rf /dev/shm/depalma-tasks"), image=app)) == ""
 
 
 def test_a_private_image_is_only_its_users(ann, cluster, tokens, layout, top):
