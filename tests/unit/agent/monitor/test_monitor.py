@@ -363,8 +363,10 @@ def test_a_forked_worker_is_adopted_however_soon_it_ends(monitor, tmp_path: Path
         "import os, sys, time\n"
         "for code in (3, 4):\n"
         "    if os.fork() == 0:\n"
+        "        between = os.getpid()\n"
         "        if os.fork() == 0:\n"
         "            os.setsid()\n"
+        "            while os.getppid() == between: time.sleep(0.001)\n"  # Only then is it the monitor's child.
         "            start = open('/proc/self/stat').read().rpartition(')')[2].split()[19]\n"
         "            open(sys.argv[1] + str(code), 'w').write(f'{os.getpid()} {start}')\n"
         "            if code == 4: time.sleep(0.5)\n"
