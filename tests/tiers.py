@@ -1,7 +1,8 @@
 """Which tests are in the quick tier (`bin/test`), and which only in the long one (`bin/test --long`).
 
-A plugin of pytest: `-p tests.tiers --tier quick` or `--tier long`. Each test is in exactly one of the two.
+A plugin of pytest: `-p tests.tiers --tier quick`, `long` or `alone`. Each test is in exactly one of the three.
 The quick tier should take about five minutes on two cores, and may need nothing but the extra `test`.
+The tier `alone` ends a long run: its tests start programs whose own time limits need an idle machine.
 The tiers `interpreter` and `dependencies` are the tests that CI repeats with other Pythons.
 """
 
@@ -53,7 +54,9 @@ DEPENDENCY_FILES = (
     "tests/unit/state/test_state_snapshot.py",
     "tests/system/test_ctl_work.py",
 )
-FILES = {"quick": QUICK_FILES, "interpreter": INTERPRETER_FILES, "dependencies": DEPENDENCY_FILES}
+#: The files that have tests with the marker `alone`.
+ALONE_FILES = ("tests/system/test_several_hosts.py",)
+FILES = {"quick": QUICK_FILES, "alone": ALONE_FILES, "interpreter": INTERPRETER_FILES, "dependencies": DEPENDENCY_FILES}
 #: A test with one of these markers is only in the long tier, whatever its file.
 LONG_MARKERS = ("long", "one_python")
 
@@ -68,9 +71,12 @@ def _has_file(tier: str, path: Path, root: Path) -> bool:
 
 def _has_test(tier: str, item: pytest.Item) -> bool:
     if tier == "long":
-        return not _has_test("quick", item)
-    is_marked = any(item.get_closest_marker(marker) for marker in LONG_MARKERS)
-    return _has_file(tier, item.path, item.config.rootpath) and not is_marked
+        return not (_has_test("quick", item) or _has_test("alone", item))
+    if not _has_file(tier, item.path, item.config.rootpath):
+        return False
+    if tier == "alone":
+        return item.get_closest_marker("alone") is not None
+    return not any(item.get_closest_marker(marker) for marker in LONG_MARKERS)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

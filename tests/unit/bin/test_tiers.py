@@ -1,4 +1,4 @@
-"""The two tiers together run each test once."""
+"""The tiers together run each test once."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.tiers import FILES
+from tests.tiers import ALONE_FILES, FILES
 
 ROOT = Path(__file__).parents[3]
 
@@ -21,9 +21,10 @@ def test_each_file_of_a_tier_exists(tier: str) -> None:
 @pytest.mark.long
 def test_each_test_is_in_one_tier_and_the_quick_one_needs_no_browser(tmp_path: Path) -> None:
     files = {
-        "pytest.ini": "[pytest]\nmarkers = long\naddopts = --disable-plugin-autoload\n",
+        "pytest.ini": "[pytest]\nmarkers =\n long\n alone\naddopts = --disable-plugin-autoload\n",
         "tests/unit/part/test_a.py": "import pytest\ndef test_fast(): ...\n@pytest.mark.long\ndef test_slow(): ...\n",
         "tests/browser/test_b.py": "def test_page(): ...\n",
+        ALONE_FILES[0]: "import pytest\ndef test_gang(): ...\n@pytest.mark.alone\ndef test_ray(): ...\n",
     }
     for name, text in files.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
@@ -34,6 +35,7 @@ def test_each_test_is_in_one_tier_and_the_quick_one_needs_no_browser(tmp_path: P
         lines = subprocess.check_output(argv, cwd=ROOT, text=True).splitlines()
         return {line.partition("::")[2] for line in lines if "::" in line}
 
-    assert collected("long") == {"test_slow", "test_page"}
+    assert collected("long") == {"test_slow", "test_page", "test_gang"}
+    assert collected("alone") == {"test_ray"}
     (tmp_path / "tests/browser/conftest.py").write_text("import not_installed\n")
     assert collected("quick") == {"test_fast"}
