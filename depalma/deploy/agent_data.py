@@ -1,33 +1,34 @@
-"""Moves an agent's blobs when the cluster file gives it another directory, by a new `dir` or a new name.
+"""Moves blobs out of the directories that no agent of this machine uses any more, after a new `dir` or a new name.
 
-The masters do not have every large value, so the former directory may hold the last copy of some.
+The masters do not have every large value, so such a directory may hold the last copy of some.
 """
 
 from __future__ import annotations
 
 import contextlib
 import fcntl
+import os
 from collections.abc import Iterable
 from pathlib import Path
 
 from depalma.files.durable import sync_to_disk
 
 
-def take_over(former_directories: Iterable[Path], directory: Path) -> None:
-    """Moves the blobs of the first of these directories that can give them, unless `directory` has its own.
+def take_over(former_directories: Iterable[Path], directory: Path) -> str:
+    """Moves their blobs to the directory of an agent that does not run. Returns a note on those that stay, if any.
 
     Blobs on another disk stay there, since a copy could take hours.
     """
+    left = []
     for former in former_directories:
-        with contextlib.suppress(OSError):  # `left_behind` tells of it.
-            if (former / "blobs").is_dir() and not (directory / "blobs").exists():
+        if former.resolve() != directory.resolve() and (former / "blobs").is_dir():
+            try:
                 _move_blobs(former, directory)
-
-
-def left_behind(former_directories: Iterable[Path], directory: Path) -> str:
-    """Returns a note on the other directories that still have durable blobs; empty if there are none."""
-    others = [former for former in former_directories if former.resolve() != directory.resolve()]
-    left = [former for former in others if any(former.glob("blobs/cache/*.kept"))]
+            except BlockingIOError:
+                pass  # Another agent has that directory by now.
+            except OSError:
+                if _durable_digests(former):
+                    left.append(former)
     if not left:
         return ""
     return (
@@ -36,9 +37,35 @@ def left_behind(former_directories: Iterable[Path], directory: Path) -> str:
     )
 
 
+def _durable_digests(directory: Path) -> set[str]:
+    return {path.stem for path in directory.glob("blobs/cache/*.kept")}
+
+
 def _move_blobs(former: Path, directory: Path) -> None:
     with open(former / "lock", "ab") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)  # Another agent may have that directory by now.
+        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-        (former / "blobs").rename(directory / "blobs")
+        if (directory / "blobs").exists():
+            _merge_durable_blobs(former, directory)
+        else:
+            (former / "blobs").rename(directory / "blobs")
     sync_to_disk(directory)
+
+
+def _merge_durable_blobs(former: Path, directory: Path) -> None:
+    """Links before it removes, so that each blob is whole in one of the two places after a power cut."""
+    source, target = former / "blobs/cache", directory / "blobs/cache"
+    digests = _durable_digests(former)
+    if not digests:
+        return
+    target.mkdir(exist_ok=True)
+    missing = digests - _durable_digests(directory)
+    for suffixes in ((".manifest", ""), (".kept",)):
+        for name in (digest + suffix for digest in missing for suffix in suffixes):
+            with contextlib.suppress(FileNotFoundError):  # An agent that was killed has left only the mark.
+                (source / name).stat()
+                (target / name).unlink(missing_ok=True)  # It may be incomplete.
+                os.link(source / name, target / name)
+        sync_to_disk(target)
+    for name in (digest + suffix for digest in digests for suffix in (".kept", "", ".manifest")):
+        (source / name).unlink(missing_ok=True)

@@ -245,7 +245,7 @@ class Deployment:
                 unlisted.retire(client)
                 self._add_hosts(client)
         starts = [agent for agent in due if not self._waits(agent)] + unlisted.stopped_by_down()
-        self._start(handing_over(unlisted.with_former_names(starts), unlisted.hosts or ()))
+        self._start(handing_over(starts, unlisted.hosts or ()))
         awaited = [agent for agent in starts if fleet.report(*agent).did in ("started", "restarted")]
         outdated = self._those([*fleet.placed("agent"), *unlisted.agents()], "upgrade")
         outdated = [agent for agent in outdated if not fleet.problem(*agent)]

@@ -184,6 +184,7 @@ class Fleet:
             patience_s=patience_s,
             only=only,
             named_only=named_only,
+            hosts=tuple(host.name for host in self._config.hosts) if action == "start" else (),
         )
         timeout_s = LOOK_S if action == "look" else max(1, len(daemons)) * (patience_s + SPARE_S) + SPARE_S
         words = (self.release, self.options.python, "any" if any_release else "")

@@ -142,15 +142,18 @@ class RecordedDaemon:
         obstacle = definition.obstacle if definition else ""
         return "; ".join(filter(None, (text, obstacle))) if obstacle and not any(self._ways().values()) else text
 
-    def start(self, spec: DaemonSpec, patience_s: float, left_to_others: Collection[str] = ()) -> DaemonReport:
+    def start(self, spec: DaemonSpec, patience_s: float, abandoned: Collection[RecordedDaemon] = ()) -> DaemonReport:
         """Starts the daemon, or restarts it if it is out of date; otherwise leaves it alone.
 
-        `left_to_others`: the names whose directories other agents of this request use, or may still take over.
+        An agent takes over the blobs of its own former directory, and of the `abandoned` agents.
         """
         with self.locked():
             differs = self._differs(spec)
             former_data = self._data_directory(spec) if spec.hand_over else None
-            former_directories = self._agent_directories(spec.id, *spec.former_names)
+            former_directories = (
+                [daemon.agent_directory() for daemon in (self, *abandoned)] if self.role == "agent" else []
+            )
+            self._service.note_machine()
             if spec.files:
                 self.write(spec.files)
             if self.identity and self.record and differs != "restart":
@@ -168,10 +171,8 @@ class RecordedDaemon:
                 return self.report(did="" if problem else "restarted", problem=problem, note=self._note())
             forced = self._end(patience_s) if restarted or self._service.supervisor_pid() else False
             notes = [f"the previous process had to be killed after {patience_s:g} s" if forced else ""]
-            for directory in self._agent_directories(spec.id):
-                agent_data.take_over(former_directories, directory)
-                offered = self._agent_directories(*left_to_others)
-                notes.append(agent_data.left_behind([d for d in former_directories if d not in offered], directory))
+            if directory := self.agent_directory():
+                notes.append(agent_data.take_over(filter(None, former_directories), directory))
             control.start(self._service, definition)
             problem = self._await_start(spec, "readyz" if restarted else "healthz")
             # A new master has made its directory by now.
@@ -232,17 +233,22 @@ class RecordedDaemon:
         except ConfigError:  # the daemon will say that itself
             return ""
 
-    def _agent_directories(self, *names: str) -> list[Path]:
-        """Returns the directories that the cluster files on this machine give these agents; none for a master."""
+    def agent_directory(self) -> Path | None:
+        """Returns the directory that its cluster file on this machine gives an agent."""
         from depalma import config as cluster_file
 
-        found = []
-        for name in names if self.role == "agent" else ():
-            # It has not run here, has joined with a file of its own, or has a `dir` such as `~nobody/x`.
-            with contextlib.suppress(ConfigError, RuntimeError):
-                config = cluster_file.load(self.directory.with_name(f"agent-{name}") / "cluster.yaml")
-                found.append(Path.home() / config.host(name).directory)
-        return found
+        # It has not run here, has joined with a file of its own, or has a `dir` such as `~nobody/x`.
+        with contextlib.suppress(ConfigError, RuntimeError):
+            if self.role == "agent":
+                return Path.home() / cluster_file.load(self.directory / "cluster.yaml").host(self.id).directory
+        return None
+
+    def is_abandoned(self, hosts: Collection[str]) -> bool:
+        """Returns whether it has ended on this machine, rather than on another one with this home directory."""
+        was_here = self._service.was_last_here()
+        if self.identity or self._service.supervisor_pid():
+            return False
+        return self.id not in hosts if was_here is None else was_here
 
     def _await_start(self, spec: DaemonSpec, page: str) -> str:
         """Waits until a master answers, or an agent has survived its start; returns why it failed, or nothing.
@@ -293,6 +299,7 @@ class RecordedDaemon:
             # or else it is another machine's, in a shared home directory
             if was_ours or self._service.ran_since_boot():
                 self._service.record_file.unlink(missing_ok=True)
+                self._service.note_machine()
             note = f"had to be killed after {patience_s:g} s" if forced else ""
             return self.report(did=did, note=note) if ran else None
 
@@ -362,10 +369,9 @@ def handle(request: HelperRequest) -> HelperReply:
         elif request.action == "look":
             reports.append(daemon.look(named[name]))
         else:
-            position = request.daemons.index(named[name])
-            earlier, later = request.daemons[:position], request.daemons[position + 1 :]
-            left_to_others = {spec.id for spec in earlier} | {former for spec in later for former in spec.former_names}
-            reports.append(daemon.start(named[name], request.patience_s, left_to_others))
+            others = [RecordedDaemon(request.cluster, other) for other in here if other not in named]
+            abandoned = [other for other in others if other.is_abandoned(request.hosts)]
+            reports.append(daemon.start(named[name], request.patience_s, abandoned))
     return HelperReply(version=__version__, python=platform.python_version(), reports=tuple(reports))
 
 

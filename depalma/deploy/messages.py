@@ -30,7 +30,6 @@ class DaemonSpec(Struct, frozen=True, kw_only=True):
     config: str = ""  #: its cluster file, if that is not in its directory: it joined with an invitation
     autostart: bool = False  #: start it when the machine boots
     hand_over: bool = False  #: an agent that is restarted leaves its commands to the next one
-    former_names: tuple[str, ...] = ()  #: the stopped agents of this machine whose blobs an agent takes over
 
     @property
     def name(self) -> str:
@@ -47,6 +46,7 @@ class HelperRequest(Struct, frozen=True, kw_only=True):
     patience_s: float = 30.0
     only: Role | None = None  #: limits the request to masters or agents
     named_only: bool = False  #: `stop` leaves other daemons alone
+    hosts: tuple[str, ...] = ()  #: with `start`: the names of all hosts in the cluster file
 
 
 class DaemonReport(Struct, frozen=True, kw_only=True):

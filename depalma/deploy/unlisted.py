@@ -30,7 +30,7 @@ class Unlisted:
         self._names_in_file = {host.name for host in config.hosts}
         self._listed = {d.name: Placed(machine, d) for machine in fleet.machines.values() for d in machine.daemons}
         self._autostart = any(daemon.autostart for _, daemon in self._listed.values())
-        self._retired: list[Placed] = []  #: stopped agents whose machine has other agents in the file now
+        self._renamed: list[Placed] = []  #: stopped agents whose names have left the file
         self.hosts: Sequence[HostView] | None = None  #: as the masters list them; None: they do not answer
 
     def find_machines(self) -> list[Machine]:
@@ -60,7 +60,8 @@ class Unlisted:
         found = []
         for machine, daemon in self.agents():
             if listed := self._listed.get(daemon.name):
-                if self._fleet.healthy([listed.machine]):
+                has_successor = any(not self._fleet.report(machine, new).running for new in machine.only("agent"))
+                if self._fleet.healthy([listed.machine]) or (has_successor and not daemon.config):
                     found.append(Placed(machine, daemon))
             elif not daemon.config and self._is_renamed(machine, daemon.id):
                 found.append(Placed(machine, daemon))
@@ -74,32 +75,19 @@ class Unlisted:
             for batch in batches:
                 fleet.send("stop", [by_name[n] for n, tasks in batch.items() if may_stop(fleet, by_name[n], tasks)])
         away = {host.name for host in self.hosts or () if not draining.is_connected(host)}
-        # A name that is still in the file may be connected, from its new machine.
-        not_here = away | self._names_in_file
-        idle = [seen for seen in self._seen if seen.id in not_here and self._has_successors(seen)]
-        former = {(seen.machine, seen.id): self._placed(fleet.machines[seen.machine], seen.id) for seen in idle}
-        former |= {(agent.machine.target, name): agent for name, agent in by_name.items()}
-        for (_, name), agent in former.items():
-            if agent.machine.only("agent") and not (fleet.problem(*agent) or fleet.report(*agent).running):
-                if name not in by_name and name not in self._names_in_file:
+        idle = [seen for seen in self._seen if seen.role == "agent" and seen.id in away and not seen.joined]
+        former = {seen.id: self._placed(fleet.machines[seen.machine], seen.id) for seen in idle} | by_name
+        for name, agent in former.items():
+            if self._is_renamed(agent.machine, name) and not (fleet.problem(*agent) or fleet.report(*agent).running):
+                if name not in by_name:
                     fleet.send("stop", [agent])  # or it would start at the next boot
-                self._retired.append(agent)
-
-    def with_former_names(self, agents: Sequence[Placed]) -> list[Placed]:
-        """Returns the agents. Those that do not run yet have the names that `retire` has found on their machines."""
-
-        def with_names(machine: Machine, daemon: DaemonSpec) -> Placed:
-            names = tuple(former.daemon.id for former in self._retired if former.machine is machine)
-            return Placed(machine, replace(daemon, former_names=names))
-
-        return [agent if self._fleet.report(*agent).running else with_names(*agent) for agent in agents]
+                self._renamed.append(agent)
 
     def remove_former_names(self, client: Client) -> None:
         """Call it when the new agents have connected. Until then, the data of a removed host would count as lost."""
         fleet = self._fleet
-        for machine, former in self._retired:
-            has_failed = any(fleet.problem(machine, successor) for successor in machine.only("agent"))
-            if former.id not in self._names_in_file and not has_failed:
+        for machine, former in self._renamed:
+            if not any(fleet.problem(machine, successor) for successor in machine.only("agent")):
                 _remove(client, former.id)
                 fleet.amend(machine, former, did="removed")
 
@@ -164,17 +152,7 @@ class Unlisted:
     def _is_renamed(self, machine: Machine, host: str) -> bool:
         return bool(machine.only("agent")) and host not in self._names_in_file
 
-    def _has_successors(self, seen: Seen) -> bool:
-        """Returns whether the file names other agents on the machine of this one, and no longer this one."""
-        machine = self._fleet.machines.get(seen.machine)
-        names = [daemon.id for daemon in machine.only("agent")] if machine else []
-        return seen.role == "agent" and not seen.joined and bool(names) and seen.id not in names
-
     def _still_matters(self, seen: Seen) -> bool:
-        if self._has_successors(seen):  # Its blobs wait for them, on a machine that may be off.
-            machine = self._fleet.machines[seen.machine]
-            if not all(self._fleet.report(machine, successor).running for successor in machine.only("agent")):
-                return True
         if listed := self._listed.get(f"{seen.role}-{seen.id}"):
             return not self._fleet.report(*listed).running
         return self._is_member(seen.id) if seen.role == "agent" else self.hosts is None

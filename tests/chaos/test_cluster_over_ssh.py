@@ -396,6 +396,19 @@ def test_the_only_copies_of_checkpoints_follow_their_hosts_to_new_names_and_dire
             made.ssh.wait("b")
             apply_the_file()
 
+            # The former names leave the cluster while their machine is off, and the new ones have had blobs before.
+            made.ctl("down")
+            made.write({"m1": "a"}, {"h4": "a", "h3": "b", "h5": "b"}, **settings)
+            made.ssh.stop("b")
+            made.ctl("up", "--no-autostart", code=1)
+            for name in ("h2", "h6"):
+                client.remove_host(name, force=True)
+            for name in ("h3", "h5"):
+                (made.ssh.home("b") / f".local/state/depalma/agent-{name}/blobs").mkdir(exist_ok=True)
+            made.ssh.start("b")
+            made.ssh.wait("b")
+            apply_the_file()
+
             made.change(lambda config: [host.update(dir=f"~/moved-{host['name']}") for host in config["hosts"]])
             apply_the_file()
 
