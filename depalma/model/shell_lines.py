@@ -13,7 +13,14 @@ SHELL_CHARACTERS = re.compile(r"[\s|&;<>()$`\\\"'*?\[#~=%]")
 #: `key=value`, where the value is one word for a shell and runs nothing.
 _SETTING = r"""[\w.@{}-]+=(?:[^\s|&;<>\\"']|\\.|'[^']*'|"(?:[^"\\]|\\.)*")*"""
 #: As a line, a shell would refuse an option, and take settings for assignments. Hydra's `model/opt=adam` is one too.
-_OPTION_OR_SETTINGS = rf"(?s)[-+].*|(?!.*(?:`|\$\()){_SETTING}(?:\s+{_SETTING})*|[\w./-]+=[\w.,{{}}-]*"
+_OPTION_OR_SETTINGS = rf"(?s)[-+].*|(?!.*(?:`|\$\()){_SETTING}(?:\s+{_SETTING})*|[\w.@/-]+=[\w.,@/{{}}\[\]-]*"
+#: An option with its value after a blank, or an argument that is followed by a long option or a setting.
+_SEVERAL_ARGUMENTS = r"[-+][^\s=]+\s|.*\s(?:--\w|[-+]*[\w.@/]+=)"
+_PART_OF_WORD = r"""[^\s|&;<>\\"']|\\.|'[^']*'|"(?:[^"\\]|\\.)*\""""
+#: The assignments and redirections that may stand before a command.
+_BEFORE_COMMAND = rf"(?s)(?:(?:[A-Za-z_]\w*=|\d?[<>]+&?\s*)(?:{_PART_OF_WORD})*\s*)*"
+#: How an option or a setting begins, also in quotes. `~db` is one of Hydra's.
+_ARGUMENT_START = r"""['"]?(?:[-+]|[\w@{][\w.@/:?{}-]*=|~[\w.]+(?![^\s'"=]))"""
 _COMMAND_START = r"(?:^|[;&|(){`])[ \t]*+(?:(?:if|then|elif|else|while|until|do|!|\w+=[^\s;&|(){`]*)[ \t]+)*"
 _ARGUMENTS = r"[ \t](?:[^;&|\n(]{0,200}[ \t])?"
 #: What only bash has at the place of a command.
@@ -53,6 +60,30 @@ _QUOTED = "\0"
 def is_argument(word: str) -> bool:
     """Returns whether a lone word is an option or a setting, as for the entry point of an image, and no shell line."""
     return bool(re.fullmatch(_OPTION_OR_SETTINGS, word))
+
+
+def is_several_arguments(word: str) -> bool:
+    """Returns whether a lone word that `is_argument` is most likely meant as more than one."""
+    code, _ = _without_literal_text(word)
+    return bool(re.match(_SEVERAL_ARGUMENTS, code, re.DOTALL))
+
+
+def begins_with_argument(line: str) -> bool:
+    """Returns whether the first word of a line is an option or a setting, which may also be an assignment."""
+    return bool(re.match(_ARGUMENT_START, line))
+
+
+def names_no_program(line: str) -> bool:
+    """Returns whether a shell would find no command in a line, or would take an option or a setting for one."""
+    command = re.sub(f"{_BEFORE_COMMAND}(?P<rest>.*)", r"\g<rest>", line, count=1)
+    return not command or command.startswith("#") or begins_with_argument(command)
+
+
+def shell_syntax(line: str) -> str:
+    """Returns the first operator, expansion or comment of a line; nothing if it has only words and quotes."""
+    code, expanded = _without_literal_text(line)
+    found = re.search(r"[|&;<>*]|(?<=\s)#|(?<=[\s=])~(?=/)", code) or re.search("[$`]", expanded)
+    return found[0] if found else ""
 
 
 def shell_for(text: str) -> str:

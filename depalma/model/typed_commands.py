@@ -12,7 +12,7 @@ from functools import lru_cache
 
 from depalma.model.jobs import SCRIPT_START, JobSpec, shown_argv
 from depalma.model.map_template import ASSIGN, REPLACEMENT, original_line
-from depalma.model.shell_lines import is_argument, shell_for
+from depalma.model.shell_lines import begins_with_argument, names_no_program, shell_for, shell_syntax
 
 #: A shell line, or the words of a program or script. Its replacement strings are still in it.
 TypedCommand = str | tuple[str, ...]
@@ -22,7 +22,6 @@ _ONLY_IN_SHELLS = frozenset({".", "source", "eval", "exec", "exit", "cd", "comma
 #: What follows the shell line in the `argv` of a map.
 _MAP_ARGUMENTS = ("sh", "{}")
 _EXEC_SCRIPT = shlex.join(["exec", *SCRIPT_START]) + " "
-_OPERATOR = re.compile(r"[|&;<>`]|\$\(")
 #: Longer lines are not analysed, because a list shows thousands of jobs.
 _MAX_CHARACTERS = 2_000
 
@@ -56,8 +55,11 @@ def has_script(spec: JobSpec) -> bool:
     return is_wrapped and SCRIPT_START[2] in spec.argv[2]
 
 
-def edited_command(spec: JobSpec, text: str) -> TypedCommand:
-    """Returns the command for a copy of a job, given an edited form of its `command_line`. Errors: ValueError."""
+def edited_command(spec: JobSpec, text: str, *, has_image: bool) -> TypedCommand:
+    """Returns the command for a copy of a job, given an edited form of its `command_line`. Errors: ValueError.
+
+    `has_image` is said of the copy.
+    """
     text, earlier = text.strip(), command_line(spec)
     if not text:
         raise ValueError("it is empty")
@@ -65,11 +67,10 @@ def edited_command(spec: JobSpec, text: str) -> TypedCommand:
         return spec.argv
     keeps_script = has_script(spec) and text.split()[0] == earlier.split()[0] and SCRIPT_START[2] not in text
     was_program = spec.argv[3:] == _MAP_ARGUMENTS and spec.argv[2].removeprefix(ASSIGN).startswith("exec ")
-    if spec.image and not keeps_script:
-        first_word = earlier.partition(" ")[0].strip("'")
-        had_arguments = (was_program or not shell_line(spec)) and is_argument(first_word)
-        if is_argument(text) or (had_arguments and is_argument(text.split()[0]) and not _OPERATOR.search(text)):
-            return tuple(shlex.split(text))  # They are for the image's entry point, as `lr=0.1 --fast` is.
+    if has_image and not keeps_script:
+        had_arguments = (was_program or not shell_line(spec)) and begins_with_argument(earlier)
+        if arguments := _entry_point_arguments(text, had_arguments=had_arguments):
+            return arguments
     words = _plain_words(text)
     if words and (not shell_line(spec) or (was_program and not REPLACEMENT.search(text))):
         return (*SCRIPT_START, *words) if keeps_script else words
@@ -79,6 +80,23 @@ def edited_command(spec: JobSpec, text: str) -> TypedCommand:
         text = f"{shlex.join(SCRIPT_START)} {text}"
     # Without `exec` the shell would stay as the task's first process, and get the signals that are for the program.
     return f"exec {text}" if was_program and words else text
+
+
+def _entry_point_arguments(text: str, *, had_arguments: bool) -> tuple[str, ...]:
+    """Returns the words of a text such as `lr=0.1 --fast`; nothing if it is a command. Errors: ValueError.
+
+    `lr=0.1 data.csv` could be either, so it stays what the earlier job had.
+    """
+    text = text.replace("\\\n", "")  # A backslash continues the line.
+    syntax = shell_syntax(text)
+    if not names_no_program(text):
+        is_one_command = not syntax and "\n" not in text
+        return tuple(shlex.split(text)) if had_arguments and begins_with_argument(text) and is_one_command else ()
+    if not begins_with_argument(text):
+        return ()
+    if syntax:
+        raise ValueError(f"these are arguments for the image's entry point, so no shell reads the {syntax}; quote it")
+    return tuple(shlex.split(text))
 
 
 def command_in(argv: tuple[str, ...]) -> TypedCommand:
@@ -100,7 +118,7 @@ def _plain_words(text: str) -> tuple[str, ...]:
     except ValueError:  # The shell has forms of quoting that `shlex` lacks.
         return ()
     is_plain = _joined([REPLACEMENT.sub("x", word) for word in words]) == REPLACEMENT.sub("x", text)
-    is_program = "=" not in words[0] and words[0] not in _ONLY_IN_SHELLS
+    is_program = not re.match(r"\w+=", words[0]) and words[0] not in _ONLY_IN_SHELLS
     return words if is_program and (is_plain or _joined(words) == text) else ()
 
 

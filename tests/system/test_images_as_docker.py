@@ -313,6 +313,12 @@ def test_a_lone_option_or_setting_is_an_argument_of_the_entry_point(ctl, image, 
     assert ctl("logs", "last").stdout.strip() == f"[{word}5]"
 
 
+@pytest.mark.parametrize("word", ["lr={} wd=1", "--lr {}", "--lr={} --fast"])
+def test_several_arguments_in_one_word_are_refused(ctl, image, word):
+    refused = ctl("map", "--image", image(entrypoint=["words.sh"]), "--", word, ":::", "5", code=2)
+    assert "do not put them in one word" in refused.stderr
+
+
 @pytest.mark.parametrize("shell_words", ["sh -c --", "sh -c -e", "sh -o errexit -c", "sh -o errexit"])
 def test_a_shell_with_any_options_runs_the_whole_command(client, image, shell_words):
     commands = [shell("words.sh 'a b'"), *([["words.sh", "a b"]] if "-c" in shell_words else [])]

@@ -137,8 +137,10 @@ async def _copy(api: Api, request: web.Request) -> _Copy:
 async def _with_new_command(api: Api, earlier: JobSpec, copy: JobSpec, wanted: SimilarJob) -> JobSpec:
     """Returns the copy with the command that was asked for, fitted to its arguments. Errors: ValueError."""
     line = wanted.command_line
-    read = partial(command_in, copy.argv) if line is None else partial(edited_command, earlier, line)
-    command = await api.in_thread(read)
+    if line is None:
+        command = await api.in_thread(partial(command_in, copy.argv))
+    else:
+        command = await api.in_thread(partial(edited_command, earlier, line, has_image=copy.image is not None))
     copy = replace(copy, argv=await api.in_thread(partial(argv_of, command)))
     is_map = earlier.kind == "command" and (copy.arguments is not None or copy.open)
     if not is_map or command == earlier.argv or has_assignments(copy.argv):

@@ -19,7 +19,7 @@ from depalma.ctl.spec.option_layers import combined, defaults_of
 from depalma.ctl.spec.project_options import image_of, project_of
 from depalma.model import saved_text
 from depalma.model.job_names import default_name
-from depalma.model.shell_lines import SHELL_CHARACTERS, is_argument, shell_for
+from depalma.model.shell_lines import SHELL_CHARACTERS, is_argument, is_several_arguments, shell_for
 
 if TYPE_CHECKING:
     from depalma.ctl.spec.script import Script
@@ -63,6 +63,8 @@ def read_command(ctx: click.Context, words: Sequence[str], *, sends_every_script
     A script that also works as a program (`./step`) is started as one, unless the caller `sends_every_script`.
     """
     first = words[0]
+    if len(words) == 1 and is_argument(first) and is_several_arguments(first):
+        raise click.UsageError(f"'{first}' names no program. If these are arguments, do not put them in one word.")
     if len(words) == 1 and _is_shell_line(first):
         _warn_if_only_here(ctx, first.split()[0])
         return Command(words, is_shell_line=True)

@@ -34,7 +34,7 @@ def map_job(words: list[str], columns: int = 1, starter: tuple[str, ...] = ()) -
 
 def edited_argv(job: JobSpec, text: str) -> tuple[str, ...]:
     argument = items.read(job.arguments.inline, 0).decode()
-    return mapped_again(edited_command(job, text), job.argv, [argument], [0])[0]
+    return mapped_again(edited_command(job, text, has_image=bool(job.image)), job.argv, [argument], [0])[0]
 
 
 @pytest.mark.parametrize(
@@ -56,16 +56,44 @@ def test_a_map_is_shown_as_typed_and_can_be_edited(words: list[str], columns: in
     assert edited_argv(job, " ".join(edited)) == map_job(edited, columns, starter).argv
 
 
+def edited_in_image(argv: tuple[str, ...], text: str) -> object:
+    return edited_command(JobSpec(kind="command", argv=argv), text, has_image=True)
+
+
+def test_arguments_stay_what_they_were_if_only_one_of_them_is_edited() -> None:
+    rng = random.Random(SEED)
+    words = ["l=[1,2]", "f=len>5", "p=use `ls`", "p=$(5)", "a=b c", "/d/lr=0.1/m.pt", "https://x/a?b=1", "db/x@y=z"]
+    words += ["--lr", "+x=1", "~db", "a|b", "echo", "data.csv", "it's", "#", "*", "~/x", "", "lr=0.1"]
+    for _ in range(500):
+        before, after = rng.choices(words, k=rng.randint(0, 3)), rng.choices(words, k=rng.randint(0, 2))
+        argv = (*before, "n=7", *after)
+        text = command_line(JobSpec(kind="command", argv=argv)).replace("7", "8")
+        assert edited_in_image(argv, text) == (*before, "n=8", *after), text
+
+
+@pytest.mark.parametrize(
+    "text", ["--lr=2 > out", "--lr=2 && ls", "lr=2 >out", "lr=2 out=$HOME/x", "lr=2 # try", "-i *.csv"]
+)
+def test_shell_syntax_among_edited_arguments_is_refused(text: str) -> None:
+    with pytest.raises(ValueError, match="no shell reads the"):
+        edited_in_image(("lr=1",), text)
+
+
+@pytest.mark.parametrize("text", ["lr=2 \\\n wd=1", "lr=2\nwd=1"])
+def test_edited_arguments_may_take_several_lines(text: str) -> None:
+    assert edited_in_image(("lr=1",), text) == ("lr=2", "wd=1")
+
+
 @pytest.mark.parametrize("first", ["lr=0.1", "--lr=1", "layers=[1,2]", "fit"])
-@pytest.mark.parametrize("text", ["lr=2", "lr=0.2  layers=[1,2]", "name='a b' out=${now}", "--lr=2 layers=[1]"])
+@pytest.mark.parametrize("text", ["lr=2", "lr=0.2  layers=[1,2]", "name='a b' out='${now}'", "--lr=2 layers=[1]"])
 def test_edited_settings_stay_arguments(first: str, text: str) -> None:
-    assert edited_command(JobSpec(kind="command", argv=(first,), image=IMAGE), text) == tuple(shlex.split(text))
+    assert edited_in_image((first,), text) == tuple(shlex.split(text))
 
 
 @pytest.mark.parametrize("first", ["lr=0.1", "--lr=1", "layers=[1,2]"])
 @pytest.mark.parametrize("text", ["lr=2 +layers=[1,2] model/opt=adam", "lr=2 ~db --fast data.csv"])
 def test_any_words_may_follow_an_edited_setting_in_an_image(first: str, text: str) -> None:
-    assert edited_command(JobSpec(kind="command", argv=(first,), image=IMAGE), text) == tuple(text.split())
+    assert edited_in_image((first,), text) == tuple(text.split())
 
 
 @pytest.mark.parametrize(("words", "columns"), [("lr={} epochs=7", 1), ("lr={1} {2} 7", 2), ("--lr={} 7", 1)])
@@ -75,7 +103,9 @@ def test_the_edited_settings_of_a_map_stay_arguments(words: str, columns: int) -
 
 
 def test_without_an_image_an_edited_assignment_is_for_the_shell() -> None:
-    assert edited_command(JobSpec(kind="command", argv=("SEED=1", "env")), "SEED=2 env") == "SEED=2 env"
+    assert (
+        edited_command(JobSpec(kind="command", argv=("SEED=1", "env")), "SEED=2 env", has_image=False) == "SEED=2 env"
+    )
     assert edited_argv(map_job(["SEED=1"]), "SEED=2") == map_job(["SEED=2"]).argv
 
 
@@ -88,10 +118,7 @@ def test_no_line_that_runs_something_is_an_argument() -> None:
 
 
 def test_a_variable_before_an_edited_program_needs_a_shell() -> None:
-    assert (
-        edited_command(JobSpec(kind="command", argv=("fit", "lr=1"), image=IMAGE), "SEED=2 fit lr=1")
-        == "SEED=2 fit lr=1"
-    )
+    assert edited_in_image(("fit", "lr=1"), "SEED=2 fit lr=1") == "SEED=2 fit lr=1"
 
 
 def test_a_shell_line_after_a_program_means_what_it_means_to_map() -> None:
@@ -101,7 +128,7 @@ def test_a_shell_line_after_a_program_means_what_it_means_to_map() -> None:
 
 def test_an_edited_script_is_started_once_and_without_a_needless_shell() -> None:
     job = map_job(["t.sh"], 2, SCRIPT_START)
-    assert edited_command(job, "t.sh 5") == (*SCRIPT_START, "t.sh", "5")
+    assert edited_command(job, "t.sh 5", has_image=False) == (*SCRIPT_START, "t.sh", "5")
     piped = JobSpec(kind="command", argv=edited_argv(job, "t.sh {} | wc"), arguments=job.arguments)
     assert edited_argv(piped, command_line(piped) + " -l") == edited_argv(job, "t.sh {} | wc -l")
 

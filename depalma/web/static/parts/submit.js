@@ -6,7 +6,7 @@ import { html, useRef, useState } from "../core/html.js";
 import { useView } from "../core/live.js";
 import { href, navigate } from "../core/router.js";
 import { hasDirectives, isScript, programOf, scriptName } from "../core/script-job.js";
-import { ctl, flags } from "../core/text.js";
+import { ctl, flags, quote } from "../core/text.js";
 import { Field } from "./actions.js";
 import { OPTIONS, optionsForm, optionWords, parseOptions, REQUESTS } from "./job-options.js";
 import { Notice, Problem } from "./layout.js";
@@ -147,8 +147,17 @@ export function submitJob(me) {
   };
 }
 
-/** `depalmactl` hands a single word to a shell, so a line that needs a shell stays in one piece. */
-const commandWords = (line) => (/^[\w./-]+( [\w .,:/=+{}-]*)?$/.test(line) ? line.split(/ +/) : line);
+const beginsWithArgument = (line) => /^['"]?([-+~]|[^\s=]+=)/.test(line);
+
+/** Returns an edited command as it is typed after `--`. A line that needs a shell is one word for `depalmactl`. */
+function typedCommand(job, line) {
+  const isPlain = /^[\w./-]+( [\w .,:/=+{}-]*)?$/.test(line);
+  const needsShell = /[|&;<>*$`#\n]/.test(line.replace(/'[^']*'|\{#\}/g, ""));
+  const setsVariables = /^(\w+=\S*\s+)+[\w./]+(\s|$)/.test(line) && !beginsWithArgument(job.command);
+  const isForEntryPoint = job.asked.image && beginsWithArgument(line) && !needsShell && !setsVariables;
+  if (isForEntryPoint) return line;
+  return isPlain ? line.split(/ +/).map(quote).join(" ") : quote(line);
+}
 
 /** Copies a job, or only its `task` if that is given. */
 export function submitLike(job, task) {
@@ -160,8 +169,10 @@ export function submitLike(job, task) {
     verb: "Submit",
     about: "This submits a new job with the same code, files and variables. It does not wait for other jobs.",
     fields: job.kind === "command" ? [line, ...commonFirst(fields)] : commonFirst(fields),
-    command: (values) =>
-      ctl("submit", "--like", (task ?? job).id, optionWords(edited(values)), editedLine(values) ? ["--", commandWords(editedLine(values))] : []),
+    command(values) {
+      const copy = ctl("submit", "--like", (task ?? job).id, optionWords(edited(values)));
+      return editedLine(values) ? `${copy} -- ${typedCommand(job, editedLine(values))}` : copy;
+    },
     async run(values) {
       const copy = { changes: parseOptions(edited(values)), command_line: editedLine(values), task: task?.index };
       return opened(await post(`/v1/jobs/${job.id}/like`, copy));
