@@ -23,7 +23,7 @@ from msgspec import Struct
 
 from depalma import __version__
 from depalma.client.http.connections import FAILURES, HttpConnection
-from depalma.deploy import agent_data, launch
+from depalma.deploy import agent_data, launch, used_directories
 from depalma.deploy.messages import (
     REPLY_MARK,
     DaemonReport,
@@ -142,20 +142,19 @@ class RecordedDaemon:
         obstacle = definition.obstacle if definition else ""
         return "; ".join(filter(None, (text, obstacle))) if obstacle and not any(self._ways().values()) else text
 
-    def start(self, spec: DaemonSpec, patience_s: float, abandoned: Collection[RecordedDaemon] = ()) -> DaemonReport:
+    def start(self, spec: DaemonSpec, patience_s: float, others: Collection[RecordedDaemon] = ()) -> DaemonReport:
         """Starts the daemon, or restarts it if it is out of date; otherwise leaves it alone.
 
-        An agent takes over the blobs of its own former directory, and of the `abandoned` agents.
+        An agent takes over the blobs of all directories that this machine no longer uses for the `others` or any agent
+        that runs.
         """
         with self.locked():
             differs = self._differs(spec)
             former_data = self._data_directory(spec) if spec.hand_over else None
-            former_directories = (
-                [daemon.agent_directory() for daemon in (self, *abandoned)] if self.role == "agent" else []
-            )
-            self._service.note_machine()
+            self.note_earlier_directory()
             if spec.files:
                 self.write(spec.files)
+            self.note_directory()
             if self.identity and self.record and differs != "restart":
                 if differs:
                     definition = dataclasses.replace(self._definition(spec), argv=self.record.argv)
@@ -172,7 +171,9 @@ class RecordedDaemon:
             forced = self._end(patience_s) if restarted or self._service.supervisor_pid() else False
             notes = [f"the previous process had to be killed after {patience_s:g} s" if forced else ""]
             if directory := self.agent_directory():
-                notes.append(agent_data.take_over(filter(None, former_directories), directory))
+                in_use = {other.agent_directory() for other in others}
+                former = [one for one in used_directories.of_this_machine(self.directory.parent) if one not in in_use]
+                notes.append(agent_data.take_over(former, directory))
             control.start(self._service, definition)
             problem = self._await_start(spec, "readyz" if restarted else "healthz")
             # A new master has made its directory by now.
@@ -243,12 +244,16 @@ class RecordedDaemon:
                 return Path.home() / cluster_file.load(self.directory / "cluster.yaml").host(self.id).directory
         return None
 
-    def is_abandoned(self, hosts: Collection[str]) -> bool:
-        """Returns whether it has ended on this machine, rather than on another one with this home directory."""
-        was_here = self._service.was_last_here()
-        if self.identity or self._service.supervisor_pid():
-            return False
-        return self.id not in hosts if was_here is None else was_here
+    def note_directory(self) -> None:
+        """Records that an agent's directory is this machine's."""
+        if directory := self.agent_directory():
+            used_directories.note(self.directory.parent, directory)
+
+    def note_earlier_directory(self) -> None:
+        """Does the same for a directory of a release before 0.6, which has kept no such records."""
+        directory = self.agent_directory()
+        if directory and os.path.isdir(directory) and not used_directories.is_noted(directory):
+            self.note_directory()
 
     def _await_start(self, spec: DaemonSpec, page: str) -> str:
         """Waits until a master answers, or an agent has survived its start; returns why it failed, or nothing.
@@ -299,7 +304,7 @@ class RecordedDaemon:
             # or else it is another machine's, in a shared home directory
             if was_ours or self._service.ran_since_boot():
                 self._service.record_file.unlink(missing_ok=True)
-                self._service.note_machine()
+                self.note_earlier_directory()
             note = f"had to be killed after {patience_s:g} s" if forced else ""
             return self.report(did=did, note=note) if ran else None
 
@@ -355,6 +360,10 @@ def handle(request: HelperRequest) -> HelperReply:
     names = list(dict.fromkeys(named if request.named_only else (*named, *here)))
     if request.action in ("stop", "kill"):
         names.sort(key=lambda name: not name.startswith("agent-"))  # agents first: they report the end of their tasks
+    if request.action == "start":
+        for name in here:
+            if name.removeprefix("agent-") not in request.hosts:  # or it may be another machine's
+                RecordedDaemon(request.cluster, name).note_earlier_directory()
     for name in names:
         daemon = RecordedDaemon(request.cluster, name)
         if request.only not in (None, daemon.role):
@@ -369,9 +378,8 @@ def handle(request: HelperRequest) -> HelperReply:
         elif request.action == "look":
             reports.append(daemon.look(named[name]))
         else:
-            others = [RecordedDaemon(request.cluster, other) for other in here if other not in named]
-            abandoned = [other for other in others if other.is_abandoned(request.hosts)]
-            reports.append(daemon.start(named[name], request.patience_s, abandoned))
+            others = [RecordedDaemon(request.cluster, other) for other in named if other != name]
+            reports.append(daemon.start(named[name], request.patience_s, others))
     return HelperReply(version=__version__, python=platform.python_version(), reports=tuple(reports))
 
 

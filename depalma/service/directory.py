@@ -75,7 +75,6 @@ class ServiceDirectory:
         self.definition_file = path / "service.json"
         self.record_file = path / "process.json"
         self.ending_file = path / "ended.json"
-        self.machine_file = path / "machine.json"
         self.log = path / "log"
         self._supervisor_lock = path / "supervisor.lock"
 
@@ -98,16 +97,6 @@ class ServiceDirectory:
         """Stores how the daemon ended, if the disk takes it."""
         with contextlib.suppress(OSError):
             write(self.ending_file, json.dumps({"boot": launch.boot_id(), **ending._asdict()}).encode())
-
-    def note_machine(self) -> None:
-        """Stores that the daemon is on this machine, if the disk takes it. That outlasts a stop."""
-        with contextlib.suppress(OSError):
-            write(self.machine_file, json.dumps(machine_marks.own()).encode())
-
-    def was_last_here(self) -> bool | None:
-        """Returns whether the daemon was last on this machine; None if no release from 0.6 on has noted that."""
-        marks = _read(self.machine_file)
-        return machine_marks.same_machine(marks, machine_marks.own()) if marks else None
 
     def ran_since_boot(self) -> bool:
         """Returns whether the recorded process is of this boot of this machine."""
