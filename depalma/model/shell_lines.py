@@ -7,18 +7,17 @@ the background and succeeds at once. Always taking bash would change other lines
 from __future__ import annotations
 
 import re
+import shlex
 
 #: A word without any of these means the same to a shell as it does as the name of a program.
 SHELL_CHARACTERS = re.compile(r"[\s|&;<>()$`\\\"'*?\[#~=%]")
 #: `key=value`, where the value is one word for a shell and runs nothing.
 _SETTING = r"""[\w.@{}-]+=(?:[^\s|&;<>\\"']|\\.|'[^']*'|"(?:[^"\\]|\\.)*")*"""
 #: As a line, a shell would refuse an option, and take settings for assignments. Hydra's `model/opt=adam` is one too.
-_OPTION_OR_SETTINGS = rf"(?s)[-+].*|(?!.*(?:`|\$\()){_SETTING}(?:\s+{_SETTING})*|[\w.@/-]+=[\w.,@/{{}}\[\]-]*"
-#: An option with its value after a blank, or an argument that is followed by a long option or a setting.
-_SEVERAL_ARGUMENTS = r"[-+][^\s=]+\s|.*\s(?:--\w|[-+]*[\w.@/]+=)"
-_PART_OF_WORD = r"""[^\s|&;<>\\"']|\\.|'[^']*'|"(?:[^"\\]|\\.)*\""""
-#: The assignments and redirections that may stand before a command.
-_BEFORE_COMMAND = rf"(?s)(?:(?:[A-Za-z_]\w*=|\d?[<>]+&?\s*)(?:{_PART_OF_WORD})*\s*)*"
+_OPTION_OR_SETTINGS = rf"(?s)[-+].*|(?!.*(?:`|\$\()){_SETTING}|[\w.@/-]+=[\w.,@/{{}}\[\]-]*"
+_ASSIGNMENT = r"[A-Za-z_]\w*="
+#: The assignments and redirections that may stand before a command, in a text without quotes.
+_BEFORE_COMMAND = rf"^\s*(?:(?:{_ASSIGNMENT}|\d?[<>]+\s*)\S*\s*)*"
 #: How an option or a setting begins, also in quotes. `~db` is one of Hydra's.
 _ARGUMENT_START = r"""['"]?(?:[-+]|[\w@{][\w.@/:?{}-]*=|~[\w.]+(?![^\s'"=]))"""
 _COMMAND_START = r"(?:^|[;&|(){`])[ \t]*+(?:(?:if|then|elif|else|while|until|do|!|\w+=[^\s;&|(){`]*)[ \t]+)*"
@@ -63,9 +62,10 @@ def is_argument(word: str) -> bool:
 
 
 def is_several_arguments(word: str) -> bool:
-    """Returns whether a lone word that `is_argument` is most likely meant as more than one."""
-    code, _ = _without_literal_text(word)
-    return bool(re.match(_SEVERAL_ARGUMENTS, code, re.DOTALL))
+    """Returns whether a lone word is an option with its value after a blank, or a shell line of mere settings."""
+    if re.match(r"[-+][^\s=]+\s", word):
+        return True
+    return bool(re.match(rf"\s*{_ASSIGNMENT}", word)) and not is_argument(word) and names_no_program(word.strip())
 
 
 def begins_with_argument(line: str) -> bool:
@@ -75,8 +75,24 @@ def begins_with_argument(line: str) -> bool:
 
 def names_no_program(line: str) -> bool:
     """Returns whether a shell would find no command in a line, or would take an option or a setting for one."""
-    command = re.sub(f"{_BEFORE_COMMAND}(?P<rest>.*)", r"\g<rest>", line, count=1)
-    return not command or command.startswith("#") or begins_with_argument(command)
+    if begins_with_argument(line) and not re.match(_ASSIGNMENT, line):
+        return True
+    code, expanded = _without_literal_text(line)
+    commands = (re.sub(_BEFORE_COMMAND, "", part) for part in re.split(r"[|&;\n]", code))
+    has_command = any(command[:1] not in ("", "#") and not begins_with_argument(command) for command in commands)
+    return not (has_command or "$(" in expanded or "`" in expanded)
+
+
+def split_words(line: str) -> tuple[str, ...]:
+    """Returns the words of a line without `shell_syntax`. Errors: ValueError for an open quote."""
+
+    def for_shlex(part: re.Match[str]) -> str:
+        """`shlex` keeps a continued line's break, and within double quotes the backslash before `$` or a backtick."""
+        if part[0].startswith('"'):
+            return re.sub(r"(?s)\\([$`])|\\\n|(\\.)", r"\1\2", part[0])
+        return "" if part[0] == "\\\n" else part[0]
+
+    return tuple(shlex.split(re.sub(r"""(?s)'[^']*'|"(?:[^"\\]|\\.)*"|\\.""", for_shlex, line)))
 
 
 def shell_syntax(line: str) -> str:

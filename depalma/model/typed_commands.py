@@ -12,7 +12,7 @@ from functools import lru_cache
 
 from depalma.model.jobs import SCRIPT_START, JobSpec, shown_argv
 from depalma.model.map_template import ASSIGN, REPLACEMENT, original_line
-from depalma.model.shell_lines import begins_with_argument, names_no_program, shell_for, shell_syntax
+from depalma.model.shell_lines import begins_with_argument, names_no_program, shell_for, shell_syntax, split_words
 
 #: A shell line, or the words of a program or script. Its replacement strings are still in it.
 TypedCommand = str | tuple[str, ...]
@@ -49,6 +49,15 @@ def _unwrapped(argv: tuple[str, ...], *, has_one_column: bool) -> str:
     return line if shell == "/bin/sh" or shell_for(line) == shell else ""
 
 
+def is_shell_line(spec: JobSpec) -> bool:
+    """Returns whether the command was typed as a line for a shell, rather than as words."""
+    return bool(shell_line(spec)) and not _maps_program(spec)
+
+
+def _maps_program(spec: JobSpec) -> bool:
+    return spec.argv[3:] == _MAP_ARGUMENTS and spec.argv[2].removeprefix(ASSIGN).startswith("exec ")
+
+
 def has_script(spec: JobSpec) -> bool:
     """Returns whether the command starts a script that was sent with the job."""
     is_wrapped = len(spec.argv) > 2 and spec.argv[:2] in _SHELLS
@@ -66,11 +75,9 @@ def edited_command(spec: JobSpec, text: str, *, has_image: bool) -> TypedCommand
     if text == earlier:
         return spec.argv
     keeps_script = has_script(spec) and text.split()[0] == earlier.split()[0] and SCRIPT_START[2] not in text
-    was_program = spec.argv[3:] == _MAP_ARGUMENTS and spec.argv[2].removeprefix(ASSIGN).startswith("exec ")
-    if has_image and not keeps_script:
-        had_arguments = (was_program or not shell_line(spec)) and begins_with_argument(earlier)
-        if arguments := _entry_point_arguments(text, had_arguments=had_arguments):
-            return arguments
+    was_program = _maps_program(spec)
+    if has_image and not keeps_script and (words := _words_in_image(text, "" if is_shell_line(spec) else earlier)):
+        return words
     words = _plain_words(text)
     if words and (not shell_line(spec) or (was_program and not REPLACEMENT.search(text))):
         return (*SCRIPT_START, *words) if keeps_script else words
@@ -82,21 +89,22 @@ def edited_command(spec: JobSpec, text: str, *, has_image: bool) -> TypedCommand
     return f"exec {text}" if was_program and words else text
 
 
-def _entry_point_arguments(text: str, *, had_arguments: bool) -> tuple[str, ...]:
-    """Returns the words of a text such as `lr=0.1 --fast`; nothing if it is a command. Errors: ValueError.
+def _words_in_image(text: str, earlier_words: str) -> tuple[str, ...]:
+    """Returns the words that a text gives to an entry point; nothing if it is a shell line. Errors: ValueError.
 
-    `lr=0.1 data.csv` could be either, so it stays what the earlier job had.
+    `earlier_words` is the earlier command, unless that was a shell line. It decides for `lr=0.1 data.csv`.
     """
-    text = text.replace("\\\n", "")  # A backslash continues the line.
     syntax = shell_syntax(text)
-    if not names_no_program(text):
-        is_one_command = not syntax and "\n" not in text
-        return tuple(shlex.split(text)) if had_arguments and begins_with_argument(text) and is_one_command else ()
-    if not begins_with_argument(text):
+    if begins_with_argument(text):
+        if not (begins_with_argument(earlier_words) or names_no_program(text)):
+            return ()
+        if syntax:
+            raise ValueError(f"these words go to the image's entry point, so no shell reads the '{syntax}' among them")
+        return split_words(text)
+    may_be_patterns = re.search(r"(?<!\S)[^\s='\"]*[?\[(~]|\{[^{}]*[,.]\S|\n", REPLACEMENT.sub("x", text))
+    if not earlier_words or syntax or may_be_patterns or text.split()[0] in _ONLY_IN_SHELLS:
         return ()
-    if syntax:
-        raise ValueError(f"these are arguments for the image's entry point, so no shell reads the {syntax}; quote it")
-    return tuple(shlex.split(text))
+    return split_words(text)
 
 
 def command_in(argv: tuple[str, ...]) -> TypedCommand:

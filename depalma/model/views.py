@@ -97,6 +97,7 @@ class Asked(Struct, frozen=True, kw_only=True):
     project: Project | None = None
     image: Image | None = None  #: without its layers and variables
     has_script: bool = False  #: the command starts a script that was sent with the job
+    is_shell_line: bool = False  #: the command was typed as a line for a shell, rather than as words
     options: tuple[AskedOption, ...] = ()  #: the further ones that are not at their defaults
 
 

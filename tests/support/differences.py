@@ -18,7 +18,7 @@ class Differences:
     def __init__(self, page: str, heading: str) -> None:
         self._place = f'docs/{page}, "{heading}"'
         below = re.split(rf"(?m)^#+ {re.escape(heading)}\n", (DOCS / page).read_text())[1]
-        _head, _rule, *rows = re.search(r"(?m)(^\|.*\n)+", below)[0].splitlines()
+        _head, _rule, *rows = re.findall(r"(?m)(?:^\|.*\n)+", below)[0].splitlines()
         self._programs = {row: "".join(re.findall(r"<!--(.*?)-->", row)).split() for row in rows}
         self._listed = {name for names in self._programs.values() for name in names}
 

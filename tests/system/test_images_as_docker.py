@@ -313,10 +313,10 @@ def test_a_lone_option_or_setting_is_an_argument_of_the_entry_point(ctl, image, 
     assert ctl("logs", "last").stdout.strip() == f"[{word}5]"
 
 
-@pytest.mark.parametrize("word", ["lr={} wd=1", "--lr {}", "--lr={} --fast"])
+@pytest.mark.parametrize("word", ["lr={} wd=1", "--lr {}", "lr={} "])
 def test_several_arguments_in_one_word_are_refused(ctl, image, word):
     refused = ctl("map", "--image", image(entrypoint=["words.sh"]), "--", word, ":::", "5", code=2)
-    assert "do not put them in one word" in refused.stderr
+    assert "as a word of its own" in refused.stderr
 
 
 @pytest.mark.parametrize("shell_words", ["sh -c --", "sh -c -e", "sh -o errexit -c", "sh -o errexit"])

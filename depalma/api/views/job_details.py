@@ -22,7 +22,7 @@ from depalma.files.names import escaped
 from depalma.model import JobSpec, JobView, Payload
 from depalma.model.digests import is_chunked
 from depalma.model.jobs import OPTIONS
-from depalma.model.typed_commands import command_line, has_script
+from depalma.model.typed_commands import command_line, has_script, is_shell_line
 from depalma.model.views import Asked, AskedOption
 from depalma.model.visibility import Audience, audience_of
 from depalma.scheduler import foreign_load
@@ -69,6 +69,7 @@ def _asked(spec: JobSpec, inputs: tuple[str, ...]) -> Asked:
         "resources": spec.resources or {},
         "inputs": inputs,
         "has_script": has_script(spec),
+        "is_shell_line": is_shell_line(spec),
         "image": spec.image and spec.image.summary(),
     }
     used = (option for option in _LISTED_OPTIONS if option.is_used_by(spec))

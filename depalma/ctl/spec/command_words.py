@@ -63,8 +63,10 @@ def read_command(ctx: click.Context, words: Sequence[str], *, sends_every_script
     A script that also works as a program (`./step`) is started as one, unless the caller `sends_every_script`.
     """
     first = words[0]
-    if len(words) == 1 and is_argument(first) and is_several_arguments(first):
-        raise click.UsageError(f"'{first}' names no program. If these are arguments, do not put them in one word.")
+    if len(words) == 1 and is_several_arguments(first):
+        raise click.UsageError(
+            f"'{first}' names no program. Give each argument as a word of its own, without blanks around it."
+        )
     if len(words) == 1 and _is_shell_line(first):
         _warn_if_only_here(ctx, first.split()[0])
         return Command(words, is_shell_line=True)

@@ -19,7 +19,7 @@ from depalma.model.job_names import default_name
 from depalma.model.jobs import SCRIPT_START
 from depalma.model.map_copies import mapped_again
 from depalma.model.map_template import Template
-from depalma.model.shell_lines import is_argument
+from depalma.model.shell_lines import is_argument, is_several_arguments
 from depalma.model.typed_commands import command_line, edited_command
 from tests.support.seeds import SEED
 
@@ -71,12 +71,40 @@ def test_arguments_stay_what_they_were_if_only_one_of_them_is_edited() -> None:
         assert edited_in_image(argv, text) == (*before, "n=8", *after), text
 
 
+@pytest.mark.parametrize("first", ["lr=1", "fit"])
 @pytest.mark.parametrize(
-    "text", ["--lr=2 > out", "--lr=2 && ls", "lr=2 >out", "lr=2 out=$HOME/x", "lr=2 # try", "-i *.csv"]
+    "rest", ["> out", "out=$HOME/x", "# try", "-i *.csv", "url=/?a=1&b=2", "wd=1;", "&", "f=a|b=1"]
 )
-def test_shell_syntax_among_edited_arguments_is_refused(text: str) -> None:
+def test_shell_syntax_among_edited_arguments_is_refused(first: str, rest: str) -> None:
+    for text in (f"lr=2 {rest}", f"--lr=2 {rest}"):
+        with pytest.raises(ValueError, match="no shell reads the"):
+            edited_in_image((first,), text)
     with pytest.raises(ValueError, match="no shell reads the"):
-        edited_in_image(("lr=1",), text)
+        edited_in_image(("lr=1", "test"), f"lr=2 test {rest}")
+
+
+@pytest.mark.parametrize("line", ["T=$(date +%s); echo $T", "T=`date +%s` env", "A=1\n# c\necho $A", "A=1 sh -c 'a b'"])
+def test_an_edited_shell_line_stays_one_in_an_image(line: str) -> None:
+    assert edited_in_image(("/bin/sh", "-c", "A=0 env"), line) == line
+    assert not is_several_arguments(line)
+
+
+@pytest.mark.parametrize(
+    "text", ["fit  l=[1,2]", 'fit --name "a b"', 'p="\\$5 \\`a\\` \\\\ \\n"', "p='a\\\nb' \\\nc=1"]
+)
+def test_edited_words_are_those_of_a_shell(text: str) -> None:
+    printed = subprocess.check_output(["sh", "-fc", f"printf '%s\\0' {text}"], text=True)
+    assert edited_in_image(("fit",), text) == tuple(printed.split("\0")[:-1])
+
+
+@pytest.mark.parametrize("text", ["ls [ab].txt", "ls a?", "ls {a,b}", "ls ~", "cd x", "ls\nls"])
+def test_patterns_after_an_edited_program_need_a_shell(text: str) -> None:
+    assert edited_in_image(("ls",), text) == text
+
+
+@pytest.mark.parametrize("word", ["lr=1 wd=0 ", " lr=1", "lr=1 --fast", "lr=1 \\\nwd=0", "u=/?a=1&b=2", "--lr 1"])
+def test_a_line_of_mere_arguments_is_known(word: str) -> None:
+    assert is_several_arguments(word)
 
 
 @pytest.mark.parametrize("text", ["lr=2 \\\n wd=1", "lr=2\nwd=1"])

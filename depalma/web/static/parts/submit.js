@@ -152,10 +152,11 @@ const beginsWithArgument = (line) => /^['"]?([-+~]|[^\s=]+=)/.test(line);
 /** Returns an edited command as it is typed after `--`. A line that needs a shell is one word for `depalmactl`. */
 function typedCommand(job, line) {
   const isPlain = /^[\w./-]+( [\w .,:/=+{}-]*)?$/.test(line);
-  const needsShell = /[|&;<>*$`#\n]/.test(line.replace(/'[^']*'|\{#\}/g, ""));
-  const setsVariables = /^(\w+=\S*\s+)+[\w./]+(\s|$)/.test(line) && !beginsWithArgument(job.command);
-  const isForEntryPoint = job.asked.image && beginsWithArgument(line) && !needsShell && !setsVariables;
-  if (isForEntryPoint) return line;
+  const unquoted = line.replace(/'[^']*'|"[^"$`]*"|\{#\}/g, "x");
+  const setsVariables = /^(\w+=\S*\s+)+[\w./]+(\s|$)/.test(unquoted);
+  const hadWords = !job.asked.is_shell_line;
+  const hasWords = beginsWithArgument(line) ? !setsVariables || (hadWords && beginsWithArgument(job.command_line)) : hadWords;
+  if (job.asked.image && hasWords && !/[|&;<>*$`#\n]/.test(unquoted) && !job.asked.has_script) return line;
   return isPlain ? line.split(/ +/).map(quote).join(" ") : quote(line);
 }
 
