@@ -106,6 +106,7 @@ from depalma.model.protocol import (
     AskProcesses,
     Assign,
     CheckpointAnswer,
+    EndPrivateWorkers,
     GangIdle,
     MastersChanged,
     Question,
@@ -778,6 +779,8 @@ class Agent:
             self._session.send_bulk(self._progress.answer(frame))
         elif isinstance(frame, AskProcesses):
             self._spawn(self._leader_queries.answer_processes(frame, self._sampler))
+        elif isinstance(frame, EndPrivateWorkers):
+            self._spawn(self._leader_queries.end_private_workers(frame))
         elif isinstance(frame, Question):
             self._leader_queries.ask(frame)
         elif isinstance(frame, ToExecSession):

@@ -31,9 +31,11 @@ from depalma.model.protocol import (
     AskLoadHistory,
     AskOutput,
     AskProcesses,
+    EndPrivateWorkers,
     Installed,
     LoadHistoryAnswer,
     Output,
+    PrivateWorkersEnded,
     Processes,
 )
 from depalma.model.working_directory import ALL_REMOVED, FILE_UNREADABLE, LEFT_BYTES, LEFT_INDEX, LIVE_FILE, LIVE_INDEX
@@ -95,6 +97,10 @@ class LeaderQueries:
         suspended = self._core.suspended_tasks()
         told = [msgspec.structs.replace(view, suspended=suspended.get(view.task, "")) for view in views]
         self._send(Processes(ask.request, tuple(told)))
+
+    async def end_private_workers(self, ask: EndPrivateWorkers) -> None:
+        """Answers when they are gone."""
+        self._send(PrivateWorkersEnded(ask.request, await self._runner.end_private_workers(ask.user, ask.name)))
 
     def _answer_output(self, ask: AskOutput) -> None:
         """Reads output, or the files of a running attempt.

@@ -333,7 +333,8 @@ class Runner:
             plan = handle.plan = self.plan(job, f"w{number}")
             if worker_key.kept is not None:  # What a fork server has imported has not seen this worker's GPUs.
                 self._spawn_worker(handle, encode(limits_of(job.spec)))
-            elif plan.has_own_root:  # The workers of a fork server would all have one root.
+            elif plan.has_own_root or worker_key.state_name:
+                # The workers of a fork server would all have one root, and at their exit run its atexit handlers.
                 self._spawn_worker(handle)
             else:
                 self.fork_servers.fork(handle)
@@ -432,11 +433,33 @@ class Runner:
         self.emit(Recalled(number, handle.recall() if handle is not None else ()))
 
     def stop_worker(self, number: int, grace_s: float) -> None:
-        """Ends a worker process and everything below it."""
+        """Ends a worker process and everything below it. An idle one that keeps state may first exit in order."""
         handle = self.workers.get(number)
-        if handle is not None:
-            handle.stopped = True
+        if handle is None:
+            return
+        handle.stopped = True
+        if handle.worker_key.state_name and handle.ready and not handle.sent and handle.plan is not None:
+            self.link.send(msg.LetSave(handle.key, None))  # even if the owner has returned
+            handle.let_exit()
+            limit_s = handle.plan.spec.grace_s
+            asyncio.get_running_loop().call_later(limit_s, self._kill_if_not_exited, handle, limit_s)
+        else:
             self.link.send(msg.Kill(handle.key, grace_s))
+
+    def _kill_if_not_exited(self, handle: WorkerHandle, limit_s: float) -> None:
+        if not handle.is_gone.is_set():
+            handle.exit_problem = f"it was killed, since its threads or exit handlers took over {limit_s:g} s (grace_s)"
+            self.link.send(msg.Kill(handle.key, 0.0))
+            self.link.flush()
+
+    async def end_private_workers(self, user: str, name: str) -> tuple[str, ...]:
+        """Ends the workers that keep this state once they are idle. Returns the problems of their exits."""
+        keyed = ((handle, handle.worker_key) for handle in self.workers.values())
+        handles = [handle for handle, key in keyed if (key.user, key.state_name) == (user, name)]
+        self.emit(WorkersOutdated(frozenset(handle.number for handle in handles)))
+        for handle in handles:
+            await handle.is_gone.wait()
+        return tuple(handle.exit_problem for handle in handles if handle.exit_problem)
 
     def suspend(self, number: int | None, reason: str, *, resume: bool = False) -> None:
         """Suspends what runs on an executor, or (None) everything, for a reason; or takes the reason back."""
@@ -519,6 +542,8 @@ class Runner:
         code = os.waitstatus_to_exitcode(end.status)
         how = f"signal {-code} ({signal_name(-code)})" if code < 0 else f"exit code {code}"
         reason = printable(end.error) or f"worker process died: {how}"
+        if code and handle.ready and not (handle.sent or handle.exit_problem):
+            handle.exit_problem = reason
         self.directories.of(handle.worker_key.proven_user).collect_slot(f"w{handle.number}")
         if not handle.ready:
             reason += self.output.last_words(f"w{handle.number}")

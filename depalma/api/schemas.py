@@ -61,6 +61,10 @@ class Lines(Struct, frozen=True):
     lines: list[str]
 
 
+class WorkersToEnd(Struct, frozen=True, forbid_unknown_fields=True):
+    hosts: list[str]  #: those that have run tasks of the job
+
+
 class Empty(Struct, frozen=True):
     pass
 

@@ -237,6 +237,12 @@ def close_job(job: int) -> ApiCall[None]:
     yield from send("POST", f"/v1/jobs/{job}/close", None)
 
 
+def end_workers(job: int, hosts: list[str], wait_s: float) -> ApiCall[list[str]]:
+    """Waits until the job's own workers have exited, and returns the problems with that."""
+    answer = yield from send("POST", f"/v1/jobs/{job}/end-workers", {"hosts": hosts}, wait_s=wait_s)
+    return [str(line) for line in answer["lines"]]
+
+
 def cancel(jobs: list[int]) -> ApiCall[list[int]]:
     """Cancels jobs and returns those that were not over."""
     answer = yield from send("POST", "/v1/jobs/cancel", {"jobs": jobs, "by": login_name()})

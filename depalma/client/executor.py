@@ -170,7 +170,8 @@ class Executor(StandardExecutor):
         return _values(futures, deadline)
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
-        """Takes no more calls and closes the job; with `wait` returns when all futures are done.
+        """Takes no more calls and closes the job; with `wait` returns when all futures are done, and the workers of an
+        initializer have exited.
 
         `cancel_futures`, and Ctrl-C while it waits, cancel the job: running tasks are stopped too.
         """
@@ -308,6 +309,8 @@ class Executor(StandardExecutor):
                 cancellations.refused.discard(job.id)
                 job.cancel()
         cancellations.wait()
+        for job in jobs:
+            job.end_workers()
         if self._own_client:
             self._core.close()
 

@@ -23,6 +23,7 @@ from depalma.client.specs import PreparedJob
 from depalma.client.uploads import Confirmed
 from depalma.errors import DepalmaError, NoLeader, Rejected
 from depalma.model import MAX_TASKS
+from depalma.model.kept_state import END_SPARE_S, private_name
 from depalma.model.sources import SAME_SUBMISSION
 from depalma.model.wire import TaskResult
 from depalma.shipping.pickling import Packed
@@ -63,6 +64,7 @@ class ExecutorJob:
         self._all_sent = threading.Event()
         self._tasks: _Tasks | None = None  #: of the job that is open
         self._cancelled = False
+        self._with_own_workers: list[_Tasks] = []  #: of the jobs whose workers may not have exited yet
 
     def add(self, call: Call) -> None:
         """Has a call sent. Errors: RuntimeError after `close`."""
@@ -103,6 +105,18 @@ class ExecutorJob:
         if self.id:
             self._core.cancel_soon(self.id)
         self.pending.cancel()
+
+    def end_workers(self) -> None:
+        """Waits until the workers of an initializer have exited, and warns of those that could not do so in order."""
+        while self._with_own_workers:
+            tasks = self._with_own_workers.pop()
+            wait_s = tasks.prepared.spec.grace_s + END_SPARE_S
+            try:
+                problems = self._core.run(calls.end_workers(tasks.job, sorted(tasks.hosts), wait_s))
+            except DepalmaError as error:  # Masters before 0.6 lack the route.
+                problems = [str(error)]
+            for problem in dict.fromkeys(problems):
+                log.warning("depalma: workers of job %d may not have run their exit handlers: %s", tasks.job, problem)
 
     def cancel_task(self, job: int, task: int) -> None:
         """Has the task of a cancelled future cancelled."""
@@ -196,6 +210,8 @@ class ExecutorJob:
         if self._cancelled:
             core.cancel_soon(self.id)
         self._tasks = _Tasks(core, submitted.id, empty)
+        if private_name(empty.spec.env):
+            self._with_own_workers.append(self._tasks)
         self._tasks.sent(0, batch)
         core.stream.notices.expect(submitted.id, prepared.echo)
         core.stream.watch(submitted.id, self._tasks, session, submitted.master)
@@ -233,6 +249,7 @@ class _Tasks:
         self.prepared = prepared
         self.count = 0
         self.confirmed = Confirmed()
+        self.hosts: set[str] = set()  #: from which results have come
         self.unwatched = False  #: the job lives, but its results do not come here any more
         self._core = core
         self._lock = threading.Lock()
@@ -258,6 +275,7 @@ class _Tasks:
 
     def deliver(self, results: Sequence[TaskResult]) -> None:
         """Takes results."""
+        self.hosts.update(result.host for result in results if result.host)
         for result in results:
             with self._lock:
                 future = self._waiting.pop(result.task, None)

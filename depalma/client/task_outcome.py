@@ -57,6 +57,8 @@ def error_of(job: int, result: TaskResult, data: Data | None) -> DepalmaError:
         return JobLost(f"{where} was lost: {message or 'its host was lost and it may not run twice'}")
     if result.state == "timed_out":
         how = message if message.startswith("stopped at the warning") else "ran longer than its limit"
+        if how != message and ", while " in message:  # The time went into an initializer or `setup`.
+            how += message[message.index(", while ") :]
         late = JobTimeout(f"{where} {how}")
         late.code = "time_limit"
         return late

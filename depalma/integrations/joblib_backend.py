@@ -7,17 +7,23 @@ import functools
 from collections.abc import Callable
 from concurrent.futures import Future
 from typing import Any, Unpack
+from weakref import WeakKeyDictionary
 
 from joblib.parallel import AutoBatchingMixin, ParallelBackendBase
 
 from depalma.client import specs
 from depalma.client.client import Client, newest_open_client
-from depalma.client.executor import Executor
+from depalma.client.executor import Executor, ExecutorOptions
 from depalma.client.specs import FunctionOptions
 from depalma.model.jobs import OPTIONS
 from depalma.shipping.large_data import SteadyArrays, steady_arrays
 
 _OUTERMOST_ONLY = {name for name, option in OPTIONS.items() if not option.nested}
+_OF_WORKERS = {"initializer", "initargs"}
+#: joblib gives these to each backend. They tune how processes of one machine start, idle and share memory.
+_WITHOUT_EFFECT_ON_RESULTS = {
+    "context", "idle_worker_timeout", "max_nbytes", "mmap_mode", "prefer", "require", "temp_folder", "verbose",
+}  # fmt: skip
 
 
 class DepalmaBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
@@ -45,6 +51,16 @@ class DepalmaBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mi
         self._executors: dict[Any, Executor] = {}
         # joblib takes calls ahead of sending them, so no program can change their arrays while a `Parallel` runs.
         self._arrays = SteadyArrays()
+        self._worker_options: WeakKeyDictionary[Any, ExecutorOptions] = WeakKeyDictionary()  #: by `Parallel`
+
+    def configure(self, n_jobs: int = 1, parallel: Any = None, **keywords: Any) -> int:
+        """Takes the further keywords of a `Parallel`. Errors: TypeError for one that would be ignored."""
+        for unknown in sorted(keywords.keys() - _OF_WORKERS - _WITHOUT_EFFECT_ON_RESULTS):
+            raise TypeError(f"Parallel got the argument {unknown!r}; give the options of a job to parallel_config")
+        options: Any = {name: value for name, value in keywords.items() if name in _OF_WORKERS}
+        self._worker_options[parallel] = options
+        count: int = super().configure(n_jobs, parallel)
+        return count
 
     def effective_n_jobs(self, n_jobs: int | None) -> int:
         """Returns how many calls run at once; -1 is as many as the cluster has room for, -2 one less."""
@@ -107,7 +123,7 @@ class DepalmaBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mi
 
     def _executor_of(self, parallel: Any) -> Executor:
         if parallel not in self._executors:
-            options: FunctionOptions = {"name": "joblib", **self._options}
+            options: ExecutorOptions = {"name": "joblib", **self._options, **self._worker_options.get(parallel, {})}
             if parallel.n_jobs != -1:
                 options.setdefault("max_running", self.effective_n_jobs(parallel.n_jobs))
             if self.inner_max_num_threads:

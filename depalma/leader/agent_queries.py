@@ -10,6 +10,8 @@ from depalma.leader.agent_session import AgentSession
 from depalma.leader.context import LeaderContext
 from depalma.model import AttemptRef, LoadHistory, ProcessView
 from depalma.model.features import LEVEL_0_1, Capability
+from depalma.model.jobs import JobSpec
+from depalma.model.kept_state import END_SPARE_S, private_name
 from depalma.model.output_lines import Search
 from depalma.model.progress import AttemptCurves
 from depalma.model.protocol import (
@@ -20,9 +22,11 @@ from depalma.model.protocol import (
     AskOutput,
     AskProcesses,
     CurvesAnswer,
+    EndPrivateWorkers,
     Installed,
     LoadHistoryAnswer,
     Output,
+    PrivateWorkersEnded,
     Processes,
     Question,
 )
@@ -61,6 +65,25 @@ class AgentQueries:
             names, lambda number: AskInstalled(number, modules), timeout_s, Capability.INSTALLED_MODULES
         )
         return {module: host for host, one in answers.items() if isinstance(one, Installed) for module in one.modules}
+
+    async def end_private_workers(self, spec: JobSpec, names: Iterable[str]) -> list[str]:
+        """Ends the job's own workers on these hosts. Returns a line for each that may not have exited in order."""
+        hosts, level = self._context.state.hosts, Capability.ORDERLY_WORKER_ENDS
+        # Nobody waits for a host that is lost or too old.
+        asked = {name for name in names if name in hosts and hosts[name].state in ("up", "suspect")}
+        asked -= {name for name in asked if self._by_host.get(name) and self._by_host[name].facts.feature_level < level}
+        answers, missing = await self._ask_all(
+            asked,
+            lambda number: EndPrivateWorkers(number, spec.user, private_name(spec.env)),
+            spec.grace_s + END_SPARE_S,
+            level,
+        )
+        lines = [f"{host} has not answered" for host in missing]
+        lines += [f"{host} is not up, or has a release before 0.6" for host in sorted(set(names) - asked)]
+        for host, answer in answers.items():
+            if isinstance(answer, PrivateWorkersEnded):
+                lines += [f"on {host}: {problem}" for problem in answer.problems]
+        return lines
 
     async def curves(self, host: str, refs: tuple[AttemptRef, ...], timeout_s: float) -> tuple[AttemptCurves, ...]:
         """Returns the curves of attempts on a host, in their order; none if it does not answer."""

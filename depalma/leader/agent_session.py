@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 
 from aiohttp import WSCloseCode, web
 
-from depalma.model import AttemptRef, HostFacts, Load, protocol
+from depalma.model import AttemptRef, HostFacts, JobSpec, Load, protocol
 from depalma.model.faults import Fault
 from depalma.model.health import HealthReport, HostProblem
 from depalma.model.owner_policy import HostPause, OwnerPolicy
@@ -50,6 +50,7 @@ class AgentSession:
         self.free_slots = facts.slots
         self.offers: dict[AttemptRef, RendezvousOffer] = {}  #: those that have not been answered
         self.sent_jobs: dict[int, int] = {}  #: by job, the revision of the template that this connection has had
+        self.with_private_workers: dict[int, JobSpec] = {}  #: such jobs among these, until they have ended
         self.code_sent = 0  #: the last code index that was sent over this connection
         self.code_sent_whole = False  #: the whole code log was sent, because the host had another tree
         self.killed: dict[tuple[AttemptRef, str], str] = {}  #: (attempt to end, its outcome) → the reason given

@@ -395,6 +395,8 @@ class AgentSessions:
                 session.answered(frame)
             case protocol.PackageFiles() | protocol.Reach() | protocol.PinnedImage() | protocol.MemberState():
                 session.answered(frame)
+            case protocol.PrivateWorkersEnded():
+                session.answered(frame)
             case protocol.EnvironmentList() | protocol.ImageList() | protocol.InstallationFailed():
                 self.environments.take(session, frame)
             case ExecMessage() | ExecEnded():

@@ -1,19 +1,23 @@
-"""Retires the kept workers that nobody needs, and has agents end those that are retired."""
+"""Retires the kept workers that nobody needs, and has agents end those that are retired or whose job has ended."""
 
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from depalma.leader.agent_session import AgentSession
 from depalma.model import AttemptRef
-from depalma.model.kept_state import KEEP_STATE, PRIVATE
-from depalma.model.protocol import EndWorkers
+from depalma.model.features import Capability
+from depalma.model.kept_state import private_name
+from depalma.model.protocol import EndPrivateWorkers, EndWorkers, JobTemplate
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import RetireWorkers
 from depalma.state.hosts import Host
 from depalma.state.kept_workers import IDLE_S, KeptWorker
 from depalma.state.queue.quotas import Holder, holders_of, in_units
+
+#: The numbers of requests whose answers are awaited begin with 1.
+_UNAWAITED = 0
 
 
 def unneeded_workers(state: ClusterState, now: float) -> list[RetireWorkers]:
@@ -64,7 +68,7 @@ def _is_unneeded(state: ClusterState, host: Host, worker: KeptWorker, now: float
     if host.presence is not None or host.drain is not None or not set(worker.gpus).issubset(host.offered_gpus):
         return True
     job = state.jobs.get(worker.job)
-    if job is not None and job.is_final and job.spec.env.get(KEEP_STATE, "").startswith(PRIVATE):
+    if job is not None and job.is_final and private_name(job.spec.env):
         return True
     return now >= worker.used_at + max(IDLE_S, worker.hold_s)
 
@@ -75,3 +79,18 @@ def end_retired(session: AgentSession, host: Host) -> None:
     if news := retired - session.retired_workers:
         session.send(EndWorkers(tuple(sorted(news))))
     session.retired_workers = retired
+
+
+def note_private_workers(session: AgentSession, templates: Iterable[JobTemplate]) -> None:
+    """Takes the jobs that an agent is told of."""
+    for template in templates:
+        if private_name(template.spec.env) and session.facts.feature_level >= Capability.ORDERLY_WORKER_ENDS:
+            session.with_private_workers[template.job] = template.spec
+
+
+def end_private_workers(session: AgentSession, state: ClusterState) -> None:
+    """Tells the agent to end the workers of the jobs that have ended, for which no client may ask."""
+    for job_id in list(session.with_private_workers):
+        if job_id not in state.jobs or state.jobs[job_id].is_final:
+            spec = session.with_private_workers.pop(job_id)
+            session.send(EndPrivateWorkers(_UNAWAITED, spec.user, private_name(spec.env)))

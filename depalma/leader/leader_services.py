@@ -23,7 +23,7 @@ from depalma.leader.dispatch_loop import DispatchLoop
 from depalma.leader.host_capacity import HostCapacity
 from depalma.leader.host_reconciler import HostReconciler
 from depalma.leader.idle_jobs import IdleJobs
-from depalma.leader.kept_workers import unneeded_workers
+from depalma.leader.kept_workers import end_private_workers, unneeded_workers
 from depalma.leader.leases import Leases
 from depalma.leader.retention import JobRetention
 from depalma.leader.storage_holds import keep_storage_holds
@@ -219,6 +219,8 @@ class LeaderServices:
             await asyncio.gather(*map(self._propose, self.sessions.health.look()))
             await asyncio.gather(*map(self._propose, self._host_reconciler.copied_drains()))
             self._host_reconciler.reconcile_all()
+            for session in self.sessions.connected():
+                end_private_workers(session, self._context.state)
             if any(host.workers for host in self._context.state.hosts.values()):
                 await asyncio.gather(*map(self._propose, unneeded_workers(self._context.state, self._context.wall())))
                 self._dispatch_loop.wake()  # No event tells the end of a holding time.

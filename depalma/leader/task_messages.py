@@ -16,6 +16,7 @@ from depalma.leader.context import LeaderContext
 from depalma.leader.data_locations import DataLocations
 from depalma.leader.hidden_gpus import hides_gpus, may_have_gpus, with_gpus_hidden
 from depalma.leader.job_outputs import attempt_outputs_for, for_agent, job_outputs_for
+from depalma.leader.kept_workers import note_private_workers
 from depalma.leader.source_results import TABLE_LIMIT_BYTES, with_results, with_table_as_blob
 from depalma.leader.task_blobs import AGENT_TOO_OLD, blobs_named, needs_chunks
 from depalma.model import INLINE_LIMIT_BYTES, AttemptRef, Payload, faults
@@ -186,6 +187,7 @@ class TaskMessages:
         if len(session.sent_jobs) > MAX_SENT_JOBS:
             session.sent_jobs.clear()
         session.sent_jobs.update((job, template.revision) for job, template in templates.items())
+        note_private_workers(session, templates.values())
         session.send(Assign(self.next_order(), self._context.term, tuple(templates.values()), tuple(tasks)))
 
     def _without_unreadable(self, session: AgentSession, tasks: list[Assignment]) -> list[Assignment]:

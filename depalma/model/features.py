@@ -98,6 +98,7 @@ class Capability:
     ARCHIVED_CURVES = LEVEL_0_6  #: masters keep thinned curves, exchange them, and put them into backups
     RANKING = LEVEL_0_6  #: GET /v1/ranking compares the tasks of several jobs
     MASTERS_CATCH_UP = LEVEL_0_6  #: hosts hold a new large blob first, and masters fetch it from them later
+    ORDERLY_WORKER_ENDS = LEVEL_0_6  #: the workers of an executor or a map exit with it, as Python programs do
 
 
 @lru_cache(maxsize=64)

@@ -4,3 +4,11 @@
 KEEP_STATE = "DEPALMA_KEEP_STATE"
 #: How the value begins if only one executor or one map knows it, so that its workers may end with it.
 PRIVATE = "private-"
+#: How much longer than its `grace_s` a client waits to hear that such workers have ended.
+END_SPARE_S = 15.0
+
+
+def private_name(variables: dict[str, str]) -> str:
+    """Returns the name of the workers that only the job with these variables and its executor use; or nothing."""
+    name = variables.get(KEEP_STATE, "")
+    return name if name.startswith(PRIVATE) else ""

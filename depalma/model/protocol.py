@@ -137,6 +137,13 @@ class Installed(Frame, frozen=True, tag="installed"):
     modules: tuple[str, ...]
 
 
+class PrivateWorkersEnded(Frame, frozen=True, tag="private_workers_ended"):
+    """Answers EndPrivateWorkers, with why each of them that has not exited in order has ended."""
+
+    request: int
+    problems: tuple[str, ...]
+
+
 class Output(Frame, frozen=True, tag="output"):
     """Answers AskOutput: bytes from `offset`, the file's size now, and whether the attempt has ended."""
 
@@ -496,6 +503,14 @@ class AskInstalled(Frame, frozen=True, tag="ask_installed"):
     modules: tuple[str, ...]
 
 
+class EndPrivateWorkers(Frame, frozen=True, tag="end_private_workers"):
+    """Has the user's workers of this `private_name` exit once they are idle. Only for agents since 0.6."""
+
+    request: int
+    user: str
+    name: str
+
+
 class AskCurves(Frame, frozen=True, tag="ask_curves"):
     """What these attempts have reported and used over time. Only for agents since 0.4."""
 
@@ -632,9 +647,18 @@ class StreamClosed(Frame, frozen=True, tag="stream_closed"):
 
 #: What answers a question, and what is one.
 Answer = (
-    Processes | MemberState | CurvesAnswer | PackageFiles | Reach | PinnedImage | LoadHistoryAnswer | Installed | Output
+    Processes
+    | MemberState
+    | CurvesAnswer
+    | PackageFiles
+    | Reach
+    | PinnedImage
+    | LoadHistoryAnswer
+    | Installed
+    | Output
+    | PrivateWorkersEnded
 )
-Question = AskProcesses | AskCurves | AskLoadHistory | AskInstalled | AskOutput
+Question = AskProcesses | AskCurves | AskLoadHistory | AskInstalled | AskOutput | EndPrivateWorkers
 ToEnvironments = (
     InstallEnvironment | EnvironmentsWanted | AskPackageFiles | AskReach | InstallImage | AskLayer | AskImage
 )

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable
 from types import FunctionType
 from typing import Any
 
-from depalma.shipping import coroutines, script
+from depalma.shipping import coroutines, preparation, script
 
 #: In a worker, which serves one executor: the globals of the script, once the initializer has returned.
 _kept: dict[str, Any] | None = None
@@ -46,6 +46,12 @@ def call_after(setup: bytes, anchor: FunctionType, function: Callable[..., Any],
         _kept.update({name: now for name, now in namespace.items() if name not in given or now is not given[name]})
 
 
+def forget_globals() -> None:
+    """Drops the values that the initializer and the calls have kept."""
+    if _kept is not None:
+        _kept.clear()
+
+
 def _is_copy(one: object, other: object) -> bool:
     return isinstance(one, FunctionType) and isinstance(other, FunctionType) and one.__code__ == other.__code__
 
@@ -53,6 +59,7 @@ def _is_copy(one: object, other: object) -> bool:
 def _initialize(anchor: FunctionType, initializer: Callable[..., object], arguments: Iterable[Any]) -> dict[str, Any]:
     global _directory
     before = os.getcwd()
-    coroutines.completed(initializer(*arguments))
+    preparation.run("the initializer", lambda: coroutines.completed(initializer(*arguments)))
+    script.keep_class_state()
     _directory = os.getcwd() if os.getcwd() != before else ""
     return anchor.__globals__

@@ -54,6 +54,12 @@ def function_of(source: bytes | str, job: object) -> Function:
     return loaded
 
 
+def forget_all() -> None:
+    """Drops the functions, and with them what they hold."""
+    _small.clear()
+    _large.clear()
+
+
 def _or_written(has_changed: HasChanged, arrays: list[memoryview]) -> HasChanged:
     if not arrays:
         return has_changed

@@ -152,6 +152,18 @@ def resume(script: Script | None) -> bool:
     return True
 
 
+def keep_class_state() -> None:
+    """Makes the containers and objects in the script's classes this worker's, as if a task had assigned them.
+
+    An initializer may have changed them in place, and the pickles of later calls must not replace them.
+    """
+    for lasting in lasting_classes.values():
+        for name, value in lasting.sent.items():
+            is_data = not (name.endswith("_") or isinstance(value, type) or hasattr(type(value), "__get__"))
+            if is_data and value is not None and type(value).__hash__ in (None, object.__hash__):
+                lasting.sent[name] = object()
+
+
 def _register(script: Script) -> None:
     copyreg.dispatch_table.update(script.reducers)
     for file, lines in script.sources.items():

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import atexit
 import os
+import string
+import sys
 import time
+from pathlib import Path
 from typing import Any
 
 import numpy as np
@@ -13,7 +17,10 @@ from depalma import Client, DepalmaError
 from tests.system.one_master import small_cluster  # noqa: F401
 
 SCRIPT = """
+import atexit
 import os
+import string
+import sys
 model, calls, log = None, 0, []
 
 def set_up(given, folder):
@@ -128,3 +135,87 @@ def test_a_task_that_waits_for_what_it_holds_is_told(client: Client, how: str) -
             executor.submit(parent).result(30)
     finally:
         executor.shutdown(cancel_futures=True)
+
+
+def test_the_next_try_finds_nothing_of_a_setup_that_has_failed(client: Client, tmp_path: Path) -> None:
+    class Ensemble:
+        def __init__(self) -> None:
+            self.weights: list[int] = []
+
+        def setup(self) -> None:
+            self.weights.append(1)
+            string.loaded = [*getattr(string, "loaded", []), 10]
+            if not (tmp_path / "failed").exists():
+                (tmp_path / "failed").touch()
+                raise OSError("the file server did not answer")
+
+        def __call__(self, item: int) -> int:
+            return sum(self.weights + string.loaded) * item
+
+    job = client.map(Ensemble(), [1, 2, 3], retries=1, max_running=1, on_host=client.hosts()[0].name)
+    assert list(job.results()) == [11, 22, 33]
+
+
+@pytest.mark.parametrize("isolate", [False, True])
+@pytest.mark.parametrize(("initializer", "argument"), [(sys.exit, 0), (os._exit, 3), (int, "x")])
+def test_an_error_names_the_initializer(client: Client, initializer: Any, argument: Any, isolate: bool) -> None:
+    with client.executor(initializer=initializer, initargs=(argument,), isolate=isolate) as executor:
+        error = executor.submit(abs, 1).exception(60)
+    assert isinstance(error, Exception)
+    assert "the initializer" in " ".join([str(error), *getattr(error, "__notes__", ())])
+
+
+def test_a_time_limit_names_the_initializer_that_hangs(client: Client, tmp_path: Path, wait_until: Any) -> None:
+    def connect() -> None:
+        (tmp_path / "connecting").touch()
+        time.sleep(600)
+
+    with client.executor(initializer=connect, timeout_s=500) as executor:
+        future = executor.submit(abs, 1)
+        wait_until((tmp_path / "connecting").exists)
+        client.set_jobs(executor.job_id, timeout_s=0.1)
+        assert "while the initializer was running" in str(future.exception(60))
+
+
+@pytest.mark.parametrize("has_project", [False, True])
+def test_calls_keep_the_files_of_setup_and_get_their_own(client: Client, tmp_path: Path, has_project: bool) -> None:
+    class Tool:
+        def setup(self) -> None:
+            Path("out").mkdir()
+            Path("out/rules").write_text("rules")
+            Path("out/last").write_text("none")
+
+        def __call__(self, item: int) -> list[str]:
+            found = sorted(os.listdir("out"))
+            Path("out/last").write_text(str(item))
+            Path(f"out/{item}").write_text(Path("given").read_text())
+            return found
+
+    (tmp_path / "project").mkdir()
+    (tmp_path / "project/given").write_text("given")
+    files = {"project": tmp_path / "project"} if has_project else {"inputs": [tmp_path / "project/given"]}
+    host = client.hosts()[0].name
+    job = client.map(Tool(), range(3), outputs=["out"], max_running=1, on_host=host, python=sys.executable, **files)
+    assert list(job.results()) == [["last", "rules"]] * 3
+    for item in range(3):
+        written = {path.name: path.read_text() for path in job.outputs(tmp_path / str(item), item).glob("out/*")}
+        assert written == {"last": str(item), str(item): "given"} | ({} if item else {"rules": "rules"})
+
+
+def test_the_workers_of_a_map_exit_in_order(client: Client, tmp_path: Path, wait_until: Any) -> None:
+    class Writer:
+        def setup(self) -> None:
+            self.file = open(tmp_path / f"shard.{os.getpid()}", "w")  # noqa: SIM115
+
+        def __call__(self, item: int) -> None:
+            print(item, file=self.file)
+
+    client.map(Writer(), range(20))
+    wait_until(lambda: sum(len(path.read_text().split()) for path in tmp_path.glob("shard.*")), lambda n: n == 20)
+
+
+def test_shutdown_warns_of_a_worker_that_does_not_exit(client: Client, caplog: pytest.LogCaptureFixture) -> None:
+    with client.executor(initializer=lambda: atexit.register(time.sleep, 600), grace_s=2) as executor:
+        pid = executor.submit(os.getpid).result(60)
+    assert "took over 2 s (grace_s)" in caplog.text
+    assert not os.path.exists(f"/proc/{pid}")

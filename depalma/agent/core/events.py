@@ -343,8 +343,8 @@ class LocalAttempt:
     __slots__ = (
         "announced", "argument", "asked_lease_s", "assigned_s", "commits_at_exit", "deciding_exits", "executor",
         "exited_ago_s", "forced_outcome", "gpu_use", "grace_s", "idle_in_gang_s", "is_cancelled", "job", "last_values",
-        "may_have_checkpoint", "missing_needs", "notice", "outliving", "polls", "ports", "reason", "ref", "state",
-        "undisturbed_until_s", "warnings", "was_used", "worker_key",
+        "may_have_checkpoint", "missing_needs", "notice", "outliving", "polls", "ports", "preparation", "reason",
+        "ref", "state", "undisturbed_until_s", "warnings", "was_used", "worker_key",
     )  # fmt: skip
 
     def __init__(self, ref: AttemptRef, job: LocalJob, argument: Assignment, assigned_s: float) -> None:
@@ -370,6 +370,7 @@ class LocalAttempt:
         self.was_used = False  #: a user has sent it something since agent/idle_tasks.py last looked
         self.idle_in_gang_s: float | None = None  #: for its samples, if it is to end only when its whole gang is idle
         self.ports: dict[str, int] = {}  #: by name, once they are chosen
+        self.preparation = ""  #: the initializer or `setup` that its worker runs for it now
         self.polls = False  #: it has asked `should_stop()`
         self.notice: Notice | None = None
         self.warnings: dict[str, str] = {}  #: for its user, by topic

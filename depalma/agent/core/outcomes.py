@@ -68,6 +68,8 @@ def died_with_worker(attempt: LocalAttempt, event: ev.WorkerEnded, age_s: float)
     """Returns the report of a function whose worker is gone."""
     outcome = attempt.forced_outcome or "failed"
     error = attempt.reason if attempt.forced_outcome else event.reason
+    if attempt.preparation:
+        error = f"{error}, while {attempt.preparation} was running"
     if attempt.forced_outcome and event.error_code == STUCK:
         error = f"{error}; {event.reason}"
     return msgspec.structs.replace(

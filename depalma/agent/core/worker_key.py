@@ -11,6 +11,7 @@ from depalma.model import AttemptRef, JobSpec
 from depalma.model.environments import python_of
 from depalma.model.hub import JOB_REPOSITORIES
 from depalma.model.jobs import hub_data, may_get_gpus, wants_gpus
+from depalma.model.kept_state import KEEP_STATE
 from depalma.model.log_levels import LOG_LEVELS
 from depalma.model.nesting import PARENT
 
@@ -45,6 +46,11 @@ class WorkerKey(NamedTuple):
     source: tuple[str, ...] = ()  #: the digest of a project's snapshot, and its directories on `sys.path`
     kept: AttemptRef | None = None  #: the name of a kept worker (state/kept_workers.py), which has its own limits
     image: WorkerImage | None = None
+
+    @property
+    def state_name(self) -> str:
+        """The name under which the worker keeps its state from task to task; empty if it does not."""
+        return "" if self.isolated else dict(self.environment).get(KEEP_STATE, "")
 
     @property
     def of_fork_server(self) -> WorkerKey:

@@ -7,7 +7,7 @@ is moved to its scratch directory afterwards, where it is treated like the files
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from time import process_time
 from typing import TYPE_CHECKING
 
@@ -23,7 +23,10 @@ COPY_SUFFIX = ".project"
 #: All files are checked only after a call that took this many times as long as the check does.
 _LOOK_FACTOR = 50
 #: The working directory gets a time in the past, so that a new entry shows even within the same tick of the clock.
-_PAST_NS = 10**18
+PAST_NS = 10**18
+
+#: The size, time and inode of a file.
+Version = tuple[int, int, int]
 
 
 class ProjectCopy:
@@ -40,8 +43,9 @@ class ProjectCopy:
         self._scratch = scratch
         self._tree = variables[SNAPSHOT_DIRECTORY]
         began_s = process_time()
-        self._originals = _entries(self._tree)
-        self._copied: dict[str, tuple[int, int, int]] = {}  #: the `_version` of each copy
+        self._originals = entries_of(self._tree)
+        self._copied: dict[str, Version] = {}
+        self.spared: Container[str] = ()  #: the files that stay, whatever is written to them
         self._look_s = process_time() - began_s
         shutil.rmtree(self.top, ignore_errors=True)  # of a worker with this number that ended with its lease
         self._restore(self._originals)
@@ -51,12 +55,12 @@ class ProjectCopy:
 
         After a very short call, this happens only if its working directory has got or lost an entry.
         """
-        if took_s < _LOOK_FACTOR * self._look_s and os.lstat(self.start).st_mtime_ns == _PAST_NS:
+        if took_s < _LOOK_FACTOR * self._look_s and os.lstat(self.start).st_mtime_ns == PAST_NS:
             return
         missing = dict(self._originals)
-        for name, found in _entries(self.top).items():
+        for name, found in entries_of(self.top).items():
             # New directories stay, since a module may have made them when it was imported.
-            if found.is_directory or self._copied.get(name) == _version(found.status):
+            if found.is_directory or name in self.spared or self._copied.get(name) == version_of(found.status):
                 missing.pop(name, None)
             else:
                 os.makedirs(os.path.dirname(f"{self._scratch}/{name}"), exist_ok=True)
@@ -70,16 +74,18 @@ class ProjectCopy:
             # The directories are listed too, so that they get their modes and times back.
             copied = (found for name, found in self._originals.items() if found.is_directory or name in entries)
             copy_snapshot(self._tree, copied, self.top)
-            self._copied.update((name, _version(os.lstat(f"{self.top}/{name}"))) for name in entries)
+            self._copied.update((name, version_of(os.lstat(f"{self.top}/{name}"))) for name in entries)
         os.makedirs(self.start, exist_ok=True)
-        os.utime(self.start, ns=(_PAST_NS, _PAST_NS))
+        os.utime(self.start, ns=(PAST_NS, PAST_NS))
 
 
-def _entries(directory: str) -> dict[str, Found]:
+def entries_of(directory: str) -> dict[str, Found]:
+    """Returns all that is below a directory, by name, except compiled modules."""
     from depalma.files.walker import walk
 
     return {found.name: found for found in walk(directory, lambda name, _: os.path.basename(name) == "__pycache__")}
 
 
-def _version(status: os.stat_result) -> tuple[int, int, int]:
+def version_of(status: os.stat_result) -> Version:
+    """Returns what changes when a file is written or replaced."""
     return status.st_size, status.st_mtime_ns, status.st_ino

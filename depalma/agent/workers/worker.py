@@ -11,7 +11,9 @@ It imports little, because each worker pays for that; cloudpickle only when a va
 
 from __future__ import annotations
 
+import atexit
 import faulthandler
+import gc
 import marshal
 import os
 import pickle
@@ -20,8 +22,9 @@ import struct
 import sys
 import traceback
 import warnings
-from collections.abc import Callable
-from contextlib import nullcontext, suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, nullcontext, suppress
+from functools import partial
 from os import urandom
 from time import process_time, sleep, time  # by name: a task may patch the module
 from typing import TYPE_CHECKING, Any
@@ -54,10 +57,12 @@ from depalma.model.kept_state import KEEP_STATE
 from depalma.model.log_levels import LOG_LEVELS
 from depalma.shipping import (
     coroutines,
+    initializer,
     loaded_functions,
     loading,
     log_levels,
     main_module,
+    preparation,
     results,
     script,
     script_classes,
@@ -66,6 +71,7 @@ from depalma.shipping import (
 
 if TYPE_CHECKING:
     from depalma.agent.workers.isolated_task import IsolatedTasks
+    from depalma.agent.workers.prepared_files import PreparedFiles
 
 _INLINE_BYTES = 4096  # = model.INLINE_LIMIT_BYTES, which would cost an import of msgspec
 _ERROR_BYTES = 65_536
@@ -84,7 +90,7 @@ class WorkerJob:
 
     def __init__(self, shared: tuple[Any, ...], rest: tuple[Any, ...]) -> None:
         self.key, self.reference, self.pickled, self.path, self.environment, self.cwd, self.limits = shared
-        self.user_code, self.unforkable, self.of_user, self.has_one_task = rest
+        self.user_code, self.unforkable, self.of_user, self.has_one_task, self.has_outputs = rest
         self.is_cleaned_up = not self.limits and not self.environment.get(KEEP_STATE)
         self.python_path: str = self.environment.get("PYTHONPATH", "")
         self.search_paths = self.environment.get("PATH"), self.python_path
@@ -126,6 +132,9 @@ class Worker:
         self._code_dir = sys.path[0]
         self._entered: WorkerJob | None = None
         self._project: ProjectCopy | None = None
+        self._prepared: PreparedFiles | None = None  #: in the scratch directory, if there are any
+        self._prepared_in_project: PreparedFiles | None = None
+        self._is_half_prepared = False
         self._libraries = libraries
         self._baseline: Baseline | None = None
         self._usage = UsageMeter()
@@ -148,19 +157,22 @@ class Worker:
         self._start_variables = dict(os.environ)
         self._environment = Environment()
 
-    def serve(self) -> None:
-        """Runs tasks until the agent closes the socket, or one has left this process tainted."""
+    def serve(self) -> bool:
+        """Runs tasks until the agent closes the socket, or one has left this process tainted.
+
+        Returns whether the process should exit in order, because it has kept state that its user may want saved.
+        """
         socket.send_fds(self.sock, [marshal.dumps(("ready",))], self._output.descriptors)
         buffer = memoryview(bytearray(MESSAGE_BYTES))  # `recv` would map and unmap so much for each message
         while True:
             data = buffer[: self.sock.recv_into(buffer)]
             if not data:
-                return
+                return self._entered is not None and bool(self._entered.environment.get(KEEP_STATE))
             task, job = marshal.loads(data)
             if job is not None:
                 self._remember_job(*job)
             if not self._run(WorkerTask(*task)):
-                return
+                return False
 
     def _remember_job(self, shared: tuple[Any, ...] | str, rest: tuple[Any, ...]) -> None:
         """Takes what `WorkerHandle.job_message` has made."""
@@ -179,7 +191,9 @@ class Worker:
             return False
         self._drop_late_files()
         started_at = time()
-        if task.inputs:
+        if task.inputs and self._prepared:
+            self._prepared.add_inputs(task.inputs)
+        elif task.inputs:
             os.rename(task.inputs, self.scratch)  # over the empty one
         try:
             if is_new_job:
@@ -211,6 +225,8 @@ class Worker:
         self._answer(task, outcome, usage, started_at)
         if baseline is not None and not self._is_clean(change or baseline.restore()):
             return False
+        if self._is_half_prepared:  # The next try must not find what this one has done.
+            return False
         self._await_exec_sessions()
         return took_s < _QUICKEST_PIP_S or self._has_no_packages()
 
@@ -226,7 +242,10 @@ class Worker:
         def work() -> Outcome:
             self.pid = os.getpid()
             self._output.close()  # Its descriptors would count against the task's limit of open files.
-            return self._work(task)
+            outcome = self._work(task)
+            if self._prepared is not None:
+                drop_kept_state()
+            return outcome
 
         outcome = isolated.run(work, job.limits, self.scratch, self._output.spools)
         if isolated.learnt:  # The agent is told at once, since this worker may never get another task.
@@ -253,7 +272,12 @@ class Worker:
                 outcome = _with_lost_output(outcome, loss)
         if self._project is not None:
             self._project.clean(time() - started_at)
+        has_outputs = self.jobs[task.job_key].has_outputs
+        if self._prepared_in_project:
+            self._prepared_in_project.share_with_call(self.scratch, has_outputs=has_outputs)
         left_files = self._renew_scratch(task.keep_scratch)
+        if self._prepared:
+            left_files |= self._prepared.share_with_call(task.keep_scratch, has_outputs=has_outputs)
         self._tell_modules()
         self._say("ended", ref, tuple(outcome), usage, started_at, time(), wrote, left_files)
 
@@ -317,6 +341,8 @@ class Worker:
             found = f"{sys.executable} is Python {results.PYTHON}"
             return Outcome(error=f"HostMismatch: made by Python {job.caller_python}, but {found}")
         script.begin_task(job.function, keeps_state=bool(job.environment.get(KEEP_STATE)))
+        if not job.is_cleaned_up:
+            preparation.watch = partial(self._preparing, task)
         try:
             value = self._call(task)
             if clients := sys.modules.get("depalma.client.lifetime"):
@@ -343,6 +369,27 @@ class Worker:
         function = job.function() if own is None else find(own) if isinstance(own, str) else own
         script_classes.note()
         return coroutines.completed(function(*args, **kwargs))
+
+    @contextmanager
+    def _preparing(self, task: WorkerTask, name: str) -> Iterator[None]:
+        """Surrounds an initializer or `setup`. The agent is told, so that it can name it if this process dies."""
+        from depalma.agent.workers.prepared_files import PreparedFiles  # Only workers that need it pay for it.
+
+        ref, job = (task.job, task.task, task.attempt), self.jobs[task.job_key]
+        in_scratch = PreparedFiles(self.scratch)
+        in_project = PreparedFiles(self._project.top) if self._project else None
+        self._is_half_prepared = True
+        self._say("preparing", ref, name)
+        try:
+            yield
+        finally:
+            self._say("preparing", ref, "")
+        checkpoint = job.environment.get(CHECKPOINT_VARIABLE, "")
+        in_scratch.note(checkpoint)
+        if self._project and in_project is not None:
+            in_project.note()
+            self._project.spared = in_project.files
+        self._prepared, self._prepared_in_project, self._is_half_prepared = in_scratch, in_project, False
 
     def _enter(self, job: WorkerJob) -> None:
         """Sets up what the tasks of a job share. Errors: OSError, ValueError."""
@@ -420,6 +467,9 @@ class Worker:
 
     def _renew_scratch(self, keep: str) -> bool:
         """Gives the next task an empty directory; returns whether this one had to go to `keep`, or to the trash."""
+        if self._prepared:
+            os.makedirs(self.scratch, mode=0o700, exist_ok=True)
+            return self._prepared.move_others(keep or self._new_trash())
         try:
             found = os.lstat(self.scratch)
             if found.st_mtime_ns == self._empty_at_ns and found.st_mode & 0o700 == 0o700:
@@ -429,8 +479,7 @@ class Worker:
                 return False
         except OSError:
             pass  # the function removed it, or took the permissions away
-        self._trashed += 1
-        target = keep or f"{self.root}/trash/{self.pid}.{self._trashed}"
+        target = keep or self._new_trash()
         with suppress(FileNotFoundError):
             try:
                 os.rename(self.scratch, target)
@@ -439,6 +488,10 @@ class Worker:
                 os.rename(self.scratch, target)
         os.mkdir(self.scratch, 0o700)
         return True
+
+    def _new_trash(self) -> str:
+        self._trashed += 1
+        return f"{self.root}/trash/{self.pid}.{self._trashed}"
 
 
 def _pip_variables(whole: dict[str, str]) -> dict[str, str]:
@@ -488,6 +541,17 @@ def read_item(path: str, item: int) -> bytes:
         return file.read(end - begin)
 
 
+def drop_kept_state() -> None:
+    """Lets go of what an initializer or `setup` has made, so that open files are written and closed.
+
+    Python does that for modules when it exits, but the globals of the caller's script are in none. Left to the garbage
+    collector, a file may be closed before its buffer.
+    """
+    loaded_functions.forget_all()
+    gc.collect()
+    initializer.forget_globals()
+
+
 def prepare(code_dir: str) -> None:
     """Prepares this interpreter to run the functions of a code tree."""
     sys.path[0] = code_dir
@@ -504,8 +568,9 @@ def main() -> None:
     sock = socket.socket(fileno=3)
     sock.setblocking(True)
     os.set_inheritable(3, False)
-    Worker(sock, root, number, int(output_bytes), int(result_bytes), LibraryGlobals()).serve()
-    os._exit(0)
+    atexit.register(drop_kept_state)  # The handlers of the user come later, and so run before it.
+    if not Worker(sock, root, number, int(output_bytes), int(result_bytes), LibraryGlobals()).serve():
+        os._exit(0)
 
 
 if __name__ == "__main__":

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import marshal
 import os
@@ -13,6 +14,7 @@ from typing import Any
 from depalma.agent.core.events import DROPPED_FILES, LocalAttempt
 from depalma.agent.core.warning_text import as_warning
 from depalma.agent.core.worker_key import WorkerKey
+from depalma.agent.host.host_facts import printable
 from depalma.agent.launch.plan import LaunchPlan
 from depalma.agent.monitor.task_limits import TaskLimits
 from depalma.agent.workers.messages import MESSAGE_BYTES, Outcome, WorkerTask
@@ -45,6 +47,8 @@ class WorkerHandle:
         self.plan: LaunchPlan | None = None  #: of the last job that it was given
         self.ready = False
         self.stopped = False  #: it was told to end, maybe before it began
+        self.is_gone = asyncio.Event()
+        self.exit_problem = ""  #: why it has not ended with exit code 0
         self.suspended: set[str] = set()  #: the reasons, maybe from before the monitor knew it
         self.imported: set[str] = set()  #: modules, as far as is known
         self._imports: list[tuple[list[str], list[str]]] = []
@@ -75,7 +79,8 @@ class WorkerHandle:
         inline = spec.function_pickle.inline if spec.function_pickle is not None else b""
         limits = tuple(limits_of(spec)) if self.worker_key.isolated else ()
         shared = (plan.job.key, spec.function, inline, function_path, plan.variables.resolve(), plan.cwd, limits)
-        rest = self.worker_key.user_code, unforkable, bool(plan.user), spec.count == 1 and not spec.open
+        has_one_task = spec.count == 1 and not spec.open
+        rest = self.worker_key.user_code, unforkable, bool(plan.user), has_one_task, bool(spec.outputs)
         data = marshal.dumps(shared)
         if len(data) <= ARGUMENT_LIMIT_BYTES:
             return shared, rest
@@ -163,16 +168,18 @@ class WorkerHandle:
         """Handles one message, and returns the report if it is one."""
         match message:
             case ("ended", ref, outcome, *details):
-                report = self._report(ref, Outcome(*outcome), *details)
+                report = self._report(ref, _naming_preparation(Outcome(*outcome), self.sent[ref]), *details)
                 del self.sent[ref]  # This fails if it answers for the task of another worker.
                 self._last_job = report.job
                 if self.stopped and not self.sent:
                     # The task has handled SIGTERM. The worker ends when it reads the end of the stream, instead of
                     # keeping its slot for the rest of the grace time.
-                    self.near.shutdown(socket.SHUT_WR)
+                    self.let_exit()
                 return report
             case ("dropped", ref, str(warning)):
                 self.sent[ref].warnings[DROPPED_FILES] = as_warning(warning)
+            case ("preparing", ref, str(name)):
+                self.sent[ref].preparation = printable(name)
             case ("learnt", libraries, of_code_tree):
                 self._imports.append((libraries, of_code_tree))
                 self.imported.update(libraries, of_code_tree)
@@ -225,6 +232,10 @@ class WorkerHandle:
             directory=DirectoryReport(is_due=True) if left_files else None,
         )
 
+    def let_exit(self) -> None:
+        """Has the worker read the end of the stream."""
+        self.near.shutdown(socket.SHUT_WR)
+
     def add_to_stderr(self, line: bytes) -> None:
         """Adds a line to the standard error of a worker that is ready."""
         _, stderr = self._output_readers
@@ -239,6 +250,14 @@ class WorkerHandle:
                 self._job_files.pop().unlink()
         self.near.close()
         self.far.close()
+        self.is_gone.set()
+
+
+def _naming_preparation(outcome: Outcome, attempt: LocalAttempt) -> Outcome:
+    """The process of an isolated task may have died in its initializer."""
+    if not (attempt.preparation and outcome.error):
+        return outcome
+    return outcome._replace(error=f"{outcome.error}, while {attempt.preparation} was running")
 
 
 def limits_of(spec: JobSpec) -> TaskLimits:

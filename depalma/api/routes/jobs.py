@@ -9,14 +9,23 @@ from msgspec.structs import replace
 from depalma.api.context import Api, now
 from depalma.api.job_data import spec_with_data_versions, warnings_of_task_numbers
 from depalma.api.job_images import with_pinned_image
-from depalma.api.permissions import permitted_spec
+from depalma.api.permissions import check_job, permitted_spec
 from depalma.api.problems import Problem, bad_field, shown
 from depalma.api.request_parsing import BodyDecoder, idempotency_key, integer, query_choice, query_wait_s
 from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.api.routes.archived_jobs import ForgottenJob, archive_line, archived_view, or_archived
 from depalma.api.routes.job_listing import MAX_PAGE
 from depalma.api.routes.storage import hosted_blobs_of
-from depalma.api.schemas import Empty, JobCreated, JobsCancelled, JobsToCancel, Lines, TasksAdded, TasksToAdd
+from depalma.api.schemas import (
+    Empty,
+    JobCreated,
+    JobsCancelled,
+    JobsToCancel,
+    Lines,
+    TasksAdded,
+    TasksToAdd,
+    WorkersToEnd,
+)
 from depalma.api.stored_names import spec_as_stored
 from depalma.api.submission import check_spec, prepare_items, prepare_spec
 from depalma.api.views.job_details import with_details
@@ -26,6 +35,7 @@ from depalma.leader.task_failures import with_failures
 from depalma.model import JobSpec, JobView
 from depalma.model.advice import advice_for
 from depalma.model.job_names import is_job_name
+from depalma.model.kept_state import private_name
 from depalma.model.policy_views import TrialView
 from depalma.model.wire import SESSION_HEADER
 from depalma.scheduler.forecast import start_lines
@@ -43,6 +53,7 @@ from depalma.state.steps import at_once
 _SPEC = BodyDecoder(JobSpec)
 _ADD = BodyDecoder(TasksToAdd)
 _CANCEL = BodyDecoder(JobsToCancel)
+_END_WORKERS = BodyDecoder(WorkersToEnd)
 
 
 def find_job(api: Api, text: str) -> Job:
@@ -176,6 +187,16 @@ async def close(api: Api, request: web.Request) -> web.StreamResponse:
     return api.reply(request, Empty(), version=applied.version)
 
 
+async def end_workers(api: Api, request: web.Request) -> web.StreamResponse:
+    """Waits until the workers that only this job and its executor use have exited, and tells of problems."""
+    wanted: WorkersToEnd = await api.parsed(request, _END_WORKERS)
+    await api.services.barrier()
+    job = find_job(api, request.match_info["job"])
+    check_job(api.caller, Permission.CONTROL, job)
+    hosts = wanted.hosts if private_name(job.spec.env) else ()
+    return api.reply(request, Lines(await api.services.sessions.queries.end_private_workers(job.spec, hosts)))
+
+
 async def cancel(api: Api, request: web.Request) -> web.StreamResponse:
     """Cancels all named jobs, or none if one of them is unknown."""
     wanted: JobsToCancel = await api.parsed(request, _CANCEL)
@@ -223,6 +244,8 @@ ROUTES = (
           body=_ADD, returns=TasksAdded),
     Route("POST", "/v1/jobs/{job}/close", Permission.CONTROL, close, Mode.WRITE,
           "Close an open job: it gets no more tasks", returns=Empty),
+    Route("POST", "/v1/jobs/{job}/end-workers", Permission.CONTROL, end_workers, Mode.WRITE,
+          "Wait until the workers of an executor have exited", body=_END_WORKERS, returns=Lines),
     Route("GET", "/v1/jobs/{job}/explain", Permission.VIEW, or_archived(why, why_archived), Mode.READ,
           "Explain the state of a job", query=READ_QUERY, returns=Lines),
 )  # fmt: skip

@@ -1,0 +1,481 @@
+"""Programs for pools of processes: `pools.py ours|theirs PROGRAM DIRECTORY` prints what one of them has seen.
+
+Those whose names begin with `joblib_` use loky as their original, and the others `ProcessPoolExecutor`.
+"""
+
+import atexit
+import contextlib
+import decimal
+import gzip
+import multiprocessing
+import os
+import sqlite3
+import string
+import sys
+import threading
+import time
+from concurrent.futures import ProcessPoolExecutor
+from functools import partial
+from multiprocessing.util import Finalize
+from pathlib import Path
+
+PROGRAMS = {}
+count, model, shard = 0, None, None
+
+
+def program(function):
+    PROGRAMS[function.__name__] = function
+    return function
+
+
+def pool(workers=1, **options):
+    if sys.argv[1] == "theirs":
+        return ProcessPoolExecutor(workers, multiprocessing.get_context("spawn"), **options)
+    from depalma import Executor
+
+    return Executor(workers, **options)
+
+
+def parallel(**options):
+    import joblib
+
+    import depalma  # noqa: F401 - It makes its backend known.
+
+    return joblib.Parallel(2, backend="loky" if sys.argv[1] == "theirs" else "depalma", **options)
+
+
+def calls(function, items):
+    import joblib
+
+    return map(joblib.delayed(function), items)
+
+
+def outcome(function, *arguments):
+    try:
+        return function(*arguments)
+    except BaseException as error:
+        return type(error).__name__
+
+
+def once(function, *arguments, **options):
+    with pool(**options) as executor:
+        return outcome(executor.submit(function, *arguments).result)
+
+
+def in_turn(function, times=3, **options):
+    with pool(**options) as executor:
+        return [outcome(executor.submit(function, number).result) for number in range(times)]
+
+
+def await_file(path):
+    while not os.path.exists(path):
+        time.sleep(0.01)
+
+
+# ---------------------------------------------------------------- initializers
+
+
+def load(given):
+    global model
+    model = given
+
+
+def predict(number):
+    global count
+    count += 1
+    return model * number, count
+
+
+@program
+def initializer_sets_globals(_here):
+    return in_turn(predict, initializer=load, initargs=(5,))
+
+
+def unpack():
+    Path("rules/empty").mkdir(parents=True)
+    for name in "abc":
+        Path("rules", name).write_text(name)
+    os.symlink("a", "rules/link")
+
+
+def read_rules(_):
+    return sorted((path.name, path.is_dir() or path.read_text()) for path in Path("rules").iterdir())
+
+
+@program
+def initializer_writes_files(_here):
+    return in_turn(read_rules, initializer=unpack)
+
+
+def make_database():
+    with contextlib.closing(sqlite3.connect("cache.db")) as database:
+        database.execute("create table seen (number)")
+
+
+def insert(number):
+    with contextlib.closing(sqlite3.connect("cache.db")) as database, database:
+        database.execute("insert into seen values (?)", (number,))
+        return database.execute("select count(*) from seen").fetchone()
+
+
+@program
+def calls_change_its_files(_here):
+    return in_turn(insert, initializer=make_database)
+
+
+def enter_own_directory():
+    unpack()
+    os.chdir("rules")
+
+
+def read_a(_):
+    return Path("a").read_text()
+
+
+@program
+def initializer_changes_directory(_here):
+    return in_turn(read_a, initializer=enter_own_directory)
+
+
+def fail_or_predict(number):
+    seen = predict(number)
+    if number == 1:
+        raise KeyError(number)
+    return seen
+
+
+@program
+def state_after_a_failed_call(_here):
+    return in_turn(fail_or_predict, initializer=load, initargs=(5,))
+
+
+@program
+def initializer_raises(_here):
+    return once(abs, 1, initializer=int, initargs=("x",))
+
+
+@program
+def initializer_exits(_here):
+    with pool(initializer=sys.exit) as executor:
+        return isinstance(executor.submit(abs, 1).exception(), RuntimeError)
+
+
+@program
+def initializer_dies(_here):
+    return once(abs, 1, initializer=os._exit, initargs=(3,))
+
+
+@program
+def initializer_is_not_callable(_here):
+    return outcome(partial(pool, initializer=3))
+
+
+class Settings:
+    names = []  # noqa: RUF012
+
+
+def name_one():
+    Settings.names.append("one")
+
+
+def read_names(_):
+    return Settings.names
+
+
+def count_names(_):
+    return len(Settings.names)
+
+
+@program
+def initializer_changes_a_class(_here):
+    with pool(initializer=name_one) as executor:
+        return [executor.submit(function, 0).result() for function in (read_names, count_names, read_names)]
+
+
+# ---------------------------------------------------------------- the end of a worker
+
+
+def open_shard(here, closing):
+    global shard
+    shard = gzip.open(f"{here}/shard.{os.getpid()}", "wt")  # noqa: SIM115
+    if closing == "atexit":
+        atexit.register(shard.close)
+    elif closing == "finalizer":
+        Finalize(None, shard.close, exitpriority=1)
+
+
+def open_plain_shard(here):
+    global shard
+    shard = open(f"{here}/shard.{os.getpid()}", "w")  # noqa: SIM115
+
+
+def write(number):
+    print(number, file=shard)
+
+
+def write_shards(here, read, **options):
+    with pool(2, **options) as executor:
+        list(executor.map(write, range(6)))
+    return sorted(line for path in Path(here).glob("shard.*") for line in read(path.read_bytes()).split())
+
+
+@program
+def atexit_closes_a_file(here):
+    return write_shards(here, gzip.decompress, initializer=open_shard, initargs=(here, "atexit"))
+
+
+@program
+def finalizer_closes_a_file(here):
+    return write_shards(here, gzip.decompress, initializer=open_shard, initargs=(here, "finalizer"))
+
+
+@program
+def file_is_left_open(here):
+    return write_shards(here, bytes, initializer=open_plain_shard, initargs=(here,))
+
+
+@program
+def file_is_left_open_in_short_lives(here):
+    return write_shards(here, bytes, initializer=open_plain_shard, initargs=(here,), max_tasks_per_child=1)
+
+
+def save_count_at_exit(here):
+    atexit.register(lambda: Path(here, "count").write_text(str(count)))
+    load(1)
+
+
+@program
+def atexit_sees_what_calls_have_assigned(here):
+    in_turn(predict, initializer=save_count_at_exit, initargs=(here,))
+    return Path(here, "count").read_text()
+
+
+def touch_at_exit(path):
+    atexit.register(Path(path).touch)
+
+
+@program
+def atexit_in_short_lives(here):
+    once(abs, 1, initializer=touch_at_exit, initargs=(f"{here}/mark",), max_tasks_per_child=1)
+    return Path(here, "mark").exists()
+
+
+@program
+def atexit_of_a_call(here):
+    once(touch_at_exit, f"{here}/mark")
+    return Path(here, "mark").exists()
+
+
+def start_writer(here):
+    def write_in_the_end():
+        threading.main_thread().join()
+        Path(here, "mark").touch()
+
+    threading.Thread(target=write_in_the_end).start()
+
+
+@program
+def thread_is_awaited(here):
+    once(abs, 1, initializer=start_writer, initargs=(here,))
+    return Path(here, "mark").exists()
+
+
+@program
+def shutdown_without_waiting(here):
+    executor = pool(initializer=touch_at_exit, initargs=(f"{here}/mark",))
+    future = executor.submit(abs, -1)
+    executor.shutdown(wait=False)
+    await_file(f"{here}/mark")
+    return future.result(), outcome(executor.submit, abs, 1)
+
+
+def hold(here):
+    Path(here, "started").touch()
+    await_file(f"{here}/go")
+
+
+@program
+def cancel_a_running_call(here):
+    with pool() as executor:
+        future = executor.submit(hold, here)
+        await_file(f"{here}/started")
+        was_cancelled = future.cancel()
+        Path(here, "go").touch()
+    return was_cancelled
+
+
+@program
+def queued_calls_look_running(here):
+    with pool() as executor:
+        futures = [executor.submit(hold, here) for _ in range(9)]
+        getattr(executor, "flush", tuple)()
+        await_file(f"{here}/started")
+        is_running = futures[-1].running()
+        Path(here, "go").touch()
+    return is_running
+
+
+@program
+def worker_dies(_here):
+    with pool() as executor:
+        return outcome(executor.submit(os._exit, 1).result), outcome(lambda: executor.submit(abs, -1).result())
+
+
+def pid(_):
+    return os.getpid()
+
+
+@program
+def two_tasks_a_child(_here):
+    return len(set(in_turn(pid, 4, max_tasks_per_child=2)))
+
+
+# ---------------------------------------------------------------- calls
+
+
+@program
+def map_keeps_the_order(_here):
+    with pool(2) as executor:
+        return list(executor.map(pow, range(9), range(7), chunksize=3))
+
+
+@program
+def map_stops_at_an_error(_here):
+    with pool(2) as executor:
+        values = executor.map(int, ["1", "x", "3"])
+        return [outcome(next, values) for _ in range(3)]
+
+
+@program
+def call_exits(_here):
+    return once(sys.exit, 3)
+
+
+@program
+def cause_of_an_error(_here):
+    with pool() as executor:
+        return type(executor.submit(int, "x").exception().__cause__).__name__
+
+
+@program
+def argument_cannot_be_pickled(_here):
+    with pool() as executor:
+        return outcome(lambda: type(executor.submit(abs, threading.Lock()).exception()).__name__ + " of the future")
+
+
+@program
+def lambda_is_called(_here):
+    return once(lambda: 1)
+
+
+@program
+def global_of_the_caller(_here):
+    load(7)
+    return once(predict, 1)
+
+
+def next_count(_):
+    global count
+    count += 1
+    return count
+
+
+@program
+def state_without_an_initializer(_here):
+    return in_turn(next_count)
+
+
+string.set_by_the_script = True
+
+
+def has_patch():
+    return hasattr(string, "set_by_the_script")
+
+
+@program
+def module_is_patched_by_the_script(_here):
+    return once(has_patch)
+
+
+@program
+def working_directory(_here):
+    return once(os.getcwd) == os.getcwd()
+
+
+@program
+def variable_of_the_caller(_here):
+    os.environ["COLOUR"] = "red"
+    return once(os.getenv, "COLOUR")
+
+
+decimal.getcontext().prec = 5
+
+
+def third():
+    return decimal.Decimal(1) / 3
+
+
+@program
+def context_is_set_by_the_script(_here):
+    return once(third)
+
+
+@program
+def call_prints(_here):
+    return once(print, "hello")
+
+
+async def answer():
+    return 42
+
+
+@program
+def coroutine_function(_here):
+    return once(answer)
+
+
+# ---------------------------------------------------------------- joblib
+
+
+def set_variable(value):
+    os.environ["PRECISION"] = value
+
+
+@program
+def joblib_initializer(_here):
+    return parallel(initializer=set_variable, initargs=("double",))(calls(os.getenv, ["PRECISION"] * 3))
+
+
+@program
+def joblib_initializer_in_a_block(_here):
+    with parallel(initializer=set_variable, initargs=("double",)) as run:
+        return [run(calls(os.getenv, ["PRECISION"] * 3)) for _ in range(2)]
+
+
+@program
+def joblib_initializer_sets_a_module(_here):
+    return parallel(initializer=sys.setrecursionlimit, initargs=(4321,))(calls(recursion_limit, range(3)))
+
+
+def recursion_limit(_):
+    return sys.getrecursionlimit()
+
+
+@program
+def joblib_unknown_argument(_here):
+    return outcome(lambda: parallel(colour="red")(calls(abs, [1])))
+
+
+@program
+def joblib_goes_on_after_an_error(_here):
+    run = parallel()
+    return outcome(run, calls(int, ["1", "x"])), run(calls(int, ["1", "2"]))
+
+
+@program
+def joblib_generator(_here):
+    return list(parallel(return_as="generator", batch_size=2, max_nbytes=None)(calls(abs, range(-5, 0))))
+
+
+if __name__ == "__main__":
+    print(PROGRAMS[sys.argv[2]](sys.argv[3]))  # noqa: T201
