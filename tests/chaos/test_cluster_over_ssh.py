@@ -362,13 +362,17 @@ def states(client: Client) -> dict[str, str]:
     return {host.name: host.state for host in client.hosts()}
 
 
-def test_the_only_copies_of_checkpoints_follow_their_hosts_to_new_names_and_directories(
+ONE_COPY = {"max_blob_bytes": 2**21, "copies": 1}
+
+
+@pytest.fixture
+def with_only_copies(
     needs: Callable[..., None], tmp_path: Path, environments: Path
-) -> None:
+) -> Iterator[tuple[Lab, Callable[[], None]]]:
+    """A lab whose hosts each have the only copy of a checkpoint, and what applies its file and reads these."""
     needs("sshd", "ssh", "ssh-keygen")
-    settings = {"max_blob_bytes": 2**21, "copies": 1}
     with lab("a b", tmp_path, environments) as made:
-        made.write({"m1": "a"}, {"h1": "a", "h2": "b", "h3": "b"}, **settings)
+        made.write({"m1": "a"}, {"h1": "a", "h2": "b", "h3": "b"}, **ONE_COPY)
         made.ctl("init")
         made.ctl("up", "--offline", "--no-autostart")
         with made.client() as client:
@@ -384,43 +388,41 @@ def test_the_only_copies_of_checkpoints_follow_their_hosts_to_new_names_and_dire
                     saved = job.checkpoint(tempfile.mkdtemp(dir=tmp_path))
                     assert hashlib.sha256((saved / "weights").read_bytes()).hexdigest() in (saved / "sum").read_text()
 
-            made.write({"m1": "a"}, {"h2": "a", "h4": "b", "h5": "b"}, **settings)
-            apply_the_file()
-            assert states(client) == dict.fromkeys(("h2", "h4", "h5"), "up")
-
-            made.ctl("down")
-            made.write({"m1": "a"}, {"h4": "a", "h2": "b", "h6": "b"}, **settings)
-            made.ssh.stop("b")
-            made.ctl("up", "--no-autostart", code=1)
-            made.ssh.start("b")
-            made.ssh.wait("b")
-            apply_the_file()
-
-            # The former names leave the cluster while their machine is off, and the new ones have had blobs before.
-            made.ctl("down")
-            made.write({"m1": "a"}, {"h4": "a", "h3": "b", "h5": "b"}, **settings)
-            made.ssh.stop("b")
-            made.ctl("up", "--no-autostart", code=1)
-            for name in ("h2", "h6"):
-                client.remove_host(name, force=True)
-            for name in ("h3", "h5"):
-                (made.ssh.home("b") / f".local/state/depalma/agent-{name}/blobs").mkdir(exist_ok=True)
-            made.ssh.start("b")
-            made.ssh.wait("b")
-            apply_the_file()
-
-            made.change(lambda config: [host.update(dir=f"~/moved-{host['name']}") for host in config["hosts"]])
-            apply_the_file()
-
-            # No directory changes, so nothing is left in the one that the neighbour uses.
-            made.change(lambda config: [host.update(name=f"new-{host['name']}") for host in config["hosts"]])
-            apply_the_file()
-
-            made.change(lambda config: config["hosts"][0].update(dir="~moved-h4"))
-            made.ctl("up", "--no-autostart", code=1)
-            made.change(lambda config: config["hosts"][0].update(dir="~/moved-h4"))
-            apply_the_file()
+            yield made, apply_the_file
         made.ctl("down")
+
+
+def test_the_only_copies_of_checkpoints_follow_their_hosts_to_new_names(with_only_copies: Any) -> None:
+    made, apply_the_file = with_only_copies
+    made.write({"m1": "a"}, {"h2": "a", "h4": "b", "h5": "b"}, **ONE_COPY)
+    apply_the_file()
+    with made.client() as client:
+        assert states(client) == dict.fromkeys(("h2", "h4", "h5"), "up")
+
+        # While b is off, one of its names moves and the other leaves the cluster. Its new names have had blobs before.
+        made.ctl("down")
+        made.write({"m1": "a"}, {"h4": "a", "h2": "b", "h3": "b"}, **ONE_COPY)
+        made.ssh.stop("b")
+        made.ctl("up", "--no-autostart", code=1)
+        client.remove_host("h5", force=True)
+    for name in ("h2", "h3"):
+        (made.ssh.home("b") / f".local/state/depalma/agent-{name}/blobs").mkdir(exist_ok=True)
+    made.ssh.start("b")
+    made.ssh.wait("b")
+    apply_the_file()
+
+
+def test_the_only_copies_of_checkpoints_follow_their_hosts_to_new_directories(with_only_copies: Any) -> None:
+    made, apply_the_file = with_only_copies
+    made.change(lambda config: [host.update(dir=f"~/moved-{host['name']}") for host in config["hosts"]])
+    apply_the_file()
+
+    made.change(lambda config: config["hosts"][0].update(dir="~moved-h1"))
+    made.ctl("up", "--no-autostart", code=1)
+    made.change(lambda config: config["hosts"][0].update(dir="~/moved-h1"))
+    # No directory changes, so nothing is left in the one that the neighbour uses.
+    made.change(lambda config: [host.update(name=f"new-{host['name']}") for host in config["hosts"]])
+    apply_the_file()
 
 
 def test_hosts_that_the_file_does_not_name(needs: Callable[..., None], tmp_path: Path, environments: Path) -> None:
