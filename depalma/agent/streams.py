@@ -39,6 +39,7 @@ class _OpenStream:
         self.is_started = False
         self.guest = wanted.guest if isinstance(wanted, OpenTunnel) else ""
         self.user = ""  #: the guest or else the job's user, once the stream has started
+        self.channels: Channels | None = None  #: of a tunnel that has started
         self.ticket = ""
         self.connection: asyncio.Task[None] | None = None
         self.was_closed = asyncio.Event()  #: the leader says so of the user's side
@@ -89,7 +90,12 @@ class Streams:
         for entry in self._open.values():
             if isinstance(entry.wanted, OpenTunnel) and self._running(entry.ref) is None:
                 job, task, attempt = entry.ref
-                entry.stream.finish(f"attempt {attempt} of task {job}.{task} does not run any more, or not yet")
+                reason = f"attempt {attempt} of task {job}.{task} does not run any more, or not yet"
+                if entry.channels is None or not entry.channels.can_wind_down:
+                    entry.stream.finish(reason)
+                elif not entry.channels.retired.is_set():
+                    entry.channels.wind_down(reason)
+                    self._spawn(port_channels.finish_after_last_answers(entry.stream, entry.channels, reason))
 
     def forget_all(self) -> None:
         """Ends all streams: everything was killed, or is about to be."""
@@ -164,7 +170,8 @@ class Streams:
             if (attempt := self._running(entry.ref)) is not None:
                 attempt.was_used = True
 
-        Channels(entry.stream, serve).on_data = note_use
+        entry.channels = Channels(entry.stream, serve)
+        entry.channels.on_data = note_use
 
     async def _serve(self, entry: _OpenStream, channel: Channel) -> None:
         try:

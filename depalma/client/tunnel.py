@@ -21,6 +21,16 @@ class Tunnel:
         self.granted = granted
         self._stream = stream
         self._channels = Channels(stream)
+        self._channels.offer_winding_down()
+
+    @property
+    def is_retired(self) -> bool:
+        """Whether it takes no new connections. Those that are open may still bring their last answers."""
+        return self.is_over or self._channels.retired.is_set()
+
+    async def wait_retired(self) -> None:
+        """Returns once it takes no new connections."""
+        await self._channels.retired.wait()
 
     @property
     def is_over(self) -> bool:
@@ -36,6 +46,10 @@ class Tunnel:
     async def open(self, port: str) -> Channel:
         """Returns a connection to the port of this name. Errors: ChannelError."""
         return await self._channels.open(port)
+
+    async def check(self, port: str) -> None:
+        """Returns if a server listens on that port. Errors: ChannelError."""
+        (await self._channels.open(port, only_asks=True)).close()
 
 
 @contextlib.asynccontextmanager

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 
 import click
 
@@ -82,3 +82,20 @@ def beside_job(session: CliSession, job: int, names: Sequence[str], *, in_termin
     with closing(Forwarder(session.connections, Target(job), ports, observer)) as forwarder:
         forwarder.ended.add_done_callback(warn)
         yield
+        if forwarder.has_connections and _has_ended(session, job):  # They may still bring its last answers.
+            wait_for_end(forwarder)
+
+
+def wait_for_end(forwarder: Forwarder) -> None:
+    """Returns when it has stopped by itself."""
+    while not forwarder.ended.done():
+        with suppress(TimeoutError):  # On Windows, Ctrl-C does not interrupt a wait without end.
+            forwarder.ended.exception(timeout=1.0)
+
+
+def _has_ended(session: CliSession, job: int) -> bool:
+    try:
+        session.run(Target(job).find())
+    except DepalmaError as error:
+        return isinstance(error, Rejected) and error.code == ENDED
+    return False

@@ -24,6 +24,11 @@ _BUDGET_BYTES, _BUDGET_SHARES = 32 * 1024 * 1024, 8
 _SMALL_BYTES = 4096
 _TEXT_BYTES = 2000
 _OPEN, _ACCEPT, _DATA, _CREDIT, _EOF, _CLOSE = range(6)
+#: These two name no open channel, so that an end before 0.6 passes over them. WIND_DOWN from the client says that it
+#: knows of winding down, and from the agent that this begins. ASK comes before the OPEN of a channel that `only_asks`.
+_WIND_DOWN, _ASK = 6, 7
+#: So long a reader has for the rest of its answers, once the attempt has ended.
+LAST_ANSWERS_S = 600
 _HEADER = struct.Struct("!BQ")  #: kind, and number of the channel
 
 
@@ -36,14 +41,30 @@ class Channel:
 
     def __init__(self, channels: Channels, number: int, target: str) -> None:
         self.target = target  #: the name of the port
+        self.only_asks = False  #: whether a server listens; no bytes will follow
+        self.written_bytes = 0
         self._channels = channels
         self._number = number
         self._unread: deque[bytes] = deque()
         self._window_bytes = self._may_receive_bytes = self._may_send_bytes = FIRST_WINDOW_BYTES
         self._uncredited_bytes = 0
-        self._is_accepted = self._at_eof = False
+        self._is_accepted = self._at_eof = self._has_written_eof = False
         self._error: str | None = None  #: once either end has closed it; empty if all went well
-        self._readable, self._writable = asyncio.Event(), asyncio.Event()
+        self._readable, self._writable, self._has_ended = asyncio.Event(), asyncio.Event(), asyncio.Event()
+
+    @property
+    def may_write(self) -> bool:
+        """Whether this end may have more to send."""
+        return self._error is None and not self._has_written_eof
+
+    @property
+    def is_held_up(self) -> bool:
+        """Whether the other end has to read before more can be sent."""
+        return not self._may_send_bytes
+
+    async def wait_ended(self) -> None:
+        """Returns when nothing more comes or goes. What has come can still be read."""
+        await self._has_ended.wait()
 
     def accept(self) -> None:
         """Tells the end that opened it that it is connected."""
@@ -87,6 +108,7 @@ class Channel:
                 raise ChannelError(self._error or "the connection is closed")
             if size := min(len(rest), self._may_send_bytes, CHUNK_BYTES):
                 self._may_send_bytes -= size
+                self.written_bytes += size
                 self._send(_DATA, rest[:size])
                 rest = rest[size:]
             else:
@@ -95,6 +117,7 @@ class Channel:
 
     def write_eof(self) -> None:
         """Says that nothing more is written; reading goes on."""
+        self._has_written_eof = True
         self._send(_EOF)
 
     def close(self, error: str = "") -> None:
@@ -113,6 +136,7 @@ class Channel:
         """Notes that nothing more comes or goes."""
         if self._error is None:
             self._error = error
+        self._has_ended.set()
         self._readable.set()
         self._writable.set()
 
@@ -148,18 +172,36 @@ class Channels:
         self.by_number: dict[int, Channel] = {}
         self.spare_bytes = _BUDGET_BYTES
         self.on_data: Callable[[], None] = lambda: None
+        self.retired = asyncio.Event()  #: no channel can be opened any more
+        self.can_wind_down = False  #: the client has said so
+        self._asking: int | None = None
         self._stream = stream
         self._on_open = on_open
         self._numbers = itertools.count(1)
         self._error = ""
         stream.on_message = self._take
 
-    async def open(self, target: str) -> Channel:
+    def offer_winding_down(self) -> None:
+        """Tells the agent that this client goes on with another stream for new connections when `retired` is set."""
+        self.send(_WIND_DOWN, 0, b"")
+
+    def wind_down(self, reason: str) -> None:
+        """Refuses new channels at both ends. Those that are open go on."""
+        self._retire(reason)
+        self.send(_WIND_DOWN, 0, reason.encode(errors="replace")[:_TEXT_BYTES])
+
+    def _retire(self, reason: str) -> None:
+        self._error = reason or "the tunnel is closed"
+        self.retired.set()
+
+    async def open(self, target: str, *, only_asks: bool = False) -> Channel:
         """Returns a channel that the other end has accepted. Errors: ChannelError."""
         if refusal := self._refusal():
             raise ChannelError(refusal)
         number = next(self._numbers)
         channel = self.by_number[number] = Channel(self, number, target)
+        if only_asks:
+            self.send(_ASK, number, b"")
         self.send(_OPEN, number, target.encode(errors="replace")[:_TEXT_BYTES])
         try:
             await channel.accepted()
@@ -170,7 +212,7 @@ class Channels:
 
     def ended(self) -> None:
         """Breaks all channels, as the stream is over."""
-        self._error = self._stream.reason or "the tunnel is closed"
+        self._retire(self._stream.reason)
         for channel in self.by_number.values():
             channel.ended(self._error)
 
@@ -188,11 +230,18 @@ class Channels:
         (kind, number), body = _HEADER.unpack_from(message), message[_HEADER.size :]
         if number in self.by_number:
             self.by_number[number].take(kind, body)
+        elif kind == _WIND_DOWN and self._on_open is None:
+            self._retire(_text(body))
+        elif kind == _WIND_DOWN:
+            self.can_wind_down = True
+        elif kind == _ASK:
+            self._asking = number
         elif kind == _OPEN and self._on_open is not None:  # other messages were under way when their channel closed
             if refusal := self._refusal():
                 self.send(_CLOSE, number, refusal.encode())
             else:
                 channel = self.by_number[number] = Channel(self, number, _text(body))
+                channel.only_asks = number == self._asking
                 self._on_open(channel)
 
 

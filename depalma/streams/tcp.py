@@ -24,8 +24,13 @@ async def join(connection: socket.socket, channel: Channel) -> None:
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         async with asyncio.TaskGroup() as group:
             outward = group.create_task(_to_channel(connection, channel))
-            inward = group.create_task(_to_socket(channel, connection))
-        is_complete = outward.result() and inward.result()
+            is_delivered = await _to_socket(channel, connection)
+            if is_delivered:  # A program may keep its socket for ever, although nobody is left to hear it.
+                ending = group.create_task(channel.wait_ended())
+                await asyncio.wait([outward, ending], return_when=asyncio.FIRST_COMPLETED)
+                outward.cancel()
+                ending.cancel()
+        is_complete = is_delivered and (outward.cancelled() or outward.result())
     except* OSError:
         pass  # The reset below tells both programs.
     finally:

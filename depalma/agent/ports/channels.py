@@ -3,19 +3,25 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import errno
 import os
 import socket
 
 from depalma.agent.core.events import LocalAttempt
+from depalma.agent.ports.listeners import is_listening
 from depalma.model.ports import port_number
 from depalma.streams import tcp
-from depalma.streams.channels import Channel
+from depalma.streams.channels import LAST_ANSWERS_S, Channel, Channels
+from depalma.streams.stream import Stream
 
 #: A server that is told to listen on `localhost` may take either.
 _LOOPBACK = ((socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::1"))
 #: A connection waits only while the server's backlog is full.
 _CONNECT_S = 60.0
+#: The socket of a dead server gives its rest at once, so one that is silent for so many looks belongs to a program
+#: outside the task. They are counted, not timed, as the agent may have been stopped itself.
+_SILENT_LOOKS, _LOOK_S = 100, 0.05
 
 
 async def serve(attempt: LocalAttempt, channel: Channel, *, is_guest: bool) -> None:
@@ -32,6 +38,9 @@ async def serve(attempt: LocalAttempt, channel: Channel, *, is_guest: bool) -> N
     if port is None:
         channel.close(f"{task} has no port {channel.target[:40]!r}")
         return
+    if channel.only_asks and await asyncio.to_thread(is_listening, port):
+        channel.accept()  # A server that takes one connection only would have spent it on this question.
+        return
     where = f"port {channel.target} (localhost:{port})" if channel.target in attempt.ports else f"localhost:{port}"
     try:
         async with asyncio.timeout(_CONNECT_S):
@@ -43,6 +52,24 @@ async def serve(attempt: LocalAttempt, channel: Channel, *, is_guest: bool) -> N
     else:
         channel.accept()
         await tcp.join(connection, channel)
+
+
+async def finish_after_last_answers(stream: Stream, channels: Channels, reason: str) -> None:
+    """Finishes the tunnel of an ended attempt when its servers' sockets are empty, or after `LAST_ANSWERS_S`.
+
+    The kernel keeps what a server has sent before it exited, and the windows of the channels still hold.
+    """
+    silent_looks, written_bytes = 0, 0
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(LAST_ANSWERS_S):
+            while silent_looks < _SILENT_LOOKS and not stream.over.is_set():
+                if not (sending := [each for each in channels.by_number.values() if each.may_write]):
+                    break
+                before, written_bytes = written_bytes, sum(each.written_bytes for each in sending)
+                is_busy = written_bytes != before or any(each.is_held_up for each in sending)
+                silent_looks = 0 if is_busy else silent_looks + 1
+                await asyncio.sleep(_LOOK_S)
+    stream.finish(reason)
 
 
 async def _connect(port: int) -> socket.socket:

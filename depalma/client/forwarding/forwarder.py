@@ -1,7 +1,8 @@
 """Listens on this machine's loopback, and carries each connection to wherever a task runs at that moment.
 
 One tunnel serves all connections to an attempt, and resumes by itself after a cut or a change of leader. When the
-attempt is over, the task is looked up again. All of it runs in a thread of its own, so that the program may block.
+attempt is over, the task is looked up again, while the old tunnel brings what the server has sent last. All of it runs
+in a thread of its own, so that the program may block.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ import socket
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future
+from typing import Any
 
 from depalma.client import api_call
 from depalma.client.forwarding.target import ENDED, Target
@@ -21,7 +23,7 @@ from depalma.client.tunnel import Tunnel, open_tunnel
 from depalma.errors import DepalmaError, Rejected
 from depalma.model.views import ExecGranted
 from depalma.streams import tcp
-from depalma.streams.channels import MAX_CHANNELS, Channel, ChannelError
+from depalma.streams.channels import LAST_ANSWERS_S, MAX_CHANNELS, Channel, ChannelError
 
 LOOPBACK = "127.0.0.1"
 #: So long a new connection waits for a task that is moving, or for a server that is starting.
@@ -76,9 +78,15 @@ class Forwarder:
         self._tunnel: Tunnel | None = None
         self._closing: Future[None] = Future()
         self._room = asyncio.Semaphore(MAX_CHANNELS)  # Further connections wait in the backlog.
-        self._carriers: set[asyncio.Task[None]] = set()
+        self._carriers: dict[asyncio.Task[Any], Tunnel | None] = {}  #: with its tunnel, once it has a channel
+        self._retiring: set[asyncio.Task[None]] = set()
         self._thread = threading.Thread(target=self._run, name="depalma-forward", daemon=True)
         self._thread.start()
+
+    @property
+    def has_connections(self) -> bool:
+        """Whether any is open."""
+        return bool(self._carriers)
 
     def close(self) -> None:
         """Stops listening, and cuts the open connections."""
@@ -98,7 +106,20 @@ class Forwarder:
 
     async def _serve(self) -> None:
         """Ends by an error or by cancellation; `asyncio.run` then cancels what is left."""
-        await asyncio.gather(asyncio.wrap_future(self._closing), self._follow_task(), *map(self._accept, self._ports))
+        await asyncio.gather(asyncio.wrap_future(self._closing), self._forward())
+
+    async def _forward(self) -> None:
+        accepting = asyncio.gather(*map(self._accept, self._ports))
+        try:
+            await asyncio.gather(self._follow_task(), accepting)
+        except Rejected as error:
+            if error.code == ENDED:
+                accepting.cancel()
+                await asyncio.wait([accepting])
+                for port in self._ports:
+                    port.listener.close()
+                await asyncio.gather(*self._retiring)
+            raise
 
     # ------------------------------------------------------------ the task
 
@@ -108,8 +129,12 @@ class Forwarder:
         pauses = _pauses()
         while True:
             try:
-                async with open_tunnel(self._connections, self._grant) as tunnel:
+                async with contextlib.AsyncExitStack() as opened:
+                    tunnel = await opened.enter_async_context(open_tunnel(self._connections, self._grant))
                     await self._use(tunnel)
+                    retiring = asyncio.create_task(self._retire(tunnel, opened.pop_all()))
+                    self._retiring.add(retiring)
+                    retiring.add_done_callback(self._retiring.discard)
             except DepalmaError as error:
                 if isinstance(error, Rejected) and error.code not in passing:
                     raise
@@ -122,24 +147,32 @@ class Forwarder:
     async def _use(self, tunnel: Tunnel) -> None:
         self._tunnel = tunnel
         try:
-            await asyncio.gather(tunnel.wait_over(), *(self._await_server(tunnel, port) for port in self._ports))
+            await asyncio.gather(tunnel.wait_retired(), *(self._await_server(tunnel, port) for port in self._ports))
         finally:
             for port in self._ports:
                 port.answers.clear()
+
+    async def _retire(self, tunnel: Tunnel, opened: contextlib.AsyncExitStack) -> None:
+        """Returns when the connections of a tunnel have had their last answers, or their time for that."""
+        async with opened:
+            await tunnel.wait_over()
+        if carriers := [carrier for carrier, its in self._carriers.items() if its is tunnel]:
+            await asyncio.wait(carriers, timeout=LAST_ANSWERS_S)
+        for carrier in carriers:
+            carrier.cancel()
 
     async def _await_server(self, tunnel: Tunnel, port: LocalPort) -> None:
         waited_s = 0.0
         for pause_s in _pauses():
             try:
-                channel = await tunnel.open(port.remote)
+                await tunnel.check(port.remote)
                 break
             except ChannelError as error:
-                if tunnel.is_over:
+                if tunnel.is_retired:
                     return
                 self._observer.silent(port, str(error), waited_s)
             await asyncio.sleep(pause_s)
             waited_s += pause_s
-        channel.close()
         port.answers.set()
         self._observer.answered(port, tunnel.granted)
 
@@ -156,24 +189,26 @@ class Forwarder:
                 await asyncio.sleep(_LONGEST_PAUSE_S)
                 continue
             carrier = asyncio.create_task(self._carry(connection, port))
-            self._carriers.add(carrier)
-            carrier.add_done_callback(self._carriers.discard)
+            self._carriers[carrier] = None
+            carrier.add_done_callback(self._carriers.pop)
             await asyncio.sleep(0)  # The carrier takes its room, and owns the socket, before the next one is accepted.
 
     async def _carry(self, connection: socket.socket, port: LocalPort) -> None:
         with connection:
             async with self._room:
                 try:
-                    channel = await self._open(port)
+                    tunnel, channel = await self._open(port)
                 except ChannelError as error:
                     self._observer.refused(str(error))
                     tcp.reset_on_close(connection)
                 except TimeoutError:  # The observer has been told why.
                     tcp.reset_on_close(connection)
                 else:
+                    if carrier := asyncio.current_task():
+                        self._carriers[carrier] = tunnel
                     await tcp.join(connection, channel)
 
-    async def _open(self, port: LocalPort) -> Channel:
+    async def _open(self, port: LocalPort) -> tuple[Tunnel, Channel]:
         """Returns a channel to the current attempt, or to the next one. Errors: ChannelError, TimeoutError."""
         while True:
             async with asyncio.timeout(_HOLD_S):
@@ -181,9 +216,9 @@ class Forwarder:
             tunnel = self._tunnel
             assert tunnel is not None
             try:
-                return await tunnel.open(port.remote)
+                return tunnel, await tunnel.open(port.remote)
             except ChannelError:
-                if not tunnel.is_over:
+                if not tunnel.is_retired:
                     raise
             await asyncio.sleep(_FIRST_PAUSE_S)
 

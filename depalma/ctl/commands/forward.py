@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from contextlib import AbstractContextManager, closing, nullcontext, suppress
+from contextlib import AbstractContextManager, closing, nullcontext
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -46,7 +46,7 @@ def forward(session: CliSession, job: str, port: str) -> None:
     So give the server a password.
     """
     from depalma.client.forwarding.forwarder import Forwarder, LocalPort
-    from depalma.ctl.forwarding import Narrator
+    from depalma.ctl.forwarding import Narrator, wait_for_end
     from depalma.ctl.render.output import print_document
 
     def announce(local: LocalPort, task: ExecGranted) -> None:
@@ -61,9 +61,7 @@ def forward(session: CliSession, job: str, port: str) -> None:
     ports = [LocalPort(name, local_number) for name in session.run(target.ports(remote))]
     narrator = Narrator(session, announce, watches_job=False)
     with signals_raise(), closing(Forwarder(session.connections, target, ports, narrator)) as forwarder:
-        while not forwarder.ended.done():
-            with suppress(TimeoutError):  # On Windows, Ctrl-C does not interrupt a wait without end.
-                forwarder.ended.exception(timeout=1.0)
+        wait_for_end(forwarder)
         forwarder.ended.result()
 
 
