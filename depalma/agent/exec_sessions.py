@@ -409,7 +409,7 @@ class ExecSessions:
         if isinstance(frame, OpenTerminal):
             return viewer(plan)
         if frame.argv == SSH_SERVER:
-            argv = server_command(in_image=plan.has_own_root)
+            argv = server_command(frame.terminal, in_image=plan.has_own_root)
         else:
             argv = frame.argv or self._shell(attempt, tty=frame.tty)
         extra = {"TERM": frame.terminal or "xterm"} if frame.tty else {}

@@ -11,17 +11,24 @@ import socket
 import sys
 import threading
 from contextlib import suppress
+from typing import BinaryIO, cast
 
 import asyncssh
 
-from depalma.agent.ssh.sessions import CHUNK_BYTES, run_session
+from depalma.agent.ssh.sessions import CHUNK_BYTES, Session, run_session, warn
+from depalma.model.ssh import SCP_IN_BOTH, SCP_IN_HOME
 
 #: OpenSSH would choose ChaCha20, which costs asyncssh much more for each packet.
 _CIPHERS = ("aes128-gcm@openssh.com", "aes256-gcm@openssh.com")
+_UNKNOWN_PLACE = (
+    "warning: this path is taken to start in the task's directory, even if it began with ~/; "
+    "for $HOME, use scp -O, rsync or an absolute path"
+)
+_TWO_PLACES = "error: scp cannot tell the task which paths start with ~/; use two commands, or scp -O"
 
 
 class _Server(asyncssh.SSHServer):
-    """Connects to whatever the task could. Requests to listen (`ssh -R`) are refused, as they are by default."""
+    """Connects to whatever the task could. Requests to listen (`ssh -R`) are refused."""
 
     def begin_auth(self, username: str) -> bool:
         return False
@@ -32,20 +39,74 @@ class _Server(asyncssh.SSHServer):
     def unix_connection_requested(self, dest_path: str) -> bool:
         return True
 
+    def server_requested(self, listen_host: str, listen_port: int) -> bool:
+        return _refuse_to_listen()
+
+    def unix_server_requested(self, listen_path: str) -> bool:
+        return _refuse_to_listen()
+
+
+def _refuse_to_listen() -> bool:
+    # ssh says so itself only at a level of logging that our entry turns off.
+    warn("ssh -R is refused, because it would listen on a shared host")
+    return False
+
 
 class _Files(asyncssh.SFTPServer):
+    """Serves sftp, and scp, whose relative paths start where `scp_place` says."""
+
+    def __init__(self, channel: asyncssh.SSHServerChannel[bytes], scp_place: str) -> None:
+        super().__init__(channel)
+        self._home = os.fsencode(os.environ["HOME"])
+        self._scp_place = scp_place
+        self._owes_warning = not scp_place
+
+    def map_path(self, path: bytes) -> bytes:
+        if os.path.isabs(path):
+            return path
+        if self._scp_place == SCP_IN_HOME:
+            return os.path.join(self._home, path)
+        if self._scp_place == SCP_IN_BOTH and self._has_two_places():
+            self.channel.write_stderr(f"{_TWO_PLACES}\n".encode())
+            raise asyncssh.SFTPFailure(_TWO_PLACES)
+        if self._owes_warning and self._has_two_places():
+            self._owes_warning = False
+            self.channel.write_stderr(f"{_UNKNOWN_PLACE}\n".encode())
+        return path
+
+    def _has_two_places(self) -> bool:
+        return os.path.realpath(self._home) != os.getcwdb()
+
+    def realpath(self, path: bytes) -> bytes:
+        self._owes_warning = False  # sftp begins by asking where it is, and scp never does.
+        return os.path.realpath(self.map_path(path))
+
+    def write(self, file_obj: object, offset: int, data: bytes) -> int:
+        """asyncssh would report success for the part that fits on a full disk."""
+        file, rest = cast(BinaryIO, file_obj), memoryview(data)
+        file.seek(offset)
+        while rest:
+            rest = rest[file.write(rest) :]
+        return len(data)
+
     def exit(self) -> None:
         self.channel.exit(0)  # Without an exit status, scp takes a complete copy for a failure.
 
 
-async def _serve(sock: socket.socket) -> None:
+async def _serve(sock: socket.socket, scp_place: str) -> None:
+    places = iter([scp_place])  # Later sessions are those of other programs, which share the connection.
+
+    async def run(session: Session) -> None:
+        next(places, "")
+        await run_session(session)
+
     connection = await asyncssh.run_server(
         sock,
         server_factory=_Server,
         server_host_keys=[asyncssh.generate_private_key("ssh-ed25519")],
         encryption_algs=_CIPHERS,
-        process_factory=run_session,
-        sftp_factory=_Files,
+        process_factory=run,
+        sftp_factory=lambda channel: _Files(channel, next(places, "")),
         encoding=None,
         line_editor=False,
         agent_forwarding=False,  # Other users' tasks may run under the same account, and could use the keys.
@@ -74,7 +135,7 @@ def _ensure_home() -> None:
         os.environ["HOME"] = os.environ["DEPALMA_SCRATCH"]
 
 
-def main() -> None:
+def main(scp_place: str) -> None:
     """Runs until the client leaves. The monitor then ends all that the connection has started."""
     _ensure_home()
     ours, servers = socket.socketpair()  # asyncssh needs a socket, and the standard streams are pipes.
@@ -83,7 +144,7 @@ def main() -> None:
     threading.Thread(target=_pass_input, args=(ours,), daemon=True).start()
     try:
         with servers:
-            asyncio.run(_serve(servers))
+            asyncio.run(_serve(servers, scp_place))
     except (asyncssh.Error, OSError) as error:
         sys.exit(f"the SSH connection to the task failed: {error}")
     finally:

@@ -6,6 +6,7 @@ import asyncio
 import os
 import shutil
 import signal
+import sys
 import termios
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
@@ -13,11 +14,17 @@ from io import FileIO
 
 import asyncssh
 
+from depalma.agent.ssh.background import is_alive_in, is_any_alive
+from depalma.agent.ssh.terminal_modes import set_modes
+
 CHUNK_BYTES = 256 * 1024
 _CANNOT_START = 126
 _LARGEST_SIDE = 0xFFFF
+_LOOK_S = 0.2
+_LEFT_BEHIND = "processes in the background end with this connection; use `depalmactl run --detach` to keep one"
 #: The leader of a new session opens the terminal, so that it becomes the controlling one.
 _ON_TERMINAL = ("/bin/sh", "-c", 'exec "$@" <>"$0" >&0 2>&0')
+_SIGNAL_NAMES = {each.value: each.name.removeprefix("SIG") for each in signal.Signals}
 
 Session = asyncssh.SSHServerProcess[bytes]
 
@@ -37,13 +44,28 @@ async def _run(session: Session) -> None:
     try:
         if session.subsystem:
             raise ValueError(f"there is no subsystem {session.subsystem!r}")
-        code = await (_with_pipes if session.term_type is None else _on_terminal)(session, argv, variables)
+        child = await (_with_pipes if session.term_type is None else _on_terminal)(session, argv, variables)
     except (OSError, ValueError) as error:
         if session.is_closing():
             return
         session.stderr.write(f"the command cannot be started: {error}\r\n".encode(errors="replace"))
-        code = _CANNOT_START
-    session.exit(code if code >= 0 else 128 - code)
+        session.exit(_CANNOT_START)
+        return
+    if is_any_alive(child.pid):
+        try:
+            session.stderr.write(f"warning: {_LEFT_BEHIND}\r\n".encode())
+        except BrokenPipeError:  # The output has ended.
+            warn(_LEFT_BEHIND)
+    if (code := await child.wait()) >= 0:
+        session.exit(code)
+    else:
+        session.exit_with_signal(_SIGNAL_NAMES.get(-code, "SIG@openssh.com"))
+
+
+def warn(text: str) -> None:
+    """Writes to the standard error of the program that has made the connection, whose terminal may be raw."""
+    with suppress(OSError):  # The connection has ended.
+        os.write(sys.stderr.fileno(), f"warning: {text}\r\n".encode())
 
 
 def _shell() -> str:
@@ -52,7 +74,7 @@ def _shell() -> str:
     return usable or shutil.which("bash") or "/bin/sh"
 
 
-async def _with_pipes(session: Session, argv: list[str], variables: dict[str, str]) -> int:
+async def _with_pipes(session: Session, argv: list[str], variables: dict[str, str]) -> asyncio.subprocess.Process:
     with ExitStack() as files:
         (its_in, stdin), (stdout, its_out), (stderr, its_err) = _pipe(files), _pipe(files), _pipe(files)
         with its_in, its_out, its_err:
@@ -61,11 +83,12 @@ async def _with_pipes(session: Session, argv: list[str], variables: dict[str, st
             )
         async with asyncio.TaskGroup() as copies:
             feeding = copies.create_task(_feed(session, stdin, child))
-            copies.create_task(_send(stderr, session.stderr))
-            await _send(stdout, session.stdout)
-            code = await child.wait()
+            await asyncio.gather(_send(stdout, session.stdout), _send(stderr, session.stderr))
+            if is_alive_in(child.pid, child.pid):  # It may wait for the answer of whoever reads its output.
+                session.stdout.write_eof()
+            await child.wait()
             feeding.cancel()
-        return code
+        return child
 
 
 def _pipe(files: ExitStack) -> tuple[FileIO, FileIO]:
@@ -73,10 +96,11 @@ def _pipe(files: ExitStack) -> tuple[FileIO, FileIO]:
     return files.enter_context(FileIO(reading)), files.enter_context(FileIO(writing, "w"))
 
 
-async def _on_terminal(session: Session, argv: list[str], variables: dict[str, str]) -> int:
+async def _on_terminal(session: Session, argv: list[str], variables: dict[str, str]) -> asyncio.subprocess.Process:
     near, far = os.openpty()
     with FileIO(near, "r+") as terminal, FileIO(far):
         _resize(terminal, session)
+        set_modes(far, session.term_modes)
         name = os.ttyname(far)
         variables |= {"TERM": session.term_type or "dumb", "SSH_TTY": name}
         child = await asyncio.create_subprocess_exec(
@@ -85,11 +109,11 @@ async def _on_terminal(session: Session, argv: list[str], variables: dict[str, s
         async with asyncio.TaskGroup() as copies:
             feeding = copies.create_task(_feed(session, terminal, child))
             sending = copies.create_task(_send(terminal, session.stdout))
-            code = await child.wait()
+            await child.wait()
             feeding.cancel()
             sending.cancel()
         session.stdout.write(_rest_of(terminal))
-        return code
+        return child
 
 
 def _rest_of(terminal: FileIO) -> bytes:
@@ -121,28 +145,39 @@ async def _send(file: FileIO, writer: asyncssh.SSHWriter[bytes]) -> None:
 
 
 async def _feed(session: Session, file: FileIO, child: asyncio.subprocess.Process) -> None:
-    """Passes on the client's input, signals and window sizes until either end closes."""
+    """Passes on the client's input, signals and window sizes until it is cancelled or the connection ends."""
     os.set_blocking(file.fileno(), False)
+    is_terminal, takes_input = file.isatty(), True
     with suppress(OSError, asyncssh.Error):
-        while not session.stdin.at_eof():
+        while True:
             try:
-                await _write(file, await session.stdin.read(CHUNK_BYTES))
+                data = await session.stdin.read(CHUNK_BYTES)
+                takes_input = takes_input and bool(data) and await _write(file, data)
+                if not takes_input and not is_terminal:
+                    file.close()
+                if not takes_input:  # After the end of the input, asyncssh does not wait for further requests.
+                    await asyncio.sleep(_LOOK_S)
             except asyncssh.TerminalSizeChanged:
-                if file.isatty():
+                if is_terminal:
                     _resize(file, session)
             except asyncssh.SignalReceived as received:
                 if child.returncode is None and (number := signal.Signals.__members__.get(f"SIG{received.signal}")):
                     os.killpg(child.pid, number)
             except asyncssh.BreakReceived:
                 continue  # It means something only on a serial line.
-    if not file.isatty():
+    if not is_terminal:
         file.close()
 
 
-async def _write(file: FileIO, data: bytes) -> None:
+async def _write(file: FileIO, data: bytes) -> bool:
+    """Returns whether the command still has its input open."""
     loop, left = asyncio.get_running_loop(), memoryview(data)
-    while left := left[file.write(left) or 0 :]:
-        await _ready(file, loop.add_writer, loop.remove_writer)
+    try:
+        while left := left[file.write(left) or 0 :]:
+            await _ready(file, loop.add_writer, loop.remove_writer)
+    except OSError:
+        return False
+    return True
 
 
 async def _ready(file: FileIO, watch: Callable[..., object], unwatch: Callable[[FileIO], object]) -> None:

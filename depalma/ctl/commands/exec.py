@@ -61,17 +61,9 @@ def exec_command(session: CliSession, /, target: ids.Target, words: tuple[str, .
     sys.exit(code)
 
 
-def run_in_task(
-    session: CliSession,
-    job: int,
-    task: int | None,
-    words: tuple[str, ...],
-    wants_tty: bool | None,
-    *,
-    patience_s: int = 0,
-) -> int:
+def run_in_task(session: CliSession, job: int, task: int | None, words: tuple[str, ...], wants_tty: bool | None) -> int:
     """Returns the exit code of a command that has our input and output. Exits if the user leaves."""
     from depalma.client.exec import ask
 
     on_tty = at_terminal() if wants_tty is None else wants_tty
-    return ExecTerminal(session, on_tty=on_tty, patience_s=patience_s).run(partial(ask, job, task, words))
+    return ExecTerminal(session, on_tty=on_tty).run(partial(ask, job, task, words))

@@ -10,18 +10,22 @@ import signal
 import stat
 import subprocess
 import sys
+from typing import TYPE_CHECKING
 
 import click
 
 from depalma.ctl import failures
 from depalma.ctl.command import PASS_THROUGH, command
-from depalma.ctl.commands.exec import run_in_task
 from depalma.ctl.commands.forward import task_of
 from depalma.ctl.failures import Failure
 from depalma.ctl.own_command import own_command
 from depalma.ctl.render.output import print_document
 from depalma.ctl.session import CliSession
-from depalma.model.ssh import SSH_SERVER
+from depalma.model.ssh import SCP_IN_BOTH, SCP_IN_HOME, SSH_SERVER
+
+if TYPE_CHECKING:
+    from depalma.client.api_call import ApiCall
+    from depalma.model.views import ExecGranted
 
 _DOMAIN = "depalma"
 _NOT_FOUND = 127
@@ -128,13 +132,37 @@ def _copy_output(child: subprocess.Popen[bytes]) -> None:
 
 
 def _be_proxy(session: CliSession, host: str) -> int:
+    from depalma.ctl import ssh_callers
+    from depalma.ctl.exec_terminal import ExecTerminal
     from depalma.model.stream_protocol import INTERACTIVE_PATIENCE_S
 
     job, task = task_of(session, host.rpartition(".")[0] or host)
-    code = run_in_task(session, job, task, SSH_SERVER, wants_tty=False, patience_s=INTERACTIVE_PATIENCE_S)
+    callers = ssh_callers.callers()
+    if ssh_callers.asks_for_agent(callers.get("ssh", [])):
+        session.warn("your agent is not forwarded, because other users' tasks on the host could use its keys")
+    place = ssh_callers.scp_place(callers.get("scp", []), host)
+    terminal = ExecTerminal(session, on_tty=False, patience_s=INTERACTIVE_PATIENCE_S)
+    code = terminal.run(lambda: _ask_for_server(session, job, task, place))
     if code == _NOT_FOUND:
         session.warn("ssh needs Depalma 0.4 or later on the task's host")
     return code
+
+
+def _ask_for_server(session: CliSession, job: int, task: int | None, scp_place: str) -> ApiCall[ExecGranted]:
+    from depalma.client import calls
+    from depalma.client.exec import ask
+    from depalma.model.features import LEVEL_0_6, level_of_release
+    from depalma.model.views import HostView
+
+    granted = yield from ask(job, task, SSH_SERVER, terminal=scp_place)
+    if scp_place in (SCP_IN_HOME, SCP_IN_BOTH):
+        host = yield from calls.typed(f"/v1/hosts/{granted.host}", HostView)
+        if level_of_release(host.version) < LEVEL_0_6:
+            session.warn(
+                f"host {granted.host} has Depalma {host.version}, where ~/ of scp is the task's directory; "
+                "for $HOME, use scp -O or rsync"
+            )
+    return granted
 
 
 def _settings(session: CliSession) -> dict[str, str]:
