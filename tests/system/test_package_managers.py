@@ -169,6 +169,22 @@ group.test.dependencies.cream = "*"
     same_packages()
 
 
+def test_poetry_without_a_lock(root, index, monkeypatch):
+    monkeypatch.setenv("UV_DEFAULT_INDEX", index)
+    more = f"""[dependency-groups]
+test = ["cream"]
+[tool.poetry]
+package-mode = false
+source = [{{name = "lab", url = "{index}"}}]
+group.dev.dependencies = {{apple = "^1.0", cake = {{version = "~1.0", extras = ["iced"]}}}}
+group.docs = {{optional = true, dependencies.nuts = "*"}}
+"""
+    write(root, {"pyproject.toml": pyproject("lab", "pie") + more})
+    at_home("poetry install")
+    os.remove("poetry.lock")
+    assert same_packages() == {"apple 1.0", "pie 1.0", "cake 1.0", "sugar 1.0", "cream 1.0"}
+
+
 def test_pdm(root, index):
     make_wheel(root / "vendor", "bought", "3.0")
     make_wheel(root.parent / "index/cuda/torch", "torch", "2.5+cu121")
@@ -208,13 +224,16 @@ python_version = "{PYTHON}"
     check_advice("Pipfile", "pipenv install", "pipenv lock")
 
 
-def test_pixi(root, index, tmp_path):
+def test_pixi(root, index, tmp_path, monkeypatch):
+    monkeypatch.setenv("CONDA_OVERRIDE_CUDA", "12")
     commit_all(write(tmp_path / "forked", library("forked")))
     write(root / "tools", library("tools"))
     manifest = f"""[workspace]
 channels = ["conda-forge"]
 platforms = ["{this_platform().conda_name}"]
 conda-pypi-map = {{}}
+[system-requirements]
+cuda = "12"
 [dependencies]
 python = "{PYTHON}.*"
 six = "*"
@@ -225,6 +244,7 @@ forked = {{git = "file://{tmp_path}/forked"}}
 """
     write(root, {"pixi.toml": manifest + tomli_w.dumps({"pypi-options": {"index-url": index}})})
     at_home("pixi install")
+    monkeypatch.delenv("CONDA_OVERRIDE_CUDA")  # The machine that submits needs no GPU.
     assert same_packages(".pixi/envs/default") > {"apple 2.0", "pie 1.0", "tools 1.0", "forked 1.0"}
     check_advice("pixi.toml", "pixi add", "pixi lock")
 

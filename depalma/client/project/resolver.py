@@ -28,7 +28,7 @@ from depalma.client.project.cache import WatchedFiles
 from depalma.client.project.credentials import Credentials
 from depalma.client.project.installed import installed_in
 from depalma.client.project.lock import Package, file_entries, file_name, lock_text, overlaid, read_lock
-from depalma.client.project.managers import pixi
+from depalma.client.project.managers import pixi, poetry_groups
 from depalma.client.project.managers.pdm import PdmLock
 from depalma.client.project.managers.pins import Pin, PinnedLock, keep_locked_files
 from depalma.client.project.managers.pipenv import PipenvLock
@@ -252,15 +252,24 @@ class Resolver:
 
     def _of_pyproject(self, file: Path) -> list[Package]:
         self._note_other_tool(file)
-        default_groups = table_at(self._pyproject, "tool", "uv").get("default-groups", ["dev"])
-        groups = table_at(self._pyproject, "dependency-groups")
-        options = [
-            f"--group=pyproject.toml:{name}" for name in groups if default_groups == "all" or name in default_groups
-        ]
+        groups, lines = self._default_groups()
+        options = [f"--group=pyproject.toml:{name}" for name in groups]
         extras = self._take_extras()
         if self._is_package or file.name == "setup.py":
-            return self._compile([f"-e .[{','.join(extras)}]" if extras else "-e ."], *options)
-        return self._compile([], file.name, *options, *(f"--extra={extra}" for extra in extras))
+            return self._compile([f"-e .[{','.join(extras)}]" if extras else "-e .", *lines], *options)
+        return self._compile(lines, file.name, *options, *(f"--extra={extra}" for extra in extras))
+
+    def _default_groups(self) -> tuple[list[str], list[str]]:
+        """Returns the names in `[dependency-groups]` that the project's tool installs, and further requirements."""
+        of_uv = table_at(self._pyproject, "tool", "uv")
+        if poetry_groups.is_poetry_project(self._pyproject) and "default-groups" not in of_uv:
+            groups = poetry_groups.installed_groups(self._pyproject, self._directory)
+            if lacking := ", ".join(groups.left_out):
+                self.warnings.append(f"the job lacks {lacking}, which only Poetry can resolve. Run `poetry lock`")
+            return groups.standard, groups.requirements
+        defaults = of_uv.get("default-groups", ["dev"])
+        names = table_at(self._pyproject, "dependency-groups")
+        return [name for name in names if defaults == "all" or name in defaults], []
 
     def _note_other_tool(self, file: Path) -> None:
         """Warns if a project without a lock has settings of Poetry or PDM, which uv does not read."""
@@ -270,9 +279,10 @@ class Resolver:
                 self.source_name = f"pyproject.toml ({name})"
             if "dependencies" in table and "project" not in self._pyproject and not self._is_package:
                 raise unusable(file, f"only {name} can resolve it", f"Run `{tool} lock`")
-            if table.keys() & {"group", "dev-dependencies", "source", "resolution"}:
+            if table.keys() & ({"source"} if tool == "poetry" else {"dev-dependencies", "source", "resolution"}):
+                unused = "sources" if tool == "poetry" else "groups and sources"
                 self.warnings.append(
-                    f"the groups and sources of [tool.{tool}] are used only with {tool}.lock, which `{tool} lock` makes"
+                    f"the {unused} of [tool.{tool}] are used only with {tool}.lock, which `{tool} lock` makes"
                 )
 
     def _take_extras(self) -> list[str]:
@@ -334,6 +344,7 @@ class Resolver:
             raise unusable(file, f"it does not have Python {self.python}", f"Run `pixi add python={self.python}`")
         self.conda, self.python = locked.conda, locked.python
         self._from_conda = conda.python_packages(locked.conda_records)
+        self.warnings += locked.warnings
         self.uv_settings |= pixi.uv_settings_of(manifest)
         if any("activation" in table for table in (manifest, *table_at(manifest, "target").values())):
             self.warnings.append("pixi's table [activation] is not used; set its variables with --env")

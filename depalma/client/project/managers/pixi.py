@@ -5,10 +5,10 @@ from __future__ import annotations
 import json
 import os
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
-from urllib.parse import parse_qs, urlsplit
+from urllib.parse import parse_qs, unquote, urlsplit
 
 from depalma.client.project.cache import WatchedFiles
 from depalma.client.project.lock import Package, lock_text, path_of, read_lock
@@ -29,6 +29,7 @@ class PixiEnvironment(NamedTuple):
     conda_records: list[_Record]
     python: str  #: empty if it has no Python
     packages: list[Package]
+    warnings: list[str]
 
 
 def manifest_in(directory: Path, watched: WatchedFiles) -> dict[str, Any]:
@@ -46,20 +47,30 @@ def read(lock: Path, platforms: Sequence[Platform], watched: WatchedFiles) -> Pi
     """Returns the default environment, or the one that the caller runs in. Errors: ConfigError."""
     is_active = os.path.realpath(os.environ.get("PIXI_PROJECT_ROOT", os.devnull)) == str(lock.parent)
     name = os.environ.get("PIXI_ENVIRONMENT_NAME", "default") if is_active else "default"
-    locked = yaml_files.parse(watched.text(lock), Any, where=str(lock))["environments"][name]["packages"]
+    locked = _variants_in(yaml_files.parse(watched.text(lock), Any, where=str(lock)), name)
     machines = {one.conda_name: one.machine for one in sorted(platforms) if one.conda_name in locked}
     if not machines:
         wanted = platforms[0].conda_name
         raise unusable(lock, f"it has no packages for {wanted}", f"Run `pixi workspace platform add {wanted}`")
 
-    conda, conda_records, packages = {}, [], []
+    conda, conda_records, packages, warnings = {}, [], [], []
     for platform, machine in machines.items():
-        options = ["--locked", "--no-install", "--json", f"--environment={name}", f"--platform={platform}"]
+        is_plain = locked[platform].keys() == {platform}
+        variant, *others = [platform] if is_plain else _variant_names(lock, name, platform, platforms)
+        if others:
+            warnings.append(
+                f"of pixi's platforms for {platform}, the job gets {variant}, not {' or '.join(others)}. "
+                "To prefer another one, run `pixi workspace platform move NAME --to-top`"
+            )
+        options = ["--locked", "--no-install", "--json", f"--environment={name}", f"--platform={variant}"]
         records = json.loads(ask(lock, "pixi", "list", *options))
         if not all("url" in record for record in records):
             raise unusable(lock, "this release of pixi does not list the URLs of packages", "Update pixi")
         of_conda = _dependencies_first([record for record in records if record["kind"] == "conda"])
         conda[platform] = tuple(_conda_package(record, lock) for record in of_conda)
+        # If pixi cannot match a name with a variant in the lock, it lists nothing, or the packages of the plain one.
+        if not is_plain and _file_names(one.url for one in conda[platform]) not in locked[platform].values():
+            raise unusable(lock, f"pixi lists other packages for {variant} than the lock has", "Run `pixi lock`")
         conda_records += of_conda
         marker = {"marker": f"platform_machine == '{machine}'"}
         packages += [_python_package(record, lock) | marker for record in records if record["kind"] != "conda"]
@@ -68,7 +79,47 @@ def read(lock: Path, platforms: Sequence[Platform], watched: WatchedFiles) -> Pi
     if len(pythons) > 1:
         raise unusable(lock, "its platforms have different Pythons", f"Run `pixi add python={min(pythons)}`")
     python = min(pythons, default="")
-    return PixiEnvironment(conda, conda_records, python, read_lock(lock_text(packages), lock.parent, python, lock))
+    packages = read_lock(lock_text(packages), lock.parent, python, lock)
+    return PixiEnvironment(conda, conda_records, python, packages, warnings)
+
+
+def _variants_in(document: dict[str, Any], environment: str) -> dict[str, dict[str, set[str]]]:
+    """Returns the files of an environment's conda packages, by conda's platform and by the lock's key for a variant.
+
+    Since pixi 0.71, a platform with requirements such as CUDA is a variant with a key like `p1`.
+    """
+    subdirectories = {one["name"]: one.get("subdir") for one in document.get("platforms", ())}
+    variants: dict[str, dict[str, set[str]]] = {}
+    for key, entries in document["environments"][environment]["packages"].items():
+        files = _file_names(entry["conda"] for entry in entries if "conda" in entry)
+        variants.setdefault(subdirectories.get(key) or key, {})[key] = files
+    return variants
+
+
+def _file_names(urls: Iterable[str]) -> set[str]:
+    return {unquote(url.rpartition("/")[2]) for url in urls}
+
+
+def _variant_names(lock: Path, environment: str, platform: str, hosts: Sequence[Platform]) -> list[str]:
+    """Returns the manifest's names for the variants of a platform, the best first. pixi's commands know no others.
+
+    pixi itself takes the first variant that the machine can run. The machine that submits often has no GPU, so it
+    must not decide.
+    """
+    remedy = "A lock whose platforms have requirements needs pixi 0.71 or newer"
+    listed = json.loads(ask(lock, "pixi", "workspace", "platform", "list", "--json", remedy=remedy))["platforms"]
+    variants = [one for one in listed if one["subdir"] == platform and environment in one["environments"]]
+    if not variants:
+        raise unusable(lock, f"the manifest has no platform for {platform} any longer", "Run `pixi lock`")
+    oldest = min(_glibc_in(one.libc) for one in hosts if one.conda_name == platform)
+    variants.sort(key=lambda one: bool(oldest) and _glibc_in(" ".join(one["virtual_packages"])) > oldest)
+    return [one["name"] for one in variants]
+
+
+def _glibc_in(text: str) -> tuple[int, ...]:
+    """Returns the version in a text such as `glibc 2.36` or `cuda=12 glibc=2.28`; empty if it has none."""
+    found = re.search(r"glibc[ =]([0-9]+)\.([0-9]+)", text)
+    return tuple(map(int, found.groups())) if found else ()
 
 
 def _dependencies_first(records: list[_Record]) -> list[_Record]:

@@ -444,3 +444,40 @@ def test_only_a_computed_version_is_found_anew_after_a_commit_or_a_tag(root, ver
         assert resolution.is_current()
         git(root, *change)
         assert resolution.is_current() == ("dynamic" not in version)
+
+
+@pytest.mark.parametrize(
+    ("groups", "expected"),
+    [
+        ("[tool.poetry.group.dev.dependencies]\npie = '*'\napple = '^1.0'", OLD_APPLE),
+        ("[tool.poetry.dev-dependencies]\npie = {version = '1.0'}\napple = '~1'", OLD_APPLE),
+        ("[tool.poetry.group.test.dependencies]\nwindow = {version = '*', platform = 'win32'}", {}),
+        ("[tool.poetry.group.docs]\noptional = true\ndependencies.pie = '*'", {}),
+        (
+            "[dependency-groups]\ntest = ['apple<2']\ndocs = ['pie']\n[tool.poetry.group.docs]\noptional = true",
+            {"apple": "1.0"},
+        ),
+        (
+            "[tool.poetry.group]\ndev.include-groups = ['old']\nold.optional = true\n"
+            "old.dependencies.apple = [{version = '1.*', python = '^3.9'}, {version = '2.*', python = '<3.9'}]",
+            {"apple": "1.0"},
+        ),
+        (
+            "[tool.poetry.group.dev.dependencies]\nbought = {path = 'vendor/bought-3.0-py3-none-any.whl'}",
+            {"bought": "3.0"},
+        ),
+    ],
+)
+def test_a_project_of_poetry_without_a_lock_has_the_groups_that_poetry_installs(groups, expected, root):
+    make_wheel(root / "vendor", "bought", "3.0")
+    write(root, {"pyproject.toml": pyproject("lab") + groups})
+    resolution = resolved()
+    assert (versions(resolution), resolution.warnings) == (expected, [])
+
+
+@pytest.mark.parametrize("given", ["{version = '*', source = 'lab'}", "'^1 || ^3'", "3", "'latest'"])
+def test_what_only_poetry_can_resolve_is_left_out_of_a_group_with_a_warning(given, root):
+    write(root, {"pyproject.toml": pyproject("lab") + f"[tool.poetry.dev-dependencies]\napple = '1.0'\npie = {given}"})
+    resolution = resolved()
+    assert versions(resolution) == {"apple": "1.0"}
+    assert resolution.warnings == ["the job lacks pie, which only Poetry can resolve. Run `poetry lock`"]
