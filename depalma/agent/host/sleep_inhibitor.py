@@ -1,6 +1,7 @@
 """Asks logind not to put the machine to sleep for idleness while tasks run.
 
 The lock is of the kind `idle`. One of the kind `sleep` would also keep the owner from suspending the machine.
+GNOME heeds only the locks of its own session, which the agent's account cannot take; the manual has its settings.
 """
 
 from __future__ import annotations
