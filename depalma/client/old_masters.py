@@ -37,6 +37,8 @@ def lacking_capability(refusal: str) -> int | None:
     """Returns the capability that brought the option of a job, or the route, which the leader does not know."""
     if unknown_field(refusal) == "path" and "data[" in refusal:
         return Capability.DATA_PATHS
+    if unknown_field(refusal) == "pattern" and "data[" in refusal:
+        return Capability.HUB_PARTS
     if unknown_field(refusal) == "has_build_settings":
         return Capability.BUILD_SETTINGS
     if unknown_field(refusal) == "task":

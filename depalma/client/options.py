@@ -140,7 +140,8 @@ class JobOptions(ChangeOptions, total=False):
     that job and brings its files; `"job:42.7"` does so for one task. A name may stand for the id. Default: none."""
     data: Sequence[str]
     """Names of data sets, which tasks find as read-only directories; `NAME=PATH` says where.
-    `hf://ORG/NAME[@REVISION]` is a model of the Hugging Face Hub. Default: none."""
+    `hf://ORG/NAME[@REVISION]` is a model of the Hugging Face Hub, and `/PATTERN` after that takes only some of its
+    files. Default: none."""
     outputs: Sequence[str]
     """Patterns of the files to keep when a task has succeeded. `task.outputs()` fetches them. Default: none."""
     stdin: str | os.PathLike[str] | bytes

@@ -99,6 +99,7 @@ class Capability:
     RANKING = LEVEL_0_6  #: GET /v1/ranking compares the tasks of several jobs
     MASTERS_CATCH_UP = LEVEL_0_6  #: hosts hold a new large blob first, and masters fetch it from them later
     ORDERLY_WORKER_ENDS = LEVEL_0_6  #: the workers of an executor or a map exit with it, as Python programs do
+    HUB_PARTS = LEVEL_0_6  #: an address on the hub may end with a pattern, and may have `%2F` in its revision
 
 
 @lru_cache(maxsize=64)

@@ -14,7 +14,7 @@ from msgspec.structs import asdict, force_setattr, replace
 from depalma.model.characters import has_recent_characters
 from depalma.model.features import LEVEL_0_1, LEVEL_0_4, Capability
 from depalma.model.gpu_fractions import normal
-from depalma.model.hub import HubPin, is_hub_address
+from depalma.model.hub import QUOTED_SLASH, HubPin, Repository, is_hub_address, repository_of
 from depalma.model.images import Image
 from depalma.model.options import Option, options_of
 from depalma.model.sources import SourceGroup
@@ -95,6 +95,16 @@ class DataVersion(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields
     def needs_pin(self) -> bool:
         """Whether it is an address on the Hugging Face Hub that no client has looked up yet."""
         return self.hub is None and is_hub_address(self.name)
+
+    @property
+    def pattern(self) -> str:
+        """What selects its files in a repository of the hub; empty if it has all of them."""
+        return self.hub.pattern if self.hub else ""
+
+    @property
+    def repository(self) -> Repository:
+        """The repository of a pinned address. Errors: ValueError."""
+        return repository_of(self.name, self.pattern)
 
 
 class Alternative(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True, kw_only=True):
@@ -311,7 +321,7 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
             help="Ignore the project of [tool.depalma], and a script's metadata.")] = None
     data: Annotated[tuple[DataVersion, ...], Option("--data NAME[=PATH]", "texts", "files", since=LEVEL_0_4,
         help="A data set, which tasks find as the read-only directory NAME, or at PATH. hf://ORG/NAME[@REVISION] "
-        "is a model of the Hugging Face Hub.")] = ()
+        "is a model of the Hugging Face Hub, and /PATTERN after that takes only some of its files.")] = ()
     #: the command runs on a terminal: `attached` starts with its first user and ends with them, unless they detach
     terminal: Annotated[Literal["", "attached", "detached"], Option(kind="switch", since=LEVEL_0_4)] = ""
     idle_s: Annotated[float, Option("--idle TIME", "duration", "limits", range=_ANY_TIME, since=LEVEL_0_4,
@@ -376,6 +386,8 @@ def _level_of_parts(spec: JobSpec) -> int:
     """Returns the level that the values inside of options need. The newest are checked first."""
     if spec.after and any(one.takes_some_files for one in spec.after):
         return Capability.TASK_FILES
+    if spec.data and any(data.pattern or QUOTED_SLASH in data.name for data in hub_data(spec)):
+        return Capability.HUB_PARTS
     if spec.data and any(data.path for data in spec.data):
         return Capability.DATA_PATHS
     if spec.data and hub_data(spec):

@@ -15,7 +15,6 @@ from enum import Enum
 from itertools import product
 from typing import NamedTuple
 
-from depalma.model.hub import repository_of
 from depalma.model.jobs import SCRIPT_START, DataVersion, JobSpec, hub_data
 from depalma.model.projects import OWN_PACKAGES
 from depalma.model.task_parts import Part
@@ -191,7 +190,7 @@ def data_claims(spec: JobSpec) -> dict[DataVersion, Claim]:
     """Returns the claims of those data sets and repositories of the hub that a task finds as directories."""
     by_path = {data.path or data.name: data for data in spec.data if data.path or data.hub is None}
     for data in hub_data(spec):
-        repository = repository_of(data.name)
+        repository = data.repository
         # Offline, `load_dataset("ORG/NAME")` ignores the hub's cache, but it reads a directory of that name.
         if not data.path and repository.kind == "dataset":
             by_path.setdefault(repository.id, data)

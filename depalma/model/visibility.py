@@ -79,7 +79,7 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
         "python git_commit git_dirty has_build_settings"
     ),
     DataVersion: _seen_by(readers="name version tree user path hub"),
-    HubPin: _seen_by(readers="commit listing private"),
+    HubPin: _seen_by(readers="commit listing private pattern"),
     Image: _seen_by(readers="reference digest platforms packages interpreter python skips_entry_point"),
     PlatformImage: _seen_by(readers="machine", owner="layers env entry_point command working_directory user"),
     Layer: _seen_by(owner="digest size_bytes blob"),

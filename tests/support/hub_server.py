@@ -46,10 +46,11 @@ def _hash_of(data: bytes) -> str:
     return hashlib.sha1(b"blob %d\0%b" % (len(data), data)).hexdigest()
 
 
-def _entry(name: str, data: bytes) -> dict[str, object]:
+def _entry(name: str, data: bytes, *, is_masked: bool) -> dict[str, object]:
     entry = {"type": "file", "path": name, "size": len(data), "oid": _hash_of(data)}
     if len(data) >= _LFS_FROM_BYTES:  # Git itself has only a pointer to such a file.
-        entry |= {"oid": _hash_of(b"pointer"), "lfs": {"oid": entry["oid"], "size": len(data), "pointerSize": 7}}
+        shown = "*" * 64 if is_masked else entry["oid"]
+        entry |= {"oid": _hash_of(b"pointer"), "lfs": {"oid": shown, "size": len(data), "pointerSize": 7}}
     return entry
 
 
@@ -59,6 +60,7 @@ class _Handler(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         hub, path = self.server, urlsplit(self.path).path
         asked = _API.fullmatch(path) or _FILE.fullmatch(path)
+        is_barred = bool(asked and asked["id"] in hub.gated and self.headers["Authorization"] != f"Bearer {TOKEN}")
         if asked is None or asked["id"] not in hub.revisions:
             self._refuse(404, "RepoNotFound")
         elif not (commit := hub.revisions[asked["id"]].get(unquote(asked["revision"]))):
@@ -67,8 +69,8 @@ class _Handler(BaseHTTPRequestHandler):
             gated = asked["id"] in hub.gated and "manual"
             self._send_json({"id": asked["id"], "sha": commit, "private": False, "gated": gated})
         elif asked["what"] == "tree":
-            self._send_json([_entry(*file) for file in hub.commits[commit].items()])
-        elif asked["id"] in hub.gated and self.headers["Authorization"] != f"Bearer {TOKEN}":
+            self._send_json([_entry(*file, is_masked=is_barred) for file in hub.commits[commit].items()])
+        elif is_barred:
             self._refuse(401, "GatedRepo")
         else:
             self._send_file(asked["id"], commit, unquote(asked["file"]))

@@ -15,6 +15,7 @@ import pytest
 from depalma import AsyncClient, Client, Rejected
 from depalma.client import blobs, calls
 from depalma.client.hub import library
+from depalma.files.package_files import run_tool, uv_program
 from depalma.model.hub import repository_of
 from tests.support.hub_server import TOKEN, Hub, running_hub
 from tests.support.separate_hosts import SeparateHosts, separate_hosts
@@ -37,6 +38,16 @@ print(tokenizer.decode(logits[0, 3].argmax()))
 """
 #: This prints the file `weights` of the job's one repository.
 PRINT_WEIGHTS = ("sh", "-c", 'cd "$HF_HUB_CACHE"/*--* && cat "snapshots/$(cat refs/main)/weights"')
+#: This prints the names and the contents of all files of that repository.
+PRINT_FILES = ("sh", "-c", 'cd "$HF_HUB_CACHE"/*--*/snapshots/*/ && grep -R "" . | LC_ALL=C sort')
+#: With `configs`, the library's key for its cache has nothing of the rows.
+README = b"---\nconfigs:\n- config_name: default\n  data_files:\n  - split: train\n    path: data/*\n---\n"
+PRINT_ROWS = """
+import datasets, os
+print(*datasets.load_dataset("lab/rows", split="train")["text"])
+assert "~" not in os.listdir()
+"""
+FORMATS = {"config.json": b"c", "model.bin": b"b", "model.safetensors": b"s", "onnx/a.json": b"a", "onnx/[q]": b"q"}
 
 
 @pytest.fixture(scope="module")
@@ -61,8 +72,12 @@ def real_files(top) -> dict[str, bytes]:
 
 @pytest.fixture(scope="module")
 def lab(top, real_files) -> Iterator[SeparateHosts]:
+    # The library is no test extra, because it brings pyarrow, with which pandas behaves differently.
+    options = ["--python", sys.executable, "--cache-dir", top / "uv", "--target", top / "packages"]
+    run_tool(uv_program(), "pip", "install", *options, "datasets", variables=CERTIFICATES)
     (top / "lab").mkdir()
-    with separate_hosts(top / "lab") as made:
+    with separate_hosts(top / "lab", shared_folders=[str(top / "lab/shared")]) as made:
+        (top / "packages").rename(made.shared / "packages")
         yield made
 
 
@@ -103,6 +118,13 @@ class User:
         assert done.returncode != 0
         assert not done.stdout
         return " ".join(done.stderr.split())
+
+    def python(self, code: str, *addresses: str) -> str:
+        """Returns what a program with the hub's libraries prints on the host h1."""
+        variables = CERTIFICATES | {"PYTHONPATH": str(self._lab.shared / "packages")}
+        options = [*(f"--env={name}={value}" for name, value in variables.items()), "--on-host=h1"]
+        options += [f"--data={address}" for address in addresses]
+        return self.ctl("run", *options, "--", sys.executable, "-c", code).stdout.strip()
 
     def output_of(self, job: int | str) -> str:
         return self.client.job(int(job)).wait(WITHIN_S).logs()
@@ -238,11 +260,77 @@ def test_a_nested_job_needs_no_hub(hub, ann, client):
     assert ann.output_of(client.command(inner, data=["hf://lab/nested"]).id) == "inner"
 
 
+@pytest.mark.timeout(900)
+def test_a_host_never_takes_the_rows_of_another_revision_or_part_from_its_cache(hub, ann):
+    hub.push("datasets/lab/rows", {"README.md": README, "data/a.csv": b"text\nold\n"})
+    assert ann.python(PRINT_ROWS, "hf://datasets/lab/rows") == "old"
+    hub.push("datasets/lab/rows", {"README.md": README, "data/a.csv": b"text\nnew\n", "data/b.csv": b"text\nmore\n"})
+    assert ann.python(PRINT_ROWS, "hf://datasets/lab/rows") == "new more"
+    assert ann.python(PRINT_ROWS, "hf://datasets/lab/rows/README.md", "hf://datasets/lab/rows/data/b.csv") == "more"
+
+
+def test_data_sets_that_the_library_may_confuse_get_a_warning(hub, ann):
+    for name in ("one", "two"):
+        hub.push(f"datasets/{name}/same", {"README.md": README, "data/a.csv": name.encode()})
+    job = ann.ctl("submit", "--data=hf://datasets/one/same", "--data=hf://datasets/two/same", "--", "true").stdout
+    ann.output_of(job)
+    assert "may take one for the other" in " ".join(ann.ctl("show", f"{job.strip()}.0").stdout.split())
+
+
+def test_the_library_knows_the_files_of_a_commit_and_takes_no_part_for_the_whole(hub, ann):
+    commit = hub.push("lab/listed", FORMATS)
+    code = f"""
+import huggingface_hub as hub
+print(len(hub.get_cached_repo_tree("lab/listed")))
+for options in ({{}}, {{"revision": "{commit}"}}, {{"allow_patterns": "onnx/*"}}):
+    try:
+        print(bool(hub.snapshot_download("lab/listed", **options)))
+    except hub.errors.LocalEntryNotFoundError:
+        print(False)
+"""
+    assert ann.python(code, "hf://lab/listed").split() == ["5", "True", "True", "True"]
+    assert ann.python(code, "hf://lab/listed/onnx").split() == ["5", "False", "False", "True"]
+
+
+def test_who_is_logged_out_is_not_told_to_delete_sound_weights(hub, ann):
+    hub.push("lab/large", {"weights": bytes(1_000_000)})
+    hub.gated.add("lab/large")
+    ann.ctl("run", "--data", "hf://lab/large", "--", "true")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setitem(ann.variables, "HF_TOKEN", "")
+        assert "it is gated" in ann.refused("run", "--data", "hf://lab/large", "--", "true")
+
+
+def test_a_job_gets_exactly_the_parts_that_it_names(hub, ann, bob, client):
+    commit = hub.push("lab/formats", FORMATS, "release/v1")
+
+    def files_of(user: User, *endings: str) -> list[str]:
+        options = [f"--data=hf://lab/formats{ending}" for ending in endings]
+        return user.ctl("run", "--on-host", "h1", *options, "--", *PRINT_FILES).stdout.split()
+
+    assert files_of(ann, "/*.json", "@main/*.safetensors") == ["./config.json:c", "./model.safetensors:s"]
+    assert {name for name in FORMATS if hub.downloads["lab/formats", name]} == {"config.json", "model.safetensors"}
+    assert files_of(bob, "/config.json") == ["./config.json:c"]
+    assert hub.downloads["lab/formats", "config.json"] == 1
+    assert files_of(bob, "@release/v1/onnx/") == ["./onnx/[q]:q", "./onnx/a.json:a"]
+    assert len(files_of(ann, "@release/v1")) == len(files_of(bob, "/onnx", "")) == len(FORMATS)
+
+    job = client.command(["sh", "-c", "find part/ -type f"], data=["hf://lab/formats/**/a.json=part"])
+    assert ann.output_of(job.id) == ann.output_of(client.submit_like(job.id).id) == "part/onnx/a.json\n"
+    assert f"hf://lab/formats/**/a.json (commit {commit[:12]})" in ann.ctl("show", str(job.id)).stdout
+    data = client._run(calls.get(f"/v1/jobs/{job.id}", {}))["asked"]["data"]
+    copy = client._run(calls.send("POST", "/v1/jobs", {"kind": "command", "argv": PRINT_FILES, "data": data}))
+    assert ann.output_of(copy["id"]) == "./onnx/a.json:a\n"
+
+
 def test_mistakes_are_named(hub, ann):
     hub.push("lab/plain", {"weights": b"plain"})
     assert "the hub has no such repository" in ann.refused("run", "--data", "hf://lab/plane", "--", "true")
     assert "no such branch, tag or commit" in ann.refused("run", "--data", "hf://lab/plain@v9", "--", "true")
-    assert "allowed: hf://ORG/NAME" in ann.refused("run", "--data", "hf://lab/plain/weights", "--", "true")
+    assert "allowed: hf://ORG/NAME" in ann.refused("run", "--data", "hf://lab/plain/../weights", "--", "true")
+    said = ann.refused("run", "--data", "hf://lab/plain@main/*.bin", "--", "true")
+    assert "no file of the revision main matches '*.bin'; its top directory has weights" in said
+    assert "no such branch, tag or commit" in ann.refused("run", "--data", "hf://lab/plain@v9/weights", "--", "true")
     ann.ctl("submit", "--dry-run", "--data", "hf://lab/plain", "--", "true")
     assert not hub.downloads["lab/plain", "weights"]
     body = {"kind": "command", "argv": ["true"], "data": [{"name": "hf://lab/plain"}]}

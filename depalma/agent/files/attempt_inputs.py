@@ -24,12 +24,12 @@ from depalma.agent.files.staging import StagingDirectory
 from depalma.agent.files.trees import FETCH_FOR_S, HostTrees
 from depalma.agent.host.host_facts import printable
 from depalma.agent.hub.cache import HubVerifier
+from depalma.agent.hub.prepared_data import confusion_warning
 from depalma.agent.projects.needs import SnapshotNeed
 from depalma.archive import ArchiveError
 from depalma.errors import DepalmaError
 from depalma.files.names import left_out_text
 from depalma.model import AttemptRef
-from depalma.model.hub import repository_of
 from depalma.model.jobs import checkpoint_dependency, trees_of
 from depalma.model.old_wording import NOT_STAGED
 from depalma.model.path_claims import data_claims, start_of
@@ -165,11 +165,15 @@ class AttemptInputs:
             with _errors_about(f"data set {data.name}", digest):
                 directory = await self.trees.have(digest, user, f"data {data.name}", attempt.ref)
                 if data.hub is not None:
-                    verified = await self._hub_verifier.files_in(directory, repository_of(data.name), data.hub)
+                    verified = await self._hub_verifier.files_in(directory, data.repository, data.hub)
                     files.from_hub.append(verified)
                     directory = verified.directory
+                    if data in claims and data.pattern and not data.path:  # `ORG/NAME` has all parts of the commit.
+                        directory = Path(posixpath.relpath(f"/{verified.snapshot}", f"/{claims[data].path}/.."))
             if data in claims:
                 files.data_sets[claims[data]] = directory
+        if warning := confusion_warning(claims):
+            self._deliver(ev.WarnUser(attempt.ref, "data sets of the hub", warning))
 
     def _attempts_with_tree(self, digest: str, user: str) -> set[AttemptRef]:
         jobs = {attempt.job for attempt in self._core.attempts.values() if attempt.job.template.proven_user == user}

@@ -3,7 +3,11 @@
 ```
 .depalma/hub/models--ORG--NAME/refs/main           the pinned commit
 .depalma/hub/models--ORG--NAME/snapshots/COMMIT    a link to the host's read-only copy
+.depalma/hub/models--ORG--NAME/trees/COMMIT.json   the list of all files of the commit
 ```
+
+If the job has only parts of a commit, its snapshot is a directory with a link for each of their files. The list tells
+the library that others are missing. Releases 1.26 to 1.28 would also ask the hub about a commit without a list.
 
 The cache is in the scratch directory, so the library can write its locks and further models, but for no other task.
 """
@@ -11,13 +15,17 @@ The cache is in the scratch directory, so the library can write its locks and fu
 from __future__ import annotations
 
 import asyncio
+import hashlib
 from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
+import msgspec
+
 from depalma.archive import ArchiveError
 from depalma.blobs.shared_tasks import SharedTasks
 from depalma.files import hub_listing
+from depalma.files.hub_listing import ListedFile
 from depalma.model.hub import DEFAULT_REVISION, HubPin, Repository
 from depalma.model.path_claims import HUB_CACHE
 
@@ -27,7 +35,12 @@ class HubFiles(NamedTuple):
 
     repository: Repository
     commit: str
-    directory: Path
+    directory: Path  #: the one with the files, in a stored revision
+
+    @property
+    def snapshot(self) -> Path:
+        """Where the cache has all of the job's files of this commit, relative to the scratch directory."""
+        return Path(HUB_CACHE, self.repository.cache_name, "snapshots", self.commit)
 
 
 class HubVerifier:
@@ -55,14 +68,41 @@ class HubVerifier:
 def write_cache(commits: Sequence[HubFiles], scratch: Path) -> None:
     """Makes the cache in a new directory. Errors: OSError."""
     refs: dict[Path, str] = {}
-    for repository, commit, directory in commits:
+    snapshots: dict[Path, list[Path]] = {}  # Two addresses may be the same commit, or parts of it.
+    for files in commits:
+        repository, commit, directory = files
         top = scratch / HUB_CACHE / repository.cache_name
-        snapshot = top / "snapshots" / commit
-        if not snapshot.is_symlink():  # Two revisions may be the same commit.
-            snapshot.parent.mkdir(parents=True, exist_ok=True)
-            snapshot.symlink_to(directory)
+        snapshots.setdefault(scratch / files.snapshot, []).append(directory)
         refs[top / "refs" / repository.revision] = commit
         refs.setdefault(top / "refs" / DEFAULT_REVISION, commit)  # for programs that name no revision
     for path, commit in refs.items():
-        path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_text(commit)
+        _with_parents(path).write_text(commit)
+    for snapshot, directories in snapshots.items():
+        _write_snapshot(snapshot, directories)
+
+
+def _write_snapshot(snapshot: Path, directories: Sequence[Path]) -> None:
+    listings = {directory: hub_listing.read(directory.parent) for directory in directories}
+    if whole := next((directory for directory, listing in listings.items() if not listing.left_out), None):
+        _with_parents(snapshot).symlink_to(whole)
+    else:
+        targets = {file.name: directory for directory, listing in listings.items() for file in listing.files}
+        for name, directory in targets.items():
+            _with_parents(snapshot / name).symlink_to(directory / name)
+    listing = listings[directories[0]]
+    entries = {file.name: _tree_entry(file) for file in (*listing.files, *listing.left_out)}
+    tree = snapshot.parents[1] / "trees" / f"{snapshot.name}.json"
+    _with_parents(tree).write_bytes(msgspec.json.encode({"format_version": 1, "files": entries}))
+
+
+def _tree_entry(file: ListedFile) -> dict[str, object]:
+    if not file.is_in_lfs:
+        return {"size": file.size_bytes, "blob_id": file.hash}
+    pointer = f"version https://git-lfs.github.com/spec/v1\noid sha256:{file.hash}\nsize {file.size_bytes}\n".encode()
+    blob_id = hashlib.sha1(b"blob %d\0%b" % (len(pointer), pointer)).hexdigest()
+    return {"size": file.size_bytes, "blob_id": blob_id, "lfs_sha256": file.hash, "lfs_size": file.size_bytes}
+
+
+def _with_parents(path: Path) -> Path:
+    path.parent.mkdir(parents=True, exist_ok=True)
+    return path

@@ -6,6 +6,7 @@ import hashlib
 import os
 import subprocess
 import sys
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -22,14 +23,21 @@ from depalma.model.hub import HubPin, Repository
 
 _REQUIREMENT = "huggingface_hub>=1,<3"
 _PROGRAM = Path(__file__).with_name("program.py")
+_SHOWN_NAMES = 8
+
+
+class NotOnHub(ConfigError):
+    """The repository exists, but has no such revision or no such files."""
 
 
 class Revision(Struct, frozen=True):
-    """A commit of a repository, as the hub describes it."""
+    """A commit of a repository as the hub describes it, or a part of that."""
 
     commit: str
     private: bool
     files: list[ListedFile]
+    pattern: str = ""  #: what has selected `files`
+    left_out: list[ListedFile] = []
 
     @property
     def size_bytes(self) -> int:
@@ -37,9 +45,34 @@ class Revision(Struct, frozen=True):
         return sum(file.size_bytes for file in self.files)
 
     @property
+    def listing(self) -> bytes:
+        """The contents of its `listing.json`."""
+        return hub_listing.encode(self.files, self.left_out)
+
+    @property
     def pin(self) -> HubPin:
         """What a job holds of it."""
-        return HubPin(self.commit, hashlib.sha256(hub_listing.encode(self.files)).hexdigest(), self.private)
+        return HubPin(self.commit, hashlib.sha256(self.listing).hexdigest(), self.private, self.pattern)
+
+
+def part_of(whole: Revision, name: str, pattern: str) -> Revision:
+    """Returns the files that a pattern selects in the revision of this name. Errors: NotOnHub if there are none."""
+    files: list[ListedFile] = []
+    left_out: list[ListedFile] = []
+    for file in whole.files:
+        (files if file.is_selected_by(pattern) else left_out).append(file)
+    if files:
+        return Revision(whole.commit, whole.private, files, pattern, left_out)
+    if any(file.is_selected_by(f"**/{pattern}") for file in whole.files):
+        hint = f"'**/{pattern}' also looks in directories"
+    elif any(file.is_selected_by(f"{pattern}=*") for file in whole.files):
+        hint = "'=' begins the path of the directory in the task, so write '?' for it in a pattern"
+    else:
+        top = sorted({"".join(file.name.partition("/")[:2]) for file in whole.files})
+        shown = ", ".join(name if name.isprintable() else repr(name) for name in top[:_SHOWN_NAMES])
+        more = f" and {len(top) - _SHOWN_NAMES} more" if len(top) > _SHOWN_NAMES else ""
+        hint = f"its top directory has {shown or 'nothing'}{more}"
+    raise NotOnHub(f"no file of the revision {name} matches {pattern!r}; {hint}")
 
 
 def describe(repository: Repository) -> Revision:
@@ -47,9 +80,13 @@ def describe(repository: Repository) -> Revision:
     return msgspec.convert(_run("describe", repository, shows_progress=False), Revision)
 
 
-def download(repository: Repository, commit: str, *, shows_progress: bool) -> Path:
-    """Returns the directory of a commit in the user's own cache of the hub. Errors: ConfigError."""
-    return Path(_run("download", repository._replace(revision=commit), shows_progress=shows_progress)["directory"])
+def download(repository: Repository, commit: str, names: Sequence[str] = (), *, shows_progress: bool) -> Path:
+    """Returns the directory of a commit in the user's own cache of the hub, with these files or else with all.
+
+    Errors: ConfigError.
+    """
+    answer = _run("download", repository._replace(revision=commit), names, shows_progress=shows_progress)
+    return Path(answer["directory"])
 
 
 def _index_variables() -> dict[str, str]:
@@ -60,12 +97,12 @@ def _index_variables() -> dict[str, str]:
     return pip_index_variables(watched)
 
 
-def _run(action: str, repository: Repository, *, shows_progress: bool) -> dict[str, Any]:
+def _run(action: str, repository: Repository, names: Sequence[str] = (), *, shows_progress: bool) -> dict[str, Any]:
     in_environment = [uv_program(), "tool", "run", "--quiet", "--python", sys.executable, "--from", _REQUIREMENT]
     done = subprocess.run(
         [*in_environment, "python", "-I", str(_PROGRAM), action, *repository],
         env={"HF_HUB_DISABLE_TELEMETRY": "1", **os.environ, **_index_variables()},
-        stdin=subprocess.DEVNULL,
+        input=msgspec.json.encode(names),
         stdout=subprocess.PIPE,
         stderr=None if shows_progress else subprocess.PIPE,
         check=False,
@@ -75,5 +112,5 @@ def _run(action: str, repository: Repository, *, shows_progress: bool) -> dict[s
         raise ConfigError(f"uv cannot install or run huggingface_hub: {said or f'exit code {done.returncode}'}")
     answer: dict[str, Any] = msgspec.json.decode(done.stdout)
     if "error" in answer:
-        raise ConfigError(answer["error"])
+        raise (NotOnHub if answer.get("is_unknown_revision") else ConfigError)(answer["error"])
     return answer

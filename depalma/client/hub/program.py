@@ -1,13 +1,17 @@
 """Talks to the hub. It runs in an environment that has `huggingface_hub`, but not Depalma.
 
-Started by file name as `program.py describe|download KIND ID REVISION`. It prints one JSON object, which has the key
-`error` after a failure. The library finds the user's token, mirror and cache by itself.
+Started by file name as `program.py describe|download KIND ID REVISION`. `download` reads a JSON list of the wanted
+files, which is empty for all of them. It prints one JSON object, which has the key `error` after a failure.
+The library finds the user's token, mirror and cache by itself.
 """
 
 from __future__ import annotations
 
 import json
 import sys
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from pathlib import Path
 
 import huggingface_hub
 from huggingface_hub import errors
@@ -15,6 +19,8 @@ from huggingface_hub.hf_api import RepoFile
 
 _ANSWER_S = 30
 _LOG_IN = "log in with `hf auth login` or set HF_TOKEN"
+_GATED = f"it is gated; ask for access on its page, and {_LOG_IN}"
+_DOWNLOADS_AT_ONCE = 8  #: as in `snapshot_download`
 
 
 def describe(kind: str, repo_id: str, revision: str) -> dict[str, object]:
@@ -26,17 +32,27 @@ def describe(kind: str, repo_id: str, revision: str) -> dict[str, object]:
         for entry in entries
         if isinstance(entry, RepoFile)
     ]
+    if any("*" in file_hash for _, _, file_hash in files):  # The hub lists files for everybody, but hides their hashes.
+        return {"error": _GATED}
     return {"commit": info.sha, "private": bool(info.gated or info.private), "files": files}
 
 
 def download(kind: str, repo_id: str, revision: str) -> dict[str, object]:
     """Downloads the files that the user's cache lacks."""
-    return {"directory": huggingface_hub.snapshot_download(repo_id, repo_type=kind, revision=revision)}
+    names = json.load(sys.stdin)
+    if not names:
+        return {"directory": huggingface_hub.snapshot_download(repo_id, repo_type=kind, revision=revision)}
+    # As `allow_patterns`, each of many thousand names would be compared with each file.
+    with ThreadPoolExecutor(_DOWNLOADS_AT_ONCE) as pool:
+        paths = list(
+            pool.map(partial(huggingface_hub.hf_hub_download, repo_id, repo_type=kind, revision=revision), names)
+        )
+    return {"directory": str(Path(paths[0]).parents[names[0].count("/")])}
 
 
 def _explain(error: Exception) -> str:
     if isinstance(error, errors.GatedRepoError):
-        return f"it is gated; ask for access on its page, and {_LOG_IN}"
+        return _GATED
     if isinstance(error, errors.RepositoryNotFoundError):
         return f"the hub has no such repository. Data sets begin with hf://datasets/. If it is private, {_LOG_IN}"
     if isinstance(error, errors.RevisionNotFoundError):
@@ -51,7 +67,7 @@ def main() -> None:
     try:
         answer = action(*sys.argv[2:])
     except Exception as error:  # The classes of network errors differ between the library's releases.
-        answer = {"error": _explain(error)}
+        answer = {"error": _explain(error), "is_unknown_revision": isinstance(error, errors.RevisionNotFoundError)}
     json.dump(answer, sys.stdout)
 
 

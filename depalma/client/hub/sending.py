@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import os
 import sys
 import tempfile
@@ -15,9 +16,9 @@ from msgspec.structs import replace
 
 from depalma.archive import ArchiveError
 from depalma.client.api_call import ApiCall
-from depalma.client.calls import send, typed
+from depalma.client.calls import get, send, typed
 from depalma.client.hub import library
-from depalma.client.hub.library import Revision
+from depalma.client.hub.library import NotOnHub, Revision
 from depalma.client.old_masters import masters_lack
 from depalma.client.transfer_bar import TransferBar
 from depalma.client.trees import upload_packed
@@ -27,8 +28,8 @@ from depalma.files.tree_packing import TreePacker
 from depalma.model.amounts import counted, size_text
 from depalma.model.data_sets import DataSetView
 from depalma.model.digests import is_digest
-from depalma.model.features import Capability
-from depalma.model.hub import JOB_REPOSITORIES, HubPin, Repository, repository_of
+from depalma.model.features import Capability, level_of_release
+from depalma.model.hub import JOB_REPOSITORIES, HubPin, Repository, readings_of, repository_of
 from depalma.model.jobs import DataVersion, Payload
 
 Tell = Callable[[str], None]
@@ -47,16 +48,33 @@ def pinned(data: Sequence[DataVersion], tell: Tell, *, quiet: bool = False) -> A
     of_outer_job = msgspec.json.decode(os.environ.get(JOB_REPOSITORIES, "[]"), type=list[DataVersion])
     known = {each.name: each for each in of_outer_job}
     revisions = {}
+    described = functools.cache(_revision_of)  # All parts of a branch get one commit, however long the hub takes.
     for wanted in data:
         if wanted.needs_pin and wanted.name not in known:
             with _errors_about(wanted.name):
-                revisions[wanted.name] = _revision_of(repository_of(wanted.name))
+                revisions[wanted.name] = _look_up(wanted.name, described)
     # Private revisions come last, because no data set keeps them from being freed while the others travel.
     for address, revision in sorted(revisions.items(), key=lambda item: item[1].private):
         with _errors_about(address):
             tree = yield from _stored(address, revision, tell, quiet)
         known[address] = DataVersion(address, tree=tree, hub=revision.pin)
     return tuple(replace(known[each.name], path=each.path) if each.needs_pin else each for each in data)
+
+
+def _look_up(address: str, described: Callable[[Repository], Revision]) -> Revision:
+    """Returns the files for the first reading of an address that has any. Errors: ConfigError, ValueError."""
+    unknown, unmatched = [], []
+    for repository, pattern in readings_of(address):
+        try:
+            whole = described(repository)
+        except NotOnHub as error:
+            unknown.append(error)
+            continue
+        try:
+            return library.part_of(whole, repository.revision, pattern) if pattern else whole
+        except NotOnHub as error:
+            unmatched.append(error)
+    raise (unmatched or unknown)[0]
 
 
 @contextmanager
@@ -69,12 +87,12 @@ def _errors_about(address: str) -> Iterator[None]:
 
 def _stored(address: str, revision: Revision, tell: Tell, quiet: bool) -> ApiCall[Payload]:
     """Returns a stored copy of a revision. The user's own upload is preferred, as nobody else can have spoiled it."""
-    repository, pin = repository_of(address), revision.pin
+    repository, pin = repository_of(address, revision.pattern), revision.pin
     shared_name = repository.data_set_name(pin)
     shared = None if pin.private else (yield from _shared_tree(shared_name))
     tree = (yield from _own_tree(pin)) or shared
     if tree is None:
-        yield from _check_leader()
+        yield from _check_masters(revision)
         amount = f"{counted(len(revision.files), 'file')}, {size_text(revision.size_bytes)}"
         tell(f"fetching {address} ({amount}) for the cluster, by way of this machine")
         tree = yield from _upload(repository, revision, quiet)
@@ -83,11 +101,14 @@ def _stored(address: str, revision: Revision, tell: Tell, quiet: bool) -> ApiCal
     return tree
 
 
-def _check_leader() -> ApiCall[None]:
-    """Refuses an older leader now, and not after a long download."""
+def _check_masters(revision: Revision) -> ApiCall[None]:
+    """Refuses older masters now, and not after a long download."""
     answer = yield from send("POST", "/v1/attachments", {"digests": []})
     if "compact_files" not in answer:  # The same release has brought this field.
         raise masters_lack(Capability.HUB_DATA, "data from the Hugging Face Hub")
+    masters = (yield from get("/v1/masters", {}))["masters"] if revision.pattern else []
+    if any(level_of_release(one["version"]) < Capability.HUB_PARTS for one in masters if one.get("version")):
+        raise masters_lack(Capability.HUB_PARTS, "a part of a repository")
 
 
 def _revision_of(repository: Repository) -> Revision:
@@ -138,7 +159,8 @@ def _if_stored(digest: str) -> ApiCall[Payload | None]:
 
 def _upload(repository: Repository, revision: Revision, quiet: bool) -> ApiCall[Payload]:
     shows_progress = not quiet and sys.stderr is not None and sys.stderr.isatty()
-    snapshot = library.download(repository, revision.commit, shows_progress=shows_progress)
+    names = [file.name for file in revision.files] if revision.left_out else []
+    snapshot = library.download(repository, revision.commit, names, shows_progress=shows_progress)
     packer = TreePacker(snapshot, "packages")  # Without modes and times, every user's upload is the same blob.
     with TransferBar("reading", shows_progress) as bar:
         for file in revision.files:
@@ -147,7 +169,7 @@ def _upload(repository: Repository, revision: Revision, quiet: bool) -> ApiCall[
                 raise ConfigError(f"{file.name} in your cache differs from the hub's; delete {path} and try again")
             packer.add(walker.look_at(f"{hub_listing.FILES}/{file.name}", path), bar)
     with tempfile.NamedTemporaryFile() as listing, TransferBar(f"sending {repository.id}", shows_progress) as bar:
-        Path(listing.name).write_bytes(hub_listing.encode(revision.files))
+        Path(listing.name).write_bytes(revision.listing)
         packer.add(walker.look_at(hub_listing.LISTING, listing.name))
         tree, _ = yield from upload_packed(packer, "", bar)
     note = _note_of_upload(revision.pin)

@@ -21,7 +21,7 @@ from depalma.model.arrays import MAX_HOSTS, MAX_LISTED_INDICES
 from depalma.model.data_sets import MAX_DATA_SETS_OF_JOB
 from depalma.model.digests import is_digest
 from depalma.model.gpu_fractions import parts_of
-from depalma.model.hub import ADDRESS_FORMS, is_hub_address, repository_of
+from depalma.model.hub import ADDRESS_FORMS, is_hub_address, readings_of, repository_of
 from depalma.model.images import IMAGE_COMMAND, image_problem
 from depalma.model.jobs import LATEST_AT, MAX_ALTERNATIVES, MAX_SURVIVE_S, OPTIONS, Alternative, DataVersion, wants_gpus
 from depalma.model.ports import MAX_GUESTS, unmet_rule
@@ -388,7 +388,9 @@ def _data_problem(spec: JobSpec) -> CommandRejected | None:
     for data in spec.data:
         if data.path and not _is_subdirectory(data.path):
             return bad_field("data.path", data.path, "a relative path without '..', such as data/raw")
-    places = sorted(f"{data.path or data.name}/" for data in spec.data)
+    if wrong := _parts_problem(spec):
+        return wrong
+    places = sorted(f"{data.path or data.name}/" for data in spec.data if data.path or not data.pattern)
     for outer, inner in pairwise(places):
         if inner.startswith(outer):
             return bad_field("data.path", inner, "a path outside of the job's other data sets")
@@ -401,13 +403,27 @@ def _data_problem(spec: JobSpec) -> CommandRejected | None:
 
 def _hub_problem(data: DataVersion) -> CommandRejected | None:
     try:
-        repository_of(data.name)
+        if data.hub is None:
+            readings_of(data.name)
+        else:
+            repository_of(data.name, data.hub.pattern)
     except ValueError:
         return bad_field("data", data.name, ADDRESS_FORMS)
     if data.hub is None or data.tree is None:
         advice = "submit the job with depalmactl or from Python (0.5 or newer), or copy a job that has it"
         return CommandRejected("bad_field", f"data: {data.name} has to be fetched by your machine; {advice}")
     return None if data.hub.is_valid else bad_field("data.hub", data.hub, "a full commit, and the SHA-256 of a listing")
+
+
+def _parts_problem(spec: JobSpec) -> CommandRejected | None:
+    """Refuses a part of a branch beside another commit of that branch, since tasks would find only one of them."""
+    pinned = [(data, data.repository, data.hub.commit) for data in spec.data if data.hub]
+    for part, repository, commit in pinned:
+        for other, other_repository, other_commit in pinned if part.pattern else ():
+            if repository == other_repository and commit != other_commit:
+                cause = f"{part.name} and {other.name} have different commits, because the revision has moved"
+                return CommandRejected("bad_field", f"data: {cause}; name the same commit in both with @COMMIT")
+    return None
 
 
 def _is_subdirectory(path: str) -> bool:

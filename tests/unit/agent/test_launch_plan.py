@@ -89,6 +89,38 @@ def test_a_job_does_not_get_what_only_the_task_that_has_submitted_it_holds():
     assert variables_of({}, env={"DEPALMA_CHECKPOINT": "/shared"})["DEPALMA_CHECKPOINT"] == "/shared"
 
 
+def from_hub(address: str, listing: str = "b") -> tuple[DataVersion]:
+    return (DataVersion(address, tree=Payload(digest="a" * 64), hub=HubPin("a" * 40, listing * 64)),)
+
+
+def test_older_variables_do_not_hide_the_cache_of_the_hub(monkeypatch):
+    monkeypatch.setenv("TRANSFORMERS_CACHE", "/of/agent")
+    monkeypatch.delenv("PYTORCH_TRANSFORMERS_CACHE", raising=False)
+    of_task = variables_of({}, data=from_hub("hf://org/model"), env={"SENTENCE_TRANSFORMERS_HOME": "/of/job"})
+    assert of_task["TRANSFORMERS_CACHE"] == of_task["SENTENCE_TRANSFORMERS_HOME"] == of_task["HF_HUB_CACHE"]
+    assert "PYTORCH_TRANSFORMERS_CACHE" not in of_task  # transformers warns of each that is set.
+    assert not {"TRANSFORMERS_CACHE", "SENTENCE_TRANSFORMERS_HOME"} & variables_of({}, env=of_task).keys()
+
+
+@pytest.mark.parametrize(
+    ("env", "usual"),
+    [
+        ({}, "~/.cache/huggingface/datasets"),
+        ({"XDG_CACHE_HOME": "/big"}, "/big/huggingface/datasets"),
+        ({"XDG_CACHE_HOME": "/small", "HF_HOME": "/big"}, "/big/datasets"),
+        ({"HF_HOME": "/small", "HF_DATASETS_CACHE": "/big"}, "/big"),
+    ],
+)
+def test_prepared_data_sets_stay_on_their_disk_but_apart_for_each_revision(env, usual, monkeypatch):
+    for name in ("XDG_CACHE_HOME", "HF_HOME", "HF_DATASETS_CACHE"):
+        monkeypatch.delenv(name, raising=False)
+    old, new = (variables_of({}, data=from_hub("hf://datasets/a/b", listing), env=env) for listing in "12")
+    assert old["HF_DATASETS_CACHE"] != new["HF_DATASETS_CACHE"]
+    assert os.path.dirname(new["HF_DATASETS_CACHE"]) == usual
+    nested = variables_of({}, data=from_hub("hf://datasets/a/b", "2"), env=old)
+    assert nested["HF_DATASETS_CACHE"] == new["HF_DATASETS_CACHE"]
+
+
 @pytest.mark.parametrize("of_user", [{}, {"NCCL_SOCKET_IFNAME": "ib0"}])
 def test_a_job_over_several_hosts_does_not_join_the_one_that_has_submitted_it(of_user):
     of_task = variables_of(gang_at("127.0.0.1"), hosts=1, env=of_user)

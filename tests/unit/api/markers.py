@@ -20,10 +20,10 @@ _FORMS = {
     "layers.blob": _DIGEST,
     "hub.listing": _DIGEST,
     "hub.commit": "{}" + "0" * (40 - _MARKER_CHARACTERS),
-    "data.name": "hf://lab/{}",
+    "data.name": "hf://lab/{}/weights",
 }
 #: Fields that allow only certain words, which then serve as their markers.
-_WORDS = {"spec.python": "3.987", "spec.warn_signal": "USR2"}
+_WORDS = {"spec.python": "3.987", "spec.warn_signal": "USR2", "spec.data.hub.pattern": "weights"}
 #: The payloads that may be inline. All others have to be blobs.
 _INLINE = ("spec.stdin", "spec.function_pickle")
 

@@ -1,0 +1,50 @@
+"""Keeps the library `datasets` from giving a task the rows of another revision.
+
+A task finds a data set of the hub as a local directory. If its README has `configs`, the library finds the tables that
+it has prepared earlier by that metadata and the directory's last name alone. The files play no part.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import posixpath
+import re
+from collections.abc import Mapping, Sequence
+
+import msgspec
+
+from depalma.model.jobs import DataVersion
+from depalma.model.path_claims import Claim
+
+_CACHE = "HF_DATASETS_CACHE"
+
+
+def variables(repositories: Sequence[DataVersion], given: Mapping[str, str]) -> dict[str, str]:
+    """Returns what gives these data sets a directory of their own, within the cache that the `given` variables mean.
+
+    It outlasts the attempt, because preparing a large data set takes long.
+    """
+    data_sets = [(data.repository.id, data.path, data.hub) for data in repositories if _is_data_set(data)]
+    if not data_sets:
+        return {}
+    home = given.get("HF_HOME") or posixpath.join(given.get("XDG_CACHE_HOME") or "~/.cache", "huggingface")
+    usual = given.get(_CACHE) or posixpath.join(home, "datasets")
+    usual = re.sub(r"/depalma-[0-9a-f]{16}$", "", usual)  # It may come from the task that has submitted the job.
+    return {_CACHE: posixpath.join(usual, f"depalma-{hashlib.sha256(msgspec.json.encode(data_sets)).hexdigest()[:16]}")}
+
+
+def confusion_warning(claims: Mapping[DataVersion, Claim]) -> str:
+    """Returns a warning if the directories of two data sets of one job have the same last name, or else nothing."""
+    by_name: dict[str, DataVersion] = {}
+    for data, claim in claims.items():
+        name = posixpath.basename(claim.path)
+        if _is_data_set(data) and (other := by_name.setdefault(name, data)).hub != data.hub:
+            return (
+                f"{other.name} and {data.name} are both in directories named {name!r}, so `load_dataset` may take one "
+                "for the other. Give one of them another name with =PATH"
+            )
+    return ""
+
+
+def _is_data_set(data: DataVersion) -> bool:
+    return data.hub is not None and data.repository.kind == "dataset"
