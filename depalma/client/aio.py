@@ -519,6 +519,8 @@ class AsyncJobHandle(JobHandleMethods, AsyncCaller):
                 if end is None:
                     return
                 raise DepalmaError(f"job {self.id} is {results.state} without an outcome of task {index}")
+            if result.state != "succeeded" and not return_errors:
+                result = await self._run(self._first_failure_in_gang(results, result))
             handle = AsyncTaskHandle(self._client, self.id, result)
             failed = return_errors and result.state != "succeeded"
             yield await (handle.error() if failed else handle.result())

@@ -123,7 +123,8 @@ class JobHandle(JobHandleMethods, Caller, Generic[R]):
         """Yields the values of all tasks in order of index, each as soon as it is there.
 
         `timeout`: seconds from the call for all of it. With `return_errors` a failed task yields its error.
-        Errors: JobFailed and its kin at the first task that did not succeed, TimeoutError.
+        Errors: JobFailed and its kin at the first task that did not succeed, TimeoutError. In a gang, the error is that
+        of the member that failed first.
         """
         deadline = None if timeout is None else time.monotonic() + timeout
         results = self._watched()
@@ -137,6 +138,8 @@ class JobHandle(JobHandleMethods, Caller, Generic[R]):
                 if count is None:
                     return
                 raise DepalmaError(f"job {self.id} is {results.state} without an outcome of task {index}")
+            if result.state != "succeeded" and not return_errors:
+                result = self._run(self._first_failure_in_gang(results, result))
             handle = TaskHandle(self._client, self.id, result)
             if return_errors and result.state != "succeeded":
                 yield handle.error

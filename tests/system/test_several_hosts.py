@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
 import re
@@ -21,7 +22,7 @@ import pytest
 
 from chaos.shell import run
 from chaos.waiting import wait_until
-from depalma import Client, Rejected, gang_secret
+from depalma import AsyncClient, Client, JobCancelled, JobFailed, Rejected, gang_secret
 from tests.support.separate_hosts import SeparateHosts, separate_hosts
 
 pytestmark = pytest.mark.timeout(300)
@@ -191,6 +192,37 @@ def test_each_index_of_an_array_is_a_gang_and_a_failure_ends_only_its_own(client
         client.submit_like(job, hosts=3)
     with pytest.raises(Rejected, match="give the hosts too"):
         client.post(f"/v1/jobs/{job.id}/like", {"changes": {"count": 2}})
+
+
+def test_run_shows_the_error_of_the_member_that_failed(lab: SeparateHosts) -> None:
+    script = 'test "$RANK" = "$0" || exec sleep 600; echo "shard $((RANK + 6)) is missing" >&2; exit 4'
+    for rank in range(2):
+        told = lab.ctl("run", "--hosts", "2", "--", "sh", "-c", script, str(rank), code=4).stderr
+        assert told.count(f"shard {rank + 6} is missing") == 1, told
+    assert re.search(r"task \d+\.1 failed on h\d: exit code 4", told)
+
+
+def test_results_raise_the_error_of_the_member_that_failed(lab: SeparateHosts, client: Client) -> None:
+    def member(item: str) -> None:
+        if item == "first" and os.environ["RANK"] == "0":
+            time.sleep(600)
+        while item == "first" and not os.path.exists(gate):
+            time.sleep(0.05)
+        raise KeyError(item)
+
+    async def read_without_blocking() -> None:
+        async with AsyncClient(lab.urls, token_file=lab.token_file) as other:
+            await anext((await other.job(job.id)).results())
+
+    gate = str(lab.shared / "may-fail")
+    job = client.map(member, ["first", "second"], hosts=2)
+    eventually(lambda: job.tasks("failed"))  # The failure of another gang is not the cause.
+    Path(gate).touch()
+    for read in (lambda: next(job.results(120)), lambda: asyncio.run(read_without_blocking())):
+        with pytest.raises(JobFailed, match=rf"task {job.id}\.1 .*KeyError: 'first'") as raised:
+            read()
+        assert isinstance(raised.value.__cause__, KeyError)
+    assert isinstance(next(job.results(120, return_errors=True)), JobCancelled)
 
 
 def test_a_crash_that_an_eviction_has_caused_fails_nothing(lab: SeparateHosts, client: Client) -> None:

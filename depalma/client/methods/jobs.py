@@ -23,6 +23,7 @@ from depalma.client.ranking import fetch_ranking, flat_table
 from depalma.client.task_output import OutputFollower, Search, read_text
 from depalma.model import FINAL_STATES, JobView, ScheduleView, TaskView
 from depalma.model.job_names import is_job_name
+from depalma.model.wire import TaskResult
 from depalma.model.progress import JobCurves, Sweep, TaskProgress
 from depalma.model.storage import JobsRemoved
 
@@ -375,6 +376,22 @@ class JobHandleMethods:
 
     def _latest_view(self) -> ApiCall[JobView]:
         return (yield from calls.job(self.id))
+
+    def _first_failure_in_gang(self, results: JobResults, result: TaskResult) -> ApiCall[TaskResult]:
+        """Returns the result of the member that has ended a task's gang by failing, or else the task's own.
+
+        That failure is recorded before the other members are told to end, so it has arrived before their results.
+        """
+        latest = (results.by_index[each.task] for each in results.order.copy())
+        failures = [each for each in latest if each.state in ("failed", "timed_out", "lost")]
+        if not failures or failures[0].task == result.task:
+            return result
+        view = yield from self._latest_view()
+        if view.asked is None or not view.asked.gang:
+            return result
+        size = view.asked.gang if view.asked.gang > 0 else view.tasks.total
+        start = result.task - (result.task - view.asked.first_index) % size
+        return next((each for each in failures if start <= each.task < start + size), result)
 
     def _indices(self) -> ApiCall[tuple[int, int | None]]:
         """Returns the first index and the number of tasks (None: more may be added)."""

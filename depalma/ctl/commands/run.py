@@ -13,7 +13,8 @@ from depalma.ctl.commands.forward import forwarded_ports
 from depalma.ctl.copy_output import copy_until_final
 from depalma.ctl.interactive import attend_terminal, run_interactive, submit_detached, wants_terminal, with_terminal
 from depalma.ctl.interruptions import attending
-from depalma.ctl.render.job_ending import cause, exit_code
+from depalma.ctl.render.failed_tasks import failure_report
+from depalma.ctl.render.job_ending import cause, ending, exit_code
 from depalma.ctl.render.text_format import clean
 from depalma.ctl.render.working_directories import tell_directories
 from depalma.ctl.session import CliSession
@@ -147,7 +148,7 @@ def _follow(ctx: click.Context, job: int, spec: dict[str, Any], task: int = 0) -
     # The input is not read unasked: loops such as `while read x; do depalmactl run …; done < list` rely on that.
     is_settled = ctx.params["stdin"] or "stdin" in spec or _warn_of_unread_input(session)
     with attending(session, job), forwarded_ports(session, job, spec):
-        code = attend(session, job, task)
+        code = attend(session, job, task, explains_members=True)
     if not is_settled:  # the program before the pipe may have been slow
         _warn_of_unread_input(session)
     sys.exit(code)
@@ -173,8 +174,11 @@ def _warn_of_unread_input(session: CliSession) -> bool:
     return True
 
 
-def attend(session: CliSession, job: int, task: int = 0) -> int:
-    """Streams until the job is over; returns its exit code. For programs, one value at the end has it all."""
+def attend(session: CliSession, job: int, task: int = 0, *, explains_members: bool = False) -> int:
+    """Streams until the job is over; returns its exit code. For programs, one value at the end has it all.
+
+    With `explains_members`, the failure of another task, whose output was not shown, is reported as by `wait`.
+    """
     sinks = [unbuffered(sys.stdout), unbuffered(sys.stderr)]
     if session.structured:
         sinks = [io.BytesIO(), io.BytesIO()]
@@ -185,6 +189,8 @@ def attend(session: CliSession, job: int, task: int = 0) -> int:
 
         texts = [sink.getvalue().decode("utf-8", "replace") for sink in sinks if isinstance(sink, io.BytesIO)]
         show_value(session, {**view, "stdout": texts[0], "stderr": texts[1]}, [], key="id")
+    elif explains_members and view.get("failure") and view["failure"]["task"] != f"{job}.{task}":
+        session.narrate("\n".join([*failure_report(session, view), ending(view, with_reason=False)]))
     elif view["state"] != "succeeded" and view.get("reason"):
         failure = view.get("failure")
         why = clean(f"{failure['cause']} (on {failure['host']})") if failure else cause(view)
