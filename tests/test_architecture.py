@@ -36,7 +36,7 @@ HOMES = {
     "click": ("ctl/",),
     "uvloop": ("master.py", "consensus/"),
     "yaml": ("files/yaml_files.py", "client/context_file.py", "ctl/", "local/"),
-    "cloudpickle": ("client/", "agent/", "shipping/"),
+    "cloudpickle": ("client/", "agent/", "shipping/", "integrations/dask_"),
     "cryptography": (
         "ctl/slurm/step_identity.py",
         "security/certificates.py",
@@ -53,6 +53,7 @@ HOMES = {
     "urllib3": ("files/http_downloads.py",),
     "pyfastcdc": ("files/chunking.py",),
     "distributed": ("integrations/dask.py", "integrations/dask_processes.py"),
+    "dask": ("integrations/dask_caller.py", "integrations/dask_processes.py"),
     "joblib": ("integrations/joblib_backend.py",),
     "pytest": ("integrations/pytest_plugin.py",),
     "snakemake_interface_common": ("integrations/snakemake_executor.py",),

@@ -4,24 +4,28 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import inspect
 import json
 import logging
 from collections.abc import Callable, Mapping
+from ipaddress import ip_address
 from typing import Any, TypeVar, Unpack
 
-from distributed import Security, SpecCluster, Status
+from distributed import Security, SpecCluster, Status, Worker
 from distributed.comm import Comm, connect
+from distributed.core import Server
 from distributed.deploy import ProcessInterface
 
 from depalma.client import lifetime, specs
 from depalma.client.client import Client, newest_open_client
+from depalma.client.core import core_of
 from depalma.client.forwarding.port_forward import PortForward
 from depalma.client.job import JobHandle
 from depalma.client.options import FunctionOptions
 from depalma.errors import DepalmaError, Rejected
-from depalma.integrations import dask_processes
-from depalma.integrations.dask_processes import CREDENTIALS, HOLD, WORKER
-from depalma.model import FINAL_STATES
+from depalma.integrations import dask_caller
+from depalma.integrations.dask_processes import CREDENTIALS, HOLD, SCHEDULER, SETTINGS, WORKER
+from depalma.model import FINAL_STATES, JobView
 
 log = logging.getLogger(__name__)
 T = TypeVar("T")
@@ -32,8 +36,24 @@ _COMMON_OPTIONS = (
     "code_index", "env", "cwd", "echo", "data", "user", "tags", "group", "priority",
 )  # fmt: skip
 _REFUSED_OPTIONS = ("hosts", "gang", "alternatives", "open", "durable", "ports")
+#: These are accepted with a warning, which gives the reason.
+_IDLE_OPTIONS = {
+    "outputs": "a worker's job is cancelled at the end, and so keeps no files",
+    "max_running": "each worker is a job of its own; use adapt(maximum=…)",
+    "share": "workers have no ports to forward",
+    "keep_state": "a worker always keeps its state",
+    "isolate": "Dask runs its tasks in the threads of a worker",
+}
+#: Arguments of `Worker` by which it finds its cluster.
+_OWN_WORKER_OPTIONS = ("name", "security", "nanny", "scheduler_ip", "scheduler_port", "scheduler_file")
 #: How often the job of a worker that is not connected is looked at.
 _LOOK_S = 2.0
+#: The cluster is closed when each of its workers has failed to start so many times in a row.
+_STARTS = 3
+#: The pause before a worker starts again doubles up to this.
+_LONGEST_PAUSE_S = 60.0
+#: How long closing waits for the scheduler's last warnings, and for what a worker has printed last.
+_LAST_NEWS_S, _LAST_OUTPUT_S = 5.0, 60.0
 
 
 class DepalmaCluster(SpecCluster):  # type: ignore[misc]
@@ -43,6 +63,9 @@ class DepalmaCluster(SpecCluster):  # type: ignore[misc]
     reaches its `memory`. All jobs run in the project as it was at this call. The scheduler takes one CPU, on
     `scheduler_host` if that is given. `worker_options` are arguments of `distributed.Worker`. The default for `client`
     is the newest open one, or else the current context.
+
+    The scheduler and each worker get `dask.config` as it is at their start, and the user's modules as of this call.
+    A worker that crashes starts again, with a warning. If all fail to start three times in a row, the cluster closes.
 
     This program has to reach only the masters. Dask's connections use mutual TLS, with a new key for each cluster.
     The call returns when the scheduler runs. Errors: TypeError or ValueError for an option; DepalmaError with the
@@ -63,14 +86,23 @@ class DepalmaCluster(SpecCluster):  # type: ignore[misc]
         for refused in of_workers.keys() & _REFUSED_OPTIONS:
             raise TypeError(f"{refused!r} is no option of Dask's workers, which are jobs of one task each")
         fields = specs.function_fields(options, ("n_workers", "client", "scheduler_host", "worker_options"))
+        for idle in sorted(of_workers.keys() & _IDLE_OPTIONS):
+            if of_workers.pop(idle):
+                log.warning("%r has no effect on a DepalmaCluster: %s", idle, _IDLE_OPTIONS[idle])
+        _check_worker_options(worker_options or {})
+        self._failure = ""  #: why the cluster has closed itself
+        self._failed = asyncio.Event()
         size = {"nthreads": max(1, int(fields.get("cpus", 1))), "memory_limit": fields.get("memory_bytes") or "auto"}
+        size |= {key: value for key, value in (worker_options or {}).items() if key in size}
         common = {option: of_workers.pop(option) for option in _COMMON_OPTIONS if option in of_workers}
         security = Security.temporary()
         common |= {"name": f"{options.get('name', 'dask')}-scheduler", "on_host": scheduler_host}
-        scheduler = _SchedulerJob(self, client, security, common, size | dict(worker_options or {}))
+        scheduler = _SchedulerJob(self, client, security, common, size | dict(worker_options or {}), n_workers)
         if not asynchronous:
             scheduler.submit()  # in this thread, so that Ctrl-C ends the wait for a host
         of_workers["name"] = f"{options.get('name', 'dask')}-worker"
+        if size["memory_limit"] == "auto":
+            del size["memory_limit"]  # Then `scale(memory=…)` says that it needs a limit.
         worker = {"cls": _WorkerJob, "options": {"cluster": self, "job_options": of_workers, **size}}
         super().__init__(
             workers=dict.fromkeys(range(n_workers), worker),
@@ -85,6 +117,45 @@ class DepalmaCluster(SpecCluster):  # type: ignore[misc]
         """Dask's dashboard, on this machine's loopback. It needs `bokeh` in the project."""
         return f"{self.scheduler.dashboard_url}status" if self.scheduler else ""
 
+    def _give_up_if_none_starts(self, reason: str) -> None:
+        """Without workers, a computation would wait for ever."""
+        if self.status == Status.running and all(each.failed_starts >= _STARTS for each in self.workers.values()):
+            self._failure = f"each of Dask's workers has failed {_STARTS} times to start, the last with: {reason}"
+            log.error("%s; the cluster is closed", self._failure)
+            self._failed.set()
+            self.loop.add_callback(self.close)
+
+    async def _wait_for_workers(self, n_workers: int = 0, timeout: float | None = None) -> None:
+        waits = [asyncio.create_task(super()._wait_for_workers(n_workers, timeout))]
+        waits.append(asyncio.create_task(self._failed.wait()))
+        try:
+            await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            for wait in waits:
+                wait.cancel()
+        if self._failure:
+            raise RuntimeError(self._failure)
+        waits[0].result()
+
+
+def _check_worker_options(options: Mapping[str, Any]) -> None:
+    """Errors: TypeError, which otherwise each worker would meet at its start."""
+    known = {*inspect.signature(Worker).parameters, *inspect.signature(Server).parameters}
+    for name in options:
+        if name in _OWN_WORKER_OPTIONS:
+            raise TypeError(f"worker_options: {name!r} is set by the cluster")
+        if name not in known:
+            raise TypeError(f"worker_options: {name!r} is no argument of distributed.Worker")
+
+
+def _is_local(client: Client) -> bool:
+    """Returns whether all hosts are on the loopback of one machine. Through a tunnel, others have that address too."""
+    hosts = client.hosts()
+    try:
+        return len({host.machine for host in hosts}) == 1 and all(ip_address(h.address).is_loopback for h in hosts)
+    except ValueError:  # a name, or no address
+        return False
+
 
 class _SchedulerJob(ProcessInterface):  # type: ignore[misc]
     job: JobHandle
@@ -97,6 +168,7 @@ class _SchedulerJob(ProcessInterface):  # type: ignore[misc]
         security: Security,
         job_options: dict[str, Any],
         worker_options: dict[str, Any],
+        n_workers: int,
     ) -> None:
         super().__init__()
         self._resources = contextlib.ExitStack()
@@ -104,18 +176,29 @@ class _SchedulerJob(ProcessInterface):  # type: ignore[misc]
         self.address = self.dashboard_url = ""
         self._owner = cluster
         self._security = security
-        self._job_options = job_options
+        self.job_options = job_options
         self._worker_options = worker_options
+        self._n_workers = n_workers
+        self._settings: dask_caller.Settings = {}
+        self._watch: asyncio.Task[None] | None = None
+        self._settings_watch: asyncio.Task[None] | None = None
 
     def submit(self) -> None:
         """Returns when the scheduler answers; otherwise its job is cancelled. Errors: DepalmaError."""
         credentials = json.dumps([self._security.tls_ca_file, self._security.tls_client_key])
-        options: Any = {"echo": False} | self._job_options
-        options["env"] = {**(options.get("env") or {}), CREDENTIALS: credentials}
+        options: Any = {"echo": False} | self.job_options
+        options["env"] = {
+            **(options.get("env") or {}),
+            CREDENTIALS: credentials,
+            SETTINGS: dask_caller.packed_settings(),
+        }
+        self._settings = dask_caller.changed_settings()
         # With `hosts` it is told its address. It is not restartable, since a second attempt would know no graphs.
         options |= {"hosts": 1, "ports": ("scheduler", "dashboard"), "restartable": False}
         try:
-            self.job = self.client.map(dask_processes.main, [self._worker_options], **options)
+            options["env"][SCHEDULER] = json.dumps({"n_workers": self._n_workers, "is_local": _is_local(self.client)})
+            main = dask_caller.job_function(self._worker_options)
+            self.job = self.client.map(main, [self._worker_options], **options)
             self._resources.callback(self.job.cancel)
             host, port = self._forward("scheduler").address
             self.address, self.dashboard_url = f"tls://{host}:{port}", self._forward("dashboard").url
@@ -139,22 +222,48 @@ class _SchedulerJob(ProcessInterface):  # type: ignore[misc]
             await self.close()
             raise
         hold = await connect(self.address, **self._security.get_connection_args("client"))
-        await hold.write({"op": HOLD, "reply": False})
+        await hold.write({"op": HOLD, "reply": False, "wants_news": True})
         self.addresses = await hold.read()
         self._watch = asyncio.create_task(self._close_cluster_after(hold))
+        self._settings_watch = asyncio.create_task(self._watch_settings())
         await super().start()
 
     async def _close_cluster_after(self, hold: Comm) -> None:
         """Without its scheduler, the jobs of a cluster's workers would wait for hosts in vain."""
         with contextlib.suppress(OSError):
-            await hold.read()
+            while True:
+                self._take_news(*await hold.read())
         if self._owner.status == Status.running:
             log.warning("Dask's scheduler is gone, so its cluster is closed; see: depalmactl show %d", self.job.id)
             self.status, self._owner.shutdown_scheduler = Status.failed, False  # or Dask would wait for its answers
             await self._owner.close()
             await self.close()
 
+    def _take_news(self, kind: str, subject: Any) -> None:
+        if kind == "warning":
+            log.warning("%s", subject)
+        elif worker := self._owner.workers.get(subject):
+            worker.is_retired = kind == "retired"
+            worker.has_joined, worker.failed_starts = True, 0
+
+    async def _watch_settings(self) -> None:
+        while True:
+            await asyncio.sleep(_LOOK_S)
+            self._warn_of_late_settings()
+
+    def _warn_of_late_settings(self) -> None:
+        for path, value in dask_caller.changed_settings().items():
+            if path[:2] == ("distributed", "scheduler") and self._settings.get(path, self) != value:
+                self._settings[path] = value
+                late = "%s was set after Dask's scheduler had started, and does not reach it; set it before"
+                log.warning(late, dask_caller.dotted(path))
+
     async def close(self) -> None:
+        if self._settings_watch is not None:
+            self._settings_watch.cancel()
+            self._warn_of_late_settings()
+        if self._watch is not None and self._watch is not asyncio.current_task():
+            await asyncio.wait([self._watch], timeout=_LAST_NEWS_S)
         await _in_thread(self._resources.close)
         await super().close()
 
@@ -168,39 +277,78 @@ class _WorkerJob(ProcessInterface):  # type: ignore[misc]
         self._job_options = job_options
         self._job: JobHandle | None = None
         self._watch: asyncio.Task[None] | None = None
+        self._submitting = asyncio.Lock()  #: A job that is being submitted has to be cancelled too.
+        self._is_echoed = False
+        self.failed_starts = 0  #: in a row
+        self.has_joined = False  #: since its job was submitted
+        self.is_retired = False  #: It has left because the program or its `lifetime` said so.
 
     async def start(self) -> None:
-        scheduler: _SchedulerJob = self._owner.scheduler
-        env = {WORKER: json.dumps({"name": self._name, "addresses": scheduler.addresses})}
-        options: Any = {"restartable": True, "on_host": "", **self._job_options, "ports": (), "env": env}
-        # A copy has the same snapshot of the project, however that has been edited since.
-        self._job = await asyncio.to_thread(scheduler.client.submit_like, scheduler.job, **options)
-        self._watch = asyncio.create_task(self._tell_failure(self._job))
+        await self._submit()
+        self._watch = asyncio.create_task(self._replace_after_failures())
         await super().start()
 
-    async def _tell_failure(self, job: JobHandle) -> None:
-        """Logs why the job has failed: Dask only knows that a worker is missing."""
+    async def _submit(self) -> None:
+        scheduler: _SchedulerJob = self._owner.scheduler
+        common = scheduler.job_options
+        arguments = {"name": self._name, "addresses": scheduler.addresses, "has_cwd": bool(common.get("cwd"))}
+        env = dask_caller.nanny_variables() | dict(common.get("env") or {})
+        env |= {WORKER: json.dumps(arguments), SETTINGS: dask_caller.packed_settings()}
+        options: Any = {"restartable": True, "on_host": "", **self._job_options, "ports": (), "env": env}
+        self.has_joined = False
+        # A copy has the same snapshot of the project, however that has been edited since.
+        self._job = await asyncio.to_thread(scheduler.client.submit_like, scheduler.job, **options)
+        self._is_echoed = core_of(scheduler.client).stream.notices.expect(self._job.id, common.get("echo"))
+        if self._is_echoed:
+            self._job._watched()
+
+    async def _replace_after_failures(self) -> None:
+        """Dask replaces only workers that it has seen, and does not know why one is missing."""
+        while True:
+            view = await self._ended_job()
+            if view.state == "succeeded":
+                return
+            who = f"Dask's worker {self._name} (job {view.id})"
+            reason = view.failure.cause if view.failure else view.reason
+            if view.state == "cancelled":
+                log.warning("%s has ended: %s", who, reason)
+                return
+            self.failed_starts += not self.has_joined
+            self._owner._give_up_if_none_starts(reason)
+            if self._owner._failure:
+                return
+            log.warning("%s has failed, and starts again: %s", who, reason)
+            await asyncio.sleep(min(2 ** min(self.failed_starts, 10) / 4, _LONGEST_PAUSE_S))
+            try:
+                async with self._submitting:
+                    await self._submit()
+            except DepalmaError as error:  # The next look finds the same job, and so tries again.
+                log.warning("%s cannot be submitted again: %s", who, error)
+
+    async def _ended_job(self) -> JobView:
         while True:
             await asyncio.sleep(_LOOK_S)
-            if self._name in self._owner.observed:
+            if self._job is None or self._name in self._owner.observed:
                 continue
             try:
-                view = await _in_thread(job.view)
+                view = await _in_thread(self._job.view)
             except DepalmaError as error:
-                log.debug("job %d: %s", job.id, error)
+                log.debug("job %d: %s", self._job.id, error)
                 continue
             if view.state in FINAL_STATES:
-                if view.state != "succeeded":
-                    log.warning("Dask's worker %d (job %d) has ended: %s", self._name, job.id, view.reason)
-                return
+                return view
 
     async def close(self) -> None:
-        if self._watch is not None:
-            self._watch.cancel()
-        if self._job is not None:
-            await _in_thread(self._job.cancel)
+        async with self._submitting:
+            if self._watch is not None:
+                self._watch.cancel()
+        if (job := self._job) is not None:
+            await _in_thread(job.cancel)
+            if self._is_echoed and self.has_joined:  # Its last output comes with its end.
+                with contextlib.suppress(TimeoutError):
+                    await _in_thread(lambda: job.wait(_LAST_OUTPUT_S))
         await super().close()
-        if self._name in self._owner.plan and self._owner.status == Status.running:
+        if self._name in self._owner.plan and self._owner.status == Status.running and not self.is_retired:
             # Dask gives up a worker that has been away for 15 s, and would not replace it before the next `scale`.
             self._owner.scale(len(self._owner.plan))
 

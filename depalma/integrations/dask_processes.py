@@ -1,25 +1,47 @@
-"""The scheduler and the workers of a `DepalmaCluster`, as they run on the hosts."""
+"""The scheduler and the workers of a `DepalmaCluster`, as they run on the hosts.
+
+A client sends this file with its jobs, so it imports nothing of Depalma. A client of 0.5 calls the host's own `main`
+instead, gives no more than `CREDENTIALS` and a worker's name and addresses, and expects no news.
+"""
 
 from __future__ import annotations
 
 import asyncio
+import base64
 import contextlib
 import json
+import logging
 import os
+import pickle
 import signal
 import socket
+import sys
+import tempfile
+import zlib
+from functools import partial
 from ipaddress import ip_address
 from typing import Any
 
-from distributed import Scheduler, Security, Worker, rpc
-from distributed.comm import Comm, unparse_host_port
+import cloudpickle
+import dask.config
+from distributed import Nanny, Scheduler, SchedulerPlugin, Security, Status, Worker, WorkerPlugin, rpc
+from distributed.comm import Comm, get_address_host, unparse_host_port
 
 #: The certificate and key that all parts share, as JSON. Unlike its arguments, a job's variables are shown to nobody.
 CREDENTIALS = "DEPALMA_DASK_CREDENTIALS"
+#: The caller's `dask.config`, which may hold secrets too.
+SETTINGS = "DEPALMA_DASK_SETTINGS"
+#: The arguments of `_schedule`, as JSON.
+SCHEDULER = "DEPALMA_DASK_SCHEDULER"
 #: The arguments of `_work`, as JSON. The job without this variable is the scheduler.
 WORKER = "DEPALMA_DASK_WORKER"
-#: The scheduler answers this request with its addresses, and ends when that connection does.
+#: The scheduler answers this request with its addresses and then with news, and ends when that connection does.
+#: Each piece of news is `["joined", name]`, `["retired", name]` or `["warning", text]`.
 HOLD = "depalma_hold"
+_WARN = "depalma_warn"
+_IS_EVICTED = "depalma_is_evicted"
+#: Arguments of `Worker` that its nanny has to know, or that it would overrule.
+_FOR_NANNY = ("nthreads", "memory_limit", "local_directory", "death_timeout", "host", "interface", "silence_logs")
 _HOLD_WITHIN_S = 300.0
 _CONNECT_S = 15.0
 
@@ -34,25 +56,95 @@ def security_of(certificate: str, key: str) -> Security:
 def main(worker_options: dict[str, Any]) -> None:
     """Runs the scheduler or a worker until it is closed."""
     security = security_of(*json.loads(os.environ.pop(CREDENTIALS)))
+    if SETTINGS in os.environ:
+        _apply_settings(os.environ.pop(SETTINGS))
     if WORKER in os.environ:
-        asyncio.run(_work(security, worker_options, **json.loads(os.environ[WORKER])))
+        # What Dask left in the scratch directory would be reported as a file of the user's.
+        with tempfile.TemporaryDirectory(dir=os.environ["DEPALMA_SCRATCH"], ignore_cleanup_errors=True) as spill:
+            options = {"local_directory": dask.config.get("temporary-directory", None) or spill} | worker_options
+            asyncio.run(_work(security, options, **json.loads(os.environ[WORKER])))
     else:
-        asyncio.run(_schedule(security))
+        asyncio.run(_schedule(security, **json.loads(os.environ.get(SCHEDULER, "{}"))))
 
 
-async def _schedule(security: Security) -> None:
+def _apply_settings(packed: str) -> None:
+    """Makes what `dask_caller.packed_settings` has packed hold."""
+    for path, data in pickle.loads(zlib.decompress(base64.b64decode(packed))).items():
+        section = dask.config.config
+        for key in path[:-1]:
+            if not isinstance(section.get(key), dict):
+                section[key] = {}
+            section = section[key]
+        section[path[-1]] = pickle.loads(zlib.decompress(data))
+
+
+# ---------------------------------------------------------------- the scheduler
+
+
+class _News(SchedulerPlugin):  # type: ignore[misc]
+    """Collects what the calling program has to be told."""
+
+    name = "depalma-news"
+
+    def __init__(self, scheduler: Scheduler, n_workers: int) -> None:
+        self._queue: asyncio.Queue[tuple[str, object]] = asyncio.Queue()
+        self._names: dict[str, object] = {}
+        self._joined: set[object] = set()
+        self._awaited = n_workers
+        self._scheduler = scheduler
+        scheduler.handlers[_WARN] = scheduler.stream_handlers[_WARN] = self.warn
+        scheduler.handlers["broadcast"] = self._broadcast
+
+    def add_worker(self, scheduler: Scheduler, worker: str) -> None:
+        name = self._names[worker] = scheduler.workers[worker].name
+        self._joined.add(name)
+        self._queue.put_nowait(("joined", name))
+
+    def remove_worker(self, scheduler: Scheduler, worker: str, *, stimulus_id: str, **_: object) -> None:
+        name = self._names.pop(worker, None)
+        if stimulus_id.startswith(("retire-workers", "worker-close-gracefully")):
+            self._queue.put_nowait(("retired", name))
+
+    def warn(self, text: str, **_: object) -> None:
+        self._queue.put_nowait(("warning", text))
+
+    async def _broadcast(self, *, msg: dict[str, Any], **arguments: Any) -> Any:
+        if msg.get("op") == "run" and arguments.get("workers") is None and len(self._joined) < self._awaited:
+            self.warn(
+                f"Dask's `run` reaches {len(self._joined)} of the {self._awaited} workers, as the others have not "
+                f"started yet; call client.wait_for_workers({self._awaited}) first"
+            )
+            self._awaited = 0
+        return await self._scheduler.broadcast(msg=msg, **arguments)
+
+    async def send(self, comm: Comm | None) -> None:
+        with contextlib.suppress(OSError):
+            while True:
+                piece = await self._queue.get()
+                if comm is not None:
+                    await comm.write(piece)
+
+
+async def _schedule(security: Security, n_workers: int = 0, is_local: bool = False) -> None:
     port = int(os.environ["DEPALMA_PORT_SCHEDULER"])
     # Dask's HTTP servers ask nobody who they are, so they stay on the loopback.
     dashboard = f"127.0.0.1:{os.environ['DEPALMA_PORT_DASHBOARD']}"
-    scheduler = Scheduler(protocol="tls", port=port, security=security, dashboard_address=dashboard)
+    host = "127.0.0.1" if is_local else None
+    scheduler = Scheduler(protocol="tls", host=host, port=port, security=security, dashboard_address=dashboard)
+    news = _News(scheduler, n_workers)
+    scheduler.add_plugin(news)
     abandoned = asyncio.Event()
     timer = asyncio.get_running_loop().call_later(_HOLD_WITHIN_S, abandoned.set)
 
-    async def hold(comm: Comm) -> None:
+    async def hold(comm: Comm, wants_news: bool = False) -> None:
         timer.cancel()
         with contextlib.suppress(OSError):
-            await comm.write([f"tls://{unparse_host_port(address, port)}" for address in _addresses()])
-            await comm.read()
+            await comm.write([f"tls://{unparse_host_port(each, port)}" for each in ([host] if host else _addresses())])
+            sending = asyncio.create_task(news.send(comm if wants_news else None))
+            try:
+                await comm.read()
+            finally:
+                sending.cancel()
         abandoned.set()
 
     scheduler.handlers[HOLD] = hold
@@ -69,15 +161,104 @@ def _addresses() -> list[str]:
     return sorted(dict.fromkeys(found), key=lambda address: ip_address(address).is_loopback)
 
 
-async def _work(security: Security, options: dict[str, Any], name: int, addresses: list[str]) -> None:
+# ---------------------------------------------------------------- a worker
+
+
+async def _work(
+    security: Security, options: dict[str, Any], name: int, addresses: list[str], has_cwd: bool = True
+) -> None:
     address = await _find_scheduler(security, addresses, name)
-    defaults = {"local_directory": os.environ["DEPALMA_SCRATCH"], "dashboard_address": "127.0.0.1:0"}
+    dask.config.set({"distributed.worker.daemon": False})  # or tasks could not use `multiprocessing`
+    options = {"silence_logs": logging.WARNING} | options
+    of_nanny = {key: options.pop(key) for key in _FOR_NANNY if key in options}
+    # The plain pickle with which a nanny starts its process could not take a lambda among the options.
+    make_worker = partial(_make_worker, cloudpickle.dumps({"dashboard_address": "127.0.0.1:0"} | options), has_cwd)
+    nanny = _Nanny(address, name=name, security=security, worker_class=make_worker, **of_nanny)
     evicted = asyncio.Event()
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, evicted.set)
-    async with Worker(address, name=name, security=security, **defaults | options) as worker:
-        await _until_closed(worker, evicted)
+    nanny.handlers[_IS_EVICTED] = evicted.is_set
+    try:
+        await nanny
+    except RuntimeError as error:  # Dask's own text is only "Nanny failed to start".
+        cause: BaseException = error
+        while cause.__cause__ is not None:
+            cause = cause.__cause__
+        why = nanny.last_exit if "Nanny failed" in str(cause) else f"{type(cause).__name__}: {cause}"
+        raise RuntimeError(f"the worker has not started: {why or cause}") from error
+    async with nanny:
+        await _until_closed(nanny, evicted)
         if evicted.is_set():
-            await worker.close_gracefully()  # hands its results to the others
+            nanny.close_gracefully()  # It starts no further process.
+            leaving = {"workers": [nanny.worker_address], "stimulus_id": f"depalma-evicted-{name}"}
+            await nanny.scheduler.retire_workers(close_workers=False, **leaving)  # hands its results to the others
+
+
+class _Nanny(Nanny):  # type: ignore[misc]
+    """Tells the calling program of each crash, which Dask would only write to this job's log."""
+
+    last_exit = ""
+
+    def _on_worker_exit_sync(self, exitcode: int) -> None:
+        self.last_exit = f"exit code {exitcode}" if exitcode >= 0 else f"signal {-exitcode}"
+        super()._on_worker_exit_sync(exitcode)
+
+    async def _on_worker_exit(self, exitcode: int) -> None:
+        if exitcode and self.status == Status.running:
+            who = f"Dask's worker {self.name} (job {os.environ['DEPALMA_JOB_ID']})"
+            with contextlib.suppress(OSError):
+                await getattr(self.scheduler, _WARN)(text=f"{who} has ended with {self.last_exit}, and starts again")
+        await super()._on_worker_exit(exitcode)
+
+
+def _make_worker(pickled_options: bytes, has_cwd: bool, /, **from_nanny: Any) -> Worker:
+    """Runs in the process that the nanny has started."""
+    sys.stdout.reconfigure(line_buffering=True)  # type: ignore[union-attr]
+    options = from_nanny | pickle.loads(pickled_options)
+    if not (options["host"] or options["interface"]):
+        options["host"] = get_address_host(options["nanny"])  # or it would listen on all addresses
+    if not has_cwd:
+        options["plugins"] = (*options.get("plugins", ()), _NewFiles())
+    worker = Worker(**options)
+
+    async def end_unless_evicted() -> None:
+        """An eviction signals the whole job. Then this process has to live until it has handed over its results."""
+        with contextlib.suppress(OSError):
+            if await getattr(worker.rpc(worker.nanny), _IS_EVICTED)():
+                return
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
+        signal.raise_signal(signal.SIGTERM)
+
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, worker.loop.add_callback, end_unless_evicted)
+    # Children of `multiprocessing` are ended with this signal, and must neither survive it nor pass it on to us.
+    os.register_at_fork(after_in_child=_forget_sigterm)
+    return worker
+
+
+def _forget_sigterm() -> None:
+    signal.set_wakeup_fd(-1)
+    signal.signal(signal.SIGTERM, signal.SIG_DFL)
+
+
+class _NewFiles(WorkerPlugin):  # type: ignore[misc]
+    """Warns of the first file that a task leaves in the job's directory, where its author will not look for it."""
+
+    name = "depalma-new-files"
+
+    def setup(self, worker: Worker) -> None:
+        self._worker = worker
+        self._directory = os.getcwd()
+        self._known: set[str] | None = {*os.listdir(self._directory), "__pycache__"}
+
+    def transition(self, key: object, start: str, finish: str, **_: object) -> None:
+        if self._known is None or finish != "memory":
+            return
+        if new := [name for name in os.listdir(self._directory) if name not in self._known and name[0] != "."]:
+            self._known = None
+            text = (
+                f"a task has written {min(new)!r} to the directory of job {os.environ['DEPALMA_JOB_ID']}, which ends "
+                'with that job. Use an absolute path, or DepalmaCluster(cwd=".") if the hosts share your directory'
+            )
+            self._worker.batched_send({"op": _WARN, "text": text})
 
 
 async def _find_scheduler(security: Security, addresses: list[str], name: int) -> str:
@@ -93,6 +274,6 @@ async def _find_scheduler(security: Security, addresses: list[str], name: int) -
     raise ConnectionError(f"{os.environ['DEPALMA_HOST']} cannot reach Dask's scheduler at {' or '.join(addresses)}")
 
 
-async def _until_closed(server: Scheduler | Worker, stop: asyncio.Event) -> None:
+async def _until_closed(server: Scheduler | Nanny, stop: asyncio.Event) -> None:
     waits = [asyncio.create_task(server.finished()), asyncio.create_task(stop.wait())]
     await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)

@@ -23,9 +23,9 @@ from depalma.client.ranking import fetch_ranking, flat_table
 from depalma.client.task_output import OutputFollower, Search, read_text
 from depalma.model import FINAL_STATES, JobView, ScheduleView, TaskView
 from depalma.model.job_names import is_job_name
-from depalma.model.wire import TaskResult
 from depalma.model.progress import JobCurves, Sweep, TaskProgress
 from depalma.model.storage import JobsRemoved
+from depalma.model.wire import TaskResult
 
 if TYPE_CHECKING:
     from depalma.client.core import ClientCore

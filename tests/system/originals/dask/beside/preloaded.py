@@ -1,0 +1,2 @@
+def dask_setup(worker):
+    worker.greeting = "hello from a preload"

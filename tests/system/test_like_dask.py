@@ -1,0 +1,215 @@
+"""The same programs on Dask's `LocalCluster` and on `DepalmaCluster`, in a network namespace with no route out.
+
+A program does the same on both, or is warned of the difference, or is named by the manual's table of differences.
+"""
+
+from __future__ import annotations
+
+import re
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import NamedTuple
+
+import pytest
+
+from chaos.network import Network
+from chaos.requirements import missing
+from chaos.waiting import TooLate
+from depalma import LocalCluster
+from tests.support.differences import Differences
+from tests.system.calm import CALM, START_S
+
+pytestmark = pytest.mark.timeout(600)
+
+ORIGINALS = Path(__file__).parent / "originals" / "dask"
+PROGRAMS = sorted(path.stem for path in ORIGINALS.glob("*.py"))
+WITHIN_S = 400
+#: Dask's own time limits, which a busy machine would miss.
+PATIENCE = {
+    "DASK_DISTRIBUTED__COMM__TIMEOUTS__CONNECT": "300s",
+    "DASK_DISTRIBUTED__COMM__TIMEOUTS__TCP": "300s",
+    "DASK_DISTRIBUTED__DEPLOY__LOST_WORKER_TIMEOUT": "300s",
+}
+#: Programs whose results differ, and what they are told about it.
+WARNED = {
+    "late_configuration": "distributed.scheduler.worker-saturation was set after Dask's scheduler had started",
+    "relative_file": r"a task has written 'result.txt' .*cwd=",
+    "run_at_once": r"reaches 0 of the 1 workers.*wait_for_workers",
+}
+#: What Depalma must say besides, in programs that do the same on both.
+TOLD = {
+    "dies_at_each_start": r"RuntimeError: .*3 times.*No module named 'a_module_that_is_missing'",
+    "dies_at_restart": r"Dask's worker 0 \(job \d+\) .*signal 9.*starts again",
+    "dies_in_task": r"Dask's worker 0 \(job \d+\) .*exit code 1.*starts again",
+}
+
+
+class Outcome(NamedTuple):
+    exit_code: int
+    stdout: str
+    files: dict[str, bytes]
+    kind_of_error: str
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[LocalCluster]:
+    if reason := missing():
+        pytest.skip(reason)
+    # The fork server of `start_cluster` is outside the namespace.
+    with Network([]), LocalCluster(masters=1, agents=2, slots=4, settings=CALM, start_s=START_S) as made:
+        yield made
+
+
+@pytest.fixture(scope="module")
+def differences() -> Differences:
+    return Differences("python/libraries.md", "Differences from Dask's `LocalCluster`")
+
+
+def run(program: Path, on: str, directory: Path, environment: dict[str, str]) -> tuple[Outcome, str]:
+    """Returns what a program has done, and its stderr, which has times and addresses and so is not compared."""
+    script, work = directory / on / "script", directory / on / "work"
+    shutil.copytree(ORIGINALS / "beside", script)
+    work.mkdir()
+    argv = [sys.executable, shutil.copy(program, script / "main.py"), on]
+    try:
+        done = subprocess.run(
+            argv, cwd=work, env=environment | PATIENCE, capture_output=True, text=True, timeout=WITHIN_S
+        )
+    except subprocess.TimeoutExpired as late:
+        raise TooLate(f"{program.name} on {on} has not ended: {late.stdout}\n{late.stderr}") from None
+    files = {path.name: path.read_bytes() for path in work.iterdir() if path.is_file()}
+    raised = re.findall(r"(?m)^([\w.]+(?:Error|Worker))\b", done.stderr)[-1:] if done.returncode else []
+    return Outcome(done.returncode, done.stdout, files, "".join(raised)), done.stderr
+
+
+@pytest.mark.parametrize("program", PROGRAMS)
+def test_a_program_does_the_same_on_both(program, differences, environment, tmp_path) -> None:
+    with ThreadPoolExecutor() as threads:
+        (ours, told), (theirs, their_log) = threads.map(
+            lambda on: run(ORIGINALS / f"{program}.py", on, tmp_path, environment), ("depalma", "dask")
+        )
+    sys.stderr.write(f"On Depalma:\n{told}\nOn Dask:\n{their_log}")
+    assert theirs.stdout or theirs.kind_of_error == "RuntimeError", "the program has shown nothing on the original"
+    if program in WARNED:
+        assert ours != theirs
+        assert re.search(WARNED[program], told)
+    else:
+        differences.judge(program, ours, theirs)
+        assert re.search(TOLD.get(program, ""), told)
+        assert not any(re.search(warning, told) for warning in [*WARNED.values(), "in its scratch directory"])
+    if program == "printing":
+        assert theirs.stdout in ours.stdout
+
+
+def test_each_row_of_the_manual_names_a_program(differences) -> None:
+    differences.check_rows(PROGRAMS)
+
+
+# ---------------------------------------------------------------- what the original cannot judge
+
+
+@pytest.fixture
+def python(environment, tmp_path):
+    def call(source: str) -> subprocess.CompletedProcess[str]:
+        argv = [sys.executable, "-c", f"from depalma.integrations.dask import DepalmaCluster\n{source}"]
+        options = {"cwd": tmp_path, "env": environment | PATIENCE, "timeout": WITHIN_S}
+        done = subprocess.run(argv, capture_output=True, text=True, **options)
+        assert done.returncode == 0, done.stderr
+        return done
+
+    return call
+
+
+ON_A_LOCAL_CLUSTER = """
+import os, threading, dask, depalma, distributed, psutil
+dask.config.set({"mine.password": "open sesame", "mine.lock": threading.Lock(), "mine.large": os.urandom(200_000)})
+with depalma.Client() as client, DepalmaCluster(1) as cluster, distributed.Client(cluster) as dask_client:
+    assert dask_client.submit(dask.config.get, "mine.password").result() == "open sesame"
+    print(*{each.laddr.ip for each in psutil.net_connections() if each.status == "LISTEN"})
+    for job in client.jobs(name="dask-*", state="running"):
+        print(job, client.job(job.id).tasks())
+"""
+
+
+def test_a_local_cluster_listens_on_loopback_and_shows_no_setting(python) -> None:
+    done = python(ON_A_LOCAL_CLUSTER)
+    listening, *jobs = done.stdout.splitlines()
+    assert listening == "127.0.0.1"
+    assert len(jobs) == 2
+    assert "sesame" not in done.stdout
+    assert "mine.lock is not passed on" in done.stderr
+    assert "mine.large is not passed on" in done.stderr
+
+
+def test_a_worker_that_crashes_before_it_connects_is_replaced(python, tmp_path) -> None:
+    """On Dask's own cluster this program waits for ever."""
+    mark = str(tmp_path / "crashed")
+    preload = f"import os\nif not os.path.exists({mark!r}): os.mkdir({mark!r}); os._exit(7)"
+    done = python(f"""
+import distributed
+with DepalmaCluster(worker_options={{"preload": {preload!r}}}) as cluster, distributed.Client(cluster) as client:
+    cluster.adapt(maximum=1)
+    print(client.submit(abs, -3).result())
+""")
+    assert done.stdout == "3\n"
+    assert re.search(r"Dask's worker 0 \(job \d+\) has failed, and starts again: .*exit code 7", done.stderr)
+
+
+def test_a_computation_fails_if_no_worker_can_start(python) -> None:
+    done = python("""
+import distributed
+with DepalmaCluster(worker_options={"preload": "import os; os._exit(7)"}) as cluster:
+    with distributed.Client(cluster) as client:
+        future = client.submit(abs, -3)
+        cluster.adapt(maximum=1)
+        try:
+            future.result()
+        except distributed.CancelledError:
+            print("cancelled")
+""")
+    assert done.stdout == "cancelled\n"
+    assert re.search("failed 3 times to start.*exit code 7; the cluster is closed", done.stderr)
+
+
+#: Prints each option that is neither refused, nor warned of, nor passed on to a job.
+EACH_OPTION = """
+
+from depalma.client import specs
+from depalma.client.options import FunctionOptions
+from depalma.integrations import dask
+
+for option in dask._REFUSED_OPTIONS:
+    try:
+        DepalmaCluster(**{option: 1})
+    except TypeError as error:
+        assert option in str(error)
+    else:
+        print(option)
+for option in ("nthraeds", "name"):
+    try:
+        DepalmaCluster(worker_options={option: 1})
+    except TypeError as error:
+        assert option in str(error)
+    else:
+        print(option)
+idle = {"outputs": ["x"], "max_running": 1, "share": ["all"], "keep_state": True, "isolate": True}
+assert idle.keys() == dask._IDLE_OPTIONS.keys()
+with DepalmaCluster(1, hold=True, retries=2, tags=["t"], **idle) as cluster:
+    worker = cluster.workers[0]._job.view()
+    assert (worker.state, worker.asked.retries, worker.tags) == ("held", 2, ("t",)), worker
+
+# All others are passed to the job of the scheduler, or to `submit_like`, which takes those of every job.
+rest = FunctionOptions.__annotations__.keys() - {*idle, *dask._REFUSED_OPTIONS, *dask._COMMON_OPTIONS}
+print(*rest - specs.JobOptions.__annotations__.keys(), end="")
+"""
+
+
+def test_no_option_is_ignored_in_silence(python) -> None:
+    done = python(EACH_OPTION)
+    assert done.stdout == ""
+    warned = re.findall(r"'(\w+)' has no effect", done.stderr)
+    assert warned == ["isolate", "keep_state", "max_running", "outputs", "share"]
