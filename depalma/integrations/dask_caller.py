@@ -84,9 +84,7 @@ def job_function(worker_options: Mapping[str, Any]) -> Callable[[dict[str, Any]]
             with open(f"{directory}/depalma_dask.py", "w", encoding="utf-8") as file:
                 file.write(brought[0])
             sys.path.append(directory)
-            import depalma_dask  # type: ignore[import-not-found]
-
-            depalma_dask.main(options)
+            __import__("depalma_dask").main(options)
 
     return main
 
