@@ -213,3 +213,10 @@ def test_no_option_is_ignored_in_silence(python) -> None:
     assert done.stdout == ""
     warned = re.findall(r"'(\w+)' has no effect", done.stderr)
     assert warned == ["isolate", "keep_state", "max_running", "outputs", "share"]
+
+
+def test_workers_come_back_after_a_restart(environment, tmp_path) -> None:
+    """On a busy machine, this program often hangs on Dask's own cluster."""
+    ours, told = run(ORIGINALS / "alone" / "restart.py", "depalma", tmp_path, environment)
+    assert ours.exit_code == 0, told
+    assert re.fullmatch(r"1 \w*CancelledError\nTrue\n3\n", ours.stdout)
