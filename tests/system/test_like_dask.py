@@ -23,7 +23,8 @@ from depalma import LocalCluster
 from tests.support.differences import Differences
 from tests.system.calm import CALM, START_S
 
-pytestmark = pytest.mark.timeout(600)
+# Dask's own cluster gives up on workers that a busy machine is slow to start.
+pytestmark = [pytest.mark.alone, pytest.mark.timeout(600)]
 
 ORIGINALS = Path(__file__).parent / "originals" / "dask"
 PROGRAMS = sorted(path.stem for path in ORIGINALS.glob("*.py"))

@@ -478,4 +478,4 @@ def joblib_generator(_here):
 
 
 if __name__ == "__main__":
-    print(PROGRAMS[sys.argv[2]](sys.argv[3]))  # noqa: T201
+    print(PROGRAMS[sys.argv[2]](sys.argv[3]))
