@@ -59,6 +59,8 @@ def _merge_durable_blobs(former: Path, directory: Path) -> None:
     if not digests:
         return
     target.mkdir(exist_ok=True)
+    if target.samefile(source):  # A link or a mount leads there too.
+        return
     missing = digests - _durable_digests(directory)
     for suffixes in ((".manifest", ""), (".kept",)):
         for name in (digest + suffix for digest in missing for suffix in suffixes):

@@ -56,3 +56,11 @@ def test_durable_blobs_join_those_of_another_agent_or_are_named(former, tmp_path
 
     assert take_over([former], new) == ""
     assert (files_in(former), files_in(new)) == ({}, dict.fromkeys(FILES, "whole") | {"b": "its own"})
+
+
+@pytest.mark.parametrize("linked", ["blobs", "blobs/cache"])
+def test_blobs_that_both_directories_reach_stay(former, tmp_path, linked):
+    (tmp_path / "new" / linked).parent.mkdir(parents=True)
+    (tmp_path / "new" / linked).symlink_to(former / linked)
+    assert take_over([former], tmp_path / "new") == take_over([tmp_path / "new"], former) == ""
+    assert files_in(former).keys() == set(FILES)
