@@ -95,6 +95,12 @@ def split_words(line: str) -> tuple[str, ...]:
     return tuple(shlex.split(re.sub(r"""(?s)'[^']*'|"(?:[^"\\]|\\.)*"|\\.""", for_shlex, line)))
 
 
+def may_need_expanding(line: str) -> bool:
+    """Returns whether a line without `shell_syntax` has several commands, or patterns that are no part of a setting."""
+    code, _ = _without_literal_text(line)
+    return bool(re.search(r"(?<!\S)[^\s=]*(?:[?\[(~]|\{[^{}]*[,.]\S)|\n", code))
+
+
 def shell_syntax(line: str) -> str:
     """Returns the first operator, expansion or comment of a line; nothing if it has only words and quotes."""
     code, expanded = _without_literal_text(line)

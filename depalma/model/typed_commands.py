@@ -12,7 +12,14 @@ from functools import lru_cache
 
 from depalma.model.jobs import SCRIPT_START, JobSpec, shown_argv
 from depalma.model.map_template import ASSIGN, REPLACEMENT, original_line
-from depalma.model.shell_lines import begins_with_argument, names_no_program, shell_for, shell_syntax, split_words
+from depalma.model.shell_lines import (
+    begins_with_argument,
+    may_need_expanding,
+    names_no_program,
+    shell_for,
+    shell_syntax,
+    split_words,
+)
 
 #: A shell line, or the words of a program or script. Its replacement strings are still in it.
 TypedCommand = str | tuple[str, ...]
@@ -101,10 +108,9 @@ def _words_in_image(text: str, earlier_words: str) -> tuple[str, ...]:
         if syntax:
             raise ValueError(f"these words go to the image's entry point, so no shell reads the '{syntax}' among them")
         return split_words(text)
-    may_be_patterns = re.search(r"(?<!\S)[^\s='\"]*[?\[(~]|\{[^{}]*[,.]\S|\n", REPLACEMENT.sub("x", text))
-    if not earlier_words or syntax or may_be_patterns or text.split()[0] in _ONLY_IN_SHELLS:
+    if not earlier_words or syntax or may_need_expanding(REPLACEMENT.sub("x", text)):
         return ()
-    return split_words(text)
+    return split_words(text)  # `eval` or `test` may be a command of the entry point.
 
 
 def command_in(argv: tuple[str, ...]) -> TypedCommand:

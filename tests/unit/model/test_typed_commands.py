@@ -97,7 +97,12 @@ def test_edited_words_are_those_of_a_shell(text: str) -> None:
     assert edited_in_image(("fit",), text) == tuple(printed.split("\0")[:-1])
 
 
-@pytest.mark.parametrize("text", ["ls [ab].txt", "ls a?", "ls {a,b}", "ls ~", "cd x", "ls\nls"])
+@pytest.mark.parametrize("text", ["eval lr=2", 'test "is it ok?"', "fit '(2)' \\\n wd=1", "fit opt={a:1,b:2}"])
+def test_the_edited_command_of_an_entry_point_is_not_the_shells(text: str) -> None:
+    assert edited_in_image(("train", "lr=1"), text) == tuple(shlex.split(text.replace("\\\n", "")))
+
+
+@pytest.mark.parametrize("text", ["ls [ab].txt", "ls a?", "ls {a,b}", "ls ~", "ls '/bin'/s?", "ls\nls"])
 def test_patterns_after_an_edited_program_need_a_shell(text: str) -> None:
     assert edited_in_image(("ls",), text) == text
 

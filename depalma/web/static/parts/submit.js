@@ -152,11 +152,12 @@ const beginsWithArgument = (line) => /^['"]?([-+~]|[^\s=]+=)/.test(line);
 /** Returns an edited command as it is typed after `--`. A line that needs a shell is one word for `depalmactl`. */
 function typedCommand(job, line) {
   const isPlain = /^[\w./-]+( [\w .,:/=+{}-]*)?$/.test(line);
-  const unquoted = line.replace(/'[^']*'|"[^"$`]*"|\{#\}/g, "x");
+  const unquoted = line.replace(/'[^']*'|"([^"$`\\]|\\.)*"|\{#\}/g, "x");
   const setsVariables = /^(\w+=\S*\s+)+[\w./]+(\s|$)/.test(unquoted);
   const hadWords = !job.asked.is_shell_line;
   const hasWords = beginsWithArgument(line) ? !setsVariables || (hadWords && beginsWithArgument(job.command_line)) : hadWords;
-  if (job.asked.image && hasWords && !/[|&;<>*$`#\n]/.test(unquoted) && !job.asked.has_script) return line;
+  const needsShell = /[|&;<>*$`#\n]/.test(unquoted) || (!beginsWithArgument(line) && /(^|\s)[^\s=]*[?[(~]/.test(unquoted));
+  if (job.asked.image && hasWords && !needsShell && !job.asked.has_script) return line;
   return isPlain ? line.split(/ +/).map(quote).join(" ") : quote(line);
 }
 
