@@ -21,6 +21,7 @@ from chaos.requirements import missing
 from chaos.waiting import TooLate
 from depalma import LocalCluster
 from tests.support.differences import Differences
+from tests.support.turns import in_turn
 from tests.system.calm import CALM, START_S
 
 # Dask's own cluster gives up on workers that a busy machine is slow to start.
@@ -87,7 +88,7 @@ def run(program: Path, on: str, directory: Path, environment: dict[str, str]) ->
     return Outcome(done.returncode, done.stdout, files, "".join(raised)), done.stderr
 
 
-@pytest.mark.parametrize("program", PROGRAMS)
+@pytest.mark.parametrize("program", [name for third in in_turn(range(3)) for name in PROGRAMS[third::3]])
 def test_a_program_does_the_same_on_both(program, differences, environment, tmp_path) -> None:
     with ThreadPoolExecutor() as threads:
         (ours, told), (theirs, their_log) = threads.map(
