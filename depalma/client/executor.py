@@ -84,6 +84,7 @@ class Executor(StandardExecutor):
         self._code = functions.ExecutorCode()
         self._prepared: PreparedJob | None = None
         self._siblings: dict[str, Executor] = {}
+        self._is_sibling = False  #: it shares the workers of the executor that has made it
         self._begin()
         self._core.executors.add(self)
 
@@ -207,6 +208,7 @@ class Executor(StandardExecutor):
             if key not in self._siblings:
                 self._siblings[key] = Executor(self._client, **merged)
                 self._siblings[key]._initializer = self._initializer
+                self._siblings[key]._is_sibling = True
             return self._siblings[key]
 
     def flush(self, timeout_s: float | None = None) -> None:
@@ -309,7 +311,7 @@ class Executor(StandardExecutor):
                 cancellations.refused.discard(job.id)
                 job.cancel()
         cancellations.wait()
-        for job in jobs:
+        for job in () if self._is_sibling else jobs:
             job.end_workers()
         if self._own_client:
             self._core.close()

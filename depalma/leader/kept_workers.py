@@ -90,7 +90,10 @@ def note_private_workers(session: AgentSession, templates: Iterable[JobTemplate]
 
 def end_private_workers(session: AgentSession, state: ClusterState) -> None:
     """Tells the agent to end the workers of the jobs that have ended, for which no client may ask."""
-    for job_id in list(session.with_private_workers):
-        if job_id not in state.jobs or state.jobs[job_id].is_final:
-            spec = session.with_private_workers.pop(job_id)
-            session.send(EndPrivateWorkers(_UNAWAITED, spec.user, private_name(spec.env)))
+    noted = session.with_private_workers
+    ended = [noted.pop(job) for job in list(noted) if job not in state.jobs or state.jobs[job].is_final]
+    for spec in ended:
+        name = private_name(spec.env)
+        # The executors of `with_options` have jobs of their own, and share their workers.
+        if all(private_name(other.env) != name for other in noted.values()):
+            session.send(EndPrivateWorkers(_UNAWAITED, spec.user, name))

@@ -59,7 +59,7 @@ def _is_copy(one: object, other: object) -> bool:
 def _initialize(anchor: FunctionType, initializer: Callable[..., object], arguments: Iterable[Any]) -> dict[str, Any]:
     global _directory
     before = os.getcwd()
-    preparation.run("the initializer", lambda: coroutines.completed(initializer(*arguments)))
-    script.keep_class_state()
+    with script.keeping_changes_of_classes():
+        preparation.run("the initializer", lambda: coroutines.completed(initializer(*arguments)))
     _directory = os.getcwd() if os.getcwd() != before else ""
     return anchor.__globals__

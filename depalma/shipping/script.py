@@ -10,7 +10,8 @@ from __future__ import annotations
 import copyreg
 import linecache
 import pickle
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any, Literal, NamedTuple
 
@@ -152,16 +153,24 @@ def resume(script: Script | None) -> bool:
     return True
 
 
-def keep_class_state() -> None:
-    """Makes the containers and objects in the script's classes this worker's, as if a task had assigned them.
+@contextmanager
+def keeping_changes_of_classes() -> Iterator[None]:
+    """Makes the data that is changed in place in the script's classes this worker's, as if a task had assigned it.
 
-    An initializer may have changed them in place, and the pickles of later calls must not replace them.
+    The pickles of later calls then do not replace it.
     """
-    for lasting in lasting_classes.values():
-        for name, value in lasting.sent.items():
-            is_data = not (name.endswith("_") or isinstance(value, type) or hasattr(type(value), "__get__"))
-            if is_data and value is not None and type(value).__hash__ in (None, object.__hash__):
-                lasting.sent[name] = object()
+    before = [(one, name, _pickled(value)) for one in lasting_classes.values() for name, value in one.sent.items()]
+    yield
+    for lasting, name, pickled in before:
+        if _pickled(lasting.sent[name]) != pickled:
+            lasting.sent[name] = object()
+
+
+def _pickled(value: object) -> bytes | None:
+    try:
+        return pickle.dumps(value)
+    except Exception:  # It is a method, or holds what cannot be compared.
+        return None
 
 
 def _register(script: Script) -> None:

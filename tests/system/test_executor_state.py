@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import atexit
 import os
+import sqlite3
 import string
 import sys
 import time
@@ -182,11 +183,11 @@ def test_calls_keep_the_files_of_setup_and_get_their_own(client: Client, tmp_pat
     class Tool:
         def setup(self) -> None:
             Path("out").mkdir()
-            Path("out/rules").write_text("rules")
+            Path("rules").write_text("rules")
             Path("out/last").write_text("none")
 
         def __call__(self, item: int) -> list[str]:
-            found = sorted(os.listdir("out"))
+            found = [Path("rules").read_text(), *os.listdir("out")]
             Path("out/last").write_text(str(item))
             Path(f"out/{item}").write_text(Path("given").read_text())
             return found
@@ -196,10 +197,10 @@ def test_calls_keep_the_files_of_setup_and_get_their_own(client: Client, tmp_pat
     files = {"project": tmp_path / "project"} if has_project else {"inputs": [tmp_path / "project/given"]}
     host = client.hosts()[0].name
     job = client.map(Tool(), range(3), outputs=["out"], max_running=1, on_host=host, python=sys.executable, **files)
-    assert list(job.results()) == [["last", "rules"]] * 3
+    assert list(job.results()) == [["rules", "last"], ["rules"], ["rules"]]
     for item in range(3):
         written = {path.name: path.read_text() for path in job.outputs(tmp_path / str(item), item).glob("out/*")}
-        assert written == {"last": str(item), str(item): "given"} | ({} if item else {"rules": "rules"})
+        assert written == {"last": str(item), str(item): "given"}
 
 
 def test_the_workers_of_a_map_exit_in_order(client: Client, tmp_path: Path, wait_until: Any) -> None:
@@ -218,4 +219,38 @@ def test_shutdown_warns_of_a_worker_that_does_not_exit(client: Client, caplog: p
     with client.executor(initializer=lambda: atexit.register(time.sleep, 600), grace_s=2) as executor:
         pid = executor.submit(os.getpid).result(60)
     assert "took over 2 s (grace_s)" in caplog.text
+    assert not os.path.exists(f"/proc/{pid}")
+
+
+def test_a_call_may_leave_the_output_directory_of_setup_empty(client: Client) -> None:
+    class Filter:
+        def setup(self) -> None:
+            os.mkdir("out")
+            self.database = sqlite3.connect("cache.db")
+            self.database.execute("pragma journal_mode=wal")
+
+        def __call__(self, item: int) -> int:
+            self.database.execute(f"create table t{item} (a)")
+            os.mkdir("read only", 0o500)
+            return len(os.listdir("out"))
+
+    job = client.map(Filter(), range(3), outputs=["out"], max_running=1, on_host=client.hosts()[0].name)
+    assert list(job.results()) == [0, 0, 0]
+
+
+def test_class_data_that_the_initializer_has_not_changed_follows_the_script(client: Client) -> None:
+    main = script("class Settings:\n rates = {}\ndef read(): return Settings.rates")
+    with client.executor(initializer=int, max_workers=1, on_host=client.hosts()[0].name) as executor:
+        for rate in range(3):
+            main["Settings"].rates = {"lr": rate}
+            assert executor.submit(main["read"]).result(60) == {"lr": rate}
+
+
+def test_the_end_of_an_executor_with_other_options_leaves_the_workers_alone(client: Client) -> None:
+    with client.executor(initializer=int, max_workers=1, on_host=client.hosts()[0].name) as executor:
+        pid = executor.submit(os.getpid).result(60)
+        with executor.with_options(retries=2) as other:
+            assert other.submit(os.getpid).result(60) == pid
+        client.job(other.job_id).wait(60)
+        assert executor.submit(os.getpid).result(60) == pid
     assert not os.path.exists(f"/proc/{pid}")

@@ -7,10 +7,15 @@ from __future__ import annotations
 
 import os
 import shutil
+from collections.abc import Sequence
 from contextlib import suppress
+from fnmatch import fnmatchcase
 from pathlib import PurePath
 
 from depalma.agent.workers.project_copy import PAST_NS, Version, entries_of, version_of
+
+#: SQLite makes these beside a database when that is first used, and needs them as long as it is open.
+_COMPANIONS = ("-wal", "-shm")
 
 
 class PreparedFiles:
@@ -19,62 +24,61 @@ class PreparedFiles:
     def __init__(self, top: str) -> None:
         self._top = top
         self._before = self._versions()
-        #: By name, each as the last call has left it; None before the first one has ended.
-        self.files: dict[str, Version | None] = {}
+        self.files: set[str] = set()
         self._directories: set[str] = set()  #: the new ones, and those that lead to something new
+        self._output_directories: list[str] = []  #: these leave with each call, and are made anew
+        self._unshared: list[str] = []
 
     def __bool__(self) -> bool:
         return bool(self._directories)
 
-    def note(self, checkpoint: str = "") -> None:
-        """Finds what is new. The `checkpoint` belongs to the running call, whoever writes there."""
+    def note(self, outputs: Sequence[str], checkpoint: str = "") -> None:
+        """Finds what is new. The `outputs` and the `checkpoint` belong to the running call, whoever writes them."""
         for name, version in self._versions().items():
-            path = PurePath(self._top, name)
             is_new = name not in self._before or version != self._before[name]
-            if is_new and not (checkpoint and path.is_relative_to(checkpoint)):
-                self._directories.update(map(str, PurePath(name).parents))
-                if version is None:
-                    self._directories.add(name)
-                else:
-                    self.files[name] = None
+            if not is_new or (checkpoint and PurePath(self._top, name).is_relative_to(checkpoint)):
+                continue
+            path = PurePath(name)
+            self._directories.update(str(above) for above in path.parents if not _is_output(above, outputs))
+            if _is_output(path, outputs):
+                self._output_directories += [name] if version is None else []
+            elif version is None:
+                self._directories.add(name)
+            else:
+                self.files.update([name, *(name + suffix for suffix in _COMPANIONS)])
+                self._unshared.append(name)
         self._before.clear()
 
-    def share_with_call(self, target: str, *, has_outputs: bool) -> bool:
-        """Puts the files among those that the first call leaves, too. Returns whether there were any.
-
-        A call with outputs also gets those that it has changed, and as copies, since the next call may change them.
-        """
-        has_shared = False
-        for name, last in self.files.items():
-            if last is None or has_outputs:
-                source = f"{self._top}/{name}"
-                try:
-                    version = self.files[name] = version_of(os.lstat(source))
-                except FileNotFoundError:
-                    continue
-                if version != last:
-                    os.makedirs(os.path.dirname(f"{target}/{name}"), exist_ok=True)
-                    with suppress(shutil.SpecialFileError):
-                        (shutil.copy2 if has_outputs else os.link)(source, f"{target}/{name}", follow_symlinks=False)
-                    has_shared = True
-        return has_shared
+    def share_with_first_call(self, target: str) -> bool:
+        """Links the files among those that the call leaves, so that its user hears of them. Returns whether it has."""
+        names, self._unshared = self._unshared, []
+        for name in names:
+            with suppress(OSError):  # The call has removed or replaced it.
+                os.makedirs(os.path.dirname(f"{target}/{name}"), exist_ok=True)
+                os.link(f"{self._top}/{name}", f"{target}/{name}", follow_symlinks=False)
+        return bool(names) and os.path.isdir(target)
 
     def move_others(self, target: str) -> bool:
         """Moves all other entries below `target`. Returns whether there were any."""
         has_moved = False
         for directory in self._directories:
             path = f"{self._top}/{directory}"
-            with suppress(FileNotFoundError, NotADirectoryError):  # A call has removed it.
+            with suppress(OSError):  # A call has removed it, or taken the permissions away.
                 if os.path.islink(path) or os.stat(path).st_mtime_ns == PAST_NS:
                     continue
                 for entry in os.listdir(path):
                     name = os.path.normpath(f"{directory}/{entry}")
                     if name not in self.files and name not in self._directories:
-                        os.makedirs(os.path.dirname(f"{target}/{name}"), exist_ok=True)
-                        os.rename(f"{path}/{entry}", f"{target}/{name}")
+                        _move(f"{path}/{entry}", f"{target}/{name}")
                         has_moved = True
                 os.utime(path, ns=(PAST_NS, PAST_NS))
         return has_moved
+
+    def make_output_directories(self) -> None:
+        """Gives the next call the directories that the preparation has made for its outputs."""
+        for name in self._output_directories:
+            with suppress(OSError):  # An input has that name.
+                os.makedirs(f"{self._top}/{name}", exist_ok=True)
 
     def add_inputs(self, inputs: str, directory: str = ".") -> None:
         """Moves the inputs of a call among the files, and removes their directory. A prepared file wins."""
@@ -91,3 +95,21 @@ class PreparedFiles:
         """Returns all entries; a directory has no version."""
         entries = entries_of(self._top).items()
         return {name: None if found.is_directory else version_of(found.status) for name, found in entries}
+
+
+def _is_output(path: PurePath, outputs: Sequence[str]) -> bool:
+    """Errs towards yes: the patterns of a project's job start in any of its directories."""
+    names = [f"/{each}" for each in (path, *path.parents) if each.name]
+    patterns = (os.path.normpath(pattern).replace("**/", "") for pattern in outputs)
+    return any(pattern == "." or fnmatchcase(name, f"*/{pattern}") for pattern in patterns for name in names)
+
+
+def _move(source: str, target: str) -> None:
+    os.makedirs(os.path.dirname(target), exist_ok=True)
+    try:
+        os.rename(source, target)
+    except PermissionError:  # What must not be written cannot be moved either.
+        os.chmod(os.path.dirname(source), 0o700)
+        if os.path.isdir(source) and not os.path.islink(source):
+            os.chmod(source, 0o700)
+        os.rename(source, target)

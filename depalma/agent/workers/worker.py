@@ -90,7 +90,7 @@ class WorkerJob:
 
     def __init__(self, shared: tuple[Any, ...], rest: tuple[Any, ...]) -> None:
         self.key, self.reference, self.pickled, self.path, self.environment, self.cwd, self.limits = shared
-        self.user_code, self.unforkable, self.of_user, self.has_one_task, self.has_outputs = rest
+        self.user_code, self.unforkable, self.of_user, self.has_one_task, self.outputs = rest
         self.is_cleaned_up = not self.limits and not self.environment.get(KEEP_STATE)
         self.python_path: str = self.environment.get("PYTHONPATH", "")
         self.search_paths = self.environment.get("PATH"), self.python_path
@@ -191,8 +191,10 @@ class Worker:
             return False
         self._drop_late_files()
         started_at = time()
-        if task.inputs and self._prepared:
-            self._prepared.add_inputs(task.inputs)
+        if self._prepared:
+            if task.inputs:
+                self._prepared.add_inputs(task.inputs)
+            self._prepared.make_output_directories()
         elif task.inputs:
             os.rename(task.inputs, self.scratch)  # over the empty one
         try:
@@ -272,12 +274,11 @@ class Worker:
                 outcome = _with_lost_output(outcome, loss)
         if self._project is not None:
             self._project.clean(time() - started_at)
-        has_outputs = self.jobs[task.job_key].has_outputs
         if self._prepared_in_project:
-            self._prepared_in_project.share_with_call(self.scratch, has_outputs=has_outputs)
+            self._prepared_in_project.share_with_first_call(self.scratch)
         left_files = self._renew_scratch(task.keep_scratch)
         if self._prepared:
-            left_files |= self._prepared.share_with_call(task.keep_scratch, has_outputs=has_outputs)
+            left_files |= self._prepared.share_with_first_call(task.keep_scratch)
         self._tell_modules()
         self._say("ended", ref, tuple(outcome), usage, started_at, time(), wrote, left_files)
 
@@ -385,9 +386,9 @@ class Worker:
         finally:
             self._say("preparing", ref, "")
         checkpoint = job.environment.get(CHECKPOINT_VARIABLE, "")
-        in_scratch.note(checkpoint)
+        in_scratch.note(job.outputs, checkpoint)
         if self._project and in_project is not None:
-            in_project.note()
+            in_project.note(job.outputs)
             self._project.spared = in_project.files
         self._prepared, self._prepared_in_project, self._is_half_prepared = in_scratch, in_project, False
 
