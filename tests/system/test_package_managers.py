@@ -175,7 +175,7 @@ def test_poetry_without_a_lock(root, index, monkeypatch):
 test = ["cream"]
 [tool.poetry]
 package-mode = false
-source = [{{name = "lab", url = "{index}"}}]
+source = [{{name = "unlocked", url = "{index}"}}]  # Poetry caches the hashes of each source by its name.
 group.dev.dependencies = {{apple = "^1.0", cake = {{version = "~1.0", extras = ["iced"]}}}}
 group.docs = {{optional = true, dependencies.nuts = "*"}}
 """
