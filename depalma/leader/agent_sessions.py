@@ -44,7 +44,6 @@ from depalma.model.protocol import (
     CodeAcknowledged,
     CodeLog,
     CodeProblem,
-    CurvesAnswer,
     ExecEnded,
     ExecMessage,
     Forget,
@@ -52,13 +51,9 @@ from depalma.model.protocol import (
     Heartbeat,
     HeartbeatAnswer,
     Hello,
-    Installed,
     LeasesGranted,
-    LoadHistoryAnswer,
     MastersChanged,
-    Output,
     OwnerReport,
-    Processes,
     Refused,
     Reports,
     Samples,
@@ -391,11 +386,7 @@ class AgentSessions:
                 self._spawn(self._note_cards(session, frame))
             case Samples():
                 self._take_samples(session, frame)
-            case Processes() | CurvesAnswer() | LoadHistoryAnswer() | Installed() | Output():
-                session.answered(frame)
-            case protocol.PackageFiles() | protocol.Reach() | protocol.PinnedImage() | protocol.MemberState():
-                session.answered(frame)
-            case protocol.PrivateWorkersEnded():
+            case _ if isinstance(frame, protocol.Answer):
                 session.answered(frame)
             case protocol.EnvironmentList() | protocol.ImageList() | protocol.InstallationFailed():
                 self.environments.take(session, frame)
