@@ -10,6 +10,7 @@ There are two reasons for a pause:
 from __future__ import annotations
 
 import signal
+from itertools import takewhile
 
 from depalma.agent.monitor import process_roles, process_tree
 from depalma.agent.monitor.process_roles import Role, TaskProcess
@@ -24,7 +25,8 @@ class ScriptPauses:
     def __init__(self) -> None:
         self._before_sigterm: dict[TaskProcess, list[TaskProcess]] = {}  #: each with the processes that it waits for
         self._sigterm_at = 0.0
-        self._while_idle: dict[TaskProcess, list[TaskProcess]] = {}  #: each with its savers
+        self._while_idle: dict[TaskProcess, list[TaskProcess]] = {}  #: each with its savers and their launchers
+        self._readers: set[int] = set()  #: the processes that read the output of savers
         #: Those of `_while_idle` that are stopped now, each with the children that it had when it was seen idle.
         self._idle: dict[TaskProcess, set[int]] = {}
         self._with_trap_to_run: set[TaskProcess] = set()
@@ -48,12 +50,15 @@ class ScriptPauses:
             script.send(signal.SIGSTOP)
         return list(self._before_sigterm)
 
-    def keep_exit_codes(self, savers: list[TaskProcess]) -> None:
+    def keep_exit_codes(self, awaited: list[TaskProcess]) -> None:
         """Pauses the script of each saver whenever that script has nothing to do, if the kernel makes it necessary."""
-        for saver in savers:
+        self._readers |= {process.pid for process in awaited if process.role is Role.READER}
+        for saver in (process for process in awaited if process.role is Role.SAVER):
             script = next((above for above in saver.ancestors() if above.role is Role.SCRIPT), None)
             if script and script not in self._before_sigterm and _can_pause(script) and not process_tree.tells_exits():
-                self._while_idle.setdefault(script, []).append(saver)
+                # A launcher reaps the saver itself, and shows the exit code only when it has ended too.
+                launchers = takewhile(lambda above: above.role is Role.LAUNCHER, saver.ancestors())
+                self._while_idle.setdefault(script, []).extend((saver, *launchers))
         self.advance([])
         # These get their signal next. If they take it before SIGSTOP, nothing in /proc shows that a trap waits to run.
         self._with_trap_to_run = {script for script in self._idle if script.handles_signal}
@@ -67,7 +72,9 @@ class ScriptPauses:
         due = [
             script
             for script, children in self._idle.items()
-            if script in self._with_trap_to_run or _has_work(script, children) or _have_ended(self._while_idle[script])
+            if script in self._with_trap_to_run
+            or _has_work(script, children, self._readers)
+            or _have_ended(self._while_idle[script])
         ]
         is_late = now >= self._sigterm_at
         return due + [script for script, awaited in self._before_sigterm.items() if is_late or _have_ended(awaited)]
@@ -105,7 +112,7 @@ def _awaited_by(script: TaskProcess, processes: list[TaskProcess]) -> list[TaskP
     return [one for one in below if one not in own_readers]
 
 
-def _has_work(script: TaskProcess, former_children: set[int]) -> bool:
+def _has_work(script: TaskProcess, former_children: set[int], readers: set[int]) -> bool:
     """Returns whether a stopped shell has a signal to handle, a child to reap, or a next line to run."""
     # Bash blocks SIGCHLD while it waits, so an old one may stay pending.
     if process_tree.signals_in(script.pid, b"ShdPnd") - {signal.SIGSTOP, signal.SIGCHLD}:
@@ -113,7 +120,9 @@ def _has_work(script: TaskProcess, former_children: set[int]) -> bool:
     children = set(process_tree.children(script.pid))
     if children != former_children:  # It has reaped a child after it was seen idle, and before SIGSTOP arrived.
         return True
-    return any(child is not None and child.state == "Z" for child in map(process_tree.stat, children))
+    # An exiting saver closes its pipe before it shows its exit code, so its reader may end first. A script that went
+    # on for that would reap the saver unseen.
+    return any(child is not None and child.state == "Z" for child in map(process_tree.stat, children - readers))
 
 
 def _have_ended(processes: list[TaskProcess]) -> bool:

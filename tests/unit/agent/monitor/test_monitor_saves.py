@@ -258,3 +258,42 @@ def test_an_old_kernel_does_not_hide_the_crash_of_a_program_that_polls(on_old_ke
     monitor.listen(lambda: has_paused_script(monitor), "paused script")
     train.kill()
     assert unclean_exits(monitor) == [("train", -signal.SIGKILL)]
+
+
+def let_monitor_look(monitor):
+    """Returns once the monitor has looked at its paused scripts again, as it does while it serves other tasks."""
+    for key in (2, 3):
+        monitor.spawn(key, "true", slot=1)
+        monitor.exit(key)
+
+
+def test_on_an_old_kernel_a_script_stays_paused_until_a_slow_launcher_has_ended(on_old_kernel):
+    monitor = on_old_kernel
+    start(monitor, "timeout 100 ./train; echo done", code=3)
+    interrupt(monitor, WARN)
+    monitor.listen(lambda: has_paused_script(monitor), "paused script")
+    launcher = next(one for one in monitor.below() if one.name() == "timeout")
+    (train,) = launcher.children()
+    launcher.suspend()
+    finish_save(monitor)
+    monitor.listen(lambda: train.status() == "zombie", "end of the program")
+    let_monitor_look(monitor)
+    status = launcher.parent().status()
+    launcher.resume()
+    assert status == "stopped"
+    assert unclean_exits(monitor) == [("train", 3)]
+
+
+def test_on_an_old_kernel_a_script_stays_paused_if_the_reader_ends_before_the_program(on_old_kernel):
+    """An exiting program closes its pipe some time before it shows its exit code."""
+    monitor = on_old_kernel
+    start(monitor, "./train | tee log")
+    interrupt(monitor, WARN)
+    monitor.listen(lambda: has_paused_script(monitor), "paused script")
+    below = {one.name(): one for one in monitor.below()}
+    below["tee"].kill()
+    monitor.listen(lambda: below["tee"].status() == "zombie", "end of the reader")
+    let_monitor_look(monitor)
+    assert below["tee"].is_running(), "the script has gone on and reaped it"
+    below["train"].kill()
+    assert ("train", -signal.SIGKILL) in unclean_exits(monitor)

@@ -30,7 +30,8 @@ def test_a_script_that_reaps_a_child_on_the_way_to_its_pause_goes_on(monkeypatch
             found = {
                 one.pid: one for one in process_roles.survey([shell.pid, saver], signal.SIGTERM, ends_scripts=True)
             }
-            found[shell.pid].role = process_roles.Role.SCRIPT  # as it would be if `sleep` had a handler
+            # These are their roles if `sleep` had a handler.
+            found[shell.pid].role, found[saver].role = process_roles.Role.SCRIPT, process_roles.Role.SAVER
             monkeypatch.setattr(process_tree, "tells_exits", lambda: False)
             monkeypatch.setattr(process_tree, "read", wake_after_the_look)
             pauses = ScriptPauses()
