@@ -98,7 +98,10 @@ def split_words(line: str) -> tuple[str, ...]:
 def may_need_expanding(line: str) -> bool:
     """Returns whether a line without `shell_syntax` has several commands, or patterns that are no part of a setting."""
     code, _ = _without_literal_text(line)
-    return bool(re.search(r"(?<!\S)[^\s=]*(?:[?\[(~]|\{[^{}]*[,.]\S)|\n", code))
+    _first, *further_lines = code.split("\n")
+    has_second_command = not all(names_no_program(further.strip()) for further in further_lines)
+    # `~db` is one of Hydra's settings, and seldom a home directory.
+    return has_second_command or bool(re.search(r"(?<!\S)[^\s=]*(?:[?\[(]|~(?!\w)|\{[^{}]*(?:,|\.\.)\S)", code))
 
 
 def shell_syntax(line: str) -> str:

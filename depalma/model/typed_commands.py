@@ -26,6 +26,8 @@ TypedCommand = str | tuple[str, ...]
 
 _SHELLS = (("/bin/sh", "-c"), ("bash", "-c"))
 _ONLY_IN_SHELLS = frozenset({".", "source", "eval", "exec", "exit", "cd", "command"})
+#: Commands of the shell that do next to nothing with plain words, and that many entry points have too.
+_ALSO_SUBCOMMANDS = ("eval", "test")
 #: What follows the shell line in the `argv` of a map.
 _MAP_ARGUMENTS = ("sh", "{}")
 _EXEC_SCRIPT = shlex.join(["exec", *SCRIPT_START]) + " "
@@ -108,9 +110,30 @@ def _words_in_image(text: str, earlier_words: str) -> tuple[str, ...]:
         if syntax:
             raise ValueError(f"these words go to the image's entry point, so no shell reads the '{syntax}' among them")
         return split_words(text)
-    if not earlier_words or syntax or may_need_expanding(REPLACEMENT.sub("x", text)):
+    if syntax or may_need_expanding(REPLACEMENT.sub("x", text)):
         return ()
-    return split_words(text)  # `eval` or `test` may be a command of the entry point.
+    return split_words(text) if earlier_words or _start_of(text) in _ALSO_SUBCOMMANDS else ()
+
+
+def warning_of_reading(earlier: JobSpec, text: str, command: TypedCommand) -> str:
+    """Says how an edited command was read, if its user may have meant it otherwise. It is for jobs with an entry point.
+
+    A text does not always show whether it is a shell line or arguments, and the wrong one may succeed without work.
+    """
+    text = text.strip()
+    has_same_start = _start_of(text) == _start_of(command_line(earlier))
+    if isinstance(command, str):
+        if has_same_start and (is_shell_line(earlier) or has_script(earlier)):
+            return ""
+        return "a shell runs the edited command; to give words to the entry point, use: submit --like JOB -- WORD..."
+    if has_same_start or not begins_with_argument(text) or names_no_program(text):
+        return ""
+    return f"{_start_of(text)} is an argument for the entry point; to set a variable, begin the command with env"
+
+
+def _start_of(text: str) -> str:
+    """Returns the first word of a text; of a setting only its name, with the `=`."""
+    return "".join(re.findall(r"^[^\s=]*=?", text))
 
 
 def command_in(argv: tuple[str, ...]) -> TypedCommand:

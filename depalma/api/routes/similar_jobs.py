@@ -28,6 +28,7 @@ from depalma.api.task_copies import chosen_arguments, spec_of_task, with_mapped_
 from depalma.blobs.attached import payloads_of_spec
 from depalma.blobs.errors import UnknownBlob
 from depalma.model import JobSpec
+from depalma.model.images import IMAGE_COMMAND
 from depalma.model.job_changes import changed_spec
 from depalma.model.job_names import default_name
 from depalma.model.jobs import (
@@ -44,7 +45,15 @@ from depalma.model.nesting import PARENT
 from depalma.model.policy_views import TrialView
 from depalma.model.submit_directory import SUBMIT_DIR, SUBMIT_DIR_ID
 from depalma.model.task_parameters import has_assignments
-from depalma.model.typed_commands import argv_of, command_in, edited_command, has_script, shell_line
+from depalma.model.typed_commands import (
+    TypedCommand,
+    argv_of,
+    command_in,
+    edited_command,
+    has_script,
+    shell_line,
+    warning_of_reading,
+)
 from depalma.state.jobs import Job
 from depalma.state.queue.gangs import checkpoint_owner
 
@@ -104,9 +113,10 @@ async def _copy(api: Api, request: web.Request) -> _Copy:
     spec = _copy_of(earlier, changes)
     if "count" in changes and "arguments" not in changes and spec.arguments is not None:
         spec = replace(spec, arguments=await chosen_arguments(api.services.blobs, job, spec))
+    of_command = ""
     if wanted.command_line is not None or changes.get("argv"):
         try:
-            spec = await _with_new_command(api, job.spec, spec, wanted)
+            spec, of_command = await _with_new_command(api, job.spec, spec, wanted)
         except ValueError as error:
             raise Problem("bad_field", f"command_line: {error}") from None
         has_default_name = job.spec.argv and job.spec.name in (_name_for(job.spec), job.spec.argv[0])
@@ -125,6 +135,7 @@ async def _copy(api: Api, request: web.Request) -> _Copy:
         spec = replace(spec, arguments=await prepare_payload(spec.arguments, "arguments", api.services.blobs))
     check_spec(spec)  # The notes and warnings rely on sound numbers.
     warnings = (
+        of_command,
         of_slurm,
         of_partners,
         _warning_of_directory(job, spec),
@@ -134,20 +145,39 @@ async def _copy(api: Api, request: web.Request) -> _Copy:
     return _Copy(spec, _note_on_checkpoint(job, wanted.task, earlier, spec), "; ".join(filter(None, warnings)))
 
 
-async def _with_new_command(api: Api, earlier: JobSpec, copy: JobSpec, wanted: SimilarJob) -> JobSpec:
-    """Returns the copy with the command that was asked for, fitted to its arguments. Errors: ValueError."""
-    line = wanted.command_line
+async def _with_new_command(api: Api, earlier: JobSpec, copy: JobSpec, wanted: SimilarJob) -> tuple[JobSpec, str]:
+    """Returns the copy with the command that was asked for, and a warning if there is one. Errors: ValueError."""
+    line, warning = wanted.command_line, ""
     if line is None:
         command = await api.in_thread(partial(command_in, copy.argv))
     else:
         command = await api.in_thread(partial(edited_command, earlier, line, has_image=copy.image is not None))
+        if _may_have_entry_point(copy):
+            warning = await api.in_thread(partial(warning_of_reading, earlier, line, command))
+    words = command.split() if isinstance(command, str) else command
+    if earlier.argv == (IMAGE_COMMAND,) and IMAGE_COMMAND in words and len(words) > 1:
+        raise ValueError(f"{IMAGE_COMMAND} stands for the image's own command only when alone; write out all its words")
+    return await _fitted_to_arguments(api, earlier, copy, wanted, command), warning
+
+
+def _may_have_entry_point(spec: JobSpec) -> bool:
+    """An image has no platforms until it is pinned."""
+    if spec.image is None or spec.entrypoint is not None:
+        return bool(spec.entrypoint)
+    return not spec.image.platforms or any(platform.entry_point for platform in spec.image.platforms)
+
+
+async def _fitted_to_arguments(
+    api: Api, earlier: JobSpec, copy: JobSpec, wanted: SimilarJob, command: TypedCommand
+) -> JobSpec:
+    """Returns the copy with a command whose replacement strings fit its arguments. Errors: ValueError."""
     copy = replace(copy, argv=await api.in_thread(partial(argv_of, command)))
     is_map = earlier.kind == "command" and (copy.arguments is not None or copy.open)
     if not is_map or command == earlier.argv or has_assignments(copy.argv):
         return copy
     if wanted.changes.arguments is msgspec.UNSET:
         return await with_mapped_command(api, earlier, copy, command, is_task=wanted.task is not None)
-    argv = copy.argv if line is None else await api.in_thread(partial(plain_argv, command))
+    argv = copy.argv if wanted.command_line is None else await api.in_thread(partial(plain_argv, command))
     if argv is None:
         raise ValueError("beside changes.arguments, {} is the only replacement string")
     return replace(copy, argv=argv)

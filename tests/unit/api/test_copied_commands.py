@@ -11,6 +11,8 @@ import pytest
 
 from depalma import items
 from depalma.api import task_copies
+from depalma.errors import Rejected
+from depalma.model.images import IMAGE_COMMAND
 from depalma.model.submit_directory import SUBMIT_DIR_ID
 from tests.support.seeds import SEED
 from tests.unit.api.test_copies import Ctl, ctl, lab
@@ -246,3 +248,14 @@ async def test_a_copy_says_that_it_lacks_the_former_number_of_tasks(lab: Lab, ct
     await ctl("sbatch -n 2 t.sh")
     assert "--ntasks=2" in await ctl("submit --like 2 t.sh")
     assert "--ntasks" not in await ctl("submit --like 3 t.sh")
+
+
+async def test_an_edited_copy_in_an_image_says_what_it_has_guessed(lab: Lab, ctl: Ctl) -> None:
+    job = {"kind": "command", "argv": [IMAGE_COMMAND], "image": {"reference": "tool:1", "digest": f"sha256:{'0' * 64}"}}
+    job["image"]["platforms"] = [{"machine": "x86_64", "entry_point": ["/tool"], "command": ["train"]}]
+    path = f"/v1/jobs/{(await asyncio.to_thread(lab.client.post, '/v1/jobs', job))['id']}/like"
+
+    answer = await asyncio.to_thread(lab.client.post, path, {"command_line": "test out=$X"})
+    assert "a shell runs the edited command" in answer["warning"]
+    with pytest.raises(Rejected, match="only when alone"):
+        await asyncio.to_thread(lab.client.post, path, {"command_line": f"{IMAGE_COMMAND} lr=2"})

@@ -20,7 +20,7 @@ from depalma.model.jobs import SCRIPT_START
 from depalma.model.map_copies import mapped_again
 from depalma.model.map_template import Template
 from depalma.model.shell_lines import is_argument, is_several_arguments
-from depalma.model.typed_commands import command_line, edited_command
+from depalma.model.typed_commands import command_line, edited_command, warning_of_reading
 from tests.support.seeds import SEED
 
 IMAGE = Image(reference="tool")
@@ -100,6 +100,31 @@ def test_edited_words_are_those_of_a_shell(text: str) -> None:
 @pytest.mark.parametrize("text", ["eval lr=2", 'test "is it ok?"', "fit '(2)' \\\n wd=1", "fit opt={a:1,b:2}"])
 def test_the_edited_command_of_an_entry_point_is_not_the_shells(text: str) -> None:
     assert edited_in_image(("train", "lr=1"), text) == tuple(shlex.split(text.replace("\\\n", "")))
+
+
+@pytest.mark.parametrize("earlier", [("train", "lr=1"), ("/bin/sh", "-c", "eval ckpt=$CKPT")])
+@pytest.mark.parametrize("text", ["eval ckpt=a.pt", "test lr=2\n wd=1\n--fast", "eval ~db", "eval --out {ckpt/.} {a.}"])
+def test_plain_words_after_eval_or_test_are_arguments(earlier: tuple[str, ...], text: str) -> None:
+    assert edited_in_image(earlier, text) == tuple(text.split())
+
+
+@pytest.mark.parametrize(
+    ("earlier", "text", "warning"),
+    [
+        (("train", "lr=1"), "test out=$X", "a shell runs"),
+        (("train", "lr=1"), "lr=2 eval", "a shell runs"),
+        (("train", "lr=1"), "train lr=2 | tee log", "a shell runs"),
+        (("/bin/sh", "-c", "ls | wc"), "train lr=2", "a shell runs"),
+        (("lr=1",), "SEED=1 tool train", "SEED= is an argument"),
+        (("train", "lr=1"), "eval lr=2", ""),
+        (("lr=1", "data.csv"), "lr=2 data.csv", ""),
+        (("lr=1",), "wd=2 --fast", ""),
+        (("/bin/sh", "-c", "ls | wc"), "ls -l | wc", ""),
+    ],
+)
+def test_an_edit_that_could_mean_two_things_gets_a_warning(earlier: tuple[str, ...], text: str, warning: str) -> None:
+    said = warning_of_reading(JobSpec(kind="command", argv=earlier), text, edited_in_image(earlier, text))
+    assert said.startswith(warning) if warning else not said
 
 
 @pytest.mark.parametrize("text", ["ls [ab].txt", "ls a?", "ls {a,b}", "ls ~", "ls '/bin'/s?", "ls\nls"])
