@@ -1,17 +1,21 @@
 """Moves blobs out of the directories that no agent of this machine uses any more, after a new `dir` or a new name.
 
-The masters do not have every large value, so such a directory may hold the last copy of some.
+The masters do not have every large value, so such a directory may hold the last copy of some. A file is removed only
+when the new directory has a hard link to that very file. Directories are never moved: a master may keep its own blobs
+beside the agent's, and an administrator may have replaced a directory by a link.
 """
 
 from __future__ import annotations
 
-import contextlib
 import fcntl
 import os
 from collections.abc import Iterable
 from pathlib import Path
 
 from depalma.files.durable import sync_to_disk
+
+_CACHE = "blobs/cache"
+_MARK = ".kept"
 
 
 def take_over(former_directories: Iterable[Path], directory: Path) -> str:
@@ -21,13 +25,17 @@ def take_over(former_directories: Iterable[Path], directory: Path) -> str:
     """
     left = []
     for former in former_directories:
-        if former.resolve() != directory.resolve() and (former / "blobs").is_dir():
+        if former.resolve() != directory.resolve() and (former / _CACHE).is_dir():
             try:
-                _move_blobs(former, directory)
+                with open(former / "lock", "ab") as lock:
+                    fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+                    _move_blobs(former / _CACHE, directory / _CACHE)
             except BlockingIOError:
                 pass  # Another agent has that directory by now.
             except OSError:
-                if _durable_digests(former):
+                marked = (mark.with_suffix("") for mark in (former / _CACHE).glob(f"*{_MARK}"))
+                if any(_is_needed(blob, directory / _CACHE / blob.name) for blob in marked):
                     left.append(former)
     if not left:
         return ""
@@ -37,37 +45,47 @@ def take_over(former_directories: Iterable[Path], directory: Path) -> str:
     )
 
 
-def _durable_digests(directory: Path) -> set[str]:
-    return {path.stem for path in directory.glob("blobs/cache/*.kept")}
-
-
-def _move_blobs(former: Path, directory: Path) -> None:
-    with open(former / "lock", "ab") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-        if (directory / "blobs").exists():
-            _merge_durable_blobs(former, directory)
-        else:
-            (former / "blobs").rename(directory / "blobs")
-    sync_to_disk(directory)
-
-
-def _merge_durable_blobs(former: Path, directory: Path) -> None:
+def _move_blobs(source: Path, target: Path) -> None:
     """Links before it removes, so that each blob is whole in one of the two places after a power cut."""
-    source, target = former / "blobs/cache", directory / "blobs/cache"
-    digests = _durable_digests(former)
-    if not digests:
-        return
-    target.mkdir(exist_ok=True)
+    target.mkdir(parents=True, exist_ok=True)
     if target.samefile(source):  # A link or a mount leads there too.
         return
-    missing = digests - _durable_digests(directory)
-    for suffixes in ((".manifest", ""), (".kept",)):
-        for name in (digest + suffix for digest in missing for suffix in suffixes):
-            with contextlib.suppress(FileNotFoundError):  # An agent that was killed has left only the mark.
-                (source / name).stat()
-                (target / name).unlink(missing_ok=True)  # It may be incomplete.
-                os.link(source / name, target / name)
+    # A manifest, a mark or a note has the name of its blob and a suffix. A blob without any is a small one, which the
+    # masters have too.
+    companions = [file for file in source.iterdir() if file.suffix not in ("", ".part")]
+    blobs = {file.with_suffix("") for file in companions}
+    blobs = {blob for blob in blobs if _is_needed(blob, target / blob.name)}
+    companions = [file for file in companions if file.with_suffix("") in blobs]
+    marks = [file for file in companions if file.suffix == _MARK]
+    contents = [*(file for file in companions if file.suffix != _MARK), *blobs]
+    for files in (contents, marks):
+        for file in files:
+            _link_over(file, target / file.name)
         sync_to_disk(target)
-    for name in (digest + suffix for digest in digests for suffix in (".kept", "", ".manifest")):
-        (source / name).unlink(missing_ok=True)
+    for above in (target.parent, target.parent.parent):
+        sync_to_disk(above)
+    for file in (*marks, *contents):
+        file.unlink()
+
+
+def _is_needed(blob: Path, copy: Path) -> bool:
+    """Returns whether a blob is better than its copy, which may be missing, unmarked, or cut short by a full disk."""
+    if not blob.exists():
+        return False
+    gains = [_size(blob.with_suffix(suffix)) - _size(copy.with_suffix(suffix)) for suffix in ("", ".manifest", _MARK)]
+    of_blob, of_manifest, _of_mark = gains
+    return max(gains) > 0 and min(of_blob, of_manifest) >= 0
+
+
+def _size(file: Path) -> int:
+    """Returns -1 if there is no such file."""
+    return file.stat().st_size if file.exists() else -1
+
+
+def _link_over(file: Path, name: Path) -> None:
+    """Replaces what has that name only when the link has been made."""
+    temporary = name.with_name("taken-over.part")
+    temporary.unlink(missing_ok=True)
+    os.link(file, temporary)
+    temporary.replace(name)
+    temporary.unlink(missing_ok=True)  # It stays if both names were links to one file already.

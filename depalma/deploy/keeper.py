@@ -58,6 +58,9 @@ class DaemonRecord(Struct, frozen=True):
     argv: list[str]
 
 
+_Planned = tuple["RecordedDaemon", DaemonSpec]
+
+
 class RecordedDaemon:
     """A daemon of this machine, by its directory and the record in it."""
 
@@ -142,7 +145,7 @@ class RecordedDaemon:
         obstacle = definition.obstacle if definition else ""
         return "; ".join(filter(None, (text, obstacle))) if obstacle and not any(self._ways().values()) else text
 
-    def start(self, spec: DaemonSpec, patience_s: float, others: Collection[RecordedDaemon] = ()) -> DaemonReport:
+    def start(self, spec: DaemonSpec, patience_s: float, others: Collection[_Planned] = ()) -> DaemonReport:
         """Starts the daemon, or restarts it if it is out of date; otherwise leaves it alone.
 
         An agent takes over the blobs of all directories that this machine no longer uses for the `others` or any agent
@@ -171,7 +174,8 @@ class RecordedDaemon:
             forced = self._end(patience_s) if restarted or self._service.supervisor_pid() else False
             notes = [f"the previous process had to be killed after {patience_s:g} s" if forced else ""]
             if directory := self.agent_directory():
-                in_use = {other.agent_directory() for other in others}
+                in_use = {other.agent_directory() for other, _ in others}
+                in_use |= {other.agent_directory(planned.files.get("cluster.yaml")) for other, planned in others}
                 former = [one for one in used_directories.of_this_machine(self.directory.parent) if one not in in_use]
                 notes.append(agent_data.take_over(former, directory))
             control.start(self._service, definition)
@@ -234,14 +238,16 @@ class RecordedDaemon:
         except ConfigError:  # the daemon will say that itself
             return ""
 
-    def agent_directory(self) -> Path | None:
-        """Returns the directory that its cluster file on this machine gives an agent."""
+    def agent_directory(self, new_file: bytes | None = None) -> Path | None:
+        """Returns the directory that its cluster file on this machine gives an agent, or that a new one will give."""
         from depalma import config as cluster_file
 
         # It has not run here, has joined with a file of its own, or has a `dir` such as `~nobody/x`.
         with contextlib.suppress(ConfigError, RuntimeError):
             if self.role == "agent":
-                return Path.home() / cluster_file.load(self.directory / "cluster.yaml").host(self.id).directory
+                own_file = self.directory / "cluster.yaml"
+                config = cluster_file.parse(new_file.decode()) if new_file else cluster_file.load(own_file)
+                return Path.home() / config.host(self.id).directory
         return None
 
     def note_directory(self) -> None:
@@ -378,7 +384,7 @@ def handle(request: HelperRequest) -> HelperReply:
         elif request.action == "look":
             reports.append(daemon.look(named[name]))
         else:
-            others = [RecordedDaemon(request.cluster, other) for other in named if other != name]
+            others = [(RecordedDaemon(request.cluster, other), spec) for other, spec in named.items() if other != name]
             reports.append(daemon.start(named[name], request.patience_s, others))
     return HelperReply(version=__version__, python=platform.python_version(), reports=tuple(reports))
 

@@ -2,6 +2,8 @@
 
 import errno
 import os
+import shutil
+from unittest.mock import Mock
 
 import pytest
 
@@ -64,3 +66,36 @@ def test_blobs_that_both_directories_reach_stay(former, tmp_path, linked):
     (tmp_path / "new" / linked).symlink_to(former / linked)
     assert take_over([former], tmp_path / "new") == take_over([tmp_path / "new"], former) == ""
     assert files_in(former).keys() == set(FILES)
+
+
+def test_the_blobs_of_a_master_in_the_same_directory_stay(former, tmp_path):
+    (former / "blobs/ab").mkdir()
+    (former / "blobs/ab/cd").write_text("of the master")
+    assert take_over([former], tmp_path / "new") == ""
+    assert (former / "blobs/ab/cd").read_text() == "of the master"
+    assert files_in(tmp_path / "new").keys() == set(FILES)
+
+
+def test_a_relative_link_to_the_blobs_is_followed(former, tmp_path):
+    (former / "blobs").rename(tmp_path / "elsewhere")
+    (former / "blobs").symlink_to("../elsewhere")
+    assert take_over([former], tmp_path / "one/level/deeper") == ""
+    assert files_in(tmp_path / "one/level/deeper") == dict.fromkeys(FILES, "whole")
+
+
+def test_the_original_of_a_copy_stays(former, tmp_path):
+    shutil.copytree(former, tmp_path / "new")
+    assert take_over([former], tmp_path / "new") == ""
+    assert files_in(former) == files_in(tmp_path / "new") == dict.fromkeys(FILES, "whole")
+
+
+@pytest.mark.parametrize("cut", ["a", "a.manifest"])
+@pytest.mark.parametrize("is_on_another_disk", [False, True])
+def test_a_copy_that_was_cut_short_never_wins(former, tmp_path, monkeypatch, cut, is_on_another_disk):
+    new = shutil.copytree(former, tmp_path / "new")
+    (new / "blobs/cache" / cut).write_text("wh")
+    if is_on_another_disk:
+        monkeypatch.setattr(os, "link", Mock(side_effect=OSError(errno.EXDEV, "Invalid cross-device link")))
+    assert take_over([new], former) == ""
+    assert bool(take_over([former], new)) == is_on_another_disk
+    assert files_in(former if is_on_another_disk else new) == dict.fromkeys(FILES, "whole")
