@@ -26,7 +26,6 @@ class ScriptPauses:
         self._before_sigterm: dict[TaskProcess, list[TaskProcess]] = {}  #: each with the processes that it waits for
         self._sigterm_at = 0.0
         self._while_idle: dict[TaskProcess, list[TaskProcess]] = {}  #: each with its savers and their launchers
-        self._readers: set[int] = set()  #: the processes that read the output of savers
         #: Those of `_while_idle` that are stopped now, each with the children that it had when it was seen idle.
         self._idle: dict[TaskProcess, set[int]] = {}
         self._with_trap_to_run: set[TaskProcess] = set()
@@ -50,10 +49,9 @@ class ScriptPauses:
             script.send(signal.SIGSTOP)
         return list(self._before_sigterm)
 
-    def keep_exit_codes(self, awaited: list[TaskProcess]) -> None:
+    def keep_exit_codes(self, savers: list[TaskProcess]) -> None:
         """Pauses the script of each saver whenever that script has nothing to do, if the kernel makes it necessary."""
-        self._readers |= {process.pid for process in awaited if process.role is Role.READER}
-        for saver in (process for process in awaited if process.role is Role.SAVER):
+        for saver in savers:
             script = next((above for above in saver.ancestors() if above.role is Role.SCRIPT), None)
             if script and script not in self._before_sigterm and _can_pause(script) and not process_tree.tells_exits():
                 # A launcher reaps the saver itself, and shows the exit code only when it has ended too.
@@ -73,7 +71,7 @@ class ScriptPauses:
             script
             for script, children in self._idle.items()
             if script in self._with_trap_to_run
-            or _has_work(script, children, self._readers)
+            or _has_work(script, children, self._while_idle[script])
             or _have_ended(self._while_idle[script])
         ]
         is_late = now >= self._sigterm_at
@@ -112,7 +110,7 @@ def _awaited_by(script: TaskProcess, processes: list[TaskProcess]) -> list[TaskP
     return [one for one in below if one not in own_readers]
 
 
-def _has_work(script: TaskProcess, former_children: set[int], readers: set[int]) -> bool:
+def _has_work(script: TaskProcess, former_children: set[int], saving: list[TaskProcess]) -> bool:
     """Returns whether a stopped shell has a signal to handle, a child to reap, or a next line to run."""
     # Bash blocks SIGCHLD while it waits, so an old one may stay pending.
     if process_tree.signals_in(script.pid, b"ShdPnd") - {signal.SIGSTOP, signal.SIGCHLD}:
@@ -120,9 +118,11 @@ def _has_work(script: TaskProcess, former_children: set[int], readers: set[int])
     children = set(process_tree.children(script.pid))
     if children != former_children:  # It has reaped a child after it was seen idle, and before SIGSTOP arrived.
         return True
-    # An exiting saver closes its pipe before it shows its exit code, so its reader may end first. A script that went
-    # on for that would reap the saver unseen.
-    return any(child is not None and child.state == "Z" for child in map(process_tree.stat, children - readers))
+    if not any(child is not None and child.state == "Z" for child in map(process_tree.stat, children)):
+        return False
+    # An exiting process closes its pipes before it shows its exit code, so their reader may end first. A script that
+    # went on for that would reap the process unseen.
+    return all(process.is_alive() or _have_ended([process]) for process in saving)
 
 
 def _have_ended(processes: list[TaskProcess]) -> bool:

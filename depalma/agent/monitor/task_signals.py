@@ -104,4 +104,4 @@ def _watch(task: SpawnedProcess, processes: list[TaskProcess], number: int, awai
     elif not awaited:
         return  # A signal of the user does not change who is saving.
     task.save_watch.add(processes, number, awaited)
-    task.save_watch.pauses.keep_exit_codes(awaited)
+    task.save_watch.pauses.keep_exit_codes([process for process in awaited if process.role is Role.SAVER])

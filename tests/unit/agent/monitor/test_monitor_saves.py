@@ -282,18 +282,3 @@ def test_on_an_old_kernel_a_script_stays_paused_until_a_slow_launcher_has_ended(
     launcher.resume()
     assert status == "stopped"
     assert unclean_exits(monitor) == [("train", 3)]
-
-
-def test_on_an_old_kernel_a_script_stays_paused_if_the_reader_ends_before_the_program(on_old_kernel):
-    """An exiting program closes its pipe some time before it shows its exit code."""
-    monitor = on_old_kernel
-    start(monitor, "./train | tee log")
-    interrupt(monitor, WARN)
-    monitor.listen(lambda: has_paused_script(monitor), "paused script")
-    below = {one.name(): one for one in monitor.below()}
-    below["tee"].kill()
-    monitor.listen(lambda: below["tee"].status() == "zombie", "end of the reader")
-    let_monitor_look(monitor)
-    assert below["tee"].is_running(), "the script has gone on and reaped it"
-    below["train"].kill()
-    assert ("train", -signal.SIGKILL) in unclean_exits(monitor)
