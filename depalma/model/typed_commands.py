@@ -27,7 +27,7 @@ TypedCommand = str | tuple[str, ...]
 _SHELLS = (("/bin/sh", "-c"), ("bash", "-c"))
 _ONLY_IN_SHELLS = frozenset({".", "source", "eval", "exec", "exit", "cd", "command"})
 #: Commands of the shell that do next to nothing with plain words, and that many entry points have too.
-_ALSO_SUBCOMMANDS = ("eval", "test")
+_ALSO_SUBCOMMANDS = ("eval", "export", "help", "set", "test")
 #: What follows the shell line in the `argv` of a map.
 _MAP_ARGUMENTS = ("sh", "{}")
 _EXEC_SCRIPT = shlex.join(["exec", *SCRIPT_START]) + " "
@@ -123,12 +123,13 @@ def warning_of_reading(earlier: JobSpec, text: str, command: TypedCommand) -> st
     text = text.strip()
     has_same_start = _start_of(text) == _start_of(command_line(earlier))
     if isinstance(command, str):
-        if has_same_start and (is_shell_line(earlier) or has_script(earlier)):
+        was_read_alike = has_same_start and (is_shell_line(earlier) or has_script(earlier))
+        if was_read_alike and _start_of(text) not in _ALSO_SUBCOMMANDS:
             return ""
         return "a shell runs the edited command; to give words to the entry point, use: submit --like JOB -- WORD..."
     if has_same_start or not begins_with_argument(text) or names_no_program(text):
         return ""
-    return f"{_start_of(text)} is an argument for the entry point; to set a variable, begin the command with env"
+    return f"{_start_of(text)} is an argument for the entry point; to set a variable, use --env"
 
 
 def _start_of(text: str) -> str:

@@ -103,7 +103,9 @@ def test_the_edited_command_of_an_entry_point_is_not_the_shells(text: str) -> No
 
 
 @pytest.mark.parametrize("earlier", [("train", "lr=1"), ("/bin/sh", "-c", "eval ckpt=$CKPT")])
-@pytest.mark.parametrize("text", ["eval ckpt=a.pt", "test lr=2\n wd=1\n--fast", "eval ~db", "eval --out {ckpt/.} {a.}"])
+@pytest.mark.parametrize(
+    "text", ["eval ckpt=a.pt", "export model=a.pt", "test lr=2\n wd=1\n--fast", "eval ~db", "eval --out {ckpt/.} {a.}"]
+)
 def test_plain_words_after_eval_or_test_are_arguments(earlier: tuple[str, ...], text: str) -> None:
     assert edited_in_image(earlier, text) == tuple(text.split())
 
@@ -115,6 +117,7 @@ def test_plain_words_after_eval_or_test_are_arguments(earlier: tuple[str, ...], 
         (("train", "lr=1"), "lr=2 eval", "a shell runs"),
         (("train", "lr=1"), "train lr=2 | tee log", "a shell runs"),
         (("/bin/sh", "-c", "ls | wc"), "train lr=2", "a shell runs"),
+        (("/bin/sh", "-c", "export model=*.pt"), "export model=a.pt # one", "a shell runs"),
         (("lr=1",), "SEED=1 tool train", "SEED= is an argument"),
         (("train", "lr=1"), "eval lr=2", ""),
         (("lr=1", "data.csv"), "lr=2 data.csv", ""),

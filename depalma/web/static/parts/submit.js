@@ -155,7 +155,7 @@ function typedCommand(job, line) {
   const unquoted = line.replace(/'[^']*'|"([^"$`\\]|\\.)*"|\{#\}/g, "x");
   const setsVariables = /^(\w+=\S*\s+)+[\w./]+(\s|$)/.test(unquoted);
   const hadWords = !job.asked.is_shell_line;
-  const hasWords = beginsWithArgument(line) ? !setsVariables || (hadWords && beginsWithArgument(job.command_line)) : hadWords || /^(eval|test)\s/.test(line);
+  const hasWords = beginsWithArgument(line) ? !setsVariables || (hadWords && beginsWithArgument(job.command_line)) : hadWords || /^(eval|export|help|set|test)\s/.test(line);
   const needsShell = /[|&;<>*$`#\n]/.test(unquoted) || (!beginsWithArgument(line) && /(^|\s)[^\s=]*[?[(~]/.test(unquoted));
   if (job.asked.image && hasWords && !needsShell && !job.asked.has_script) return line;
   return isPlain ? line.split(/ +/).map(quote).join(" ") : quote(line);
