@@ -100,14 +100,14 @@ def may_need_expanding(line: str) -> bool:
     code, _ = _without_literal_text(line)
     _first, *further_lines = code.split("\n")
     has_second_command = not all(names_no_program(further.strip()) for further in further_lines)
-    # `~db` is one of Hydra's settings, and seldom a home directory.
+    # `~db` is one of Hydra's settings; `~ada/runs` counts as syntax.
     return has_second_command or bool(re.search(r"(?<!\S)[^\s=]*(?:[?\[(]|~(?!\w)|\{[^{}]*(?:,|\.\.)\S)", code))
 
 
 def shell_syntax(line: str) -> str:
     """Returns the first operator, expansion or comment of a line; nothing if it has only words and quotes."""
     code, expanded = _without_literal_text(line)
-    found = re.search(r"[|&;<>*]|(?<=\s)#|(?<=[\s=])~(?=/)", code) or re.search("[$`]", expanded)
+    found = re.search(r"[|&;<>*]|(?<!\S)#|(?<![^\s=])~(?=[\w.-]*/)", code) or re.search("[$`]", expanded)
     return found[0] if found else ""
 
 

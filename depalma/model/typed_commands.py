@@ -127,9 +127,11 @@ def warning_of_reading(earlier: JobSpec, text: str, command: TypedCommand) -> st
         if was_read_alike and _start_of(text) not in _ALSO_SUBCOMMANDS:
             return ""
         return "a shell runs the edited command; to give words to the entry point, use: submit --like JOB -- WORD..."
-    if has_same_start or not begins_with_argument(text) or names_no_program(text):
-        return ""
-    return f"{_start_of(text)} is an argument for the entry point; to set a variable, use --env"
+    if begins_with_argument(text) and not has_same_start and not names_no_program(text):
+        return f"{_start_of(text)} is an argument for the entry point; to set a variable, use --env"
+    if command != earlier.argv and may_need_expanding(REPLACEMENT.sub("x", text)):
+        return "these words go to the entry point as they are: no shell expands patterns or runs further lines"
+    return ""
 
 
 def _start_of(text: str) -> str:
