@@ -14,8 +14,12 @@ from pathlib import Path
 
 from depalma.files.durable import sync_to_disk
 
-_CACHE = "blobs/cache"
-_MARK = ".kept"
+#: An agent's part of `blobs/`.
+_FOLDERS = ("cache", "commits")
+#: The files of a blob, by its digest (blobs/chunked_files.py).
+_CONTENTS = ("cache/{}", "cache/{}.manifest")
+#: These say that it is durable (agent/files/blob_cache.py), or a checkpoint that a restore may need. They come last.
+_CLAIMS = ("cache/{}.kept", "commits/{}")
 
 
 def take_over(former_directories: Iterable[Path], directory: Path) -> str:
@@ -25,17 +29,17 @@ def take_over(former_directories: Iterable[Path], directory: Path) -> str:
     """
     left = []
     for former in former_directories:
-        if former.resolve() != directory.resolve() and (former / _CACHE).is_dir():
+        source, target = former / "blobs", directory / "blobs"
+        if former.resolve() != directory.resolve() and source.is_dir():
             try:
                 with open(former / "lock", "ab") as lock:
                     fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
                     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-                    _move_blobs(former / _CACHE, directory / _CACHE)
+                    _move_blobs(source, target)
             except BlockingIOError:
                 pass  # Another agent has that directory by now.
             except OSError:
-                marked = (mark.with_suffix("") for mark in (former / _CACHE).glob(f"*{_MARK}"))
-                if any(_is_needed(blob, directory / _CACHE / blob.name) for blob in marked):
+                if any(_is_needed(mark.stem, source, target) for mark in source.glob("cache/*.kept")):
                     left.append(former)
     if not left:
         return ""
@@ -47,34 +51,38 @@ def take_over(former_directories: Iterable[Path], directory: Path) -> str:
 
 def _move_blobs(source: Path, target: Path) -> None:
     """Links before it removes, so that each blob is whole in one of the two places after a power cut."""
-    target.mkdir(parents=True, exist_ok=True)
-    if target.samefile(source):  # A link or a mount leads there too.
-        return
-    # A manifest, a mark or a note has the name of its blob and a suffix. A blob without any is a small one, which the
-    # masters have too.
-    companions = [file for file in source.iterdir() if file.suffix not in ("", ".part")]
-    blobs = {file.with_suffix("") for file in companions}
-    blobs = {blob for blob in blobs if _is_needed(blob, target / blob.name)}
-    companions = [file for file in companions if file.with_suffix("") in blobs]
-    marks = [file for file in companions if file.suffix == _MARK]
-    contents = [*(file for file in companions if file.suffix != _MARK), *blobs]
-    for files in (contents, marks):
-        for file in files:
-            _link_over(file, target / file.name)
-        sync_to_disk(target)
-    for above in (target.parent, target.parent.parent):
-        sync_to_disk(above)
-    for file in (*marks, *contents):
-        file.unlink()
+    for folder in _FOLDERS:
+        (target / folder).mkdir(mode=0o700, parents=True, exist_ok=True)
+    # A link or a mount may lead from both directories to one folder.
+    folders = [one for one in _FOLDERS if (source / one).is_dir() and not (source / one).samefile(target / one)]
+
+    def present(names: Iterable[str]) -> list[str]:
+        return [name for name in names if os.path.dirname(name) in folders and (source / name).exists()]
+
+    # A blob with neither a manifest nor a note is a small one that is only cached.
+    digests = {file.stem for file in (*source.glob("cache/*.manifest"), *source.glob("commits/*"))}
+    digests = {digest for digest in digests if _is_needed(digest, source, target)}
+    contents = present(name.format(digest) for digest in digests for name in _CONTENTS)
+    claims = present(name.format(digest) for digest in digests for name in _CLAIMS)
+    evicted = present(f"commits/{note.name}" for note in source.glob("commits/*.evicted"))
+    claims += [name for name in evicted if not (target / name).exists()]
+    for names in (contents, claims):
+        for name in names:
+            _link_over(source / name, target / name)
+        for directory in (*(target / folder for folder in _FOLDERS), target, target.parent):
+            sync_to_disk(directory)
+    for name in (*claims, *contents):
+        (source / name).unlink()
 
 
-def _is_needed(blob: Path, copy: Path) -> bool:
-    """Returns whether a blob is better than its copy, which may be missing, unmarked, or cut short by a full disk."""
-    if not blob.exists():
-        return False
-    gains = [_size(blob.with_suffix(suffix)) - _size(copy.with_suffix(suffix)) for suffix in ("", ".manifest", _MARK)]
-    of_blob, of_manifest, _of_mark = gains
-    return max(gains) > 0 and min(of_blob, of_manifest) >= 0
+def _is_needed(digest: str, source: Path, target: Path) -> bool:
+    """Returns whether a blob is better than its copy, which may be missing, unclaimed, or cut short by a full disk."""
+
+    def gains(names: Iterable[str]) -> list[int]:
+        return [_size(source / name.format(digest)) - _size(target / name.format(digest)) for name in names]
+
+    is_there = (source / "cache" / digest).exists()
+    return is_there and min(gains(_CONTENTS)) >= 0 and max(gains((*_CONTENTS, *_CLAIMS))) > 0
 
 
 def _size(file: Path) -> int:

@@ -7,8 +7,10 @@ from unittest.mock import Mock
 
 import pytest
 
+from depalma.agent.checkpoints.note_files import NoteFiles
 from depalma.agent.files.agent_directory import lock_directory
 from depalma.deploy.agent_data import take_over
+from depalma.model.restores import CommitNote
 
 FILES = ("a", "a.manifest", "a.kept")
 
@@ -99,3 +101,21 @@ def test_a_copy_that_was_cut_short_never_wins(former, tmp_path, monkeypatch, cut
     assert take_over([new], former) == ""
     assert bool(take_over([former], new)) == is_on_another_disk
     assert files_in(former if is_on_another_disk else new) == dict.fromkeys(FILES, "whole")
+
+
+@pytest.mark.parametrize("shares_cache", [False, True])
+async def test_a_restore_finds_the_same_checkpoints_in_the_new_directory(tmp_path, shares_cache):
+    caches = [tmp_path / name / "blobs/cache" for name in ("former", "new")]
+    caches[0].mkdir(parents=True)
+    if shares_cache:
+        caches[1].parent.mkdir(parents=True)
+        caches[1].symlink_to(caches[0])
+    small, evicted = (CommitNote(1, task, "i", 4, str(task) * 64, 1, 0.0, 1) for task in (1, 2))
+    (caches[0] / small.digest).write_bytes(bytes(1))
+    for note in (small, evicted):
+        await NoteFiles(caches[0]).add(note)
+
+    assert take_over([tmp_path / "former"], tmp_path / "new") == ""
+
+    found = NoteFiles(caches[1])
+    assert (list(found), found.of_evicted()) == ([small], [evicted])
