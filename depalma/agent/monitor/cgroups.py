@@ -232,8 +232,8 @@ class ControlGroups:
         directory = f"{self._v2 if whole else self._v1.get(kind, '')}/k{self._borrower}{key}"
         if directory.startswith("/k"):
             return
-        with contextlib.suppress(FileExistsError):
-            os.mkdir(directory, 0o755)
+        # An agent in another PID namespace cannot see this process, and may have removed the empty parent as stale.
+        os.makedirs(directory, 0o755, exist_ok=True)
         if settings and not _write(f"{directory}/{settings[0][0]}", str(settings[0][1])):
             return
         for name, value in settings[1:]:

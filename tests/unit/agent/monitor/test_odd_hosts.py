@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import shlex
 import subprocess
@@ -11,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from depalma.agent.host import systemd_unit
-from depalma.agent.monitor.cgroups import own_places
+from depalma.agent.monitor.cgroups import ControlGroups, own_places
 
 as_root = pytest.mark.skipif(os.geteuid() != 0, reason="it needs root")
 
@@ -62,7 +63,7 @@ def python(program: str, *before: str, code: int = 0) -> str:
 @as_root
 def test_a_mount_may_have_no_source(tmp_path: Path) -> None:
     mount = f"import ctypes; assert ctypes.CDLL(None).mount(b'', b'{tmp_path}', b'tmpfs', 0, None) == 0\n"
-    show = "from depalma.agent.monitor.cgroups import own_places; print(sorted(own_places().items()))"
+    show = "from depalma.agent.monitor.cgroups import ControlGroups, own_places; print(sorted(own_places().items()))"
     assert python(mount + show, "unshare", "--mount") == f"{sorted(own_places().items())}\n"
 
 
@@ -113,3 +114,8 @@ def test_systemd_waits_for_the_monitor_of_an_agent_that_crashed(monitor) -> None
         assert waiting.poll() is None
         monitor.channel.close()
         assert waiting.wait() == 0
+
+
+def test_a_control_group_that_another_agent_has_removed_is_made_again(tmp_path):
+    groups = ControlGroups.borrowed(json.dumps(["", [], {"cpuacct": str(tmp_path / "removed")}]))
+    assert os.path.isdir(groups.group("1", memory_bytes=0, processes=0, cpu_s=1).directories["cpu"])
