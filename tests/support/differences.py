@@ -22,6 +22,9 @@ class Differences:
         self._programs = {row: "".join(re.findall(r"<!--(.*?)-->", row)).split() for row in rows}
         self._listed = {name for names in self._programs.values() for name in names}
 
+    def __contains__(self, program: str) -> bool:
+        return program in self._listed
+
     def judge(self, program: str, ours: object, theirs: object) -> None:
         """Fails if what a program has done differs and no row names it, or if a row names it and nothing differs."""
         if program in self._listed:

@@ -106,6 +106,7 @@ def accounting_lines(
     widths = [field.width or 10 for field in fields]
     header = [] if "noheader" in options else [[field.name for field in fields]]
     if header and not is_parsable:
+        header = [[field.name[: abs(width)] for field, width in zip(fields, widths, strict=True)]]
         header.append(["-" * abs(width) for width in widths])
     for cells in header + table:
         if is_parsable:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import os
 import textwrap
 from importlib import import_module
 from types import ModuleType
@@ -13,6 +14,8 @@ from depalma import __version__
 from depalma.ctl.slurm.lab import Lab
 from depalma.ctl.slurm.options import SLURM_RELEASE, UnknownOption
 from depalma.errors import DepalmaError
+
+_SUBMITTING = ("sbatch", "srun")
 
 
 class SlurmCommand(click.Command):
@@ -25,13 +28,17 @@ class SlurmCommand(click.Command):
     def invoke(self, ctx: click.Context) -> int:
         module = import_module(f"depalma.ctl.slurm.{self.name}")
         try:
-            options, words = module.OPTIONS.parse(ctx.params["arguments"], anywhere=self.name not in ("sbatch", "srun"))
+            options, words = module.OPTIONS.parse(ctx.params["arguments"], anywhere=self.name not in _SUBMITTING)
             if options.keys() & {"help", "usage"}:
                 click.echo(self._help(module, is_short=ctx.params["arguments"] == ["-h"]))
             elif "version" in options:
                 click.echo(f"slurm {SLURM_RELEASE} (depalma {__version__})")
             else:
-                return int(module.main(Lab(ctx.obj), options, words))
+                lab = Lab(ctx.obj)
+                if self.name not in _SUBMITTING:  # These have to weigh variables against a script's directives.
+                    options = module.OPTIONS.in_environment(os.environ) | options
+                    _warn_of_other_clusters(lab, options.get("clusters", "all"))
+                return int(module.main(lab, options, words))
         except BrokenPipeError:
             raise
         except (ValueError, OSError, DepalmaError, click.UsageError) as error:
@@ -45,3 +52,10 @@ class SlurmCommand(click.Command):
         description = inspect.cleandoc(module.main.__doc__).split("\n\n")
         paragraphs = [f"Usage: {self.name} [OPTIONS] ...", *description, f"Options, as in Slurm: {options}"]
         return "\n\n".join(textwrap.fill(text, 80, break_on_hyphens=False) for text in paragraphs)
+
+
+def _warn_of_other_clusters(lab: Lab, names: str) -> None:
+    if names != "all" and names != lab.settings["cluster"]:
+        lab.session.warn(
+            f"--clusters={names} is ignored: the command goes to {lab.settings['cluster']}, of your context"
+        )

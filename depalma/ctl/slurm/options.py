@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from difflib import get_close_matches
 
 #: The release whose manual the commands follow; tools read it from --version.
@@ -19,10 +19,12 @@ class OptionTable:
 
     An option that is given again replaces its value, except that the lists of one like `j:jobs+` add up.
     An `is_open` table also takes any other `--name=value`, such as the options of a site's plugins.
+    `variables` are those that stand for options, written as `SQUEUE_NAMES=name`.
     """
 
-    def __init__(self, table: str, *, is_open: bool = False) -> None:
+    def __init__(self, table: str, *, variables: str = "", is_open: bool = False) -> None:
         self._is_open = is_open
+        self.variables = dict(entry.split("=") for entry in variables.split())
         self._kinds: dict[str, str] = {}
         self._letters: dict[str, str] = {}
         for entry in table.split():
@@ -32,7 +34,16 @@ class OptionTable:
             self._letters[letter] = name
 
     def __str__(self) -> str:
-        return ", ".join(f"--{name}" for name in sorted(self._kinds))
+        return ", ".join(f"--{name}" for name in self.names())
+
+    def names(self) -> list[str]:
+        """Returns the long names of all options."""
+        return sorted(self._kinds)
+
+    def in_environment(self, environ: Mapping[str, str]) -> dict[str, str]:
+        """Returns the options that variables set. A variable for an option without a value only has to be set."""
+        given = {name: environ[variable] for variable, name in self.variables.items() if environ.get(variable)}
+        return {name: value if self._kinds[name] else "" for name, value in given.items()}
 
     def with_letters(self) -> str:
         """Returns the options that also have a letter, as a list for the help."""
@@ -125,7 +136,17 @@ _OF_JOBS = """A:account= b:begin= D:chdir= workdir= comment= C:constraint= cpus-
     container-image= container-workdir= container-entrypoint no-container-entrypoint container-writable
     container-env= no-container-mount-home no-container-remap-root
     """ + " ".join(_INSTEAD.values())
-SBATCH = OptionTable(f"{_OF_JOBS} a:array= ignore-pbs parsable W:wait wait-all-nodes= wrap=")
+#: `SBATCH_JOB_NAME` stands for --job-name, and so on.
+_NAMED_VARIABLES = """account acctg-freq batch clusters constraint container core-spec cpus-per-gpu delay-boot
+    distribution error exclusive export get-user-env gpu-bind gpu-freq gpus gpus-per-node gpus-per-task gres gres-flags
+    hint ignore-pbs input job-name mem-bind mem-per-cpu mem-per-gpu network no-kill no-requeue open-mode output
+    overcommit partition power profile qos requeue reservation signal spread-job thread-spec threads-per-core wait
+    wckey"""
+SBATCH = OptionTable(
+    f"{_OF_JOBS} a:array= ignore-pbs parsable W:wait wait-all-nodes= wrap=",
+    variables="SBATCH_TIMELIMIT=time SBATCH_MEM_PER_NODE=mem SBATCH_ARRAY_INX=array "
+    + " ".join(f"SBATCH_{name.upper().replace('-', '_')}={name}" for name in _NAMED_VARIABLES.split()),
+)
 _OF_SRUN = f"""{_OF_JOBS} pty l:label u:unbuffered exact overlap mpi= K:kill-on-bad-exit? E:preserve-env
     external-launcher X:disable-status quit-on-interrupt"""
 SRUN = OptionTable(_OF_SRUN)
@@ -135,5 +156,9 @@ STEP = OptionTable(
     I:immediate? interactive jobid= mem-update= mem_bind= msg-timeout= multi-prog Z:no-allocate parsable prolog=
     r:relative= runtime= send-libs? slurmd-debug= task-epilog= task-prolog= T:threads= treewidth= W:wait=
     wait-for-children whole""",
+    # The variables that describe the job or an outer step are read where they are needed (steps/request.py).
+    variables="""SLURM_IMMEDIATE=immediate SLURM_KILL_BAD_EXIT=kill-on-bad-exit SLURM_LABELIO=label SLURM_WAIT=wait
+    SLURM_STDERRMODE=error SLURM_STDINMODE=input SLURM_STDOUTMODE=output SLURM_UNBUFFEREDIO=unbuffered
+    SRUN_CPUS_PER_TASK=cpus-per-task SRUN_EXPORT_ENV=export""",
     is_open=True,
 )

@@ -10,6 +10,7 @@ from math import ceil
 from shlex import quote
 from typing import Any
 
+from depalma.client.login import login_name
 from depalma.ctl.slurm import task_ids
 from depalma.ctl.slurm.lab import DEFAULT_PARTITION
 from depalma.ctl.slurm.notation import Array, parse_memory
@@ -78,6 +79,7 @@ def variables(slurm: Translation, spec: Mapping[str, Any]) -> dict[str, str]:
     found: dict[str, object] = {
         "job-name": spec["name"],
         "job-partition": spec.get("group", DEFAULT_PARTITION),
+        "job-qos": "normal",
         "cluster-name": slurm.cluster,
         "submit-dir": os.getcwd(),
         "submit-host": socket.gethostname(),
@@ -94,6 +96,10 @@ def variables(slurm: Translation, spec: Mapping[str, Any]) -> dict[str, str]:
     has_own_cpus = cpus != ceil(slurm.cpus)  # by our option --cpus
     if has_own_cpus or "cpus-per-task" in values or "cpu" in values.get("tres-per-task", ""):
         found["cpus-per-task"] = cpus if has_own_cpus and tasks_by_node[0] == 1 else slurm.cpus_per_task
+    if "overcommit" in values:
+        found["overcommit"] = 1
+    if "ALL" not in values.get("export", "ALL").upper().split(","):
+        found["export-env"] = "NONE"  # Slurm's steps would get only these variables, so ours say that they get more.
     if "ntasks-per-node" in values:
         found["ntasks-per-node"] = tasks_by_node[0]
     if spec.get("memory_bytes") and not found.keys() & {"mem-per-cpu", "mem-per-gpu"}:
@@ -117,6 +123,8 @@ def prologue(slurm: Translation, spec: Mapping[str, Any]) -> Iterator[str]:
         yield f"unset {' '.join(name for name in _OF_MEMBERS if name not in spec.get('env', ()))}"
     if spec.get("image"):
         yield from submit_directory_lines(slurm.values, start_of(spec))
+    if os.name == "posix":
+        yield f"adopt_umask {quote(login_name())} {_umask():03o}"
     yield f"begin_job {limit_s} {slurm.nodes}"
     directory = '"$PWD"' if "cwd" in spec else '"$SLURM_SUBMIT_DIR"'
     streams = {"input": "stdin", "output": "stdout", "error": "stderr"}
@@ -136,6 +144,12 @@ def prologue(slurm: Translation, spec: Mapping[str, Any]) -> Iterator[str]:
         for_script, signal, before_s = slurm.signal
         when = f"{signal} $((SLURM_JOB_END_TIME - {before_s}))"
         yield f"signal_at {when} $$" if for_script else f'export DEPALMA_STEP_SIGNAL="{when}"'
+
+
+def _umask() -> int:
+    mask = os.umask(0o077)  # It cannot be read without setting it.
+    os.umask(mask)
+    return mask
 
 
 def _is_shared(pattern: str) -> bool:

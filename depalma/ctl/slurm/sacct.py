@@ -113,12 +113,16 @@ def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
         click.echo("\n".join(sorted(_FIELDS)))
         return 0
     units = options.get("units", "").upper()
+    units = units or ("M" if "noconvert" in options else "")
     if units not in ("", *"KMGTP"):
         raise ValueError("--units takes K, M, G, T or P")
     fields = [_completed(field) for field in columns.parse_fields(_format(options))]
     names = [field.name for field in fields]
     table = []
-    for row in _rows(lab, options):
+    rows = _rows(lab, options)
+    if "duplicates" in options and any(FIELDS["restarts"](row) for row in rows):
+        lab.session.warn("despite --duplicates, a job that was started again is listed once; see: depalmactl show JOB")
+    for row in rows:
         if ".batch" not in options.get("jobs", ""):
             table.append([_cell(row, name, units, of_step=False) for name in names])
         if "allocations" not in options and row.state != "PENDING" and row.view["started_at"]:

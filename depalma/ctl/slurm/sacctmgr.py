@@ -32,7 +32,8 @@ def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
 def print_accounts(lab: Lab, form: str, options: dict[str, str], *, users: str, accounts: str) -> None:
     """Prints a line for each account and user; everybody may use every account. Other fields are empty."""
     named = [key.removeprefix("account=") for key in lab.settings["translations"] if key.startswith("account=")]
-    fields = columns.parse_fields(form)
+    titles = {name.lower(): name for name in ("Cluster", "Account", "User")}
+    fields = [field._replace(name=titles.get(field.name.lower(), field.name)) for field in columns.parse_fields(form)]
     table = []
     for account in named:
         if not accounts or account in accounts.split(","):

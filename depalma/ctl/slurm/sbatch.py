@@ -19,13 +19,6 @@ from depalma.ctl.spec.script_job import script_spec
 from depalma.model.images import JOB_IMAGE
 
 OPTIONS = SBATCH
-_SAME_NAMES = (
-    "account", "constraint", "cpus-per-gpu", "error", "exclusive", "export", "gpus", "gpus-per-node", "gpus-per-task",
-    "gres", "input", "job-name", "mem-per-cpu", "mem-per-gpu", "no-requeue", "open-mode", "output", "overcommit",
-    "partition", "qos", "requeue", "reservation", "signal", "wait", "wckey",
-)  # fmt: skip
-_VARIABLES = {f"SBATCH_{name.upper().replace('-', '_')}": name for name in _SAME_NAMES}
-_VARIABLES |= {"SBATCH_TIMELIMIT": "time", "SBATCH_MEM_PER_NODE": "mem", "SBATCH_ARRAY_INX": "array"}
 
 
 def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
@@ -34,7 +27,7 @@ def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
         raise ValueError("Script arguments not permitted with --wrap option")
     script = Script(options["wrap"], name="wrap") if "wrap" in options else Script.read(words[0] if words else "-")
     given = script.sbatch
-    add_options(given, COMMAND_LINE, {name: os.environ[key] for key, name in _VARIABLES.items() if os.environ.get(key)})
+    add_options(given, COMMAND_LINE, SBATCH.in_environment(os.environ))
     given.setdefault("output", Given(0, "slurm-%A_%a.out" if "array" in {*given, *options} else "slurm-%j.out"))
     spec = job_of(lab, script, options, words[1:])
     if spec is None:
@@ -61,7 +54,8 @@ def job_of(lab: Lab, script: Script, options: Mapping[str, str], arguments: Sequ
     script.for_slurm = True
     if "quiet" in options or not sys.stderr.isatty():  # programs expect no more than Slurm says
         lab.session.quiet = True
-    script.sbatch.setdefault("export", Given(0, "ALL"))
+    if "export-file" not in {*script.sbatch, *options}:
+        script.sbatch.setdefault("export", Given(0, "ALL"))
     add_options(script.sbatch, COMMAND_LINE, options)
     ctx = submit.make_context("submit", [], parent=click.get_current_context().parent)
     spec = script_spec(

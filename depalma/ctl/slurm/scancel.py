@@ -8,12 +8,14 @@ from depalma.client import calls
 from depalma.ctl.slurm.host_lists import entries
 from depalma.ctl.slurm.lab import Lab
 from depalma.ctl.slurm.options import OptionTable
-from depalma.ctl.slurm.rows import ACTIVE, CODES, FILTERS, Row, parse_states, select
+from depalma.ctl.slurm.rows import ACTIVE, CODES, FIELDS, FILTERS, Row, parse_states, select
 from depalma.model.signals import signal_named
 
 OPTIONS = OptionTable(
     """A:account= b:batch M:clusters= f:full help n:name= jobname= me w:nodelist= p:partition= q:qos= Q:quiet s:signal=
-    t:state= usage u:user= v:verbose V:version"""
+    t:state= usage u:user= v:verbose V:version""",
+    variables="""SCANCEL_ACCOUNT=account SCANCEL_BATCH=batch SCANCEL_FULL=full SCANCEL_NAME=name SCANCEL_QOS=qos
+    SCANCEL_PARTITION=partition SCANCEL_STATE=state SCANCEL_USER=user SCANCEL_VERBOSE=verbose""",
 )
 _AT_ONCE = 1000
 #: The processes that get a signal, by option.
@@ -43,7 +45,13 @@ def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
     signalled = [task for row in rows if row.is_on_host and not _cancels(row, signal, target) for task in row.members]
     lab.act_on_running("signal", signalled, signal=f"{target}:{signal}")
     partly |= {task["job"] for task in signalled}
-    _cancel(lab, [row for row in rows if _cancels(row, signal, target)], partly)
+    cancelled = [row for row in rows if _cancels(row, signal, target)]
+    _cancel(lab, cancelled, partly)
+    if cancelled and signal == "TERM" and "quiet" not in options:
+        lab.session.warn("TERM has cancelled the job, whereas Slurm only passes it on; for that, add --full or --batch")
+    if "verbose" in options:
+        for row in cancelled:
+            click.echo(f"scancel: Terminating job {FIELDS['id'](row)}", err=True)
     for text, (job, _, _) in ids.items():
         if "quiet" not in options and job not in found and not select(lab, text, CODES, {}):
             click.echo(f"scancel: error: Kill job error on job id {text}: Invalid job id specified", err=True)

@@ -12,13 +12,15 @@ from depalma.ctl.slurm import columns
 from depalma.ctl.slurm.columns import Column
 from depalma.ctl.slurm.host_lists import entries
 from depalma.ctl.slurm.lab import Lab
-from depalma.ctl.slurm.notation import clock_text
+from depalma.ctl.slurm.notation import clock_text, size_text
 from depalma.ctl.slurm.options import OptionTable
 from depalma.ctl.slurm.rows import ACTIVE, CODES, FIELDS, Row, collapsed, moment_text, parse_states, select
 
 OPTIONS = OptionTable(
     """A:account= a:all r:array M:clusters= o:format= O:Format= help i:iterate= j:jobs= local l:long me n:name=
-    noconvert w:nodelist= h:noheader p:partition= q:qos= S:sort= start t:states= usage u:user= users= V:version"""
+    noconvert w:nodelist= h:noheader p:partition= q:qos= S:sort= start t:states= usage u:user= users= V:version""",
+    variables="""SQUEUE_ACCOUNT=account SQUEUE_ARRAY=array SQUEUE_NAMES=name SQUEUE_PARTITION=partition SQUEUE_QOS=qos
+    SQUEUE_SORT=sort SQUEUE_STATES=states SQUEUE_USERS=user""",
 )
 _FORMATS = {
     "long": "%.18i %.9P %.8j %.8u %.8T %.10M %.9l %.6D %R",
@@ -81,6 +83,7 @@ _COLUMNS: dict[str, Column[Row]] = {
     "X": Column("corespec", "CORE_SPEC", lambda row: "N/A"),
     "s": Column("selectjobinfo", "SELECT_JOBINFO", lambda row: ""),
 }
+_MEMORY_IN_M = _COLUMNS["m"]._replace(value=lambda row: size_text(row.job.request["memory_bytes"], "M"))
 
 
 def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
@@ -92,6 +95,7 @@ def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
     form = options.get("format") or columns.from_names(options.get("Format", ""), _COLUMNS)
     form = form or next((_FORMATS[name] for name in _FORMATS if name in options), os.environ.get("SQUEUE_FORMAT", ""))
     form = columns.expanded(form or _DEFAULT, _COLUMNS)
+    table = _COLUMNS | ({"m": _MEMORY_IN_M} if "noconvert" in options else {})
     states = parse_states(options.get("states") or ("PD" if "start" in options else ",".join(ACTIVE)))
     ids, header = options.get("jobs", ""), "noheader" not in options
     if not options.get("iterate", "1").lstrip("0").isdecimal():
@@ -104,7 +108,7 @@ def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
         columns.sort(rows, options.get("sort", "P,t,-p"), _COLUMNS)
         if header and options.keys() & {"long", "iterate"}:
             click.echo(time.ctime())
-        for line in columns.lines(rows, form, _COLUMNS, header=header):
+        for line in columns.lines(rows, form, table, header=header):
             click.echo(line)
         if "iterate" not in options:
             return 0

@@ -22,7 +22,7 @@ from depalma.ctl.spec.script import Script
 from depalma.files import whole_files
 
 OPTIONS = SRUN
-_OF_THE_STEP = ("label", "output", "error", "input", "open-mode", "mpi", "kill-on-bad-exit")
+_OF_THE_STEP = ("label", "output", "error", "input", "open-mode", "mpi", "kill-on-bad-exit", "unbuffered")
 #: A pipe that was only inherited may stay open and silent for ever.
 _SILENT_PIPE_S = 2.0
 
@@ -33,6 +33,8 @@ def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
         raise ValueError("No command given to execute")
     session = lab.session
     given, options = options, {name: value for name, value in options.items() if name not in _OF_THE_STEP}
+    if "pty" in given and (dropped := given.keys() - options.keys() - {"unbuffered"}):
+        session.warn(f"--pty starts one task on your terminal, so --{', --'.join(sorted(dropped))} has no effect")
     text = 'exec "$@"' if "pty" in options else _step_line(given)
     options = {"job-name": PurePath(words[0]).name, "no-requeue": ""} | options
     # The comment names the functions that have to be sent along.

@@ -96,6 +96,7 @@ class Translation:
         self._may_span = may_span
         self._unfit: set[str] = set()  #: the hosts that lack a label or resource
         self._needs: dict[str, float] = {}  #: of each host, by the field of its view
+        self._earliest_starts: list[tuple[float, str]] = []  #: each with the option that asks for it
         self._by_the_lab()
         self.array = self._read("array", self._array)
         self.signal = self._read("signal", _signal)
@@ -105,6 +106,9 @@ class Translation:
         self.tasks, self.cpus_per_task = self._choose_nodes()
         self._named_hosts()
         self._read("dependency", self._dependency)
+        if self._earliest_starts:
+            start_at, name = max(self._earliest_starts)
+            self._add(name, "--at", f"@{int(start_at)}")
 
     def remembered_tags(self) -> list[str]:
         """Returns the tags from which Slurm's commands learn what the job asked for."""
@@ -182,6 +186,8 @@ class Translation:
                 self._note(name, f"the job is tagged qos:{value}; its priority stays as it is")
             elif name == "kill-on-invalid-dep" and value.lower() != "yes":
                 self._note(name, "a job whose dependency can no longer be met is cancelled")
+            elif name == "wait-all-nodes" and value not in ("0", "1"):
+                self.errors.append(self._about(name, "write 0 or 1"))
             elif name == "open-mode" and value.lower()[:1] not in ("a", "t"):
                 self.errors.append(self._about(name, "write append or truncate"))
             elif name in ("nice", "priority") and (number := self._read(name, _priority)) is not None:
@@ -196,7 +202,7 @@ class Translation:
         if (limit_s := self._read("time", notation.parse_time_s)) is not None:
             self._add("time", "--timeout", f"{limit_s:.12g}")
         if begin := self._read("begin", _moment):
-            self._add("begin", "--at", f"@{int(begin)}")
+            self._earliest_starts.append((begin, "begin"))
         if deadline := self._read("deadline", _moment):
             left_s = deadline - time.time() - (limit_s or 0)
             if left_s < 1:
@@ -397,10 +403,15 @@ class Translation:
         job, indices, _ = self._lab.parse_job_id(text)
         if indices is not None:
             self._note("dependency", f"the job waits for the whole array {job}")
+        if delay and not (kind == "after" and delay.isdecimal()):
+            raise ValueError("only `after` takes a delay, in whole minutes, as in after:42+10")
         if kind == "after":
-            if not delay and self._lab.job(job)["started_at"]:
+            if started_at := self._lab.job(job)["started_at"]:
+                if delay:
+                    self._earliest_starts.append((started_at + 60 * int(delay), "dependency"))
                 return
-            self._note("dependency", f"the job waits for the end of job {job}, not for its start")
+            awaited = f"{delay} minutes after its start" if delay else "its start"
+            self._note("dependency", f"the job waits for the end of job {job}, not for {awaited}")
         if kind == "aftercorr" and self.array:
             other = self._lab.job(job)
             theirs = slurm_arrays.tagged_indices(other["tags"], other["tasks"]["total"])

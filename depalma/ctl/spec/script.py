@@ -45,6 +45,7 @@ class Script:
         self.slurm: Translation | None = None  #: set by `directives`
         self.notes: list[tuple[int, str]] = []  #: what is not honoured as written, by line
         self._own: list[Directive] = []
+        self._of_other_systems: list[tuple[int, str]] = []
         self._read_lines()
 
     @classmethod
@@ -71,6 +72,8 @@ class Script:
             self.slurm = Translation(self.sbatch, lab, may_span=may_span)
             if self.slurm.errors:
                 raise ScriptError(listed(self.slurm.errors))
+            if "ignore-pbs" not in self.sbatch:  # Slurm reads these too.
+                self.slurm.notes += self._of_other_systems
             self.notes += self.slurm.notes
             found += [Directive(*one) for one in self.slurm.arguments]
         return sorted(found, key=lambda directive: directive.line)
@@ -102,6 +105,8 @@ class Script:
             if others:
                 raise ValueError(f"{others[0]}: not an option")
             add_options(self.sbatch, number, values)
+        elif re.match(r"#(PBS|BSUB)\s", line):
+            self._of_other_systems.append((number, f"{line.strip()}: ignored; write it as #SBATCH"))
 
 
 def listed(messages: Iterable[tuple[int, str]]) -> str:

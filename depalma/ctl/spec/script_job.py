@@ -82,7 +82,8 @@ def script_spec(
             lines.append("export " + shlex.quote(f"{name}={taken.pop(name)}"))
         spec["env"] = taken | variables(script.slurm, spec) | spec.get("env", {})
         stdin = script.slurm.values.get("input", "")
-        if not options["stdin"] and os.path.isfile(stdin) and "after" not in spec:  # else the host opens it
+        is_here = os.path.isfile(stdin) and (os.path.isabs(stdin) or "chdir" not in script.slurm.values)
+        if not options["stdin"] and is_here and "after" not in spec:  # else the host opens it
             options["stdin"] = script.slurm.values.pop("input")
         if image is not None:
             spec["env"] |= mount_variables(script.slurm.values, start_of(spec))

@@ -44,7 +44,7 @@ def test_patterns_of_file_names(shell, pattern, name):
 
 
 def test_srun_runs_on_this_python(shell):
-    assert shell("echo x | srun -l cat 2>&1") == "0: x\n"
+    assert shell("echo x | srun -l --input=0 cat 2>&1") == "0: x\n"
 
 
 @pytest.mark.one_python

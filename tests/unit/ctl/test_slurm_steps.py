@@ -24,6 +24,8 @@ NODES = [nodes.Node(f"10.0.0.{number}", f"h{number}", f"pc{number}.lab") for num
         ("-N 2 --ntasks-per-node=2 -c 2 --mem=1G", 2, "--memory 1G --cpus 4", ""),
         ("-N 2-4 -n 3 --gpus=4", 2, "--gpus 2 --cpus 2", ""),
         ("-n 4 --ntasks-per-node=2", 2, "--cpus 2", ""),
+        ("-n 2 --tres-per-task=cpu=2,gres/gpu=1", 1, "--gpus 2 --cpus 4", ""),
+        ("--workdir /a", 1, "--cwd /a", ""),
         ("-n 8", 1, "--cpus 8", ""),
         ("-n 12", 2, "--cpus 6", ""),
         ("-N 2 -n 1", 1, "", ""),

@@ -6,6 +6,11 @@ pick_index() {
     SLURM_ARRAY_TASK_ID=$1
 }
 
+# adopt_umask USER MASK: under another account, the submitter's mask could hide the job's files from the submitter.
+adopt_umask() {
+    [ "$(id -un 2>/dev/null)" != "$1" ] || umask "$2"
+}
+
 # begin_job LIMIT_S NODES: sets the variables that only the host knows.
 begin_job() {
     _d_bin=$DEPALMA_SCRATCH/.depalma/slurm _d_machine=$(uname -n)
@@ -15,6 +20,7 @@ begin_job() {
         SLURMD_NODENAME="$_d_machine" SLURM_NODELIST="$_d_machine" SLURM_JOB_NODELIST="$_d_machine" \
         SLURM_NNODES="$2" SLURM_JOB_NUM_NODES="$2" SLURM_NODEID=0 SLURM_PROCID=0 SLURM_LOCALID=0 SLURM_GTIDS=0 \
         SLURM_TASK_PID=$$ SLURM_TMPDIR="$DEPALMA_SCRATCH" SLURM_JOB_START_TIME="$(date +%s)"
+    _d_user=$(id -u 2>/dev/null) && export SLURM_JOB_UID="$_d_user" SLURM_JOB_GID="$(id -g)"
     if ! command -v bash >/dev/null || [ ! -x /usr/bin/env ]; then PATH=$_d_bin/without-bash:$PATH; fi
     [ "$1" = 0 ] || export SLURM_JOB_END_TIME=$((SLURM_JOB_START_TIME + $1))
     [ -z "$DEPALMA_GPUS" ] || export SLURM_JOB_GPUS="$DEPALMA_GPUS" \

@@ -45,13 +45,17 @@ def next_step_id(environ: Mapping[str, str], own_node: int) -> int:
 
 
 def allocate(request: Request, environ: Mapping[str, str], own_node: int) -> list[Share]:
-    """Waits until the step fits, and returns its shares. They are held until this process ends."""
+    """Waits until the step fits, and returns its shares. They are held until this process ends.
+
+    Errors: ValueError if --immediate allows no more waiting.
+    """
     candidates = sorted(request.allowed, key=lambda node: (node not in request.required, node != own_node))
     if len(request.required) >= request.node_count:
         candidates = sorted(request.required)
-    ranks = ranks_by_node(request.tasks, request.node_count, cyclic=request.is_cyclic)
+    ranks = ranks_by_node(request.tasks, request.node_count, cyclic=request.distribution == "cyclic")
     if request.overlaps:
         return [Share(node, own, ()) for node, own in zip(sorted(candidates[: len(ranks)]), ranks, strict=True)]
+    began = time.monotonic()
     while True:
         with ExitStack() as alone, ExitStack() as locks:
             fcntl.flock(_opened(state_path(environ), alone), fcntl.LOCK_EX)
@@ -59,6 +63,8 @@ def allocate(request: Request, environ: Mapping[str, str], own_node: int) -> lis
             if len(shares) == len(ranks):
                 locks.pop_all()
                 return shares
+        if request.immediate_s and time.monotonic() - began > request.immediate_s:
+            raise ValueError(f"Unable to create step: other steps have held its CPUs for {request.immediate_s} s")
         time.sleep(_RETRY_S)
 
 
@@ -72,8 +78,9 @@ def _take_nodes(
     for node in nodes:
         own = ranks[len(shares)]
         wanted_gpus = request.gpus_per_node or len(own) * request.gpus_per_task
+        wanted_cpus = job_cpus if "whole" in request.options else len(own) * request.cpus_per_task
         with ExitStack() as of_node:
-            cpus = _take(state_path(environ, f"{node}.cpu"), len(own) * request.cpus_per_task, job_cpus, of_node)
+            cpus = _take(state_path(environ, f"{node}.cpu"), wanted_cpus, job_cpus, of_node)
             gpus = _take(state_path(environ, f"{node}.gpu"), wanted_gpus, job_gpus, of_node)
             if cpus is not None and gpus is not None:
                 locks.push(of_node.pop_all())

@@ -32,6 +32,7 @@ class Launch(NamedTuple):
     ranks: Sequence[int]
     gpus: Sequence[int]  #: as in `Share`
     gpus_per_task: int
+    tasks_per_gpu: int
     serves_pmi: bool
 
 
@@ -76,6 +77,8 @@ class NodeTasks:
         launch = self._launch
         each = launch.gpus_per_task
         gpus = launch.gpus[local_id * each : (local_id + 1) * each] if each else launch.gpus
+        if launch.tasks_per_gpu and gpus and not each:
+            gpus = [gpus[local_id // launch.tasks_per_gpu % len(gpus)]]
         environ = {**launch.environ, **variables.of_gpus(gpus, launch.environ), **launch.variables}
         environ |= {"SLURM_PROCID": str(rank), "SLURM_LOCALID": str(local_id)}
         is_over = asyncio.get_running_loop().create_future()

@@ -30,6 +30,8 @@ class Request:
                 raise ValueError(f"all steps run in the image of their job: add #SBATCH --container-image={image}")
         if not argv:
             raise ValueError("no command given")
+        if options.get("jobid", environ.get("SLURM_JOB_ID")) != environ.get("SLURM_JOB_ID"):
+            raise ValueError("--jobid: a step can only be started within its own job")
         self.options, self.argv = options, list(argv)
         self._environ, self._nodes = environ, nodes
         #: The numbers of the job's nodes that it must use, and that it may use.
@@ -38,9 +40,14 @@ class Request:
         self.node_count, self.tasks = self._size()
         self.cpus_per_task = self._number("cpus-per-task", "SLURM_CPUS_PER_TASK") or 1
         self.gpus_per_task = _gpus(options.get("gpus-per-task", environ.get("SLURM_GPUS_PER_TASK", "")))
+        self.tasks_per_gpu = self._number("ntasks-per-gpu", "SLURM_NTASKS_PER_GPU")
         self.gpus_per_node = self._gpus_per_node()
-        self.is_cyclic = options.get("distribution", environ.get("SLURM_DISTRIBUTION", "")).startswith("cyclic")
-        self.kills_on_bad_exit = options.get("kill-on-bad-exit", environ.get("SLURM_KILL_BAD_EXIT", "0")) != "0"
+        #: How tasks are spread over nodes. The further levels of the option concern sockets and cores.
+        self.distribution = re.split("[:,]", options.get("distribution", environ.get("SLURM_DISTRIBUTION", "")))[0]
+        self.kills_on_bad_exit = options.get("kill-on-bad-exit", "0") != "0"
+        #: How long tasks may run after the first has ended, and how long the step may wait for CPUs; 0 = any time.
+        self.wait_s = _seconds(options.get("wait", "0"), "--wait")
+        self.immediate_s = _seconds(options.get("immediate", "0") or "1", "--immediate")
         program = argv[0].rpartition("/")[2]
         self.is_for_mpirun = "external-launcher" in options or program in _MPI_DAEMONS
         self.overlaps = bool(
@@ -50,6 +57,11 @@ class Request:
         )
         is_launcher = self.is_for_mpirun or program.startswith(_MPI_LAUNCHERS)
         self.serves_pmi = self.tasks > 1 and not is_launcher and self._wants_mpi()
+
+    @property
+    def hides_gpus(self) -> bool:
+        """Whether it asks for none of the job's GPUs."""
+        return bool(re.fullmatch(r"none|gpu(:[^,]*)?:0", self.options.get("gres", ""), re.IGNORECASE))
 
     def exports(self) -> dict[str, str]:
         """Returns the variables that --export sets."""
@@ -65,7 +77,7 @@ class Request:
         if len(self._nodes) == 1:  # it stands in for all that the script may ask for
             return [], [0]
         required: list[int] = []
-        for name in parse_hosts(self.options.get("nodelist", "")):
+        for name in parse_hosts(self.options.get("nodelist") or self.options.get("nodefile", "")):
             found = [number for number, node in enumerate(self._nodes) if node.is_called(name)]
             if not found:
                 known = ",".join(node.name for node in self._nodes)
@@ -98,9 +110,9 @@ class Request:
         return min(nodes, tasks), tasks
 
     def _gpus_per_node(self) -> int:
-        if gres := re.search(r"gpu(?::[^,]*)?:([0-9]+)(,|$)", self.options.get("gres", "")):
-            return int(gres[1])
-        in_all = _gpus(self.options.get("gpus", ""))
+        if gres := re.search(r"\bgpu(?::[^,]*?)??(?::([0-9]+))?(,|$)", self.options.get("gres", "")):
+            return int(gres[1] or 1)
+        in_all = _gpus(self.options.get("gpus", "")) or (self.tasks_per_gpu and -(-self.tasks // self.tasks_per_gpu))
         return _gpus(self.options.get("gpus-per-node", "")) or -(-in_all // self.node_count)
 
     def _wants_mpi(self) -> bool:
@@ -113,6 +125,12 @@ class Request:
 def _count(text: str, name: str) -> int:
     if not re.fullmatch(r"0*[1-9][0-9]{0,4}", text):
         raise ValueError(f"{name} takes a whole number from 1 to 99999, not {text!r}")
+    return int(text)
+
+
+def _seconds(text: str, name: str) -> int:
+    if not re.fullmatch(r"[0-9]{1,9}", text):
+        raise ValueError(f"{name} takes a whole number of seconds, not {text!r}")
     return int(text)
 
 

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import signal
 import sys
+import zlib
 from collections.abc import Mapping, Sequence
+from pathlib import Path
 
 from depalma.ctl.slurm.options import SLURM_RELEASE, STEP
-from depalma.ctl.slurm.steps import allocation, nodes, variables
+from depalma.ctl.slurm.steps import allocation, nodes, unhonoured, variables
 from depalma.ctl.slurm.steps.children import raise_file_limit
 from depalma.ctl.slurm.steps.node_tasks import Launch
 from depalma.ctl.slurm.steps.request import Request
@@ -24,8 +27,9 @@ def main(arguments: Sequence[str], environ: Mapping[str, str]) -> int:
     if answer := _answer(options):
         sys.stdout.write(f"{answer}\n")
         return 0
-    for name in ("nodelist", "exclude"):
-        if "/" in options.get(name, ""):
+    options = STEP.in_environment(environ) | options
+    for name in options.keys() & {"nodelist", "nodefile", "exclude"}:
+        if name == "nodefile" or "/" in options[name]:
             with open(options[name], encoding="utf-8") as file:
                 options[name] = file.read()
     environ = variables.inherited(environ)
@@ -34,12 +38,19 @@ def main(arguments: Sequence[str], environ: Mapping[str, str]) -> int:
         environ["PWD"] = os.getcwd()
     job_nodes, own = nodes.load(environ)
     request = Request(options, argv, environ, job_nodes)
-    if "time" in options:
-        sys.stderr.write("srun: --time is ignored: a step has the time limit of its job\n")
+    for warning in unhonoured.warnings_of(request, environ, has_piped_input=Path("/proc/self/fd/0").is_fifo()):
+        _say_once(warning, environ)
     if "test-only" in options:
         sys.stderr.write(f"srun: the step would run {request.tasks} task(s) on {request.node_count} node(s)\n")
         return 0
     return asyncio.run(_step(request, environ, job_nodes, own).run())
+
+
+def _say_once(warning: str, environ: Mapping[str, str]) -> None:
+    """Prints a warning unless another step of the job has, since a script may start thousands."""
+    with contextlib.suppress(FileExistsError):
+        os.makedirs(nodes.state_path(environ, f"warnings/{zlib.crc32(os.fsencode(warning))}"))
+        sys.stderr.write(f"srun: {warning}\n")
 
 
 def _answer(options: Mapping[str, str]) -> str:
@@ -69,9 +80,10 @@ def _step(request: Request, environ: dict[str, str], job_nodes: Sequence[nodes.N
             ranks=list(share.ranks),
             gpus=share.gpus,
             gpus_per_task=request.gpus_per_task,
+            tasks_per_gpu=request.tasks_per_gpu,
             serves_pmi=request.serves_pmi,
         )
         for position, share in enumerate(shares)
     }
     streams = Streams(request.options, environ | shared, shares, job_nodes)
-    return Step(launches, job_nodes, streams, kills_on_bad_exit=request.kills_on_bad_exit)
+    return Step(request, launches, job_nodes, streams)

@@ -15,6 +15,7 @@ from depalma.ctl.slurm.steps.channel import Channel, Kind
 from depalma.ctl.slurm.steps.children import Children
 from depalma.ctl.slurm.steps.node_tasks import Launch, NodeTasks
 from depalma.ctl.slurm.steps.nodes import Node, state_path
+from depalma.ctl.slurm.steps.request import Request
 from depalma.ctl.slurm.steps.streams import Streams
 
 _PASSED_ON = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2)
@@ -27,10 +28,10 @@ class Step:
     """`launches` are by the job's number of the node."""
 
     def __init__(
-        self, launches: Mapping[int, Launch], nodes: Sequence[Node], streams: Streams, *, kills_on_bad_exit: bool
+        self, request: Request, launches: Mapping[int, Launch], nodes: Sequence[Node], streams: Streams
     ) -> None:
         self._launches, self._nodes, self._streams = launches, nodes, streams
-        self._kills_on_bad_exit = kills_on_bad_exit
+        self._request = request
         self._node_of = {rank: node for node, launch in launches.items() for rank in launch.ranks}
         positions = {node: position for position, node in enumerate(launches)}
         # MPI libraries name their shared memory after the world.
@@ -133,8 +134,10 @@ class Step:
         if status:
             how = f"Exited with exit code {status}" if status > 0 else signal.strsignal(-status)
             _complain(f"{self._nodes[self._node_of[rank]].host}: task {rank}: {how}")
-            if self._kills_on_bad_exit:
+            if self._request.kills_on_bad_exit:
                 self._end()
+        if wait_s := self._request.wait_s:  # The timer of the first task is the one that counts.
+            asyncio.get_running_loop().call_later(wait_s, self._fail, f"First task exited {wait_s}s ago", 1)
         self._world.note_exit(rank, exit_code)
 
     def _fail(self, cause: str, exit_code: int) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import select
+import stat
 import subprocess
 from collections.abc import Mapping, Sequence
 
@@ -38,10 +39,18 @@ class Streams:
         self._appends = options.get("open-mode", environ.get("SLURM_OPEN_MODE", "")).lower().startswith("a")
         patterns = [options.get("input", ""), options.get("output", ""), options.get("error", "")]
         patterns[2] = patterns[2] or patterns[1]
-        patterns = ["" if pattern == "all" else pattern for pattern in patterns]
-        for rank, (source, output, error) in _file_names(patterns, environ, shares, nodes).items():
-            usual_input = self.nothing if rank else 0
-            self.descriptors[rank, Kind.STDIN] = os.open(source, os.O_RDONLY) if source else usual_input
+        tasks = sum(len(share.ranks) for share in shares)
+        # The number of a task, in place of a file, connects only that task to srun's own stream.
+        chosen = [int(pattern) if pattern.isdecimal() and int(pattern) < tasks else None for pattern in patterns]
+        patterns = ["" if one == "all" or rank is not None else one for one, rank in zip(patterns, chosen, strict=True)]
+        for rank, names in _file_names(patterns, environ, shares, nodes).items():
+            source, output, error = (
+                name if only in (None, rank) else os.devnull for name, only in zip(names, chosen, strict=True)
+            )
+            if source:
+                self.descriptors[rank, Kind.STDIN] = os.open(source, os.O_RDONLY)
+            else:
+                self.descriptors[rank, Kind.STDIN] = 0 if rank == (chosen[0] or 0) else self._copy_of_input()
             self.descriptors[rank, Kind.STDOUT] = self._open(output or "/dev/stdout")
             self.descriptors[rank, Kind.STDERR] = self._open(error or "/dev/stderr")
 
@@ -75,6 +84,18 @@ class Streams:
                 data = data[os.write(descriptor, data) :]
             except BlockingIOError:  # another process has made our stream non-blocking
                 select.select([], [descriptor], [])
+
+    def _copy_of_input(self) -> int:
+        """Opens srun's input for a further task if it is a file. A pipe would block all tasks once one did not read."""
+        if not stat.S_ISREG(os.fstat(0).st_mode):
+            return self.nothing
+        try:
+            copy = os.open("/proc/self/fd/0", os.O_RDONLY)
+        except PermissionError:  # Another account has opened it for the job.
+            os.write(2, b"srun: the input cannot be opened again, so a task gets none\n")
+            return self.nothing
+        os.lseek(copy, os.lseek(0, 0, os.SEEK_CUR), os.SEEK_SET)
+        return copy
 
     def _open(self, name: str) -> int:
         if name not in self._files:

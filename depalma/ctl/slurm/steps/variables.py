@@ -50,6 +50,13 @@ def of_step(request: Request, step_id: int, shares: Sequence[Share], nodes: Sequ
         "SLURM_LAUNCH_NODE_IPADDR": nodes[own].address,
         "DEPALMA_STEP": "1",  # the agent finds the steps by it, for signals
     }
+    if "preserve-env" in request.options:
+        for name in ("SLURM_NTASKS", "SLURM_NPROCS", "SLURM_NNODES"):
+            del found[name]
+    if "job-name" in request.options:
+        found["SLURM_JOB_NAME"] = request.options["job-name"]
+    if request.hides_gpus:
+        found |= dict.fromkeys(("CUDA_VISIBLE_DEVICES", "HIP_VISIBLE_DEVICES"), "")
     if len(shares) == len(nodes) > 1:  # mpirun within a step needs it to match SLURM_NODELIST
         found["SLURM_TASKS_PER_NODE"] = tasks_per_node
     if "cpus-per-task" in request.options:

@@ -1,0 +1,49 @@
+"""Names what a step does otherwise than Slurm would. [pure]
+
+Options are listed if they need no warning, so a new or unknown one gets a warning by default.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+
+from depalma.ctl.slurm.options import INSTEAD
+from depalma.ctl.slurm.steps.request import Request
+
+HONOURED = frozenset(
+    """chdir container-image cpus-per-task distribution error exact exclude exclusive export external-launcher gpus
+    gpus-per-node gpus-per-task gres help immediate input job-name jobid kill-on-bad-exit label mpi nodefile nodelist
+    nodes ntasks ntasks-per-gpu ntasks-per-node open-mode output overcommit overlap oversubscribe preserve-env quiet
+    relative tasks-per-node test-only unbuffered usage version wait whole""".split()  # noqa: SIM905
+)
+#: These only concern the allocation of a job, so Slurm's steps ignore them too.
+OF_ALLOCATIONS = frozenset(
+    """account comment licenses mail-type mail-user nice partition priority qos use-min-nodes wckey""".split()  # noqa: SIM905
+)
+_INSTEAD = INSTEAD | {
+    **dict.fromkeys(("mem", "mem-per-cpu", "mem-per-gpu"), "the steps of a job share its memory"),
+    "time": "a step has the time limit of its job",
+    "pty": "the tasks get the streams of srun",
+    "signal": "give it to sbatch",
+}
+#: These values of --cpu-bind ask for no binding.
+_UNBOUND = frozenset({"no", "none", "q", "quiet", "v", "verbose"})
+
+
+def warnings_of(request: Request, environ: Mapping[str, str], *, has_piped_input: bool) -> Iterator[str]:
+    """Yields a sentence for each difference that the step meets."""
+    if request.is_for_mpirun:  # Its user has not written these options.
+        return
+    for name, value in request.options.items():
+        is_unbound = name in ("cpu-bind", "cpu_bind") and _UNBOUND.issuperset(value.split(","))
+        if name not in HONOURED | OF_ALLOCATIONS and not is_unbound:
+            yield f"--{name} is ignored: {_INSTEAD.get(name, 'it has no effect on a step')}"
+    if request.distribution not in ("", "*", "block", "cyclic"):
+        yield f"--distribution={request.distribution} is ignored: neighbouring tasks share a node"
+    exported = request.options.get("export") or environ.get("SLURM_EXPORT_ENV") or "ALL"
+    if "ALL" not in exported.upper().split(","):
+        yield "despite --export, the tasks get all variables of the script"
+    elif replaced := [name for name, value in request.exports().items() if environ.get(name, value) != value]:
+        yield f"--export replaces {', '.join(replaced)}, whereas Slurm keeps a variable that is set"
+    if has_piped_input and request.tasks > 1 and request.options.get("input", "all") == "all":
+        yield "only task 0 reads piped input; with --input=FILE, or < FILE, all tasks get it"

@@ -1,0 +1,277 @@
+# Programs for `squeue`, `sacct`, `scancel` and `scontrol`.
+
+# Two jobs that differ in all that the commands can choose by: `a` runs on h2, and `b` is held.
+_two_jobs() {
+    submit --job-name=a --account=physics --partition=small --wrap 'sleep 300'
+    a=$job
+    submit --job-name=b --account=biology --hold --wrap true
+    b=$job
+    reaches "$a" RUNNING
+}
+
+squeue_default_table() {
+    submit --job-name=a-long-name --hold --wrap true
+    for option in --all --local --noconvert --long --start; do
+        squeue "$option" | grep -v '[0-9]:[0-9][0-9]:[0-9]' | without_id
+    done
+}
+
+squeue_filters() {
+    _two_jobs
+    for option in --account=physics --name=b,c --partition=small --qos=normal --qos=high --states=PD --states=running \
+        --nodelist=h2 --nodelist=h1 --jobs="$b" --user="$USER" --users=nobody --me --clusters=chaos; do
+        echo "${option%=$b}:" $(squeue --noheader --sort=j "$option" --format=%j | grep -v CLUSTER)
+    done
+    squeue -h --sort=-j -o %j
+    SQUEUE_STATES=PD SQUEUE_FORMAT='%j %T' squeue -h
+}
+
+squeue_other_cluster() {
+    submit --hold --wrap true
+    squeue --clusters=other -h -o %j
+    echo $(($? != 0))
+}
+
+squeue_fields() {
+    submit --job-name=n --nodelist=h1 --cpus-per-task=2 --mem=100 --time=90 --gres=gpu:1 --account=physics --wrap 'sleep 300'
+    reaches "$job" RUNNING
+    for letter in j u P a k q t T l D C c m b N B r R E f W v n x y K d H I J z O X; do printf '%%%s|' $letter; done >form
+    squeue --format="$(cat form)" | tr '|' '\n' | pr -2 -t -s=
+    squeue -o '%.6j|%6j|%2T|'
+    squeue --Format='name:5,state:.9,numcpus:|,partition'
+    [ "$(squeue -h -o '%i %A %F %Z')" = "$job $job $job $PWD" ] && echo ids
+}
+
+squeue_memory() {
+    submit --hold --mem=2G --wrap true
+    squeue -h -o %m
+    squeue -h -o %m --noconvert
+}
+
+squeue_fields_of_the_system() {
+    submit --hold --wrap true
+    squeue -h -o '%U %g %G %Q %p %o %h'
+}
+
+squeue_arrays() {
+    submit --array=1-3,7 --hold --wrap true
+    squeue -h -o '%i %K' | without_id
+    squeue -h --array -o '%i %K' | without_id
+}
+
+squeue_ids_of_waiting_tasks() {
+    submit --array=1-9:2%2 --hold --wrap true
+    squeue -h -o %i | without_id
+    squeue -h -j "${job}_3" -o %i | without_id
+}
+
+squeue_unknown_and_ended() {
+    status squeue -h --jobs=999999
+    submit --wrap true
+    ended "$job"
+    status squeue -h --jobs="$job" --states=all -o %T
+    status squeue --states=nonsense
+}
+
+squeue_iterate() {
+    submit --hold --job-name=n --wrap true
+    stdbuf -oL squeue --iterate=1 -h -o %j | head -n 3
+}
+
+sacct_tables() {
+    submit --job-name=a-rather-long-name --account=physics --wrap 'exit 3'
+    ended "$job"
+    accounted
+    for option in --local --brief --parsable --parsable2 --noheader --allocations --duplicates --noconvert; do
+        sacct --jobs="$job" "$option" | without_id | sed -E 's/^(JOB batch) +/\1 /'
+    done
+    sacct -j "$job" -P --delimiter=';' --fields=jobname,state
+    sacct -j "$job" -X --format='JobName%-5,State%12'
+    SACCT_FORMAT=state sacct -j "$job" -X
+    status sacct --format=nonsense
+    sacct --helpformat | grep -cw JobName
+}
+
+sacct_fields() {
+    submit --job-name=n --nodelist=h1 --cpus-per-task=2 --mem=2G --time=90 --account=physics --wrap true
+    ended "$job"
+    accounted
+    fields=JobName,User,Partition,Account,QOS,Cluster,Timelimit,TimelimitRaw,NodeList,NNodes,AllocCPUS,AllocNodes,NCPUS
+    sacct -j "$job" -XP -o $fields,ReqCPUS,ReqMem,ReqNodes,DerivedExitCode
+    sacct -j "$job" -nXP -o ReqMem --units=M
+    sacct -j "$job" -nXP -o ReqMem --noconvert
+    sacct -j "$job" -nXP -o Submit,Start,End,Elapsed | tr 0-9 0
+    [ "$(sacct -j "$job" -nXP -o JobIDRaw,WorkDir)" = "$job|$PWD" ] && echo ids
+}
+
+sacct_long() {
+    submit --wrap true
+    ended "$job"
+    accounted
+    sacct -j "$job" -P --long | head -n 1
+}
+
+sacct_steps() {
+    batch <<<'srun true; srun false; true'
+    accounted
+    sacct -j "$job" -nP -o JobID,State | without_id
+}
+
+sacct_filters() {
+    _two_jobs
+    accounted
+    for option in --accounts=physics --name=b --partition=small --qos=normal --state=R --nodelist=h2 --user="$USER" \
+        --allusers --allclusters --clusters=chaos; do
+        echo "$option:" $(sacct -nXP -j "$a,$b" "$option" -o JobName)
+    done
+    sacct -nXP --name=a --starttime=now-1hour --endtime=now -o JobID | grep -cx "$a"
+    sacct -nXP --name=a --starttime=2020-01-01 --endtime=2020-01-02 -o JobID | wc -l
+}
+
+sacct_arrays() {
+    submit --array=1-2 --wrap 'exit $SLURM_ARRAY_TASK_ID'
+    ended "$job" | sort
+    accounted
+    sacct -nXP -j "$job" -o JobID,ExitCode | without_id | sort
+    sacct -nP -j "${job}_2" -o JobID | without_id
+}
+
+scancel_filters() {
+    for option in --account=physics --name=a --jobname=b --partition=small --state=PENDING --nodelist=h2 --qos=normal \
+        --user="$USER" --me; do
+        _two_jobs
+        scancel "$option"
+        echo "$option:" $(squeue -h -t PD,R -S j -o %j)
+        scancel --quiet "$a" "$b"
+    done
+}
+
+scancel_variables_as_options() {
+    _two_jobs
+    SCANCEL_STATE=PENDING scancel --me
+    squeue -h -t PD,R -o %j
+}
+
+scancel_ids() {
+    submit --array=1-5 --hold --wrap true
+    scancel "${job}_1" "${job}_[3-4]"
+    squeue -h -r -o %K
+    status scancel --verbose "$job"
+    status scancel "$job"
+    status scancel 999999
+    status scancel --quiet 999999
+    status scancel
+    status scancel nonsense
+}
+
+scancel_other_cluster() {
+    submit --hold --wrap true
+    scancel --clusters=other "$job"
+    squeue -h -o %T
+}
+
+scancel_signals() {
+    cat >job.sh <<'END'
+#!/bin/bash
+trap 'echo script >>got' USR1
+srun sh -c 'trap "echo step >>got" USR1; touch runs; while :; do sleep 0.1; done' &
+while :; do sleep 0.1; done
+END
+    submit job.sh
+    eventually test -e runs
+    scancel --signal=USR1 "$job"
+    eventually grep -qs step got
+    scancel --signal=USR1 --batch "$job"
+    eventually grep -q script got
+    cat got
+    : >got
+    scancel --signal=USR1 --full "$job"
+    eventually grep -q script got
+    eventually grep -q step got
+    scancel "$job"
+    ended "$job"
+}
+
+scancel_term() {
+    submit --wrap 'srun sh -c "touch runs; sleep 300"; true'
+    eventually test -e runs
+    scancel --signal=TERM "$job"
+    ended "$job"
+}
+
+scontrol_hostnames() {
+    scontrol show hostnames 'n[08-10],a,b[1,3]'
+    status env -u SLURM_JOB_NODELIST scontrol show hostnames | wc -l
+}
+
+scontrol_show_job() {
+    submit --job-name=n --nodelist=h1 --time=90 --cpus-per-task=2 --mem=100 --account=physics --wrap 'sleep 300'
+    reaches "$job" RUNNING
+    keys='JobName|Account|QOS|JobState|Reason|Dependency|Restarts|ExitCode|TimeLimit|Partition|NodeList|NumNodes|NumCPUs|MinMemoryNode'
+    scontrol --all show job "$job" | tr ' ' '\n' | grep -E "^($keys)="
+    scontrol --oneliner --quiet show jobid="$job" | wc -l
+    status scontrol show job 999999
+    scontrol show config | grep ^ClusterName
+}
+
+scontrol_files_of_a_job() {
+    submit --hold --output=log --wrap true
+    scontrol --details show job "$job" | grep -o 'StdOut=.*' | sed "s|$PWD||"
+}
+
+scontrol_hold_and_suspend() {
+    submit --begin=now+1hour --wrap true
+    status scontrol hold "$job"
+    squeue -h -j "$job" -o '%T %r' | sed 's/Admin$\|User$//'
+    submit --wrap 'sleep 300'
+    reaches "$job" RUNNING
+    status scontrol suspend "$job"
+    reaches "$job" SUSPENDED
+    status scontrol resume "$job"
+    reaches "$job" RUNNING
+    status scontrol hold 999999
+}
+
+scontrol_requeue_of_a_completed_job() {
+    submit --wrap true
+    ended "$job"
+    status scontrol requeue "$job"
+}
+
+scontrol_update() {
+    submit --hold --wrap true
+    status scontrol update JobId="$job" TimeLimit=5
+}
+
+sinfo_choices() {
+    is_idle() { [ "$(sinfo -h -o %t | sort -u)" = idle ]; }
+    eventually is_idle
+    for option in --all --local --noconvert --exact --responding --dead --partition=small --nodes=h1 --states=idle \
+        --states=down --clusters=chaos; do
+        echo "$option:" $(sinfo --Node --noheader --sort=N,R --format='%N,%R,%c,%t' "$option" | grep -v CLUSTER)
+    done
+    sinfo --list-reasons
+    sinfo --summarize | head -n 1 | xargs
+    sinfo --long | sed -n 2p | xargs
+    sinfo -h -n h1 -p all --Format=nodehost:5,cpus
+}
+
+sacctmgr_accounts() {
+    for option in --parsable --parsable2 --noheader; do
+        sacctmgr "$option" --immediate --quiet list account physics format=account%12
+    done
+    sacctmgr -nP --associations show user "$USER" format=account | grep -v root | sort
+}
+
+sshare_accounts() {
+    for option in --parsable --parsable2 '--parsable2 --all' '--parsable2 --clusters=chaos'; do
+        sshare --Users --noheader --users="$USER" --accounts=physics --format=account,user $option | grep -v CLUSTER
+    done
+}
+
+commands_versions() {
+    for command in sbatch srun squeue sacct scancel scontrol; do
+        "$command" --version | cut -d' ' -f2
+        "$command" --help | grep -ci "usage\|$command \[<OPTION"| sed 's/[1-9][0-9]*/some/'
+    done
+}

@@ -1,0 +1,54 @@
+"""The same shell programs on Slurm and on Depalma print the same, or the manual lists them.
+
+Slurm's answers are recorded by bin/record_slurm.py.
+"""
+
+from __future__ import annotations
+
+import re
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.support.differences import Differences
+from tests.support.separate_hosts import separate_hosts
+from tests.support.slurm_programs import PROGRAMS, recorded_answers
+from tests.support.turns import in_turn
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
+TOLD = Differences("slurm.md", "Differences that give a warning or an error")
+OTHERS = Differences("slurm.md", "Other differences")
+TURNS = 5
+NAMES = [name for turn in in_turn(range(TURNS)) for name in sorted(PROGRAMS)[turn::TURNS]]
+
+
+@pytest.fixture(scope="module")
+def lab(tmp_path_factory):
+    """The cluster that originals/slurm/helpers.sh describes."""
+    accounts = {"account=physics": "", "account=biology": ""}
+    with separate_hosts(tmp_path_factory.mktemp("lab"), masters=1, hosts=2, slurm=accounts) as made:
+        names = "".join(f"{made.network.address(host)} {host}\n" for host in made.agents)
+        for host in made.agents:
+            (made.directory / "disks" / host / "hosts").write_text(f"127.0.0.1 localhost\n{names}")
+            made.ctl("host", "set", host, "--gpus=2", "--resource=disk=2")
+        made.ctl("host", "set", "h1", "--resource=solver=1", "--priority=1")
+        made.ctl("host", "set", "h2", "--group=small", "--label=fast=yes")
+        made.ctl("slurm", "install", "--shadow", str(made.shared / "commands"))
+        made.ctl("run", "--signal", "USR1", "true")  # A new cluster raises its feature level by now at the latest.
+        yield made
+
+
+@pytest.mark.parametrize("name", NAMES)
+def test_a_program_prints_the_same_or_is_listed(lab, name):
+    path = f"{lab.shared}/commands:{Path(sys.executable).parent}:/usr/bin:/bin"
+    ours, stderr = PROGRAMS[name].run(lab.shared, lab.client_environ | {"PATH": path})
+    table = TOLD if name in TOLD else OTHERS
+    table.judge(name, ours, recorded_answers()[name])
+    if table is TOLD:
+        assert re.search(r"(?m)^(warning: |\w+: error: |srun: )", stderr), "the manual promises a warning or an error"
+
+
+@pytest.mark.parametrize("table", [TOLD, OTHERS], ids=["told", "others"])
+def test_each_row_of_the_manual_names_a_program(table):
+    table.check_rows(PROGRAMS)

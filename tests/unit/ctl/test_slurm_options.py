@@ -1,0 +1,84 @@
+"""No option of Slurm's commands is accepted and ignored in silence.
+
+Each is compared with real Slurm by a program, or gets a warning or an error, or the manual says that it does nothing.
+"""
+
+from __future__ import annotations
+
+import re
+from importlib import import_module
+
+import pytest
+
+from depalma.ctl.command import SLURM_COMMANDS
+from depalma.ctl.slurm.options import STEP
+from depalma.ctl.slurm.steps.nodes import Node
+from depalma.ctl.slurm.steps.request import Request
+from depalma.ctl.slurm.steps.unhonoured import warnings_of
+from depalma.ctl.slurm.translation import Given
+from depalma.ctl.spec.script import Script, ScriptError
+from tests.support.differences import DOCS
+from tests.support.slurm_programs import PROGRAMS, recorded_answers
+from tests.unit.ctl.test_ctl_script import lab
+
+TABLES = {name: import_module(f"depalma.ctl.slurm.{name}").OPTIONS for name in SLURM_COMMANDS} | {"step": STEP}
+#: One piece of code answers these for all commands.
+OF_ALL_COMMANDS = {"help", "usage", "version", "clusters"}
+#: Debian's Slurm lacks these, so other tests show that they work.
+NOT_IN_DEBIAN = {
+    "container-image", "container-workdir", "container-entrypoint", "container-env",  # Pyxis
+    "tres-per-task", "external-launcher",  # of later releases
+    "workdir",  # of earlier ones
+}  # fmt: skip
+#: `sacct` has it since Slurm 23.02.
+NOT_IN_DEBIANS_SACCT = {"array"}
+
+
+def compared(command):
+    """`srun` outside of a job makes its job as `sbatch` does."""
+    starts = ("srun_", "sbatch_") if command == "srun" else f"{command}_"
+    texts = (program.text for name, program in PROGRAMS.items() if name.startswith(starts))
+    return set(re.findall(r"--([\w-]+)", "".join(texts)))
+
+
+def without_effect(command):
+    section = (DOCS / "slurm.md").read_text().split("### Options without an effect\n")[1].split("\n#")[0]
+    rows = re.findall(r"(?m)^\|(.*?)\|(.*?)\|", section)
+    return {name for commands, options in rows if command in commands for name in re.findall(r"--([\w-]+)", options)}
+
+
+def is_named(command, option):
+    """Returns whether an error or a warning names the option."""
+    said = ""
+    try:
+        if command == "step":
+            request = Request({option: "1"}, ["true"], {}, [Node("h1", "h1", "h1")])
+            said = " ".join(warnings_of(request, {}, has_piped_input=False))
+        elif command in ("sbatch", "srun"):
+            script, cluster = Script("#SBATCH\n"), lab()
+            cluster.settings["translations"] = {}
+            script.sbatch[option] = Given(1, "1")
+            script.directives(cluster)
+            said = " ".join(text for _, text in script.notes)
+    except ScriptError:  # It is about the value, which says nothing about a valid one.
+        return False
+    except ValueError as error:
+        said = str(error) if "not supported" in str(error) else ""
+    return f"--{option}" in said
+
+
+@pytest.mark.parametrize("command", TABLES)
+def test_no_option_is_ignored_in_silence(command):
+    known = compared(command) | without_effect(command) | OF_ALL_COMMANDS | NOT_IN_DEBIAN
+    known |= NOT_IN_DEBIANS_SACCT if command == "sacct" else set()
+    assert [name for name in TABLES[command].names() if name not in known and not is_named(command, name)] == []
+    assert without_effect(command) - set(TABLES[command].names()) == set()
+
+
+@pytest.mark.parametrize("command", TABLES)
+def test_each_variable_stands_for_an_option(command):
+    assert set(TABLES[command].variables.values()) <= set(TABLES[command].names())
+
+
+def test_slurm_has_answered_each_program_as_it_is_now():
+    assert PROGRAMS.keys() - recorded_answers().keys() == set(), "run bin/record_slurm.py"
