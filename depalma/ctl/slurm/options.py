@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import deque
 from collections.abc import Mapping, Sequence
 from difflib import get_close_matches
@@ -99,6 +100,12 @@ class OptionTable:
         return rest.popleft() if follows else ""
 
 
+def export_entries(text: str) -> list[str]:
+    """Returns the parts of the value of --export. A comma in quotes belongs to a variable's value."""
+    entries = re.findall(r"""(?:"[^"]*"|'[^']*'|[^,])+""", text)
+    return [re.sub(r"""(?s)^(\w+=)(["'])(.*)\2$""", r"\1\3", entry) for entry in entries]
+
+
 #: Options without a counterpart, by what happens instead.
 _INSTEAD = {
     "processes are not bound to cores, memory or devices": """S:core-spec= cores-per-socket= m:distribution= hint=
@@ -149,7 +156,14 @@ SBATCH = OptionTable(
 )
 _OF_SRUN = f"""{_OF_JOBS} pty l:label u:unbuffered exact overlap mpi= K:kill-on-bad-exit? E:preserve-env
     external-launcher X:disable-status quit-on-interrupt"""
-SRUN = OptionTable(_OF_SRUN)
+SRUN = OptionTable(
+    _OF_SRUN,
+    variables="""SLURM_ACCOUNT=account SLURM_CONSTRAINT=constraint SLURM_DEPENDENCY=dependency SLURM_GPUS=gpus
+    SLURM_EXCLUSIVE=exclusive SLURM_GPUS_PER_NODE=gpus-per-node SLURM_GPUS_PER_TASK=gpus-per-task SLURM_GRES=gres
+    SLURM_JOB_NAME=job-name SLURM_MEM_PER_CPU=mem-per-cpu SLURM_MEM_PER_NODE=mem SLURM_NNODES=nodes SLURM_NTASKS=ntasks
+    SLURM_NTASKS_PER_NODE=ntasks-per-node SLURM_PARTITION=partition SLURM_QOS=qos SLURM_RESERVATION=reservation
+    SLURM_TIMELIMIT=time SRUN_CPUS_PER_TASK=cpus-per-task""",
+)
 #: `srun` within a job. It has to know even the options that it ignores, to find where the command begins.
 STEP = OptionTable(
     f"""{_OF_SRUN} export+ accel-bind= async bcast? bcast-exclude= compress? epilog= het-group= ignore-signals=

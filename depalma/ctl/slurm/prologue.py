@@ -14,6 +14,7 @@ from depalma.client.login import login_name
 from depalma.ctl.slurm import task_ids
 from depalma.ctl.slurm.lab import DEFAULT_PARTITION
 from depalma.ctl.slurm.notation import Array, parse_memory
+from depalma.ctl.slurm.options import export_entries
 from depalma.ctl.slurm.outside_image import STREAM_OPTIONS, start_of, stream_word, submit_directory_lines
 from depalma.ctl.slurm.steps.layout import counts_text, spread
 from depalma.ctl.slurm.translation import Translation
@@ -23,8 +24,8 @@ from depalma.model.images import Image
 
 #: Variables about the submitter's session or task, which would be wrong on the host, and the cluster's secrets.
 _NOT_EXPORTED = re.compile(
-    r"(DEPALMA_|SLURM_|SLURMD_|SSH_|XDG_|DBUS_|BASH_FUNC_).*|HOME|USER|LOGNAME|HOSTNAME|TMPDIR|PWD|OLDPWD|SHLVL|_"
-    r"|DISPLAY|XAUTHORITY|KRB5CCNAME|(CUDA|ROCR|HIP)_VISIBLE_DEVICES"
+    r"(DEPALMA_|SLURMD_|SSH_|XDG_|DBUS_|BASH_FUNC_).*|HOME|USER|LOGNAME|HOSTNAME|TMPDIR|PWD|OLDPWD|SHLVL|_"
+    r"|DISPLAY|XAUTHORITY|KRB5CCNAME|SLURM_CONF|SLURM_JWT|(CUDA|ROCR|HIP)_VISIBLE_DEVICES"
 )
 #: An image has a PATH even if it names none, and seldom has the submitter's locale.
 _NOT_FOR_IMAGES = frozenset({"PATH", "LANG", "LANGUAGE", "LC_ALL"})
@@ -51,14 +52,15 @@ def exported(values: Mapping[str, str], environ: Mapping[str, str], image: Image
 
     As with Pyxis, the variables of an image win over those that are exported without being named.
     """
-    entries = re.findall(r"""(?:"[^"]*"|'[^']*'|[^,])+""", values.get("export", ""))
-    entries = [re.sub(r"""(?s)^(\w+=)(["'])(.*)\2$""", r"\1\3", entry) for entry in entries]
+    entries = export_entries(values.get("export", ""))
     if file := values.get("export-file"):
         data = whole_files.read(f"/dev/fd/{file}" if file.isdecimal() else file)
         entries += [saved_text.decode(entry, file) for entry in data.split(b"\0") if entry]
     found = {}
     if "ALL" in map(str.upper, entries):
         found = {name: value for name, value in environ.items() if not _NOT_EXPORTED.fullmatch(name)}
+        if "SLURM_JOB_ID" in environ:  # Slurm's variables describe the submitting job then.
+            found = {name: value for name, value in found.items() if not name.startswith("SLURM_")}
     if image is not None:
         if image.digest and not image.platforms:  # Only the masters know the variables of a copied job's image.
             found = {}

@@ -20,7 +20,7 @@ OPTIONS = OptionTable(
     """A:account= a:all r:array M:clusters= o:format= O:Format= help i:iterate= j:jobs= local l:long me n:name=
     noconvert w:nodelist= h:noheader p:partition= q:qos= S:sort= start t:states= usage u:user= users= V:version""",
     variables="""SQUEUE_ACCOUNT=account SQUEUE_ARRAY=array SQUEUE_NAMES=name SQUEUE_PARTITION=partition SQUEUE_QOS=qos
-    SQUEUE_SORT=sort SQUEUE_STATES=states SQUEUE_USERS=user""",
+    SQUEUE_FORMAT2=Format SQUEUE_SORT=sort SQUEUE_STATES=states SQUEUE_USERS=user""",
 )
 _FORMATS = {
     "long": "%.18i %.9P %.8j %.8u %.8T %.10M %.9l %.6D %R",

@@ -32,6 +32,8 @@ def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
     if not words:
         raise ValueError("No command given to execute")
     session = lab.session
+    if "SLURM_JOB_ID" not in os.environ:  # Within a job, these variables describe that job.
+        options = SRUN.in_environment(os.environ) | options
     given, options = options, {name: value for name, value in options.items() if name not in _OF_THE_STEP}
     if "pty" in given and (dropped := given.keys() - options.keys() - {"unbuffered"}):
         session.warn(f"--pty starts one task on your terminal, so --{', --'.join(sorted(dropped))} has no effect")
@@ -63,7 +65,7 @@ def _step_line(options: dict[str, str]) -> str:
     start = options.get("chdir") or IN_SUBMIT_DIRECTORY
     for name in streams:
         words[name] = f"--{name}={stream_word(name, options[name], options, start)}"
-    line = f'exec srun {" ".join(words.values())} -- "$@"'
+    line = f'exec srun --export=ALL {" ".join(words.values())} -- "$@"'
     return f"{LOAD_FUNCTIONS}; {line}" if streams else line
 
 

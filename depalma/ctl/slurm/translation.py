@@ -395,7 +395,7 @@ class Translation:
             kind, *jobs = (f"{kind}:{entry}" if entry[0].isdecimal() else entry).split(":")
             if kind not in (*_ENDS, "after") or not jobs:
                 raise ValueError("not a dependency (such as afterok:42:43, afterany:42 or singleton)")
-            for job in jobs:
+            for job in dict.fromkeys(jobs):
                 self._after(kind, job)
 
     def _after(self, kind: str, text: str) -> None:
@@ -403,8 +403,10 @@ class Translation:
         job, indices, _ = self._lab.parse_job_id(text)
         if indices is not None:
             self._note("dependency", f"the job waits for the whole array {job}")
-        if delay and not (kind == "after" and delay.isdecimal()):
-            raise ValueError("only `after` takes a delay, in whole minutes, as in after:42+10")
+        if delay and not delay.isdecimal():
+            raise ValueError("a delay is in whole minutes, as in after:42+10")
+        if delay and kind != "after":
+            self._note("dependency", "the delay is ignored, as in Slurm; only `after` takes one")
         if kind == "after":
             if started_at := self._lab.job(job)["started_at"]:
                 if delay:

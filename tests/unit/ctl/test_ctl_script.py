@@ -140,7 +140,7 @@ def test_the_tags_of_an_array_keep_its_indices() -> None:
 
 
 def test_export() -> None:
-    mine = {"A": "1", "B": "2", "DEPALMA_TOKEN": "secret", "SLURM_NTASKS": "3"}
+    mine = {"A": "1", "B": "2", "DEPALMA_TOKEN": "secret", "SLURM_JOB_ID": "7", "SLURM_NTASKS": "3"}
     assert exported({"export": "ALL,B='x,y'"}, mine) == {"A": "1", "B": "x,y"}
     assert exported({"export": "B,C=,D"}, mine) == {"B": "2", "C": ""}
     assert exported({"export": "NONE"}, mine) == {}

@@ -54,7 +54,10 @@ def allocate(request: Request, environ: Mapping[str, str], own_node: int) -> lis
         candidates = sorted(request.required)
     ranks = ranks_by_node(request.tasks, request.node_count, cyclic=request.distribution == "cyclic")
     if request.overlaps:
-        return [Share(node, own, ()) for node, own in zip(sorted(candidates[: len(ranks)]), ranks, strict=True)]
+        # Within a step, or below mpirun, the GPUs have been dealt out already.
+        job_gpus = 0 if request.is_for_mpirun or "SLURM_STEP_ID" in environ else _gpus_of_job(environ)
+        places = zip(sorted(candidates[: len(ranks)]), ranks, strict=True)
+        return [Share(node, own, list(range(min(request.gpus_for(len(own)), job_gpus)))) for node, own in places]
     began = time.monotonic()
     while True:
         with ExitStack() as alone, ExitStack() as locks:
@@ -68,16 +71,20 @@ def allocate(request: Request, environ: Mapping[str, str], own_node: int) -> lis
         time.sleep(_RETRY_S)
 
 
+def _gpus_of_job(environ: Mapping[str, str]) -> int:
+    return len(environ.get("DEPALMA_GPUS", "").replace(",", " ").split())
+
+
 def _take_nodes(
     request: Request, environ: Mapping[str, str], nodes: Sequence[int], ranks: Sequence[Sequence[int]], locks: ExitStack
 ) -> list[Share]:
     """Returns shares on those of the nodes that have room now; they may be too few."""
     job_cpus = int(environ.get("SLURM_CPUS_ON_NODE", 1))
-    job_gpus = len(environ.get("DEPALMA_GPUS", "").replace(",", " ").split())
+    job_gpus = _gpus_of_job(environ)
     shares: list[Share] = []
     for node in nodes:
         own = ranks[len(shares)]
-        wanted_gpus = request.gpus_per_node or len(own) * request.gpus_per_task
+        wanted_gpus = request.gpus_for(len(own))
         wanted_cpus = job_cpus if "whole" in request.options else len(own) * request.cpus_per_task
         with ExitStack() as of_node:
             cpus = _take(state_path(environ, f"{node}.cpu"), wanted_cpus, job_cpus, of_node)

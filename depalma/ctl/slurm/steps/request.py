@@ -7,6 +7,7 @@ import re
 from collections.abc import Mapping, Sequence
 
 from depalma.ctl.slurm.host_lists import parse_hosts
+from depalma.ctl.slurm.options import export_entries
 from depalma.ctl.slurm.steps.layout import total_of
 from depalma.ctl.slurm.steps.nodes import Node
 
@@ -40,7 +41,8 @@ class Request:
         self.node_count, self.tasks = self._size()
         self.cpus_per_task = self._number("cpus-per-task", "SLURM_CPUS_PER_TASK") or 1
         self.gpus_per_task = _gpus(options.get("gpus-per-task", environ.get("SLURM_GPUS_PER_TASK", "")))
-        self.tasks_per_gpu = self._number("ntasks-per-gpu", "SLURM_NTASKS_PER_GPU")
+        # A step with its own number of tasks does not inherit this, or small steps would each take a whole GPU.
+        self.tasks_per_gpu = self._number("ntasks-per-gpu", "" if "ntasks" in options else "SLURM_NTASKS_PER_GPU")
         self.gpus_per_node = self._gpus_per_node()
         #: How tasks are spread over nodes. The further levels of the option concern sockets and cores.
         self.distribution = re.split("[:,]", options.get("distribution", environ.get("SLURM_DISTRIBUTION", "")))[0]
@@ -61,11 +63,16 @@ class Request:
     @property
     def hides_gpus(self) -> bool:
         """Whether it asks for none of the job's GPUs."""
-        return bool(re.fullmatch(r"none|gpu(:[^,]*)?:0", self.options.get("gres", ""), re.IGNORECASE))
+        has_no_gres = re.fullmatch(r"none|gpu(:[^,]*)?:0", self.options.get("gres", ""), re.IGNORECASE)
+        return bool(has_no_gres) or self.options.get("gpus") == "0"
+
+    def gpus_for(self, tasks: int) -> int:
+        """Returns how many GPUs it takes on a node with so many tasks; 0 if it holds none for itself."""
+        return 0 if self.hides_gpus else self.gpus_per_node or tasks * self.gpus_per_task
 
     def exports(self) -> dict[str, str]:
         """Returns the variables that --export sets."""
-        entries = (entry.partition("=") for entry in self.options.get("export", "").split(","))
+        entries = (entry.partition("=") for entry in export_entries(self.options.get("export", "")))
         return {name: value for name, equals, value in entries if name and equals}
 
     def _number(self, option: str, variable: str = "") -> int:

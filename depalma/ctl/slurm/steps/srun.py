@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import re
 import signal
 import sys
 import zlib
@@ -34,6 +35,10 @@ def main(arguments: Sequence[str], environ: Mapping[str, str]) -> int:
                 options[name] = file.read()
     environ = variables.inherited(environ)
     if "chdir" in options:
+        for name in options.keys() & {"input", "output", "error"}:
+            # In Slurm, only files of single tasks or nodes are opened where the tasks run.
+            if not re.search(r"^(all|none|[0-9]*)$|%[0-9]*[tnN]", options[name]):
+                options[name] = os.path.join(os.getcwd().replace("%", "%%"), options[name])
         os.chdir(options["chdir"])
         environ["PWD"] = os.getcwd()
     job_nodes, own = nodes.load(environ)
@@ -76,7 +81,7 @@ def _step(request: Request, environ: dict[str, str], job_nodes: Sequence[nodes.N
             argv=request.argv,
             directory=os.getcwd(),
             environ=environ,
-            variables=variables.of_node(job_nodes[share.node], position, share) | shared,
+            variables=variables.of_node(request, job_nodes[share.node], position, share) | shared,
             ranks=list(share.ranks),
             gpus=share.gpus,
             gpus_per_task=request.gpus_per_task,

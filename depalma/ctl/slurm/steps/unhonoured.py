@@ -40,6 +40,10 @@ def warnings_of(request: Request, environ: Mapping[str, str], *, has_piped_input
             yield f"--{name} is ignored: {_INSTEAD.get(name, 'it has no effect on a step')}"
     if request.distribution not in ("", "*", "block", "cyclic"):
         yield f"--distribution={request.distribution} is ignored: neighbouring tasks share a node"
+    if "SLURM_HOSTFILE" in environ:
+        yield "SLURM_HOSTFILE is ignored: choose nodes with --nodelist"
+    if ":" in request.argv:
+        yield "a step runs one program, so the colon and all after it are arguments of the first"
     exported = request.options.get("export") or environ.get("SLURM_EXPORT_ENV") or "ALL"
     if "ALL" not in exported.upper().split(","):
         yield "despite --export, the tasks get all variables of the script"

@@ -68,9 +68,18 @@ def of_step(request: Request, step_id: int, shares: Sequence[Share], nodes: Sequ
     return found
 
 
-def of_node(node: Node, position: int, share: Share) -> dict[str, str]:
+def of_node(request: Request, node: Node, position: int, share: Share) -> dict[str, str]:
     """Returns those of the tasks on the step's node number `position`."""
-    return {"SLURMD_NODENAME": node.name, "SLURM_NODEID": str(position), "SLURM_GTIDS": ",".join(map(str, share.ranks))}
+    found = {
+        "SLURMD_NODENAME": node.name,
+        "SLURM_NODEID": str(position),
+        "SLURM_GTIDS": ",".join(map(str, share.ranks)),
+    }
+    if share.gpus:
+        found["SLURM_GPUS_ON_NODE"] = str(len(share.gpus))
+    if request.options.keys() & {"exact", "exclusive", "cpus-per-task"} and not request.is_for_mpirun:
+        found["SLURM_CPUS_ON_NODE"] = str(len(share.ranks) * request.cpus_per_task)
+    return found
 
 
 def of_gpus(positions: Sequence[int], environ: Mapping[str, str]) -> dict[str, str]:

@@ -199,6 +199,12 @@ scancel_term() {
     ended "$job"
 }
 
+scancel_step() {
+    submit --wrap 'srun sh -c "touch runs; sleep 300"; sleep 300'
+    eventually test -e runs
+    status scancel "$job.0"
+}
+
 scontrol_hostnames() {
     scontrol show hostnames 'n[08-10],a,b[1,3]'
     status env -u SLURM_JOB_NODELIST scontrol show hostnames | wc -l

@@ -235,6 +235,43 @@ done
 END
 }
 
+step_gpus_beside_other_steps() {
+    batch --gpus-per-task=1 --ntasks=2 --cpus-per-task=2 --nodes=1 <<'END'
+srun --overlap printenv CUDA_VISIBLE_DEVICES | sort
+srun --exact --cpus-per-task=1 --gres=none sh -c 'touch runs; until [ -e go ]; do sleep 0.1; done' &
+until [ -e runs ]; do sleep 0.1; done
+srun --exact --cpus-per-task=1 touch go
+wait
+END
+}
+
+step_counts_of_its_resources() {
+    batch --gres=gpu:2 --nodes=1 --ntasks=2 <<<'srun --exact --ntasks=1 --gres=gpu:1 variables GPUS_ON_NODE CPUS_ON_NODE'
+}
+
+step_streams_in_another_directory() {
+    mkdir there
+    echo line >given
+    batch <<<'srun --chdir="$PWD/there" --input=given --output=copy cat; cat copy'
+}
+
+step_without_a_number_of_tasks() {
+    batch --nodes=2 --ntasks-per-node=2 <<<'srun --nodelist=h2 echo task | wc -l; srun --ntasks-per-node=1 echo task | wc -l'
+}
+
+step_in_a_loop_over_lines() {
+    seq 3 >given
+    batch <<<'while read -r line; do srun sh -c "sleep 1; echo $line"; done <given'
+}
+
+step_variables_from_the_submitter() {
+    SLURM_LABELIO=1 SLURM_MY_OFFSET=5 batch <<<'srun variables MY_OFFSET'
+}
+
+srun_variables_as_options() {
+    SLURM_PARTITION=small SLURM_NTASKS=2 srun --export=NONE /usr/bin/printenv SLURMD_NODENAME
+}
+
 step_options_of_jobs() {
     batch <<'END'
 srun --account=biology --partition=small --qos=normal --comment=c --wckey=k --nice=5 --priority=1 --mail-type=NONE \
