@@ -43,7 +43,7 @@ def of_executor(options: FunctionOptions, max_workers: int | None) -> FunctionOp
     if max_workers is not None:
         if not hasattr(max_workers, "__index__") or max_workers <= 0:
             raise ValueError(f"max_workers must be greater than 0, and a whole number; {max_workers!r} given")
-        given["max_running"] = int(max_workers)
+        given["max_running"] = min(int(max_workers), given.get("max_running") or int(max_workers))
     checked: FunctionOptions = given
     return checked
 

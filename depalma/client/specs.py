@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import numbers
 import os
+import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from fnmatch import fnmatchcase
 from typing import IO, Any, Protocol, TypeVar
@@ -258,6 +259,8 @@ def function_job(
     """Returns a function job with one task per call. Errors: ValueError, pickling errors."""
     if options.get("stdin") is not None:
         raise ValueError("stdin: given for a function; allowed: for commands")
+    for stream in filter(options.get, ("stdout", "stderr")):  # Earlier releases accept them, so they are not refused.
+        warnings.warn(f"{stream}= has no effect on functions; their output is in the job's logs", stacklevel=2)
     options = rereadable(options)
     values = function_fields(options)
     values.setdefault("name", functions.display_name(function))

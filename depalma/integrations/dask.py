@@ -40,6 +40,8 @@ _REFUSED_OPTIONS = ("hosts", "gang", "alternatives", "open", "durable", "ports")
 _IDLE_OPTIONS = {
     "outputs": "a worker's job is cancelled at the end, and so keeps no files",
     "max_running": "each worker is a job of its own; use adapt(maximum=…)",
+    "stdout": "what workers print is in the logs of their jobs",
+    "stderr": "what workers print is in the logs of their jobs",
     "share": "workers have no ports to forward",
     "keep_state": "a worker always keeps its state",
     "isolate": "Dask runs its tasks in the threads of a worker",

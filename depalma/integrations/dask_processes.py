@@ -240,19 +240,31 @@ def _forget_sigterm() -> None:
 
 
 class _NewFiles(WorkerPlugin):  # type: ignore[misc]
-    """Warns of the first file that a task leaves in the job's directory, where its author will not look for it."""
+    """Warns of the first file that a task writes in the job's directory, where its author will not look for it."""
 
     name = "depalma-new-files"
 
     def setup(self, worker: Worker) -> None:
         self._worker = worker
         self._directory = os.getcwd()
-        self._known: set[str] | None = {*os.listdir(self._directory), "__pycache__"}
+        self._known: set[tuple[str, int]] | None = self._entries()
+
+    def _entries(self) -> set[tuple[str, int]]:
+        """Returns the name and time of change of each entry."""
+        entries = set()
+        for name in os.listdir(self._directory):
+            path = os.path.join(self._directory, name)
+            if name[0] != "." and name != "__pycache__":
+                with contextlib.suppress(FileNotFoundError):
+                    entries.add((name, os.lstat(path).st_mtime_ns))
+        return entries
 
     def transition(self, key: object, start: str, finish: str, **_: object) -> None:
         if self._known is None or finish != "memory":
             return
-        if new := [name for name in os.listdir(self._directory) if name not in self._known and name[0] != "."]:
+        changed = (name for name, _ in self._entries() - self._known)
+        # An import changes the directory of its package.
+        if new := [name for name in changed if not os.path.isdir(os.path.join(self._directory, name, "__pycache__"))]:
             self._known = None
             text = (
                 f"a task has written {min(new)!r} to the directory of job {os.environ['DEPALMA_JOB_ID']}, which ends "

@@ -185,6 +185,24 @@ group.docs = {{optional = true, dependencies.nuts = "*"}}
     assert same_packages() == {"apple 1.0", "pie 1.0", "cake 1.0", "sugar 1.0", "cream 1.0"}
 
 
+POETRY_BACKEND = '[build-system]\nrequires = ["poetry-core"]\nbuild-backend = "poetry.core.masonry.api"\n'
+
+
+@pytest.mark.parametrize("head", ["", '[project]\nname = "lab"\nversion = "1"\n'], ids=["only groups", "project"])
+def test_poetry_without_a_lock_builds_no_project_that_is_no_package(root, index, monkeypatch, head):
+    monkeypatch.setenv("UV_DEFAULT_INDEX", index)
+    settings = "[tool.poetry]\npackage-mode = false\ngroup.dev.dependencies.cream = {allow-prereleases = true}\n"
+    write(root, {"pyproject.toml": head + settings + POETRY_BACKEND})
+    assert packages_in_job() == {"cream 1.0"}
+
+
+def test_poetry_without_a_lock_drops_no_dynamic_dependencies(root):
+    project = '[project]\nname = "lab"\nversion = "1"\ndynamic = ["dependencies"]\n'
+    write(root, {"pyproject.toml": f'{project}[tool.poetry]\npackage-mode = false\ndependencies.pie = "*"\n'})
+    with pytest.raises(ProjectError, match="poetry lock"):
+        packages_in_job()
+
+
 def test_pdm(root, index):
     make_wheel(root / "vendor", "bought", "3.0")
     make_wheel(root.parent / "index/cuda/torch", "torch", "2.5+cu121")

@@ -172,7 +172,7 @@ class AttemptInputs:
                         directory = Path(posixpath.relpath(f"/{verified.snapshot}", f"/{claims[data].path}/.."))
             if data in claims:
                 files.data_sets[claims[data]] = directory
-        if warning := confusion_warning(claims):
+        if warning := confusion_warning(attempt.job.spec.data, claims):
             self._deliver(ev.WarnUser(attempt.ref, "data sets of the hub", warning))
 
     def _attempts_with_tree(self, digest: str, user: str) -> set[AttemptRef]:

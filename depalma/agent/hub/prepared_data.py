@@ -33,8 +33,16 @@ def variables(repositories: Sequence[DataVersion], given: Mapping[str, str]) -> 
     return {_CACHE: posixpath.join(usual, f"depalma-{hashlib.sha256(msgspec.json.encode(data_sets)).hexdigest()[:16]}")}
 
 
-def confusion_warning(claims: Mapping[DataVersion, Claim]) -> str:
-    """Returns a warning if the directories of two data sets of one job have the same last name, or else nothing."""
+def confusion_warning(repositories: Sequence[DataVersion], claims: Mapping[DataVersion, Claim]) -> str:
+    """Returns a warning if `load_dataset` may take one data set of a job for another, or else nothing."""
+    by_default = [data for data in claims if _is_data_set(data) and not data.path]
+    for data in repositories:
+        for other in by_default if _is_data_set(data) and not data.path else ():
+            if other.repository.id == data.repository.id and _commit(other) != _commit(data):
+                return (
+                    f"`load_dataset({data.repository.id!r})` reads {other.name}, whatever revision it is given. "
+                    f"To read {data.name}, give it a directory with =PATH, and load that"
+                )
     by_name: dict[str, DataVersion] = {}
     for data, claim in claims.items():
         name = posixpath.basename(claim.path)
@@ -44,6 +52,10 @@ def confusion_warning(claims: Mapping[DataVersion, Claim]) -> str:
                 "for the other. Give one of them another name with =PATH"
             )
     return ""
+
+
+def _commit(data: DataVersion) -> str:
+    return data.hub.commit if data.hub is not None else ""
 
 
 def _is_data_set(data: DataVersion) -> bool:

@@ -166,7 +166,10 @@ class Resolver:
 
     @property
     def _is_package(self) -> bool:
-        """Whether uv would install the project itself."""
+        """Whether uv would install the project itself, and its build backend can build it."""
+        has_poetrys_backend = "poetry" in str(table_at(self._pyproject, "build-system").get("build-backend"))
+        if has_poetrys_backend and table_at(self._pyproject, "tool", "poetry").get("package-mode") is False:
+            return False
         return bool(table_at(self._pyproject, "tool", "uv").get("package", "build-system" in self._pyproject))
 
     # ------------------------------------------------------------ each source
@@ -257,6 +260,9 @@ class Resolver:
         extras = self._take_extras()
         if self._is_package or file.name == "setup.py":
             return self._compile([f"-e .[{','.join(extras)}]" if extras else "-e .", *lines], *options)
+        lists_packages = table_at(self._pyproject, "project").keys() & {"dependencies", "dynamic"}
+        if lines and not (lists_packages or options or extras):  # uv would try to build the project to learn more.
+            return self._compile(lines)
         return self._compile(lines, file.name, *options, *(f"--extra={extra}" for extra in extras))
 
     def _default_groups(self) -> tuple[list[str], list[str]]:
@@ -273,11 +279,16 @@ class Resolver:
 
     def _note_other_tool(self, file: Path) -> None:
         """Warns if a project without a lock has settings of Poetry or PDM, which uv does not read."""
+        project = table_at(self._pyproject, "project")
         for tool, name in (("poetry", "Poetry"), ("pdm", "PDM")):
             table = table_at(self._pyproject, "tool", tool)
             if table.keys() - {"build", "version"}:  # These two are for PDM's build backend, which any tool can use.
                 self.source_name = f"pyproject.toml ({name})"
-            if "dependencies" in table and "project" not in self._pyproject and not self._is_package:
+            has_own_list = "dependencies" in table and (
+                "project" not in self._pyproject
+                or (table_at(table, "dependencies").keys() - {"python"} and not project.get("dependencies"))
+            )
+            if has_own_list and not self._is_package:
                 raise unusable(file, f"only {name} can resolve it", f"Run `{tool} lock`")
             if table.keys() & ({"source"} if tool == "poetry" else {"dev-dependencies", "source", "resolution"}):
                 unused = "sources" if tool == "poetry" else "groups and sources"

@@ -9,6 +9,7 @@ from itertools import permutations
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from depalma.agent.checkpoints.feature import CheckpointFeature
 from depalma.agent.core.worker_key import WorkerKey
@@ -16,12 +17,14 @@ from depalma.agent.files.feature import FilesFeature
 from depalma.agent.gangs.feature import GangFeature
 from depalma.agent.gpus.feature import GpuFeature
 from depalma.agent.hub.feature import HubFeature
+from depalma.agent.hub.prepared_data import confusion_warning
 from depalma.agent.launch.variables import Source, Variables
 from depalma.agent.ports.feature import PortsFeature
 from depalma.agent.workers.worker_handle import WorkerHandle
 from depalma.model import JobSpec
 from depalma.model.hub import HubPin
 from depalma.model.jobs import DataVersion, Payload
+from depalma.model.path_claims import data_claims
 from depalma.model.rendezvous import Roster
 from tests.support.launch_plans import attempt_of, plan_of
 
@@ -159,3 +162,11 @@ def test_the_example_for_contributors_works():
     for process in (plan.command(attempt_of(plan), {}), plan.worker(__file__)):
         assert process.argv[:2] == ["ionice", "-c3"]
     assert plan.variables.resolve()["MAKEFLAGS"] == "-j1"
+
+
+@pytest.mark.parametrize(("path", "is_warned"), [("", True), ("old", False)])
+def test_two_revisions_of_a_data_set_need_a_path(path, is_warned):
+    (new,) = from_hub("hf://datasets/a/b", "1")
+    old = replace(new, name="hf://datasets/a/b@v1", path=path, hub=replace(new.hub, commit="f" * 40))
+    spec = JobSpec(kind="command", argv=("true",), data=(new, old))
+    assert ("whatever revision" in confusion_warning(spec.data, data_claims(spec))) == is_warned

@@ -12,6 +12,7 @@ import pytest
 
 import depalma
 from depalma import Client, Executor, JobHandle, errors
+from depalma.client import option_checks, specs
 from depalma.client.client import newest_open_client
 
 
@@ -78,3 +79,9 @@ def test_the_newest_open_client_is_one_that_the_program_made(play: Any, monkeypa
             assert newest_open_client() is second
         assert newest_open_client() is first
         assert ex._max_workers == 4
+
+
+def test_no_option_of_functions_is_dropped_in_silence() -> None:
+    assert option_checks.of_executor({"max_running": 1}, 4)["max_running"] == 1
+    with pytest.warns(UserWarning, match="stdout= has no effect"):
+        specs.function_job(abs, [((1,), {})], options={"stdout": "out"})

@@ -67,6 +67,8 @@ def _requirement(name: str, given: object, directory: Path) -> str:
         wanted = f" @ {url}"
     else:
         wanted = ",".join(operator + version for operator, version in _comparisons(table.get("version", "*")))
+        if table.get("allow-prereleases"):  # uv takes a pre-release if the requirement mentions one.
+            wanted = f"{wanted},>=0.dev0".lstrip(",")
     markers = [f"({table['markers']})"] if "markers" in table else []
     markers += [f"sys_platform == '{table['platform']}'"] if "platform" in table else []
     for operator, version in _comparisons(table.get("python", "*")):
