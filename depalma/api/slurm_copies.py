@@ -23,7 +23,7 @@ _SIGN_OF_SLURM = "SLURM_TASKS_PER_NODE"
 #: Begins the tags that the client makes of a script's #SBATCH lines.
 _TAG_PREFIX = "slurm-"
 _CPUS_OF_NODES = ("SLURM_CPUS_ON_NODE", "SLURM_JOB_CPUS_PER_NODE")
-_TASKS = ("SLURM_NTASKS", "SLURM_NPROCS", "SLURM_NTASKS_PER_NODE")
+_TASKS = ("SLURM_NTASKS", "SLURM_NPROCS", "SLURM_NTASKS_PER_NODE", "SLURM_DEPALMA_NTASKS")
 #: The variables that a copy does not inherit once it states this field or variable anew.
 _OUTDATED_BY = {
     "cpus": (*_TASKS, "SLURM_CPUS_PER_TASK"),

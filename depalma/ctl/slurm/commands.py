@@ -15,7 +15,7 @@ from depalma.ctl.failures import Failure
 from depalma.ctl.render.output import show_value
 from depalma.ctl.session import CliSession
 
-_HEAD = "#!/bin/sh\n# Made by `depalmactl slurm install`.\n"
+_SIGN = "# Made by `depalmactl slurm install`.\n"
 #: In a job whose script has put this directory first in its PATH, those that came with the job still count.
 _OF_THE_JOB = '[ ! -x "$DEPALMA_SCRATCH/.depalma/slurm/{0}" ] || exec "$DEPALMA_SCRATCH/.depalma/slurm/{0}" "$@"\n'
 
@@ -45,10 +45,11 @@ def install(session: CliSession, folder: str, shadow: bool) -> None:
         if not shadow and (other := shutil.which(path.name)) and not _is_ours(Path(other)):
             raise Failure(f"there is a {other} already; use `depalmactl {path.name}`, or hide it with --shadow")
     target.mkdir(parents=True, exist_ok=True)
+    head = f"#!{shutil.which('bash', path='/bin:/usr/bin') or '/bin/sh'}\n{_SIGN}"  # sh drops exported functions.
     for path in paths:
         start = f'exec {shlex.quote(sys.executable)} -P -m depalma.ctl {path.name} "$@"\n'
         path.write_bytes(
-            os.fsencode(_HEAD + (_OF_THE_JOB.format(path.name) if path.name in ("srun", "scontrol") else "") + start)
+            os.fsencode(head + (_OF_THE_JOB.format(path.name) if path.name in ("srun", "scontrol") else "") + start)
         )
         path.chmod(0o755)
     if session.structured:
@@ -61,4 +62,4 @@ def _is_ours(path: Path) -> bool:
     if not path.is_file():
         return False
     with path.open("rb") as file:
-        return file.read(len(_HEAD)) == _HEAD.encode()
+        return file.readline(100).startswith(b"#!") and file.readline(100) == _SIGN.encode()

@@ -25,7 +25,7 @@ from depalma.model.images import Image
 #: Variables about the submitter's session or task, which would be wrong on the host, and the cluster's secrets.
 _NOT_EXPORTED = re.compile(
     r"(DEPALMA_|SLURMD_|SSH_|XDG_|DBUS_|BASH_FUNC_).*|HOME|USER|LOGNAME|HOSTNAME|TMPDIR|PWD|OLDPWD|SHLVL|_"
-    r"|DISPLAY|XAUTHORITY|KRB5CCNAME|SLURM_CONF|SLURM_JWT|(CUDA|ROCR|HIP)_VISIBLE_DEVICES"
+    r"|DISPLAY|XAUTHORITY|KRB5CCNAME|SLURM_(CONF|JWT|CPUS_PER_TASK)|(CUDA|ROCR|HIP)_VISIBLE_DEVICES"
 )
 #: An image has a PATH even if it names none, and seldom has the submitter's locale.
 _NOT_FOR_IMAGES = frozenset({"PATH", "LANG", "LANGUAGE", "LC_ALL"})
@@ -92,12 +92,18 @@ def variables(slurm: Translation, spec: Mapping[str, Any]) -> dict[str, str]:
         **{name: values[name] for name in _AS_GIVEN if name in values},
         **{name: parse_memory(values[name]) >> 20 for name in ("mem-per-cpu", "mem-per-gpu") if name in values},
     }
+    has_own_cpus = cpus != ceil(slurm.cpus)  # by our option --cpus
+    cpus_of_task = 1
+    if has_own_cpus or "cpus-per-task" in values or "cpu" in values.get("tres-per-task", ""):
+        cpus_of_task = cpus if has_own_cpus and tasks_by_node[0] == 1 else slurm.cpus_per_task
+        found["cpus-per-task"] = cpus_of_task
     # Slurm sets these only on request. Lightning takes SLURM_NTASKS to mean that srun starts its processes.
     if any(name.startswith("ntasks") for name in values):
         found["ntasks"] = found["nprocs"] = slurm.tasks
-    has_own_cpus = cpus != ceil(slurm.cpus)  # by our option --cpus
-    if has_own_cpus or "cpus-per-task" in values or "cpu" in values.get("tres-per-task", ""):
-        found["cpus-per-task"] = cpus if has_own_cpus and tasks_by_node[0] == 1 else slurm.cpus_per_task
+    elif not has_own_cpus and cpus // cpus_of_task > tasks_by_node[0]:
+        # Slurm counts a task for each CPU then, and `mpirun` starts so many, but `srun` only one on each node.
+        found["tasks-per-node"] = counts_text([cpus // cpus_of_task] * slurm.nodes)
+        found["depalma-ntasks"] = slurm.tasks
     if "overcommit" in values:
         found["overcommit"] = 1
     if "ALL" not in values.get("export", "ALL").upper().split(","):
@@ -119,7 +125,11 @@ def prologue(slurm: Translation, spec: Mapping[str, Any]) -> Iterator[str]:
         tasks = sorted(set(spec.get("indices", ()))) or range(first, first + spec["count"])
         yield from _array_variables(slurm.array, tasks, slurm.nodes)
     else:
-        yield "SLURM_JOB_ID=$DEPALMA_JOB_ID; unset SLURM_ARRAY_JOB_ID SLURM_ARRAY_TASK_ID"
+        yield "SLURM_JOB_ID=$DEPALMA_JOB_ID"
+        # A user may run one index of an array by exporting it.
+        yield from (
+            f"unset {name}" for name in ("SLURM_ARRAY_JOB_ID", "SLURM_ARRAY_TASK_ID") if name not in spec.get("env", ())
+        )
     limit_s = int(spec.get("timeout_s", 0))
     if slurm.nodes > 1:
         yield f"unset {' '.join(name for name in _OF_MEMBERS if name not in spec.get('env', ()))}"

@@ -23,6 +23,7 @@ from depalma.files import whole_files
 
 OPTIONS = SRUN
 _OF_THE_STEP = ("label", "output", "error", "input", "open-mode", "mpi", "kill-on-bad-exit", "unbuffered")
+_ASK_FOR_GPUS = frozenset({"gpus", "gpus-per-node", "gpus-per-task", "gres"})
 #: A pipe that was only inherited may stay open and silent for ever.
 _SILENT_PIPE_S = 2.0
 
@@ -33,7 +34,10 @@ def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
         raise ValueError("No command given to execute")
     session = lab.session
     if "SLURM_JOB_ID" not in os.environ:  # Within a job, these variables describe that job.
-        options = SRUN.in_environment(os.environ) | options
+        of_variables = SRUN.in_environment(os.environ)
+        if options.keys() & _ASK_FOR_GPUS:
+            of_variables = {name: value for name, value in of_variables.items() if name not in _ASK_FOR_GPUS}
+        options = of_variables | options
     given, options = options, {name: value for name, value in options.items() if name not in _OF_THE_STEP}
     if "pty" in given and (dropped := given.keys() - options.keys() - {"unbuffered"}):
         session.warn(f"--pty starts one task on your terminal, so --{', --'.join(sorted(dropped))} has no effect")

@@ -85,7 +85,7 @@ def _take_nodes(
     for node in nodes:
         own = ranks[len(shares)]
         wanted_gpus = request.gpus_for(len(own))
-        wanted_cpus = job_cpus if "whole" in request.options else len(own) * request.cpus_per_task
+        wanted_cpus = request.cpus_for(len(own), job_cpus)
         with ExitStack() as of_node:
             cpus = _take(state_path(environ, f"{node}.cpu"), wanted_cpus, job_cpus, of_node)
             gpus = _take(state_path(environ, f"{node}.gpu"), wanted_gpus, job_gpus, of_node)

@@ -53,9 +53,7 @@ class Request:
         program = argv[0].rpartition("/")[2]
         self.is_for_mpirun = "external-launcher" in options or program in _MPI_DAEMONS
         self.overlaps = bool(
-            self.is_for_mpirun
-            or options.keys() & {"overlap", "overcommit", "oversubscribe"}
-            or environ.keys() & {"SLURM_STEP_ID", "SLURM_OVERLAP"}
+            self.is_for_mpirun or "overlap" in options or environ.keys() & {"SLURM_STEP_ID", "SLURM_OVERLAP"}
         )
         is_launcher = self.is_for_mpirun or program.startswith(_MPI_LAUNCHERS)
         self.serves_pmi = self.tasks > 1 and not is_launcher and self._wants_mpi()
@@ -65,6 +63,12 @@ class Request:
         """Whether it asks for none of the job's GPUs."""
         has_no_gres = re.fullmatch(r"none|gpu(:[^,]*)?:0", self.options.get("gres", ""), re.IGNORECASE)
         return bool(has_no_gres) or self.options.get("gpus") == "0"
+
+    def cpus_for(self, tasks: int, of_job: int) -> int:
+        """Returns how many CPUs it holds for itself on a node with so many tasks."""
+        if self.options.keys() & {"overcommit", "oversubscribe"}:
+            return 0
+        return of_job if "whole" in self.options else tasks * self.cpus_per_task
 
     def gpus_for(self, tasks: int) -> int:
         """Returns how many GPUs it takes on a node with so many tasks; 0 if it holds none for itself."""
@@ -105,7 +109,8 @@ class Request:
         tasks, per_node = self._number("ntasks"), self.tasks_per_node
         # Within a step, the variables describe that step.
         usual_nodes = min(self._number("", "SLURM_NNODES") or len(self._nodes), len(self._nodes))
-        usual_tasks = self._number("", "SLURM_NTASKS") or total_of(self._environ.get("SLURM_TASKS_PER_NODE", "")) or 1
+        usual_tasks = self._number("", "SLURM_NTASKS") or self._number("", "SLURM_DEPALMA_NTASKS")  # see prologue.py
+        usual_tasks = usual_tasks or total_of(self._environ.get("SLURM_TASKS_PER_NODE", "")) or 1
         least, most = 1, len(self.required) or (-(-tasks // per_node) if tasks and per_node else usual_nodes)
         if "nodes" in self.options:
             counts = [_count(part, "--nodes") for part in self.options["nodes"].split("-", 1)]

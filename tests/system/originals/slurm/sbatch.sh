@@ -110,6 +110,16 @@ sbatch_export() {
     done
 }
 
+sbatch_exported_function() {
+    greet() { echo "hello $1"; }
+    export -f greet
+    batch <<<'greet you'
+}
+
+sbatch_one_index_by_hand() {
+    batch --export=ALL,SLURM_ARRAY_TASK_ID=3 <<<'variables ARRAY_TASK_ID'
+}
+
 sbatch_umask() {
     umask 027
     batch <<<'umask'
@@ -145,12 +155,12 @@ sbatch_range_of_nodes() {
 
 sbatch_more_cpus_than_tasks() {
     for option in --mincpus=3 --exclusive; do
-        batch "$option" <<<'variables CPUS_ON_NODE JOB_CPUS_PER_NODE CPUS_PER_TASK'
+        batch "$option" <<<'variables CPUS_ON_NODE JOB_CPUS_PER_NODE CPUS_PER_TASK TASKS_PER_NODE'
     done
 }
 
 sbatch_tasks_of_an_exclusive_job() {
-    batch --exclusive <<<'srun echo task | wc -l'
+    batch --exclusive --nodes=2 <<<'variables TASKS_PER_NODE; srun echo task | wc -l'
 }
 
 sbatch_overcommit() {

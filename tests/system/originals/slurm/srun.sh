@@ -245,6 +245,15 @@ wait
 END
 }
 
+step_gpus_with_shared_cpus() {
+    batch --gres=gpu:2 --ntasks=2 --nodes=1 <<'END'
+for _ in 1 2; do
+    srun --overcommit --exact --ntasks=1 --gres=gpu:1 sh -c 'touch on$CUDA_VISIBLE_DEVICES; until [ -e on0 -a -e on1 ]; do sleep 0.1; done' &
+done
+wait
+END
+}
+
 step_counts_of_its_resources() {
     batch --gres=gpu:2 --nodes=1 --ntasks=2 <<<'srun --exact --ntasks=1 --gres=gpu:1 variables GPUS_ON_NODE CPUS_ON_NODE'
 }
