@@ -248,6 +248,14 @@ class _NewFiles(WorkerPlugin):  # type: ignore[misc]
         self._worker = worker
         self._directory = os.getcwd()
         self._known: set[tuple[str, int]] | None = self._entries()
+        self._listings = {name: self._listing(name) for name, _ in self._known}
+
+    def _listing(self, name: str) -> set[str] | None:
+        """Returns the names in a directory, without what an import adds; None for a file."""
+        try:
+            return set(os.listdir(os.path.join(self._directory, name))) - {"__pycache__"}
+        except OSError:
+            return None
 
     def _entries(self) -> set[tuple[str, int]]:
         """Returns the name and time of change of each entry."""
@@ -262,9 +270,10 @@ class _NewFiles(WorkerPlugin):  # type: ignore[misc]
     def transition(self, key: object, start: str, finish: str, **_: object) -> None:
         if self._known is None or finish != "memory":
             return
-        changed = (name for name, _ in self._entries() - self._known)
-        # An import changes the directory of its package.
-        if new := [name for name in changed if not os.path.isdir(os.path.join(self._directory, name, "__pycache__"))]:
+        entries = self._entries()
+        changed, self._known = [name for name, _ in entries - self._known], entries
+        # A temporary file changes the time of its directory, but not the listing.
+        if new := [name for name in changed if (old := self._listings.get(name)) is None or old != self._listing(name)]:
             self._known = None
             text = (
                 f"a task has written {min(new)!r} to the directory of job {os.environ['DEPALMA_JOB_ID']}, which ends "

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import warnings
 from collections.abc import Callable
 from concurrent.futures import Future
 from typing import Any, Unpack
@@ -86,6 +87,7 @@ class DepalmaBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mi
         future: Future[Any]
         before = steady_arrays.set(self._arrays)
         try:
+            _warn_of_writable_maps(func)
             future = self._executor_of(callback.parallel).submit(func)
         except Exception as error:  # joblib also submits from callbacks, where nobody would see it
             future = Future()
@@ -125,9 +127,19 @@ class DepalmaBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mi
         if parallel not in self._executors:
             options: ExecutorOptions = {"name": "joblib", **self._options, **self._worker_options.get(parallel, {})}
             if parallel.n_jobs != -1:
-                options.setdefault("max_running", self.effective_n_jobs(parallel.n_jobs))
+                n_jobs = self.effective_n_jobs(parallel.n_jobs)
+                options["max_running"] = min(n_jobs, options.get("max_running") or n_jobs)
             if self.inner_max_num_threads:
                 threads = dict.fromkeys(self.MAX_NUM_THREADS_VARS, str(self.inner_max_num_threads))
                 options["env"] = {**threads, **options.get("env", {})}
             self._executors[parallel] = Executor(self._client or newest_open_client(), **options)
         return self._executors[parallel]
+
+
+def _warn_of_writable_maps(batch: object) -> None:
+    """With loky, calls share such an array with their caller, and joblib's manual collects results in that way."""
+    for _function, args, kwargs in getattr(batch, "items", ()):
+        for value in (*args, *kwargs.values()):
+            if type(value).__name__ == "memmap" and getattr(value, "mode", None) in ("r+", "w+"):
+                text = "calls get a copy of a writable memmap, so what they write to it is lost; return their results"
+                warnings.warn(text, stacklevel=2)

@@ -8,11 +8,13 @@ caller. The function is loaded first, and its copies win. The merging is done by
 from __future__ import annotations
 
 import copyreg
+import io
 import linecache
 import pickle
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
+from types import FunctionType
 from typing import Any, Literal, NamedTuple
 
 from depalma.shipping import script_classes
@@ -47,6 +49,7 @@ class LastingClass(NamedTuple):
     cls: type
     sent: dict[str, Any]  #: its attributes as they were last sent
     script: Script  #: the one whose globals its methods have
+    pickles: dict[str, bytes]  #: of its data as that was last sent
 
 
 class Task:
@@ -159,18 +162,38 @@ def keeping_changes_of_classes() -> Iterator[None]:
 
     The pickles of later calls then do not replace it.
     """
-    before = [(one, name, _pickled(value)) for one in lasting_classes.values() for name, value in one.sent.items()]
+    before = [(one, name, _fingerprint(value)) for one in lasting_classes.values() for name, value in one.sent.items()]
     yield
     for lasting, name, pickled in before:
-        if _pickled(lasting.sent[name]) != pickled:
+        if _fingerprint(lasting.sent[name]) != pickled:
             lasting.sent[name] = object()
 
 
-def _pickled(value: object) -> bytes | None:
+def pickles_of_data(attributes: Mapping[str, Any]) -> dict[str, bytes]:
+    """Returns the pickles of those attributes of a class that are plain data, and so need no globals of a script."""
+    pickles = {}
+    for name, value in attributes.items():
+        if not callable(value):
+            with suppress(Exception):
+                pickles[name] = pickle.dumps(value)
+    return pickles
+
+
+class _Fingerprinter(pickle.Pickler):
+    """Takes functions and classes by their identity, since those of a script, such as lambdas, cannot be pickled."""
+
+    def persistent_id(self, value: object) -> int | None:
+        return id(value) if isinstance(value, FunctionType | type) else None
+
+
+def _fingerprint(value: object) -> bytes | None:
+    """Returns bytes that change when a value is changed in place; None if it holds what cannot be compared."""
+    buffer = io.BytesIO()
     try:
-        return pickle.dumps(value)
-    except Exception:  # It is a method, or holds what cannot be compared.
+        _Fingerprinter(buffer).dump(value)
+    except Exception:
         return None
+    return buffer.getvalue()
 
 
 def _register(script: Script) -> None:

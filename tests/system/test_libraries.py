@@ -152,3 +152,11 @@ def test_the_fixture_gives_each_test_free_slots(python, tmp_path):
     (tmp_path / "test_mine.py").write_text(greedy + blocks("python")[-1])
 
     assert "2 passed" in python("-m", "pytest", "-q", "--basetemp=temporary").stdout
+
+
+def test_joblib_warns_that_writes_to_a_memmap_are_lost(joblib, tmp_path):
+    import numpy
+
+    output = numpy.memmap(tmp_path / "output", shape=2, mode="w+")
+    with pytest.warns(UserWarning, match="writable memmap"):
+        assert joblib.Parallel(2)(joblib.delayed(len)(output) for _ in range(2)) == [2, 2]

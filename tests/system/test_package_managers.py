@@ -191,9 +191,18 @@ POETRY_BACKEND = '[build-system]\nrequires = ["poetry-core"]\nbuild-backend = "p
 @pytest.mark.parametrize("head", ["", '[project]\nname = "lab"\nversion = "1"\n'], ids=["only groups", "project"])
 def test_poetry_without_a_lock_builds_no_project_that_is_no_package(root, index, monkeypatch, head):
     monkeypatch.setenv("UV_DEFAULT_INDEX", index)
-    settings = "[tool.poetry]\npackage-mode = false\ngroup.dev.dependencies.cream = {allow-prereleases = true}\n"
+    settings = "[tool.poetry]\npackage-mode = false\ngroup.dev.dependencies.cream = '*'\n"
     write(root, {"pyproject.toml": head + settings + POETRY_BACKEND})
     assert packages_in_job() == {"cream 1.0"}
+
+
+def test_poetry_without_a_lock_and_with_only_standard_groups(root, index, monkeypatch):
+    monkeypatch.setenv("UV_DEFAULT_INDEX", index)
+    settings = '[dependency-groups]\ntest = ["cream"]\n[tool.poetry]\npackage-mode = false\n'
+    write(root, {"pyproject.toml": settings + POETRY_BACKEND})
+    assert packages_in_job() == {"cream 1.0"}
+    write(root, {"pyproject.toml": "[tool.poetry]\npackage-mode = false\n" + POETRY_BACKEND})
+    assert packages_in_job() == set()
 
 
 def test_poetry_without_a_lock_drops_no_dynamic_dependencies(root):

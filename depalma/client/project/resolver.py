@@ -261,8 +261,8 @@ class Resolver:
         if self._is_package or file.name == "setup.py":
             return self._compile([f"-e .[{','.join(extras)}]" if extras else "-e .", *lines], *options)
         lists_packages = table_at(self._pyproject, "project").keys() & {"dependencies", "dynamic"}
-        if lines and not (lists_packages or options or extras):  # uv would try to build the project to learn more.
-            return self._compile(lines)
+        if poetry_groups.is_poetry_project(self._pyproject) and not (lists_packages or extras):
+            return self._compile(lines, *options)  # Given the file, uv would try to build the project to learn more.
         return self._compile(lines, file.name, *options, *(f"--extra={extra}" for extra in extras))
 
     def _default_groups(self) -> tuple[list[str], list[str]]:
@@ -272,6 +272,8 @@ class Resolver:
             groups = poetry_groups.installed_groups(self._pyproject, self._directory)
             if lacking := ", ".join(groups.left_out):
                 self.warnings.append(f"the job lacks {lacking}, which only Poetry can resolve. Run `poetry lock`")
+            if stable := ", ".join(groups.with_prereleases):
+                self.warnings.append(f"allow-prereleases of {stable} needs poetry.lock, which `poetry lock` makes")
             return groups.standard, groups.requirements
         defaults = of_uv.get("default-groups", ["dev"])
         names = table_at(self._pyproject, "dependency-groups")

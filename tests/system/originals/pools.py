@@ -14,10 +14,12 @@ import string
 import sys
 import threading
 import time
+from collections import defaultdict
 from concurrent.futures import ProcessPoolExecutor
 from functools import partial
 from multiprocessing.util import Finalize
 from pathlib import Path
+from typing import ClassVar
 
 PROGRAMS = {}
 count, model, shard = 0, None, None
@@ -168,6 +170,30 @@ def initializer_dies(_here):
 @program
 def initializer_is_not_callable(_here):
     return outcome(partial(pool, initializer=3))
+
+
+class Tally:
+    rows: ClassVar = []
+    counts: ClassVar = defaultdict(lambda: 0)
+
+
+def begin_tally():
+    Tally.counts["a"] = 5
+
+
+def add_row(number):
+    Tally.rows.append(number)
+    return list(Tally.rows), Tally.counts["a"]
+
+
+def add_negated_row(number):
+    return add_row(-number)
+
+
+@program
+def calls_of_two_functions_change_a_class(_here):
+    with pool(initializer=begin_tally) as executor:
+        return [executor.submit(add, 1).result() for add in (add_row, add_row, add_negated_row, add_row)]
 
 
 class Settings:

@@ -26,6 +26,7 @@ class Groups(NamedTuple):
     standard: list[str]  #: names in `[dependency-groups]`, which uv reads by itself
     requirements: list[str]  #: those of the groups in `[tool.poetry]`
     left_out: list[str]  #: the packages that no requirement can describe
+    with_prereleases: list[str]  #: those of which Poetry would prefer a newer pre-release, as uv does not
 
 
 def is_poetry_project(pyproject: dict[str, Any]) -> bool:
@@ -47,11 +48,13 @@ def installed_groups(pyproject: dict[str, Any], directory: Path) -> Groups:
 
     tables = [table_at(settings, "group", name, "dependencies") for name in names]
     tables += [table_at(settings, "dev-dependencies")] if "dev" in names else []
-    groups = Groups([name for name in names if name in standard], [], [])
+    groups = Groups([name for name in names if name in standard], [], [], [])
     for name, given in (entry for table in tables for entry in table.items() if entry[0] != "python"):
         try:
             alternatives = given if isinstance(given, list) else [given]
             groups.requirements.extend([_requirement(name, one, directory) for one in alternatives])
+            if any(isinstance(one, dict) and one.get("allow-prereleases") for one in alternatives):
+                groups.with_prereleases.append(name)
         except (ValueError, TypeError):
             groups.left_out.append(name)
     return groups
@@ -67,8 +70,6 @@ def _requirement(name: str, given: object, directory: Path) -> str:
         wanted = f" @ {url}"
     else:
         wanted = ",".join(operator + version for operator, version in _comparisons(table.get("version", "*")))
-        if table.get("allow-prereleases"):  # uv takes a pre-release if the requirement mentions one.
-            wanted = f"{wanted},>=0.dev0".lstrip(",")
     markers = [f"({table['markers']})"] if "markers" in table else []
     markers += [f"sys_platform == '{table['platform']}'"] if "platform" in table else []
     for operator, version in _comparisons(table.get("python", "*")):
