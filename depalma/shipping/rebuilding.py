@@ -259,20 +259,14 @@ def _fill_class(
 def _fill_class_of_task(load: Load, class_id: str, cls: type, body: class_building.Body) -> None:
     current = load.script_to_extend()
     assigned_by_tasks = {}
-    pickles = script.pickles_of_data(body.attributes) if load.task.keeps_state else {}
     if class_id in script.lasting_classes:
-        sent, earlier_pickles = script.lasting_classes[class_id].sent, script.lasting_classes[class_id].pickles
-        # Data that the caller has not changed stays the worker's own object, with what tasks have added to it.
-        unchanged = (name for name, pickled in pickles.items() if earlier_pickles.get(name) == pickled)
-        body.attributes.update(
-            {name: vars(cls)[name] for name in unchanged if sent.get(name) is vars(cls).get(name, cls)}
-        )
+        sent = script.lasting_classes[class_id].sent
         assigned_by_tasks = {name: value for name, value in vars(cls).items() if sent.get(name, value) is not value}
     class_building.fill(cls, body)
     if body.reducer is not None:
         current.reducers[cls] = body.reducer
     if load.task.keeps_state:
-        script.lasting_classes[class_id] = LastingClass(cls, dict(vars(cls)), current, pickles)
+        script.lasting_classes[class_id] = LastingClass(cls, dict(vars(cls)), current)
         class_building.set_attributes(cls, assigned_by_tasks)
 
 

@@ -11,8 +11,8 @@ import copyreg
 import io
 import linecache
 import pickle
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from contextvars import ContextVar
 from types import FunctionType
 from typing import Any, Literal, NamedTuple
@@ -49,7 +49,6 @@ class LastingClass(NamedTuple):
     cls: type
     sent: dict[str, Any]  #: its attributes as they were last sent
     script: Script  #: the one whose globals its methods have
-    pickles: dict[str, bytes]  #: of its data as that was last sent
 
 
 class Task:
@@ -167,16 +166,6 @@ def keeping_changes_of_classes() -> Iterator[None]:
     for lasting, name, pickled in before:
         if _fingerprint(lasting.sent[name]) != pickled:
             lasting.sent[name] = object()
-
-
-def pickles_of_data(attributes: Mapping[str, Any]) -> dict[str, bytes]:
-    """Returns the pickles of those attributes of a class that are plain data, and so need no globals of a script."""
-    pickles = {}
-    for name, value in attributes.items():
-        if not callable(value):
-            with suppress(Exception):
-                pickles[name] = pickle.dumps(value)
-    return pickles
 
 
 class _Fingerprinter(pickle.Pickler):

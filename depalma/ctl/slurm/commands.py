@@ -17,7 +17,7 @@ from depalma.ctl.session import CliSession
 
 _SIGN = "# Made by `depalmactl slurm install`.\n"
 #: In a job whose script has put this directory first in its PATH, those that came with the job still count.
-_OF_THE_JOB = '[ ! -x "$DEPALMA_SCRATCH/.depalma/slurm/{0}" ] || exec "$DEPALMA_SCRATCH/.depalma/slurm/{0}" "$@"\n'
+_OF_THE_JOB = '_d_own="${{DEPALMA_SCRATCH-}}/.depalma/slurm/{0}"; [ ! -x "$_d_own" ] || exec "$_d_own" "$@"\n'
 
 
 @click.group("slurm", cls=SubGroup, examples=("depalmactl slurm install",))

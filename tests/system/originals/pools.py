@@ -183,7 +183,7 @@ def begin_tally():
 
 def add_row(number):
     Tally.rows.append(number)
-    return list(Tally.rows), Tally.counts["a"]
+    return list(Tally.rows)
 
 
 def add_negated_row(number):
@@ -194,6 +194,22 @@ def add_negated_row(number):
 def calls_of_two_functions_change_a_class(_here):
     with pool(initializer=begin_tally) as executor:
         return [executor.submit(add, 1).result() for add in (add_row, add_row, add_negated_row, add_row)]
+
+
+UNSET = object()
+
+
+class Limited:
+    limit = UNSET
+
+    def look(self):
+        return self.limit is UNSET, Tally.counts["a"]
+
+
+@program
+def class_data_that_cannot_be_compared(_here):
+    with pool(initializer=begin_tally) as executor:
+        return [executor.submit(Limited().look).result() for _ in range(3)]
 
 
 class Settings:

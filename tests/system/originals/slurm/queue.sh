@@ -277,7 +277,7 @@ sshare_accounts() {
 
 commands_versions() {
     for command in sbatch srun squeue sacct scancel scontrol; do
-        "$command" --version | cut -d' ' -f2
+        (set -u; export SHELLOPTS; "$command" --version) | cut -d' ' -f2
         "$command" --help | grep -ci "usage\|$command \[<OPTION"| sed 's/[1-9][0-9]*/some/'
     done
 }
