@@ -65,6 +65,7 @@ class HostCopies:
         self._repairs = SharedTasks()
         self._repair_turn = asyncio.Semaphore(_REPAIRS_AT_ONCE)
         self._unreferenced_since: dict[str, float] = {}
+        self._last_round_s = 0.0  #: when `collect` last renewed `_unreferenced_since`
 
     @property
     def safe(self) -> int:
@@ -124,9 +125,16 @@ class HostCopies:
 
     def _is_needed(self, digest: str, host: str) -> bool:
         """Returns whether the masters have yet to fetch a blob, or it would lack a copy without a host."""
-        if digest in self._unreferenced_since:
+        if self._is_surely_unreferenced(digest):
             return digest in self.bound_for_masters
         return digest not in self.staying or self.count(digest, without=host) < self.wanted
+
+    def _is_surely_unreferenced(self, digest: str) -> bool:
+        """Returns whether two rounds of upkeep in a row have found no reference to a blob.
+
+        One round proves nothing: it may have run between the confirmation of a job's blobs and the job's commit.
+        """
+        return digest in self._unreferenced_since and self._unreferenced_since[digest] < self._last_round_s
 
     def may_have_missing_data(self, host: str) -> bool:
         """Returns whether a host is not connected while a required blob is on no connected machine."""
@@ -396,7 +404,7 @@ class HostCopies:
         now_s = asyncio.get_running_loop().time()
         since = self._unreferenced_since
         since = {digest: since.get(digest, now_s) for digest in self._links.digests() if digest not in referenced}
-        self._unreferenced_since = since
+        self._unreferenced_since, self._last_round_s = since, now_s
         expired = {digest for digest, since_s in since.items() if now_s - since_s >= grace_s} - held()
         if not expired:
             return

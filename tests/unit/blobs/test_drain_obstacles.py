@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
 from depalma.blobs.host_copies import HostCopies
@@ -112,3 +114,19 @@ def test_a_drain_waits_for_the_notes_of_the_checkpoints_that_it_has_moved():
         assert leader.copies.drain_obstacle("h1")
         leader.links.of(name).noted.add("weights")
     assert not leader.copies.drain_obstacle("h1")
+
+
+def test_a_drain_waits_for_a_blob_whose_job_was_committed_just_after_a_round_of_upkeep():
+    leader = Leader()
+    leader.review()
+    leader.connect("h1", "input")
+
+    async def find_unreferenced():
+        await leader.copies.collect((), grace_s=60.0, scan_all=None)
+
+    asyncio.run(find_unreferenced())
+    assert leader.obstacle("up")
+    assert leader.copies.has_last_copy("h1")
+
+    asyncio.run(find_unreferenced())
+    assert not leader.obstacle("up")
