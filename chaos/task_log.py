@@ -2,7 +2,8 @@
 
 Each line is `WORD TASK ATTEMPT PID SECONDS`, with the time since boot, which all namespaces share. The words: `start`
 and `stop` of the main process, `born` of a child that it leaves behind, `alive`, and `held`: the task's lock was still
-held by a process of an earlier attempt.
+held by a process of an earlier attempt. A line may end with the attempt's fence, which is the number of the command
+that has assigned it.
 """
 
 from __future__ import annotations
@@ -18,7 +19,10 @@ from depalma.model import TaskView
 #: resolution of the kernel's clock, /proc/uptime
 RESOLUTION_S = 0.01
 _SCRIPT = """\
-say() { read up _ </proc/uptime; echo "$1 $DEPALMA_JOB_ID.$DEPALMA_TASK_INDEX $DEPALMA_ATTEMPT $$ $up" >>"$0"; }
+say() {
+    read up _ </proc/uptime
+    echo "$1 $DEPALMA_JOB_ID.$DEPALMA_TASK_INDEX $DEPALMA_ATTEMPT $$ $up $DEPALMA_FENCE" >>"$0"
+}
 say start
 for i in 1 2 3 4; do sleep 0.05; say alive; done
 say stop
@@ -34,6 +38,7 @@ class Entry:
     attempt: int
     pid: int
     at_s: float
+    fence: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,7 +64,16 @@ def command(log: Path) -> list[str]:
 def read(log: Path) -> list[Entry]:
     """Reads a log, without lines that were cut by a kill."""
     lines = [line.split() for line in log.read_text().splitlines()] if log.exists() else []
-    return [Entry(one[0], one[1], int(one[2]), int(one[3]), float(one[4])) for one in lines if len(one) == 5]
+    whole = (one for one in lines if len(one) in (5, 6))
+    return [Entry(one[0], one[1], int(one[2]), int(one[3]), float(one[4]), *map(int, one[5:])) for one in whole]
+
+
+def set_apart(entries: Iterable[Entry], lost_commands: range) -> list[Entry]:
+    """Gives negative numbers to the attempts that lost commands have assigned.
+
+    A recovered cluster knows nothing of these attempts and uses their numbers again. They still must not overlap.
+    """
+    return [replace(entry, attempt=-entry.attempt) if entry.fence in lost_commands else entry for entry in entries]
 
 
 def runs(entries: Iterable[Entry]) -> list[Run]:

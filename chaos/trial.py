@@ -63,9 +63,11 @@ class Trial(Judge):
         self._cluster_options: dict[str, Any] = {"masters": masters, "agents": agents, **cluster}
         self._load_options = {"clients": clients, **(load or {})}
         self._floor = floor / slack**2  # a busy machine slows both the clients and the masters
-        self._task_log = directory / "task-log"
+        self.task_log = directory / "task-log"
         #: jobs that are not part of the history
         self.foreign: set[int] = set()
+        #: the numbers of the commands that a recovery has reported as lost
+        self.lost_commands = range(0)
         self.cluster: ChaosCluster
         self.load: ClientLoad
         self.watch: Watch
@@ -78,7 +80,7 @@ class Trial(Judge):
         try:
             self.cluster = self.cluster_type(self.network, self.directory, **self._cluster_options)
             self.watch = Watch(self.cluster)
-            command = task_log.command(self._task_log) if self.cluster.agents else None
+            command = task_log.command(self.task_log) if self.cluster.agents else None
             options: dict[str, Any] = {"work": command, **self._load_options}
             self.load = ClientLoad(self.cluster.client, self.history, self.random, **options)
         except BaseException:
@@ -180,7 +182,7 @@ class Trial(Judge):
 
         def look() -> float:
             after = [one.job for one in list(self.load.works) if one.acknowledged_s > after_s and one.master != not_by]
-            began = [run.began_s for run in task_log.runs(task_log.read(self._task_log)) if run.job in after]
+            began = [run.began_s for run in task_log.runs(task_log.read(self.task_log)) if run.job in after]
             return min(began, default=0.0)
 
         return wait_until(look, within_s=60.0, what="a task that runs after the fault", every_s=0.02) - after_s
@@ -286,7 +288,7 @@ class Trial(Judge):
         report.unknown = sum(not one.known for one in operations)
         lost = client_promises.lost(operations, jobs)
         report.lost = len(lost)
-        entries = task_log.read(self._task_log)
+        entries = task_log.set_apart(task_log.read(self.task_log), self.lost_commands)
         runs = task_log.runs(entries)
         overlaps = task_log.overlaps(runs) + task_log.repeated(entries)
         report.overlaps = len(overlaps)

@@ -10,13 +10,17 @@ import sys
 import time
 from typing import Any
 
+from chaos import task_log
 from chaos.scenarios.registry import scenario
 from chaos.trial import Trial
+from depalma.state.snapshot.new_cluster import NUMBERS_JUMP
 from tests.support import client_promises
 
 #: limit for the recovery by docs/operations/troubleshooting.md until the cluster accepts writes
 WRITABLE_S = 60.0
 READS = ("read", "task")
+#: Several times as many as the hosts run at once, so that some of them begin in the commands that are lost.
+QUEUED_TASKS = 40
 
 
 @scenario("F25", "two of three disks are lost for good", short={"behind_s": 1.0}, whole={"behind_s": 5.0})
@@ -27,6 +31,8 @@ def lose_majority(trial: Trial, behind_s: float) -> None:
     trial.run_for(2.0)
     survivor, leader = trial.random.choice(trial.cluster.followers()), trial.cluster.leader()
     others = [name for name in trial.cluster.masters if name != survivor]
+    with trial.cluster.client() as client:
+        trial.foreign.add(client.command(task_log.command(trial.task_log), array=QUEUED_TASKS).id)
     trial.network.cut(survivor, others)
     trial.run_for_writes(1)
     trial.run_for(behind_s)
@@ -41,6 +47,7 @@ def lose_majority(trial: Trial, behind_s: float) -> None:
     trial.require(refused["kept_to"] == told["kept_to"], f"told before: {refused}, done: {told}")
     for name in others:
         _ctl(trial, "snapshot", "restore", told["saved"], "-f", str(trial.cluster.config), "--id", name)
+    trial.lost_commands = range(told["lost_from"], NUMBERS_JUMP)
     missing = _excuse(trial, told["kept_to"], lost_at_s)
     trial.require(told["lost_from"] == told["kept_to"] + 1, f"the loss is not told as a range: {told}")
     trial.cluster.start(*trial.cluster.masters)

@@ -72,6 +72,17 @@ def test_an_attempt_that_began_twice(tmp_path: Path) -> None:
     assert broken_runs(found) == ["I3: attempt 1 of 7.1 began 2 times"]
 
 
+def test_only_an_attempt_of_a_lost_command_may_begin_again_and_only_after_its_end(tmp_path: Path) -> None:
+    twice = "start 7.0 1 100 10.0 50\nstop 7.0 1 100 11.0 50\nstart 7.0 1 200 {} 900\n"
+
+    def broken(second_at_s: float, lost_from: int) -> list[str]:
+        return broken_runs(task_log.set_apart(logged(tmp_path, twice.format(second_at_s)), range(lost_from, 800)))
+
+    assert broken(20.0, lost_from=50) == []
+    assert broken(20.0, lost_from=51) == ["I3: attempt 1 of 7.0 began 2 times"]
+    assert len(broken(10.5, lost_from=50)) == 1
+
+
 def test_records_that_do_not_fit_what_ran(tmp_path: Path) -> None:
     found = logged(tmp_path, GOOD)
 
