@@ -20,7 +20,7 @@ OPTIONS = OptionTable(
     """A:account= a:all r:array M:clusters= o:format= O:Format= help i:iterate= j:jobs= local l:long me n:name=
     noconvert w:nodelist= h:noheader p:partition= q:qos= S:sort= start t:states= usage u:user= users= V:version""",
     variables="""SQUEUE_ACCOUNT=account SQUEUE_ARRAY=array SQUEUE_NAMES=name SQUEUE_PARTITION=partition SQUEUE_QOS=qos
-    SQUEUE_FORMAT2=Format SQUEUE_SORT=sort SQUEUE_STATES=states SQUEUE_USERS=user""",
+    SQUEUE_SORT=sort SQUEUE_STATES=states SQUEUE_USERS=user""",
 )
 _FORMATS = {
     "long": "%.18i %.9P %.8j %.8u %.8T %.10M %.9l %.6D %R",
@@ -92,9 +92,7 @@ def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
         raise ValueError(f"Unrecognized option: {words[0]}")
     if "users" in options:
         options["user"] = options["users"]
-    form = options.get("format") or columns.from_names(options.get("Format", ""), _COLUMNS)
-    form = form or next((_FORMATS[name] for name in _FORMATS if name in options), os.environ.get("SQUEUE_FORMAT", ""))
-    form = columns.expanded(form or _DEFAULT, _COLUMNS)
+    form = columns.expanded(_format(options), _COLUMNS)
     table = _COLUMNS | ({"m": _MEMORY_IN_M} if "noconvert" in options else {})
     states = parse_states(options.get("states") or ("PD" if "start" in options else ",".join(ACTIVE)))
     ids, header = options.get("jobs", ""), "noheader" not in options
@@ -114,6 +112,18 @@ def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
             return 0
         click.echo()
         time.sleep(int(options["iterate"]))
+
+
+def _format(options: dict[str, str]) -> str:
+    """Any option that chooses the columns wins over both variables, so these are not in the table of options."""
+    return (
+        options.get("format")
+        or columns.from_names(options.get("Format", ""), _COLUMNS)
+        or next((form for name, form in _FORMATS.items() if name in options), "")
+        or os.environ.get("SQUEUE_FORMAT")
+        or columns.from_names(os.environ.get("SQUEUE_FORMAT2", ""), _COLUMNS)
+        or _DEFAULT
+    )
 
 
 def _gpus(count: int) -> str:

@@ -57,7 +57,10 @@ def allocate(request: Request, environ: Mapping[str, str], own_node: int) -> lis
         # Within a step, or below mpirun, the GPUs have been dealt out already.
         job_gpus = 0 if request.is_for_mpirun or "SLURM_STEP_ID" in environ else _gpus_of_job(environ)
         places = zip(sorted(candidates[: len(ranks)]), ranks, strict=True)
-        return [Share(node, own, list(range(min(request.gpus_for(len(own)), job_gpus)))) for node, own in places]
+        return [
+            Share(node, own, list(range(min(request.gpus_for(position, len(own)), job_gpus))))
+            for position, (node, own) in enumerate(places)
+        ]
     began = time.monotonic()
     while True:
         with ExitStack() as alone, ExitStack() as locks:
@@ -84,7 +87,7 @@ def _take_nodes(
     shares: list[Share] = []
     for node in nodes:
         own = ranks[len(shares)]
-        wanted_gpus = request.gpus_for(len(own))
+        wanted_gpus = request.gpus_for(len(shares), len(own))
         wanted_cpus = request.cpus_for(len(own), job_cpus)
         with ExitStack() as of_node:
             cpus = _take(state_path(environ, f"{node}.cpu"), wanted_cpus, job_cpus, of_node)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 import re
 from collections.abc import Mapping, Sequence
 
@@ -43,7 +44,7 @@ class Request:
         self.gpus_per_task = _gpus(options.get("gpus-per-task", environ.get("SLURM_GPUS_PER_TASK", "")))
         # A step with its own number of tasks does not inherit this, or small steps would each take a whole GPU.
         self.tasks_per_gpu = self._number("ntasks-per-gpu", "" if "ntasks" in options else "SLURM_NTASKS_PER_GPU")
-        self.gpus_per_node = self._gpus_per_node()
+        self._gpus_on_nodes = self._spread_gpus()
         #: How tasks are spread over nodes. The further levels of the option concern sockets and cores.
         self.distribution = re.split("[:,]", options.get("distribution", environ.get("SLURM_DISTRIBUTION", "")))[0]
         self.kills_on_bad_exit = options.get("kill-on-bad-exit", "0") != "0"
@@ -70,9 +71,9 @@ class Request:
             return 0
         return of_job if "whole" in self.options else tasks * self.cpus_per_task
 
-    def gpus_for(self, tasks: int) -> int:
-        """Returns how many GPUs it takes on a node with so many tasks; 0 if it holds none for itself."""
-        return 0 if self.hides_gpus else self.gpus_per_node or tasks * self.gpus_per_task
+    def gpus_for(self, position: int, tasks: int) -> int:
+        """Returns how many GPUs it takes on its node number `position`, which has so many tasks; 0 if it holds none."""
+        return 0 if self.hides_gpus else self._gpus_on_nodes[position] or tasks * self.gpus_per_task
 
     def exports(self) -> dict[str, str]:
         """Returns the variables that --export sets."""
@@ -121,11 +122,17 @@ class Request:
         tasks = tasks or per_node * nodes or -(-usual_tasks * nodes // usual_nodes)
         return min(nodes, tasks), tasks
 
-    def _gpus_per_node(self) -> int:
+    def _spread_gpus(self) -> list[int]:
+        """Returns the GPUs that it asks for on each of its nodes, apart from --gpus-per-task."""
+        nodes = self.node_count
         if gres := re.search(r"\bgpu(?::[^,]*?)??(?::([0-9]+))?(,|$)", self.options.get("gres", "")):
-            return int(gres[1] or 1)
-        in_all = _gpus(self.options.get("gpus", "")) or (self.tasks_per_gpu and -(-self.tasks // self.tasks_per_gpu))
-        return _gpus(self.options.get("gpus-per-node", "")) or -(-in_all // self.node_count)
+            return [int(gres[1] or 1)] * nodes
+        if per_node := _gpus(self.options.get("gpus-per-node", "")):
+            return [per_node] * nodes
+        if in_all := _gpus(self.options.get("gpus", "")):
+            each, remainder = divmod(max(in_all, nodes), nodes)
+            return [each + 1] * remainder + [each] * (nodes - remainder)
+        return [math.ceil(self.tasks / (self.tasks_per_gpu * nodes)) if self.tasks_per_gpu else 0] * nodes
 
     def _wants_mpi(self) -> bool:
         kind = self.options.get("mpi", self._environ.get("SLURM_MPI_TYPE", "pmi2"))

@@ -21,6 +21,7 @@ from depalma.ctl.slurm.steps.streams import Streams
 _PASSED_ON = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2)
 #: From TERM to KILL when srun ends a step; Slurm's KillWait has the same default.
 _KILL_WAIT_S = 30.0
+_KILLED = 128 + signal.SIGKILL  #: the exit code with which Slurm ends a step after --wait
 _INPUT_BYTES = 256 * 1024
 
 
@@ -137,7 +138,7 @@ class Step:
             if self._request.kills_on_bad_exit:
                 self._end()
         if wait_s := self._request.wait_s:  # The timer of the first task is the one that counts.
-            asyncio.get_running_loop().call_later(wait_s, self._fail, f"First task exited {wait_s}s ago", 1)
+            asyncio.get_running_loop().call_later(wait_s, self._fail, f"First task exited {wait_s}s ago", _KILLED)
         self._world.note_exit(rank, exit_code)
 
     def _fail(self, cause: str, exit_code: int) -> None:

@@ -42,6 +42,8 @@ def warnings_of(request: Request, environ: Mapping[str, str], *, has_piped_input
         yield f"--distribution={request.distribution} is ignored: neighbouring tasks share a node"
     if "SLURM_HOSTFILE" in environ:
         yield "SLURM_HOSTFILE is ignored: choose nodes with --nodelist"
+    if _keeps_chosen_gpus(request, environ):
+        yield "the tasks keep the CUDA_VISIBLE_DEVICES that the script has set, whereas Slurm gives them the job's GPUs"
     if ":" in request.argv:
         yield "a step runs one program, so the colon and all after it are arguments of the first"
     exported = request.options.get("export") or environ.get("SLURM_EXPORT_ENV") or "ALL"
@@ -51,3 +53,11 @@ def warnings_of(request: Request, environ: Mapping[str, str], *, has_piped_input
         yield f"--export replaces {', '.join(replaced)}, whereas Slurm keeps a variable that is set"
     if has_piped_input and request.tasks > 1 and request.options.get("input", "all") == "all":
         yield "only task 0 reads piped input; with --input=FILE, or < FILE, all tasks get it"
+
+
+def _keeps_chosen_gpus(request: Request, environ: Mapping[str, str]) -> bool:
+    """Returns whether the script has changed the visible GPUs, and the step asks for none that would replace them."""
+    of_job = environ.get("_d_cuda_devices")  # see on_host/job.sh
+    if not of_job or "SLURM_STEP_ID" in environ or request.hides_gpus or request.gpus_for(0, tasks=1):
+        return False
+    return environ.get("CUDA_VISIBLE_DEVICES") != of_job

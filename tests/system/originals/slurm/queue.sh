@@ -281,3 +281,23 @@ commands_versions() {
         "$command" --help | grep -ci "usage\|$command \[<OPTION"| sed 's/[1-9][0-9]*/some/'
     done
 }
+
+squeue_formats_of_variables_and_options() {
+    submit --hold --job-name=n --wrap true
+    for option in --noheader --long --start --format=%T --Format=state; do
+        for formats in SQUEUE_FORMAT=%j SQUEUE_FORMAT2=name 'SQUEUE_FORMAT=%t SQUEUE_FORMAT2=name'; do
+            env $formats squeue --noheader "$option" | awk '{ print (NF > 1 ? NF " columns" : $1) }'
+        done | xargs echo "$option:"
+    done
+}
+
+sacct_states_without_a_time() {
+    submit --job-name=early --wrap false
+    ended "$job"
+    submit --job-name=runs --wrap 'sleep 300'
+    reaches "$job" RUNNING
+    accounted
+    for times in '' --starttime=now-1hour '--starttime=now-1hour --endtime=now'; do
+        echo "$times:" $(sacct -nXP --name=early,runs --state=FAILED,RUNNING $times -o JobName)
+    done
+}

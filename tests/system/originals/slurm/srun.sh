@@ -132,8 +132,9 @@ END
 
 step_wait() {
     batch --ntasks=2 <<'END'
-srun --wait=1 sh -c '[ $SLURM_PROCID = 0 ] || exit 3; sleep 25; echo survived'; echo $(($? != 0))
-SLURM_WAIT=1 srun sh -c '[ $SLURM_PROCID = 0 ] || exit 0; sleep 25; echo survived'; echo $(($? != 0))
+# Slurm may overlook a task that exits while the others are still starting.
+srun --wait=1 sh -c 'sleep 2; [ $SLURM_PROCID = 0 ] || exit 3; sleep 25; echo survived'; echo "exit $?"
+SLURM_WAIT=1 srun sh -c 'sleep 2; [ $SLURM_PROCID = 0 ] || exit 0; sleep 25; echo survived'; echo "exit $?"
 srun --wait=0 sh -c '[ $SLURM_PROCID = 0 ] || exit 3; sleep 1; echo survived'; echo "exit $?"
 END
 }
@@ -308,4 +309,20 @@ step_for_a_launcher() {
 
 step_test_only() {
     batch <<<'srun --test-only touch ran; echo "exit $?"; [ ! -e ran ]'
+}
+
+step_gpus_that_nodes_share_unevenly() {
+    batch --nodes=2 --ntasks-per-node=1 --gres=gpu:2 <<'END'
+for gpus in 2 3 4; do
+    srun --gpus=$gpus printenv CUDA_VISIBLE_DEVICES | sort | xargs
+done
+END
+}
+
+step_gpus_that_the_script_has_chosen() {
+    batch --nodes=1 --gres=gpu:2 <<'END'
+CUDA_VISIBLE_DEVICES=1 srun printenv CUDA_VISIBLE_DEVICES
+CUDA_VISIBLE_DEVICES= srun printenv CUDA_VISIBLE_DEVICES
+srun env CUDA_VISIBLE_DEVICES=1 printenv CUDA_VISIBLE_DEVICES
+END
 }
