@@ -6,7 +6,6 @@ Symbolic links are sent only if they stay among the files, so that nothing from 
 
 from __future__ import annotations
 
-import fnmatch
 import os
 import tarfile
 import time
@@ -19,6 +18,7 @@ from typing import IO, NamedTuple
 from depalma import archive
 from depalma.archive import ArchiveError, Limits
 from depalma.files import links, names, walker
+from depalma.files.globs import matches
 from depalma.files.gzip_blocks import BLOCK_BYTES, GzipBlocks
 from depalma.files.sparse import FileData
 from depalma.files.walker import Found
@@ -266,8 +266,8 @@ class Outputs:
         self._add(self._children[""])
 
     def add_matching(self, globs: Sequence[str]) -> None:
-        """Selects by globs: `*` and `?` stay within a name, `**` is any depth, and a directory brings its contents."""
-        self._add(list(self._matching("", [tuple(normalised(glob).split("/")) for glob in globs])))
+        """Selects by globs. A directory brings its contents."""
+        self._add(list(self._matching("", globs)))
 
     def check_named(self, globs: Sequence[str]) -> None:
         """Errors: NotWritten if a name without wildcards is not among the members; ArchiveError if it was left out."""
@@ -289,11 +289,11 @@ class Outputs:
         if unwritten:
             raise NotWritten(unwritten)
 
-    def _matching(self, directory: str, globs: list[tuple[str, ...]]) -> Iterator[str]:
+    def _matching(self, directory: str, globs: Sequence[str]) -> Iterator[str]:
         for name in self._children.get(directory, ()):
             if name == OWN_DIRECTORY:
                 continue
-            if any(_matches(tuple(name.split("/")), glob) for glob in globs):
+            if any(matches(name, glob) for glob in globs):
                 yield name
             else:
                 yield from self._matching(name, globs)
@@ -340,16 +340,6 @@ class Outputs:
             if reached not in self._children:
                 return reached if reached in self._entries else ""
         return target if is_asked_for else ""
-
-
-def _matches(path: tuple[str, ...], glob: tuple[str, ...]) -> bool:
-    ends = {0}  #: the numbers of parts of the path that the glob so far can match
-    for part in glob:
-        if part == "**":
-            ends = set(range(min(ends), len(path) + 1)) if ends else ends
-        else:
-            ends = {end + 1 for end in ends if end < len(path) and fnmatch.fnmatchcase(normalised(path[end]), part)}
-    return len(path) in ends
 
 
 # ---------------------------------------------------------------- unpacking

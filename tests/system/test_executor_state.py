@@ -203,6 +203,34 @@ def test_calls_keep_the_files_of_setup_and_get_their_own(client: Client, tmp_pat
         assert written == {"last": str(item), str(item): "given"}
 
 
+def test_outputs_take_only_the_files_of_setup_that_they_match(client: Client) -> None:
+    class Model:
+        def setup(self) -> None:
+            Path("cache").mkdir()
+            Path("cache/config.json").write_text("7")
+
+        def __call__(self, item: int) -> str:
+            Path("result.json").write_text(str(item))
+            return Path("cache/config.json").read_text()
+
+    job = client.map(Model(), range(3), outputs=["*.json"], max_running=1, on_host=client.hosts()[0].name)
+    assert list(job.results()) == ["7"] * 3
+    assert [task.warnings for task in job.tasks()] == [()] * 3
+
+
+def test_an_output_that_setup_keeps_open_gets_a_warning(client: Client) -> None:
+    class Writer:
+        def setup(self) -> None:
+            Path("rules.txt").write_text("rules")
+            self.rules, self.log = open("rules.txt"), open("log.txt", "w")  # noqa: SIM115
+
+        def __call__(self, item: int) -> None:
+            print(item, file=self.log, flush=True)
+
+    job = client.map(Writer(), range(2), outputs=["*.txt"], max_running=1, on_host=client.hosts()[0].name).wait(60)
+    assert "keeps log.txt open" in job.tasks()[0].warnings[0]
+
+
 def test_the_workers_of_a_map_exit_in_order(client: Client, tmp_path: Path, wait_until: Any) -> None:
     class Writer:
         def setup(self) -> None:

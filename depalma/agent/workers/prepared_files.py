@@ -5,14 +5,15 @@ All other files leave with the call that has written them.
 
 from __future__ import annotations
 
+import fcntl
 import os
 import shutil
 from collections.abc import Sequence
 from contextlib import suppress
-from fnmatch import fnmatchcase
 from pathlib import PurePath
 
 from depalma.agent.workers.project_copy import PAST_NS, Version, entries_of, version_of
+from depalma.files.globs import matches
 
 #: SQLite makes these beside a database when that is first used, and needs them as long as it is open.
 _COMPANIONS = ("-wal", "-shm")
@@ -48,6 +49,17 @@ class PreparedFiles:
                 self.files.update([name, *(name + suffix for suffix in _COMPANIONS)])
                 self._unshared.append(name)
         self._before.clear()
+
+    def open_outputs(self, outputs: Sequence[str]) -> list[str]:
+        """Returns the outputs that this process has open for writing."""
+        top, found = os.path.realpath(self._top), set()
+        for descriptor in os.listdir("/proc/self/fd"):
+            with suppress(OSError):  # The descriptor of the listing itself is closed by now.
+                path = PurePath(os.readlink(f"/proc/self/fd/{descriptor}"))
+                is_written = fcntl.fcntl(int(descriptor), fcntl.F_GETFL) & os.O_ACCMODE != os.O_RDONLY
+                if is_written and path.is_relative_to(top) and _is_output(path.relative_to(top), outputs):
+                    found.add(str(path.relative_to(top)))
+        return sorted(found)
 
     def share_with_first_call(self, target: str) -> bool:
         """Links the files among those that the call leaves, so that its user hears of them. Returns whether it has."""
@@ -98,10 +110,9 @@ class PreparedFiles:
 
 
 def _is_output(path: PurePath, outputs: Sequence[str]) -> bool:
-    """Errs towards yes: the patterns of a project's job start in any of its directories."""
-    names = [f"/{each}" for each in (path, *path.parents) if each.name]
-    patterns = (os.path.normpath(pattern).replace("**/", "") for pattern in outputs)
-    return any(pattern == "." or fnmatchcase(name, f"*/{pattern}") for pattern in patterns for name in names)
+    """Returns whether a glob matches a path, or a directory above it."""
+    names = [str(each) for each in (path, *path.parents) if each.name]
+    return any(matches(name, glob) for glob in outputs for name in names)
 
 
 def _move(source: str, target: str) -> None:

@@ -263,9 +263,7 @@ class Worker:
     def _answer(self, task: WorkerTask, outcome: Outcome, usage: tuple[float, int] | None, started_at: float) -> None:
         ref = task.job, task.task, task.attempt
         if self._dropped is not None and (warning := self._dropped.after_call()):
-            self._say("dropped", ref, warning)
-            with suppress(OSError):  # The function has closed its standard error.
-                os.write(2, os.fsencode(f"depalma: {warning}\n"))
+            self._warn_of_lost_files(ref, warning)
         wrote = False
         if self._output.end_task():
             wrote = self._output.keep(f"{self.root}/output/{task.job}/{task.task}.{task.attempt}")
@@ -281,6 +279,11 @@ class Worker:
             left_files |= self._prepared.share_with_first_call(task.keep_scratch)
         self._tell_modules()
         self._say("ended", ref, tuple(outcome), usage, started_at, time(), wrote, left_files)
+
+    def _warn_of_lost_files(self, ref: tuple[int, int, int], warning: str) -> None:
+        self._say("dropped", ref, warning)
+        with suppress(OSError):  # The function has closed its standard error.
+            os.write(2, os.fsencode(f"depalma: {warning}\n"))
 
     def _is_clean(self, change: str | None) -> bool:
         """Takes the result of a check, and tells the agent of a change."""
@@ -387,6 +390,12 @@ class Worker:
             self._say("preparing", ref, "")
         checkpoint = job.environment.get(CHECKPOINT_VARIABLE, "")
         in_scratch.note(job.outputs, checkpoint)
+        if job.outputs and not job.has_one_task and (still_open := in_scratch.open_outputs(job.outputs)):
+            self._warn_of_lost_files(
+                ref,
+                f"{name} keeps {still_open[0]} open, but as an output the file leaves with this call. "
+                "What later calls write to it is lost; open it in each call",
+            )
         if self._project and in_project is not None:
             in_project.note(job.outputs)
             self._project.spared = in_project.files
