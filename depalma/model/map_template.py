@@ -259,6 +259,7 @@ class _ShellText:
     def __init__(self) -> None:
         self._open = [""]
         self._is_at_start = True
+        self._is_in_comment = False
 
     @property
     def quote(self) -> str:
@@ -270,7 +271,9 @@ class _ShellText:
         while position < len(text):
             sign, inner = text[position], self._open[-1]
             begins_word = text[position - 1].isspace() if position else is_at_start
-            if sign == (")" if inner.startswith("(") else inner[-1:]):
+            if self._is_in_comment:
+                self._is_in_comment = sign != "\n"
+            elif sign == (")" if inner.startswith("(") else inner[-1:]):
                 self._open.pop()
             elif inner == "'":
                 pass
@@ -289,7 +292,7 @@ class _ShellText:
                 position += 1
             elif sign == "`" or (sign in "'\"(" and inner != '"'):
                 self._open.append("((" if (sign, inner) == ("(", "((") else sign)
-            elif sign == "#" and not self.quote and begins_word and "\n" in text[position:]:
-                position = text.index("\n", position)
+            elif sign == "#" and not self.quote and begins_word:
+                self._is_in_comment = True
             position += 1
         return text

@@ -101,7 +101,22 @@ def may_need_expanding(line: str) -> bool:
     _first, *further_lines = code.split("\n")
     has_second_command = not all(names_no_program(further.strip()) for further in further_lines)
     # `~db` is one of Hydra's settings; `~ada/runs` counts as syntax.
-    return has_second_command or bool(re.search(r"(?<!\S)[^\s=]*(?:[?\[(]|~(?!\w)|\{[^{}]*(?:,|\.\.)\S)", code))
+    has_pattern = re.search(r"(?<!\S)[^\s=]*(?:[?\[(]|~(?!\w)|\{[^{}]*(?:,|\.\.)\S)", code)
+    # After the `=` of a setting, only braces with a colon are taken for one of Hydra's dictionaries.
+    has_list = re.search(r"\{(?=[^\s{}]*(?:,|\.\.))[^\s{}:]*\}", code)
+    return bool(has_second_command or has_pattern or has_list)
+
+
+def has_operators(line: str) -> bool:
+    """Returns whether a line redirects a stream or has more than one command."""
+    code, _ = _without_literal_text(line)
+    return bool(re.search(r"[|&;<>\n]", code))
+
+
+def expanded_part(line: str) -> str:
+    """Returns the part of a line in which a shell expands variables: all but comments and single quotes."""
+    _, expanded = _without_literal_text(line)
+    return expanded
 
 
 def shell_syntax(line: str) -> str:

@@ -7,13 +7,15 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import lru_cache
 
 from depalma.model.jobs import SCRIPT_START, JobSpec, shown_argv
-from depalma.model.map_template import ASSIGN, REPLACEMENT, original_line
+from depalma.model.map_template import ASSIGN, REPLACEMENT, VARIABLE, original_line
 from depalma.model.shell_lines import (
     begins_with_argument,
+    expanded_part,
+    has_operators,
     may_need_expanding,
     names_no_program,
     shell_for,
@@ -31,6 +33,7 @@ _ALSO_SUBCOMMANDS = ("eval", "export", "help", "set", "test")
 #: What follows the shell line in the `argv` of a map.
 _MAP_ARGUMENTS = ("sh", "{}")
 _EXEC_SCRIPT = shlex.join(["exec", *SCRIPT_START]) + " "
+_WITHOUT_ASSIGNMENTS = f"write it without {ASSIGN.strip()} and with {{1}}, {{2}} and so on"
 #: Longer lines are not analysed, because a list shows thousands of jobs.
 _MAX_CHARACTERS = 2_000
 
@@ -54,17 +57,25 @@ def shell_line(spec: JobSpec) -> str:
 def _unwrapped(argv: tuple[str, ...], *, has_one_column: bool) -> str:
     shell, _, line, *map_arguments = argv
     if map_arguments:
-        return original_line(line, has_one_column=has_one_column).removeprefix(_EXEC_SCRIPT).removeprefix("exec ")
+        typed = original_line(line, has_one_column=has_one_column)
+        return typed.removeprefix(_EXEC_SCRIPT).removeprefix("exec ") if _maps_program(argv) else typed
     return line if shell == "/bin/sh" or shell_for(line) == shell else ""
 
 
 def is_shell_line(spec: JobSpec) -> bool:
     """Returns whether the command was typed as a line for a shell, rather than as words."""
-    return bool(shell_line(spec)) and not _maps_program(spec)
+    return bool(shell_line(spec)) and not _maps_program(spec.argv)
 
 
-def _maps_program(spec: JobSpec) -> bool:
-    return spec.argv[3:] == _MAP_ARGUMENTS and spec.argv[2].removeprefix(ASSIGN).startswith("exec ")
+def _maps_program(argv: tuple[str, ...]) -> bool:
+    """Returns whether `map` has made a shell line of words. An `exec` with a redirection is the user's own."""
+    line = _mapped_line(argv)
+    return line.startswith("exec ") and not has_operators(line)
+
+
+def _mapped_line(argv: tuple[str, ...]) -> str:
+    """Returns the shell line of a map, with variables for its values; empty for any other command."""
+    return argv[2].removeprefix(ASSIGN) if argv[3:] == _MAP_ARGUMENTS else ""
 
 
 def has_script(spec: JobSpec) -> bool:
@@ -84,14 +95,17 @@ def edited_command(spec: JobSpec, text: str, *, has_image: bool) -> TypedCommand
     if text == earlier:
         return spec.argv
     keeps_script = has_script(spec) and text.split()[0] == earlier.split()[0] and SCRIPT_START[2] not in text
-    was_program = _maps_program(spec)
+    was_program = _maps_program(spec.argv)
+    has_assignments = ASSIGN in text and spec.arguments is not None
+    if has_assignments and len(REPLACEMENT.findall(text)) > len(REPLACEMENT.findall(earlier)):  # Nothing fills these.
+        raise ValueError(_WITHOUT_ASSIGNMENTS)
     if has_image and not keeps_script and (words := _words_in_image(text, "" if is_shell_line(spec) else earlier)):
         return words
     words = _plain_words(text)
     if words and (not shell_line(spec) or (was_program and not REPLACEMENT.search(text))):
         return (*SCRIPT_START, *words) if keeps_script else words
-    if ASSIGN in text and spec.arguments is not None:  # It would run the values as commands.
-        raise ValueError(f"write it without {ASSIGN.strip()} and with {{1}}, {{2}} and so on")
+    if has_assignments:  # It would run the values as commands.
+        raise ValueError(_WITHOUT_ASSIGNMENTS)
     if keeps_script:
         text = f"{shlex.join(SCRIPT_START)} {text}"
     # Without `exec` the shell would stay as the task's first process, and get the signals that are for the program.
@@ -134,6 +148,21 @@ def warning_of_reading(earlier: JobSpec, text: str, command: TypedCommand) -> st
     return ""
 
 
+def warnings_of_edit(earlier: JobSpec, text: str | None, copy: JobSpec) -> Iterator[str]:
+    """Yields a sentence for each way in which a new command can succeed without the work that was meant.
+
+    `text` is the edited `command_line`; None if the command came as words.
+    """
+    if text and has_script(earlier) and SCRIPT_START[2] not in text:
+        # The web page names a script `script`, which is also a program of most distributions.
+        name = command_line(earlier).split()[0]
+        if name in re.split(r"[\s|&;()`]+", text.strip())[1:]:
+            yield f"{name} is the script of the job only as the first word; elsewhere it is another program or file"
+    line, value = _mapped_line(copy.argv), rf"\$1|{VARIABLE}"
+    if re.search(value, line) and not re.search(value, expanded_part(line)):
+        yield "the values of the tasks fall into a comment, so all tasks do the same; put {} before the #"
+
+
 def _start_of(text: str) -> str:
     """Returns the first word of a text; of a setting only its name, with the `=`."""
     return "".join(re.findall(r"^[^\s=]*=?", text))
@@ -146,9 +175,12 @@ def command_in(argv: tuple[str, ...]) -> TypedCommand:
     return line if is_wrapped and not REPLACEMENT.search(line) else argv
 
 
-def argv_of(command: TypedCommand) -> tuple[str, ...]:
-    """Returns the `argv` for tasks that have no arguments."""
-    return (shell_for(command), "-c", command) if isinstance(command, str) else command
+def argv_of(command: TypedCommand, edited: tuple[str, ...] = ()) -> tuple[str, ...]:
+    """Returns the `argv` for tasks that have no arguments. `edited` is the `argv` of which the command is an edit."""
+    if not isinstance(command, str):
+        return command
+    # Bash stays even if the line no longer needs it, since it may have activated an environment through BASH_ENV.
+    return "bash" if edited[:2] == ("bash", "-c") else shell_for(command), "-c", command
 
 
 def _plain_words(text: str) -> tuple[str, ...]:

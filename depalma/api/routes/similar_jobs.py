@@ -53,6 +53,7 @@ from depalma.model.typed_commands import (
     has_script,
     shell_line,
     warning_of_reading,
+    warnings_of_edit,
 )
 from depalma.state.jobs import Job
 from depalma.state.queue.gangs import checkpoint_owner
@@ -157,7 +158,9 @@ async def _with_new_command(api: Api, earlier: JobSpec, copy: JobSpec, wanted: S
     words = command.split() if isinstance(command, str) else command
     if earlier.argv == (IMAGE_COMMAND,) and IMAGE_COMMAND in words and len(words) > 1:
         raise ValueError(f"{IMAGE_COMMAND} stands for the image's own command only when alone; write out all its words")
-    return await _fitted_to_arguments(api, earlier, copy, wanted, command), warning
+    copy = await _fitted_to_arguments(api, earlier, copy, wanted, command)
+    further = await api.in_thread(lambda: list(warnings_of_edit(earlier, line, copy)))
+    return copy, "; ".join(filter(None, [warning, *further]))
 
 
 def _may_have_entry_point(spec: JobSpec) -> bool:
@@ -171,7 +174,8 @@ async def _fitted_to_arguments(
     api: Api, earlier: JobSpec, copy: JobSpec, wanted: SimilarJob, command: TypedCommand
 ) -> JobSpec:
     """Returns the copy with a command whose replacement strings fit its arguments. Errors: ValueError."""
-    copy = replace(copy, argv=await api.in_thread(partial(argv_of, command)))
+    edited = () if wanted.command_line is None else earlier.argv
+    copy = replace(copy, argv=await api.in_thread(partial(argv_of, command, edited)))
     is_map = earlier.kind == "command" and (copy.arguments is not None or copy.open)
     if not is_map or command == earlier.argv or has_assignments(copy.argv):
         return copy

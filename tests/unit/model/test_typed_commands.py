@@ -20,7 +20,7 @@ from depalma.model.jobs import SCRIPT_START
 from depalma.model.map_copies import mapped_again
 from depalma.model.map_template import Template
 from depalma.model.shell_lines import is_argument, is_several_arguments
-from depalma.model.typed_commands import command_line, edited_command, warning_of_reading
+from depalma.model.typed_commands import argv_of, command_line, edited_command, warning_of_reading, warnings_of_edit
 from tests.support.seeds import SEED
 
 IMAGE = Image(reference="tool")
@@ -123,6 +123,7 @@ def test_plain_words_after_eval_or_test_are_arguments(earlier: tuple[str, ...], 
         (("mkdir", "out"), "mkdir ~ada/runs", "a shell runs"),
         (("--lr", "1"), "--lr 2 --out ~", "these words"),
         (("--lr", "1"), "--lr 2 --seeds {1..3}", "these words"),
+        (("--lr", "1"), "--lr 2 --seed={1..3}", "these words"),
         (("train", "lr=1"), "eval lr=2", ""),
         (("lr=1", "data.csv"), "lr=2 data.csv", ""),
         (("lr=1",), "wd=2 --fast", ""),
@@ -134,7 +135,9 @@ def test_an_edit_that_could_mean_two_things_gets_a_warning(earlier: tuple[str, .
     assert said.startswith(warning) if warning else not said
 
 
-@pytest.mark.parametrize("text", ["ls [ab].txt", "ls a?", "ls {a,b}", "ls ~", "ls '/bin'/s?", "ls\nls"])
+@pytest.mark.parametrize(
+    "text", ["ls [ab].txt", "ls a?", "ls {a,b}", "ls lr=1/{a,b}", "ls ~", "ls '/bin'/s?", "ls\nls"]
+)
 def test_patterns_after_an_edited_program_need_a_shell(text: str) -> None:
     assert edited_in_image(("ls",), text) == text
 
@@ -196,6 +199,51 @@ def test_an_edited_script_is_started_once_and_without_a_needless_shell() -> None
     assert edited_command(job, "t.sh 5", has_image=False) == (*SCRIPT_START, "t.sh", "5")
     piped = JobSpec(kind="command", argv=edited_argv(job, "t.sh {} | wc"), arguments=job.arguments)
     assert edited_argv(piped, command_line(piped) + " -l") == edited_argv(job, "t.sh {} | wc -l")
+
+
+@pytest.mark.parametrize("text", ["SEED=2 script", "time script", "# again\nscript", "script a;script b"])
+def test_the_name_of_a_script_later_in_an_edit_gets_a_warning(text: str) -> None:
+    job = JobSpec(kind="command", argv=(*SCRIPT_START, "script"))
+
+    def warnings(edit: str) -> str:
+        copy = replace(job, argv=argv_of(edited_command(job, edit, has_image=False)))
+        return "".join(warnings_of_edit(job, edit, copy))
+
+    assert "only as the first word" in warnings(text)
+    assert not warnings("script --name=script script.log")
+
+
+@pytest.mark.parametrize("columns", [1, 2])
+@pytest.mark.parametrize(("text", "is_warned"), [("a # b", True), ("a # {}", True), ("a {} # b", False)])
+def test_values_that_end_up_in_a_comment_get_a_warning(columns: int, text: str, is_warned: bool) -> None:
+    job = map_job(["a {} | b"], columns)
+    assert any(warnings_of_edit(job, text, replace(job, argv=edited_argv(job, text)))) == is_warned
+
+
+@pytest.mark.parametrize("line", ["# {} didn't work\necho {}", 'true # {} is "{}\necho {}', "echo {} # it's {}"])
+def test_a_quote_in_a_comment_of_a_map_opens_nothing(line: str) -> None:
+    assert subprocess.check_output([*map_job([line]).argv[:-1], "a  b"]) == b"a  b\n"
+
+
+@pytest.mark.parametrize("columns", [1, 2])
+def test_the_exec_of_a_user_stays_in_a_map(columns: int) -> None:
+    line = "exec > {1}.log 2>&1; tool --lr 1" if columns > 1 else "exec > {}.log 2>&1; tool --lr 1"
+    job = map_job([line], columns)
+    assert command_line(job) == line
+    assert edited_argv(job, f"{line}0") == map_job([f"{line}0"], columns).argv
+
+
+@pytest.mark.parametrize("has_image", [False, True])
+def test_no_replacement_string_can_be_added_to_the_assignments_of_a_map(has_image: bool) -> None:
+    job = map_job(["tool {1}\ntool {2}"], 2)
+    assert edited_command(job, command_line(job).replace("tool", "tool -v"), has_image=has_image)
+    with pytest.raises(ValueError, match="without eval"):
+        edited_command(job, command_line(job).replace("tool", "tool {.}"), has_image=has_image)
+
+
+def test_an_edited_line_of_bash_stays_with_bash() -> None:
+    assert argv_of("train", ("bash", "-c", "time train")) == ("bash", "-c", "train")
+    assert argv_of("train", ("/bin/sh", "-c", "train | wc")) == ("/bin/sh", "-c", "train")
 
 
 def test_random_lines_of_maps_come_back() -> None:
