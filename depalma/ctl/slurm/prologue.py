@@ -98,7 +98,7 @@ def variables(slurm: Translation, spec: Mapping[str, Any]) -> dict[str, str]:
         cpus_of_task = cpus if has_own_cpus and tasks_by_node[0] == 1 else slurm.cpus_per_task
         found["cpus-per-task"] = cpus_of_task
     # Slurm sets these only on request. Lightning takes SLURM_NTASKS to mean that srun starts its processes.
-    if any(name.startswith("ntasks") for name in values):
+    if values.keys() & {"ntasks", "ntasks-per-node", "ntasks-per-gpu"}:
         found["ntasks"] = found["nprocs"] = slurm.tasks
     elif not has_own_cpus and cpus // cpus_of_task > tasks_by_node[0]:
         # Slurm counts a task for each CPU then, and `mpirun` starts so many, but `srun` only one on each node.

@@ -50,8 +50,9 @@ join_nodes() {
     # MPICH's mpirun would send all ranks this machine's name and variables, with its GPUs. srun gives them their own.
     [ -z "$DEPALMA_GANG_INTERFACE" ] || export HYDRA_IFACE="${HYDRA_IFACE-$DEPALMA_GANG_INTERFACE}"
     export HYDRA_ENV="${HYDRA_ENV-none}"
-    # Open MPI would bind the ranks of all jobs to the first cores.
+    # Open MPI would bind the ranks of all jobs to the first cores. Version 5 reads only the second name.
     export OMPI_MCA_hwloc_base_binding_policy="${OMPI_MCA_hwloc_base_binding_policy-none}"
+    export PRTE_MCA_hwloc_default_binding_policy="${PRTE_MCA_hwloc_default_binding_policy-$OMPI_MCA_hwloc_base_binding_policy}"
     set -- "$DEPALMA_PYTHON" -I -S "$_d_bin/steps.pyz" stepd
     [ "$DEPALMA_GANG_RANK" = 0 ] || exec "$@"
     # The daemon is no child of the script, whose `wait` would wait for it.

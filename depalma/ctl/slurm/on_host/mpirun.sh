@@ -2,6 +2,7 @@
 # `mpirun` and `mpiexec` in a job whose nodes work in directories with different paths. The real ones would send their
 # own path to all nodes. But srun starts their daemons in the right directory, so ranks only have to stay there.
 # It is started by bash because sh would drop exported functions, but without-bash/ needs it to be POSIX.
+_d_options=$- # With an exported SHELLOPTS these are the script's options, and the ranks get them back.
 set +eu
 _d_here=/proc/self/cwd _d_stays=yes
 case " $* " in
@@ -20,6 +21,8 @@ if [ -n "$_d_stays" ]; then
     set -- -wdir "$_d_here" "$@"
 fi
 _d_rest=$PATH:
+case $_d_options in *e*) set -e ;; esac
+case $_d_options in *u*) set -u ;; esac
 while [ -n "$_d_rest" ]; do
     _d_directory=${_d_rest%%:*} _d_rest=${_d_rest#*:}
     _d_real=${_d_directory:-.}/${0##*/}

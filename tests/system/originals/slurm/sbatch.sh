@@ -345,3 +345,7 @@ sbatch_killed_script() {
     batch <<<'kill -KILL $$'
     status sbatch -QW -o /dev/null --wrap 'kill -SEGV $$'
 }
+
+sbatch_whole_nodes_with_tasks_per_core() {
+    batch --nodes=2 --exclusive --ntasks-per-core=1 <<<'variables NTASKS TASKS_PER_NODE'
+}

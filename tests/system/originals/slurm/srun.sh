@@ -326,3 +326,12 @@ CUDA_VISIBLE_DEVICES= srun printenv CUDA_VISIBLE_DEVICES
 srun env CUDA_VISIBLE_DEVICES=1 printenv CUDA_VISIBLE_DEVICES
 END
 }
+
+step_with_exported_shell_options() {
+    batch <<'END'
+set -eu
+export SHELLOPTS
+srun bash -c 'false; echo went on' || echo "exit $?"
+srun bash -c 'echo "<$missing>"' || echo failed
+END
+}
