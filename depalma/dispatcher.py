@@ -38,7 +38,7 @@ from depalma.model import AttemptRef
 from depalma.scheduler import kept_workers
 from depalma.scheduler.backfill import reserve
 from depalma.scheduler.call_series import series_of
-from depalma.scheduler.data_locality import data_of
+from depalma.scheduler.data_locality import data_of, hosts_with_workers
 from depalma.scheduler.fair_share import UNKNOWN_S, FairShare, PriorityQueue, QueueCursor
 from depalma.scheduler.gangs import could_start, gang_command, hold, room_at
 from depalma.scheduler.lent_slots import keeping_slots, slots_by_host, waiting_tasks
@@ -578,7 +578,9 @@ class _Round:
         return choices
 
     def _near(self, job: Job, request: ResourceRequest, choices: list[Choice]) -> list[Choice]:
-        """Returns the heap of the candidates that hold a job's data; empty if it has none that matters."""
+        """Returns the heap of the candidates that hold a job's workers or data; empty if none of that matters."""
+        if hosts := hosts_with_workers(job):
+            return sorted(choice(entry[5], request) for entry in choices if entry[5].host.name in hosts)
         data = data_of(job.spec)
         if not data:
             return []

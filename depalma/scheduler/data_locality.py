@@ -1,4 +1,4 @@
-"""Prefers hosts that already hold a job's files, among those that are equally good otherwise. [pure]
+"""Prefers hosts that already hold a job's files or workers, among those that are equally good otherwise. [pure]
 
 Large files are fetched once a host and kept there. The leader knows what each host was told to fetch. It is a
 preference only, so a mistake costs nothing.
@@ -8,9 +8,13 @@ from __future__ import annotations
 
 from depalma.model import JobSpec
 from depalma.model.attachments import attached_to, table_of
+from depalma.model.kept_state import private_name
+from depalma.state.jobs import Job
 
 #: Smaller files are not worth filling hosts unevenly.
 LEAST_BYTES = 1 << 20
+#: So many of a job's last calls tell where its workers are.
+_RECENT_CALLS = 1000
 
 
 def data_of(spec: JobSpec) -> tuple[str, ...]:
@@ -25,3 +29,15 @@ def data_of(spec: JobSpec) -> tuple[str, ...]:
             files += (payload.digest,)
     table = table_of(spec.function_pickle.inline) if spec.function_pickle else ()
     return files + attached_to(table, 0).data if table else files
+
+
+def hosts_with_workers(job: Job) -> set[str]:
+    """Returns the hosts that have run the initializer or `setup` of a job whose number of workers is limited.
+
+    A call on any other host would start one more worker, whose state begins anew. Workers that hold GPUs or memory are
+    left out: the state knows each of them, and `scheduler/kept_workers.py` gives them their calls.
+    """
+    if not job.spec.max_running or job.request.pool or not private_name(job.spec.env):
+        return set()
+    recent = job.done.outcomes_in(max(0, job.done.rows - _RECENT_CALLS), job.done.rows)
+    return {outcome.host for outcome in recent if outcome.host}

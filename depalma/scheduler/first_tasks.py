@@ -16,7 +16,7 @@ from depalma.model import JobSpec, Report
 from depalma.model.environments import environment_key
 from depalma.model.nesting import PARENT
 from depalma.model.sources import SourceGroup
-from depalma.scheduler.data_locality import LEAST_BYTES, data_of
+from depalma.scheduler.data_locality import LEAST_BYTES, data_of, hosts_with_workers
 from depalma.scheduler.kept_workers import idle_workers
 from depalma.scheduler.near_results import large_results
 from depalma.scheduler.placement import HostOffer, HostPool, choice
@@ -61,6 +61,8 @@ class FirstTasks:
         else:
             job = state.jobs.get(command.job)
             if job is None or command.sources or job.queued or job.held or job.suspension or job.waits:
+                return []
+            if hosts_with_workers(job):
                 return []
             spec, request = job.spec, job.request
             job_id, first, count, running = job.id, job.first + job.total, command.count, len(job.running)
@@ -135,7 +137,7 @@ def _released_by(state: ClusterState, report: Report) -> tuple[Job, SourceGroup]
     if source.queued > source.blocked or job.queued > job.blocked:  # These wait for their job's `max_running`.
         return None
     is_released = group.count == 1 and len(job.sources.missing[waiter.group]) == 1
-    return (job, group) if is_released and _is_plain(job.spec) else None
+    return (job, group) if is_released and _is_plain(job.spec) and not hosts_with_workers(job) else None
 
 
 def _is_plain(spec: JobSpec) -> bool:
