@@ -25,6 +25,8 @@ _OF_WORKERS = {"initializer", "initargs"}
 _WITHOUT_EFFECT_ON_RESULTS = {
     "context", "idle_worker_timeout", "max_nbytes", "mmap_mode", "prefer", "require", "temp_folder", "verbose",
 }  # fmt: skip
+#: With loky, calls share such an array with their caller, and joblib's manual collects results in that way.
+_WRITES_ARE_LOST = "calls get a copy of a writable memmap, so what they write to it is lost; return their results"
 
 
 class DepalmaBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
@@ -87,8 +89,9 @@ class DepalmaBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mi
         future: Future[Any]
         before = steady_arrays.set(self._arrays)
         try:
-            _warn_of_writable_maps(func)
             future = self._executor_of(callback.parallel).submit(func)
+            if self._arrays.has_writable_map:
+                warnings.warn(_WRITES_ARE_LOST, stacklevel=1)
         except Exception as error:  # joblib also submits from callbacks, where nobody would see it
             future = Future()
             future.set_exception(error)
@@ -134,12 +137,3 @@ class DepalmaBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mi
                 options["env"] = {**threads, **options.get("env", {})}
             self._executors[parallel] = Executor(self._client or newest_open_client(), **options)
         return self._executors[parallel]
-
-
-def _warn_of_writable_maps(batch: object) -> None:
-    """With loky, calls share such an array with their caller, and joblib's manual collects results in that way."""
-    for _function, args, kwargs in getattr(batch, "items", ()):
-        for value in (*args, *kwargs.values()):
-            if type(value).__name__ == "memmap" and getattr(value, "mode", None) in ("r+", "w+"):
-                text = "calls get a copy of a writable memmap, so what they write to it is lost; return their results"
-                warnings.warn(text, stacklevel=2)

@@ -127,7 +127,7 @@ def _dumps_by_value(value: object, stored: bool, extras: Extras | None, *, has_s
 
     dump = _Dump(stored)
     pickler = by_value.Pickler(dump, PROTOCOL, buffer_callback=dump.stays_inside)
-    pickler.reduce_first = dump.reduce_nested
+    pickler.reduce_first = dump.reduce_object
     pickler.extras = pickler.wanted_extras = extras or by_value.Extras()
     pickler.dump(value)
     if pickler.wanted_extras != pickler.extras:
@@ -217,6 +217,11 @@ class _Dump:
         packed.extras = self.extras
         return packed
 
+    def reduce_object(self, value: Any) -> tuple[Any, ...] | None:
+        """Does what `reduce_nested` does, for an object that may also be an array."""
+        _note_if_array(value)
+        return self.reduce_nested(value)
+
     def reduce_nested(self, value: Any, *, with_step: bool = True) -> tuple[Any, ...] | None:
         """Returns the reduction of a value that was pickled before, or of a future; None for any other."""
         if issubclass(type(value), FutureArgument):
@@ -287,6 +292,13 @@ class _Dump:
         return packed
 
 
+def _note_if_array(value: object) -> None:
+    if type(value).__module__ == "numpy" and type(value).__name__ in ("ndarray", "memmap"):
+        steady = steady_arrays.get()
+        if steady is not None:
+            steady.note(value)
+
+
 def _without_frames(written: list[Any]) -> Iterator[memoryview]:
     """Yields what a pickler wrote, without the FRAME opcodes: they are optional, and move with every byte before them.
 
@@ -315,6 +327,7 @@ class _PlainPickler(pickle.Pickler):
             if isinstance(value, FutureArgument) or value._step == "stored_value":
                 raise pickle.PicklingError("the value may have definitions, which need the function to be loaded first")
             return self.found.reduce_nested(value, with_step=False)
+        _note_if_array(value)
         module = getattr(value, "__module__", None)
         if type(module) is str:
             if module == "__main__":

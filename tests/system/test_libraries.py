@@ -154,9 +154,17 @@ def test_the_fixture_gives_each_test_free_slots(python, tmp_path):
     assert "2 passed" in python("-m", "pytest", "-q", "--basetemp=temporary").stdout
 
 
-def test_joblib_warns_that_writes_to_a_memmap_are_lost(joblib, tmp_path):
+@pytest.mark.parametrize("place", ["argument", "dictionary", "closure", "view"])
+def test_joblib_warns_that_writes_to_a_memmap_are_lost(joblib, tmp_path, place):
     import numpy
 
     output = numpy.memmap(tmp_path / "output", shape=2, mode="w+")
+    call = {
+        "argument": joblib.delayed(len)(output),
+        "dictionary": joblib.delayed(len)({"output": output, "step": 1}),
+        "closure": joblib.delayed(lambda: len(output))(),
+        "view": joblib.delayed(len)(numpy.asarray(output)[:2]),
+    }[place]
     with pytest.warns(UserWarning, match="writable memmap"):
-        assert joblib.Parallel(2)(joblib.delayed(len)(output) for _ in range(2)) == [2, 2]
+        assert joblib.Parallel(2)([call, call]) == [2, 2]
+    assert joblib.Parallel(2)([joblib.delayed(len)(output.copy())] * 2) == [2, 2]

@@ -234,6 +234,90 @@ def initializer_changes_a_class(_here):
         return [executor.submit(function, 0).result() for function in (read_names, count_names, read_names)]
 
 
+temperature, CONFIG = 1, {"scale": 1}
+
+
+class Sampler:
+    options: ClassVar = {"module": os, "scale": 1}
+
+    def predict(self, number):
+        global count
+        count += 1
+        return number * temperature
+
+
+def load_sampler():
+    global model
+    model = Sampler()
+    CONFIG["scale"] = Sampler.options["scale"] = scale_by_attribute.scale = 5
+
+
+def sample_at(chosen):
+    global temperature, count
+    temperature, count = chosen, 0
+    return model.predict(10), count
+
+
+def sample_above(chosen):
+    return sample_at(chosen + 100)
+
+
+@program
+def an_object_of_the_initializer_shares_the_globals_of_calls(_here):
+    with pool(initializer=load_sampler) as executor:
+        return [list(executor.map(each, [2, 3])) for each in (sample_at, sample_above, sample_at, partial(sample_at))]
+
+
+def scale_by_default(number, config=CONFIG):
+    return number * config["scale"]
+
+
+def scale_by_attribute(number):
+    return number * getattr(scale_by_attribute, "scale", 1)
+
+
+class Scaler:
+    config = CONFIG
+
+
+def scale_by_class(number):
+    return number * Scaler.config["scale"], Sampler.options["scale"]
+
+
+@program
+def changes_of_the_initializer_show_by_every_way(_here):
+    with pool(initializer=load_sampler) as executor:
+        functions = [scale_by_default, scale_by_attribute, scale_by_class, scale_negated] * 2
+        return [executor.submit(function, 2).result() for function in functions]
+
+
+def scale_negated(number):
+    return scale_by_class(-number)
+
+
+def configure_by_class():
+    Scaler.config["scale"] = 3
+
+
+@program
+def the_initializer_changes_a_global_through_a_class(_here):
+    return once(scale_by_default, 2, initializer=configure_by_class)
+
+
+def replace_config():
+    global CONFIG
+    CONFIG = {"scale": 7}
+
+
+def both_configs(config=CONFIG):
+    return config, CONFIG, Scaler.config
+
+
+@program
+def the_initializer_replaces_a_global_that_is_a_default(_here):
+    return once(both_configs, initializer=replace_config)
+
+
 # ---------------------------------------------------------------- the end of a worker
 
 
