@@ -253,6 +253,10 @@ class _PlainWord:
         return shlex.quote(text) if text else ""
 
 
+#: What ends each kind of quote or bracket; nothing ends the line itself.
+_CLOSERS = {"": "", "'": "'", "$'": "'", '"': '"', "`": "`", "(": ")", "((": ")", "${": "}"}
+
+
 class _ShellText:
     """The text around the values in a shell line; follows which quotes are open."""
 
@@ -270,11 +274,12 @@ class _ShellText:
         position, is_at_start, self._is_at_start = 0, self._is_at_start, False
         while position < len(text):
             sign, inner = text[position], self._open[-1]
-            begins_word = text[position - 1].isspace() if position else is_at_start
-            if self._is_in_comment:
+            begins_word, is_at_start = is_at_start, sign in " \t\n;&|"
+            if self._is_in_comment and (sign, inner) != ("`", "`"):
                 self._is_in_comment = sign != "\n"
-            elif sign == (")" if inner.startswith("(") else inner[-1:]):
+            elif sign == _CLOSERS[inner]:
                 self._open.pop()
+                self._is_in_comment = False
             elif inner == "'":
                 pass
             elif inner == "$'":
@@ -290,9 +295,11 @@ class _ShellText:
             elif text.startswith("$(", position):
                 self._open.append("((" if text.startswith("$((", position) else "(")
                 position += 1
+            elif text.startswith("${", position) and not self.quote:
+                self._open.append("${")
             elif sign == "`" or (sign in "'\"(" and inner != '"'):
                 self._open.append("((" if (sign, inner) == ("(", "((") else sign)
-            elif sign == "#" and not self.quote and begins_word:
+            elif sign == "#" and begins_word and inner in ("", "(", "`"):
                 self._is_in_comment = True
             position += 1
         return text

@@ -33,7 +33,9 @@ _ALSO_SUBCOMMANDS = ("eval", "export", "help", "set", "test")
 #: What follows the shell line in the `argv` of a map.
 _MAP_ARGUMENTS = ("sh", "{}")
 _EXEC_SCRIPT = shlex.join(["exec", *SCRIPT_START]) + " "
-_WITHOUT_ASSIGNMENTS = f"write it without {ASSIGN.strip()} and with {{1}}, {{2}} and so on"
+_WRITE_THE_LINE = f"write only the line, without {ASSIGN.strip()} or a shell around it, and with {{1}}, {{2}} and so on"
+#: Any replacement string, also one with the heading of a column.
+_BRACES = re.compile(r"(?<!\$)\{[^\s{},]*\}")
 #: Longer lines are not analysed, because a list shows thousands of jobs.
 _MAX_CHARACTERS = 2_000
 
@@ -94,18 +96,24 @@ def edited_command(spec: JobSpec, text: str, *, has_image: bool) -> TypedCommand
         raise ValueError("it is empty")
     if text == earlier:
         return spec.argv
-    keeps_script = has_script(spec) and text.split()[0] == earlier.split()[0] and SCRIPT_START[2] not in text
+    keeps_script = (
+        has_script(spec) and _rough_words(text)[0] == _rough_words(earlier)[0] and SCRIPT_START[2] not in text
+    )
     was_program = _maps_program(spec.argv)
     has_assignments = ASSIGN in text and spec.arguments is not None
-    if has_assignments and len(REPLACEMENT.findall(text)) > len(REPLACEMENT.findall(earlier)):  # Nothing fills these.
-        raise ValueError(_WITHOUT_ASSIGNMENTS)
+    # The line of a map is shown with its shell and variables if it cannot be turned back, as when it has line breaks.
+    has_shell_of_map = has_assignments or (
+        bool(_mapped_line(spec.argv)) and text.endswith(" ".join(("", *_MAP_ARGUMENTS)))
+    )
+    if has_shell_of_map and not shell_line(spec) and len(_BRACES.findall(text)) > len(_BRACES.findall(earlier)):
+        raise ValueError(_WRITE_THE_LINE)
     if has_image and not keeps_script and (words := _words_in_image(text, "" if is_shell_line(spec) else earlier)):
         return words
     words = _plain_words(text)
     if words and (not shell_line(spec) or (was_program and not REPLACEMENT.search(text))):
         return (*SCRIPT_START, *words) if keeps_script else words
     if has_assignments:  # It would run the values as commands.
-        raise ValueError(_WITHOUT_ASSIGNMENTS)
+        raise ValueError(_WRITE_THE_LINE)
     if keeps_script:
         text = f"{shlex.join(SCRIPT_START)} {text}"
     # Without `exec` the shell would stay as the task's first process, and get the signals that are for the program.
@@ -153,14 +161,30 @@ def warnings_of_edit(earlier: JobSpec, text: str | None, copy: JobSpec) -> Itera
 
     `text` is the edited `command_line`; None if the command came as words.
     """
-    if text and has_script(earlier) and SCRIPT_START[2] not in text:
-        # The web page names a script `script`, which is also a program of most distributions.
-        name = command_line(earlier).split()[0]
-        if name in re.split(r"[\s|&;()`]+", text.strip())[1:]:
-            yield f"{name} is the script of the job only as the first word; elsewhere it is another program or file"
+    if name := _script_name(earlier):
+        words = _rough_words(" ".join(shown_argv(copy)) if text is None else text.strip())
+        starts = 1 if has_script(copy) else 0
+        if words.count(name) > starts:
+            yield f"{name} is the job's script only as the first word of an edit; here it is another program or file"
+    argv = copy.argv
+    has_further_words = argv[:2] in _SHELLS and len(argv) > len(earlier.argv) and argv[:2] == earlier.argv[:2]
+    if has_further_words and not has_script(copy) and not re.search(r"\$\{?[0-9@*]", argv[2]):
+        yield f"{argv[0]} does not pass on the words after the quotes; put them inside"
     line, value = _mapped_line(copy.argv), rf"\$1|{VARIABLE}"
     if re.search(value, line) and not re.search(value, expanded_part(line)):
         yield "the values of the tasks fall into a comment, so all tasks do the same; put {} before the #"
+
+
+def _script_name(spec: JobSpec) -> str:
+    """Returns the name of the script that a command starts; empty if it starts none."""
+    if not has_script(spec):
+        return ""
+    return _rough_words(command_line(spec).removeprefix(f"{shlex.join(SCRIPT_START)} "))[0]
+
+
+def _rough_words(text: str) -> list[str]:
+    """Splits a text at blanks and operators, also within quotes."""
+    return re.split(r"[\s|&;<>()`]+", text)
 
 
 def _start_of(text: str) -> str:

@@ -213,6 +213,30 @@ def test_the_name_of_a_script_later_in_an_edit_gets_a_warning(text: str) -> None
     assert not warnings("script --name=script script.log")
 
 
+@pytest.mark.parametrize("text", ["t.sh; echo done", "t.sh|tee log", "t.sh>log"])
+def test_an_operator_may_follow_the_name_of_a_script_at_once(text: str) -> None:
+    job = JobSpec(kind="command", argv=(*SCRIPT_START, "t.sh"))
+    assert edited_command(job, text, has_image=False) == f"{shlex.join(SCRIPT_START)} {text}"
+
+
+def test_a_script_that_is_named_but_not_started_gets_a_warning() -> None:
+    job = JobSpec(kind="command", argv=(*SCRIPT_START, "t.sh"))
+    piped = replace(job, argv=argv_of(edited_command(job, "t.sh | wc", has_image=False)))
+    plain = replace(job, argv=("t.sh", "2"))
+    assert any(warnings_of_edit(job, None, plain))
+    assert any(warnings_of_edit(piped, "t.sh 2", plain))
+    assert not any(warnings_of_edit(piped, f"{command_line(piped)} -l", piped))
+    assert not any(warnings_of_edit(job, None, replace(job, argv=(*job.argv, "2"))))
+
+
+@pytest.mark.parametrize(("line", "is_warned"), [("train", True), ('train "$@"', False)])
+def test_words_after_the_quotes_of_a_shell_get_a_warning(line: str, is_warned: bool) -> None:
+    job = JobSpec(kind="command", argv=("bash", "-c", line))
+    text = f"{command_line(job)} --lr 2"
+    copy = replace(job, argv=argv_of(edited_command(job, text, has_image=False)))
+    assert any(warnings_of_edit(job, text, copy)) == is_warned
+
+
 @pytest.mark.parametrize("columns", [1, 2])
 @pytest.mark.parametrize(("text", "is_warned"), [("a # b", True), ("a # {}", True), ("a {} # b", False)])
 def test_values_that_end_up_in_a_comment_get_a_warning(columns: int, text: str, is_warned: bool) -> None:
@@ -220,7 +244,18 @@ def test_values_that_end_up_in_a_comment_get_a_warning(columns: int, text: str, 
     assert any(warnings_of_edit(job, text, replace(job, argv=edited_argv(job, text)))) == is_warned
 
 
-@pytest.mark.parametrize("line", ["# {} didn't work\necho {}", 'true # {} is "{}\necho {}', "echo {} # it's {}"])
+@pytest.mark.parametrize(
+    "line",
+    [
+        "# {} didn't work\necho {}",
+        'true # {} is "{}\necho {}',
+        "echo {} # it's {}",
+        "true;# didn't work\necho {}",
+        "echo ${none%% #*} '{}'",
+        'true run\\ #1; echo "{}"',
+        "echo ` # note` '{}'",
+    ],
+)
 def test_a_quote_in_a_comment_of_a_map_opens_nothing(line: str) -> None:
     assert subprocess.check_output([*map_job([line]).argv[:-1], "a  b"]) == b"a  b\n"
 
@@ -234,11 +269,14 @@ def test_the_exec_of_a_user_stays_in_a_map(columns: int) -> None:
 
 
 @pytest.mark.parametrize("has_image", [False, True])
-def test_no_replacement_string_can_be_added_to_the_assignments_of_a_map(has_image: bool) -> None:
-    job = map_job(["tool {1}\ntool {2}"], 2)
+@pytest.mark.parametrize(("columns", "added"), [(2, "{.}"), (2, "{lr}"), (1, "{}")])
+def test_no_replacement_string_can_be_added_within_the_shell_of_a_map(
+    has_image: bool, columns: int, added: str
+) -> None:
+    job = map_job(["tool {}\ntool"], columns)
     assert edited_command(job, command_line(job).replace("tool", "tool -v"), has_image=has_image)
     with pytest.raises(ValueError, match="without eval"):
-        edited_command(job, command_line(job).replace("tool", "tool {.}"), has_image=has_image)
+        edited_command(job, command_line(job).replace("tool", f"tool {added}"), has_image=has_image)
 
 
 def test_an_edited_line_of_bash_stays_with_bash() -> None:

@@ -46,7 +46,8 @@ export const hasDirectives = (text) => /^#(SBATCH|DEPALMA| \/\/\/ script)\b/m.te
 export async function programOf(text, file, packages) {
   const install = packages.length ? `pip install -q ${packages.map(quote).join(" ")} || exit; ` : "";
   if (!isScript(text, file)) return { argv: ["bash", "-c", install + text.trim()] };
-  const name = (file || "script").replace(/[^\w.-]/g, "_").slice(-80);
+  // No program has this name, so an edited command that misses the script fails. `script` would be one.
+  const name = (file || "pasted-script").replace(/[^\w.-]/g, "_").slice(-80);
   const suffix = Object.keys(BY_SUFFIX).find((ending) => name.toLowerCase().endsWith(`.${ending}`));
   const interpreter = /^\s*#! *(\S.*)/.exec(text)?.[1] ?? BY_SUFFIX[suffix] ?? "bash";
   const inputs = await archiveOf({
