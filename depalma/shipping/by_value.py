@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 import cloudpickle
 
 from depalma.shipping import class_parts, code_scan, import_scan, standard_objects
-from depalma.shipping.rebuilding import Applied, has_identity, step
+from depalma.shipping.rebuilding import Applied, step
 from depalma.shipping.standard_objects import Reduction
 
 #: Each `object()` is looked for in all modules, which takes milliseconds. More than so many are data.
@@ -104,9 +104,6 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         self.modules |= import_scan.in_code(code, function.__globals__.get("__package__") or "")
         _, fields = state
         fields["__globals__"].update(self._hidden_globals(function))
-        if function.__globals__ is self._script and (function.__defaults__ or function.__kwdefaults__):
-            values = [*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values()]
-            fields["__globals__"].update(self._globals_among(values))
         if type_parameters := getattr(function, "__type_params__", ()):
             fields["__type_params__"] = type_parameters
         self._allow_per_process(fields["__globals__"].values())
@@ -140,11 +137,6 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             names += code_scan.names_in_annotations(function.__annotations__.values())
         return {name: function.__globals__[name] for name in names if name in function.__globals__}
 
-    def _globals_among(self, values: Iterable[object]) -> dict[str, Any]:
-        """Returns the values that are globals of the script too. By their names, a worker finds the copy it has."""
-        ids = {id(value) for value in values if has_identity(value)}
-        return {name: value for name, value in list(self._script.items()) if id(value) in ids} if ids else {}
-
     def _reduce_class(self, cls: type, reduced: Reduction) -> Reduction:
         self.has_classes = True
         self._allow_per_process(vars(cls).values())
@@ -156,9 +148,6 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             names = code_scan.names_in_annotations(getattr(cls, "__annotations__", {}).values())
             used = {name: self._script[name] for name in names if name in self._script}
             companions.append(Applied(step("globals", dict), used))
-        data = (value for name, value in vars(cls).items() if not name.startswith("__"))
-        if cls.__module__ == "__main__" and (shared := self._globals_among(data)):
-            companions.append(Applied(step("globals", dict), shared))
         is_named = self._is_named(cls, cls.__qualname__)
         return class_parts.reduce_class(cls, reduced, is_named=is_named, companions=companions)
 

@@ -1,28 +1,33 @@
 """An executor's `initializer`: it comes with each call, and runs before the first one in each worker.
 
 Functions of a script are pickled with copies of their globals, one copy a pickle. So that a call sees what the
-initializer has set, both pickles have an *anchor*, an empty function that leads to their copy. The initializer's copy
-then becomes that of all calls (`script.LastingGlobals`). Only cloudpickle makes the globals of a nested function from a
-module, or of a client before 0.4; for these, values are copied before and after each call.
+initializer has set, both pickles have an *anchor*, an empty function that leads to their copy.
+
+Values are copied between the two before and after each call. Within a call, an object that the initializer has made
+and the called function therefore do not see each other's assignments, and a warning says so. One dictionary for all
+pickles was rejected: a later `submit` would replace what earlier calls and their threads still use, and the first call
+would have to be unpickled twice.
 """
 
 from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Callable, Iterable
+import warnings
+from collections.abc import Callable, Iterable, Iterator
 from types import FunctionType
 from typing import Any
 
-from depalma.shipping import coroutines, loaded_functions, preparation, script
+from depalma.shipping import coroutines, preparation, script
 
 #: In a worker, which serves one executor: the globals of the script, once the initializer has returned.
 _kept: dict[str, Any] | None = None
 _directory = ""  #: where the initializer has gone
-
-
-class LoadAgain(Exception):
-    """The initializer has run, and the worker has to unpickle the call again, so that it gets the same globals."""
+_judged: set[str] = set()  #: the globals for which it is decided whether their assignment needs a warning
+_SEEN_LATE = (
+    "the global {!r} was assigned during a call, but the call and what the initializer has made see each other's "
+    "assignments only from the next call on; pass the value as an argument, or keep it in an attribute"
+)
 
 
 def anchor_of(initializer: Callable[..., object]) -> FunctionType:
@@ -36,51 +41,58 @@ def anchor_of(initializer: Callable[..., object]) -> FunctionType:
 
 
 def call_after(setup: bytes, anchor: FunctionType, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-    """Calls a function in a worker. `setup`: the pickle of anchor, initializer and its arguments.
-
-    Errors: LoadAgain, at most once in a worker.
-    """
+    """Calls a function in a worker. `setup`: the pickle of anchor, initializer and its arguments."""
     global _kept
-    namespace = anchor.__globals__
     if _kept is None:
-        own_anchor, initializer, arguments = script.load(setup, "initializer")
-        initial = dict(own_anchor.__globals__)
-        _initialize(initializer, arguments)
-        _kept = own_anchor.__globals__
-        if namespace is script.current_or_new().globals:
-            script.share_globals(_kept, initial)
-            loaded_functions.forget_all()
-            raise LoadAgain
+        _kept = _initialize(*script.load(setup, "initializer"))
     if _directory:
         os.chdir(_directory)
-    if namespace is not _kept:
-        # The call keeps its own copies of helper functions: those share its globals.
-        namespace.update({name: kept for name, kept in _kept.items() if not _is_copy(namespace.get(name), kept)})
-    given = dict(namespace)
+    namespace = anchor.__globals__
+    # The call keeps its own copies of helper functions: those share its globals.
+    namespace.update({name: kept for name, kept in _kept.items() if not _is_copy(namespace.get(name), kept)})
+    given, kept_before = dict(namespace), dict(_kept)
     try:
         return coroutines.completed(function(*args, **kwargs))
     finally:
-        assigned = {name: now for name, now in namespace.items() if name not in given or now is not given[name]}
-        _kept.update(assigned)
-        if script.lasting_globals is not None:
-            script.lasting_globals.of_worker.update(assigned)
+        by_call, by_initializers_code = _assigned(namespace, given), _assigned(_kept, kept_before)
+        _kept.update(by_call)
+        for name in (by_call.keys() | by_initializers_code.keys()) - _judged:
+            _judged.add(name)
+            if any(name in each.__code__.co_names for each in _lasting_functions(_kept)):
+                warnings.warn(_SEEN_LATE.format(name), RuntimeWarning, stacklevel=1)
 
 
 def forget_globals() -> None:
     """Drops the values that the initializer and the calls have kept."""
     if _kept is not None:
         _kept.clear()
-    if script.lasting_globals is not None:
-        script.lasting_globals.initial.clear()
+
+
+def _assigned(namespace: dict[str, Any], before: dict[str, Any]) -> dict[str, Any]:
+    # A thread of the initializer may be adding names.
+    return {name: now for name, now in namespace.copy().items() if name not in before or now is not before[name]}
+
+
+def _lasting_functions(kept: dict[str, Any]) -> Iterator[FunctionType]:
+    """Yields what calls may run with the initializer's globals: methods, and functions that it has stored or made."""
+    found = [value for name, value in kept.copy().items() if type(value) is FunctionType and value.__name__ != name]
+    for lasting in script.lasting_classes.values():
+        found += [value for name, value in vars(lasting.cls).items() if name != "__init__"]
+    for value in found:
+        if isinstance(value, staticmethod | classmethod | property):
+            value = value.fget if isinstance(value, property) else value.__func__
+        if isinstance(value, FunctionType) and value.__globals__ is kept:
+            yield value
 
 
 def _is_copy(one: object, other: object) -> bool:
     return isinstance(one, FunctionType) and isinstance(other, FunctionType) and one.__code__ == other.__code__
 
 
-def _initialize(initializer: Callable[..., object], arguments: Iterable[Any]) -> None:
+def _initialize(anchor: FunctionType, initializer: Callable[..., object], arguments: Iterable[Any]) -> dict[str, Any]:
     global _directory
     before = os.getcwd()
     with script.keeping_changes_of_classes():
         preparation.run("the initializer", lambda: coroutines.completed(initializer(*arguments)))
     _directory = os.getcwd() if os.getcwd() != before else ""
+    return anchor.__globals__

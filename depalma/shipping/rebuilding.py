@@ -106,17 +106,12 @@ def _check_sizes(default: Default, value_and_sizes: tuple[object, merging_keys.S
 def _globals(default: Default, attributes: dict[str, Any]) -> object:
     """Returns the globals for the functions of the script. `attributes` are `__name__` and its like."""
     load = running_load.get()
-    if load is None:
+    if load is None or load.role != "call":
         return attributes
-    if load.role != "call":
-        load.own_globals.update(attributes)
-        return load.own_globals
-    current = load.script_to_extend()
+    shared = load.script_to_extend().globals
     for name, value in attributes.items():
-        if current.has_global(name):
-            _note_duplicate(load, value, current.original_of(name, value))
-        current.add_global(name, value)
-    return current.globals
+        shared.setdefault(name, value)
+    return shared
 
 
 def _make_named(default: Default, name: str, *arguments: object) -> object:
@@ -124,10 +119,9 @@ def _make_named(default: Default, name: str, *arguments: object) -> object:
     made = default(*arguments)
     load = running_load.get()
     if load is None or load.role == "call":
-        known = _present_global(load, name)
+        names = vars(sys.modules["__main__"]) if load is None else load.script_to_extend().globals
+        known = names.get(name)
         if type(known) is type(made) and getattr(known, "__code__", None) == getattr(made, "__code__", None):
-            if load is not None:  # Child processes need this pickle even if the initializer has brought the name.
-                _define(load, name, known)
             return known
     if load is not None:
         _define(load, name, made)
@@ -136,21 +130,12 @@ def _make_named(default: Default, name: str, *arguments: object) -> object:
     return made
 
 
-def _present_global(load: Load | None, name: str) -> object:
-    if load is None:
-        return vars(sys.modules["__main__"]).get(name)
-    current = load.script_to_extend()
-    return current.globals[name] if current.has_global(name) else None
-
-
 def _define(load: Load, name: str, value: object) -> None:
     current = load.script_to_extend()
-    if name not in (current.sent if load.role == "call" else current.other_names):
+    names = current.globals if load.role == "call" else current.other_names
+    if name not in names:
+        names[name] = value
         current.pickles[load.data] = load.role
-    if load.role == "call":
-        current.add_global(name, value)
-    else:
-        current.other_names.setdefault(name, value)
 
 
 def _fill_named(default: Default, target: object, state: object) -> None:
@@ -175,15 +160,11 @@ def _fill_function(default: Default, source: Source | None, function: FunctionTy
 
 def _drop_duplicates(load: Load, present: dict[str, Any], fields: dict[str, Any]) -> None:
     """Changes the fields of a function so that it uses the globals that are present, and not its copies of them."""
-    sent, current = fields["__globals__"], load.task.script
-    if current is not None and present is current.globals:
-        for name in list(filter(current.has_global, sent)):
-            duplicate = sent.pop(name)
-            _note_duplicate(load, duplicate, current.original_of(name, duplicate))
-        current.sent.update(sent)
-    else:
-        for name in sent.keys() & present.keys():
-            _note_duplicate(load, sent.pop(name), present[name])
+    sent = fields["__globals__"]
+    for name in [name for name in sent if name in present]:
+        duplicate = sent.pop(name)
+        if duplicate is not present[name] and _has_identity(duplicate):
+            load.duplicates[id(duplicate)] = duplicate, present[name]
     # In `def get(default=MISSING): if default is MISSING: ...` the two must stay the same object.
     if load.duplicates and fields["__defaults__"]:
         fields["__defaults__"] = tuple(_original(load, value) for value in fields["__defaults__"])
@@ -191,16 +172,10 @@ def _drop_duplicates(load: Load, present: dict[str, Any], fields: dict[str, Any]
         fields["__kwdefaults__"] = {name: _original(load, value) for name, value in fields["__kwdefaults__"].items()}
 
 
-def _note_duplicate(load: Load, duplicate: object, original: object) -> None:
-    if duplicate is not original and has_identity(duplicate):
-        load.duplicates[id(duplicate)] = duplicate, original
-
-
-def has_identity(value: object) -> bool:
+def _has_identity(value: object) -> bool:
     """Returns whether two references to the value are meant as one object. Equal numbers share one by chance."""
     kind = type(value)
-    is_mutable = kind.__hash__ is None
-    return kind is object or is_mutable or (kind.__module__ == "__main__" and not issubclass(kind, enum.Enum))
+    return kind in (object, list, dict, set) or (kind.__module__ == "__main__" and not issubclass(kind, enum.Enum))
 
 
 def _original(load: Load, value: object) -> object:

@@ -3,10 +3,6 @@
 A task gets its function and its arguments in separate pickles, and each has copies of the functions, classes and
 globals of the script that it uses. They are merged into one `Script`, so that each exists once, as it does in the
 caller. The function is loaded first, and its copies win. The merging is done by the steps of `rebuilding.py`.
-
-Each function usually has a dictionary of globals to itself. After an initializer, all share the initializer's
-(`LastingGlobals`), because objects that it has made must see what a call assigns while that call runs. Copying values
-between two dictionaries before and after each call would show them one call late.
 """
 
 from __future__ import annotations
@@ -28,26 +24,11 @@ from depalma.shipping import script_classes
 Role = Literal["call", "stored", "initializer"]
 
 
-class LastingGlobals(NamedTuple):
-    """The one dictionary of globals in a worker that has run an initializer."""
-
-    values: dict[str, Any]
-    #: The names that the initializer uses or a call has assigned. No pickle replaces these.
-    of_worker: set[str]
-    initial: dict[str, Any]  #: the values before the initializer ran, which it may have changed in place
-    sources: dict[str, list[str]]  #: of the initializer's functions, as in `Script`
-
-    def has_own(self, name: str) -> bool:
-        """Returns whether the worker has a value that no pickle may replace."""
-        return name in self.of_worker and name in self.values
-
-
 class Script:
     """What the pickles of one task have brought of the caller's script."""
 
     def __init__(self) -> None:
-        self.globals: dict[str, Any] = {}  #: the `__globals__` of its functions
-        self.sent = self.globals  #: the globals that its own pickles have brought
+        self.globals: dict[str, Any] = {}
         #: Functions and classes of pickles that have globals of their own, by name.
         self.other_names: dict[str, Any] = {}
         self.classes: dict[str, type] = {}  #: by the id that cloudpickle gave them in the caller
@@ -56,32 +37,10 @@ class Script:
         self.reducers: dict[type, Any] = {}  #: what the script has registered with `copyreg`
         self.sources: dict[str, list[str]] = {}  #: by file name; lines that were not sent are empty
         self.pickles: dict[bytes, Role] = {}  #: those that have defined a name, for child processes
-        if lasting_globals is not None:
-            self.globals = lasting_globals.values
-            self.sources = {file: lines.copy() for file, lines in lasting_globals.sources.items()}
-
-    def has_global(self, name: str) -> bool:
-        """Returns whether a pickle has to use the present value of a global. One that another script left is stale."""
-        return name in self.globals and (name in self.sent or _is_of_worker(name))
-
-    def original_of(self, name: str, copy: object) -> object:
-        """Returns the object for which a pickle's copy of a present global stands, as a default or an attribute.
-
-        That is not the present value if the worker has assigned another.
-        """
-        if lasting_globals is not None and lasting_globals.has_own(name):
-            return lasting_globals.initial.get(name, copy)
-        return self.globals[name]
-
-    def add_global(self, name: str, value: object) -> None:
-        """Takes a global from a pickle, unless it has that already."""
-        if not self.has_global(name):
-            self.globals[name] = value
-        self.sent.setdefault(name, value)
 
     def tables(self) -> list[dict[Any, Any]]:
         """Returns the tables to which the arguments of a task may add."""
-        return [self.sent, self.other_names, self.classes, self.reducers, self.pickles]
+        return [self.globals, self.other_names, self.classes, self.reducers, self.pickles]
 
 
 class LastingClass(NamedTuple):
@@ -112,7 +71,6 @@ class Load:
         self.task = task
         self.data = data
         self.role = role
-        self.own_globals: dict[str, Any] = {}  #: of its functions, unless its role is "call"
         self.unfilled: dict[int, object] = {}  #: by `id`: definitions whose attributes this pickle is to set
         #: By `id`: its copies of globals that the script had already, each with the value that the script has.
         self.duplicates: dict[int, tuple[object, object]] = {}
@@ -129,19 +87,7 @@ class Load:
 #: None for any pickle that is not loaded through this module, such as a result.
 running_load: ContextVar[Load | None] = ContextVar("running_load", default=None)
 lasting_classes: dict[str, LastingClass] = {}
-lasting_globals: LastingGlobals | None = None
 _task: Task | None = None
-
-
-def _is_of_worker(name: str) -> bool:
-    return lasting_globals is not None and lasting_globals.has_own(name)
-
-
-def share_globals(values: dict[str, Any], initial: dict[str, Any]) -> None:
-    """Makes these the globals of all that is loaded from now on. The task has to load its function again."""
-    global lasting_globals
-    lasting_globals = LastingGlobals(values, set(values), initial, current_or_new().sources)
-    _leave_script()
 
 
 def begin_task(job_function: Callable[[], object], *, keeps_state: bool) -> None:
@@ -203,8 +149,6 @@ def resume(script: Script | None) -> bool:
             return False
         script_classes.track(class_id, cls)
     _leave_script()
-    if script.sent is not script.globals:
-        script.globals.update({name: value for name, value in script.sent.items() if not _is_of_worker(name)})
     _task.script = script
     _task.shares_script = True
     _register(script)

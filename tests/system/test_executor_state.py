@@ -231,6 +231,24 @@ def test_an_output_that_setup_keeps_open_gets_a_warning(client: Client) -> None:
     assert "keeps log.txt open" in job.tasks()[0].warnings[0]
 
 
+@pytest.mark.parametrize(
+    ("method", "call", "is_warned"),
+    [
+        ("return level", "global level; level += 1; model.use()", True),
+        ("global level; level += 1", "model.use(); return level", True),
+        ("return 1", "global level; level += 1; model.use()", False),
+        ("return level", "return model.use(), level", False),
+    ],
+)
+def test_a_global_that_is_seen_one_call_late_gets_a_warning(client: Client, method, call, is_warned) -> None:
+    lines = ["level = 0", f"class Model:\n def use(self): {method}", "def load(): global model; model = Model()"]
+    main = script("\n".join([*lines, f"def run(): {call}"]))
+    with client.executor(initializer=main["load"]) as executor:
+        future = executor.submit(main["run"])
+        future.result(60)
+    assert ("only from the next call on" in client.job(future.job_id).logs(stream="stderr")) == is_warned
+
+
 def test_the_workers_of_a_map_exit_in_order(client: Client, tmp_path: Path, wait_until: Any) -> None:
     class Writer:
         def setup(self) -> None:

@@ -369,9 +369,10 @@ class Worker:
         source_results.begin_task(task.source_results)
         if task.path:
             argument = read_item(task.path, task.item) if task.item >= 0 else _read(task.path)
-        with suppress(initializer.LoadAgain):
-            return _load_and_call(job, argument)
-        return _load_and_call(job, argument)
+        own, args, kwargs = script.load(argument) if argument else (None, (), {})
+        function = job.function() if own is None else find(own) if isinstance(own, str) else own
+        script_classes.note()
+        return coroutines.completed(function(*args, **kwargs))
 
     @contextmanager
     def _preparing(self, task: WorkerTask, name: str) -> Iterator[None]:
@@ -548,13 +549,6 @@ def read_item(path: str, item: int) -> bytes:
             raise RuntimeError(f"argument {item} is damaged in its blob: {begin}..{end}")
         file.seek(8 + 8 * (count + 1) + begin)
         return file.read(end - begin)
-
-
-def _load_and_call(job: WorkerJob, argument: bytes | None) -> Any:
-    own, args, kwargs = script.load(argument) if argument else (None, (), {})
-    function = job.function() if own is None else find(own) if isinstance(own, str) else own
-    script_classes.note()
-    return coroutines.completed(function(*args, **kwargs))
 
 
 def drop_kept_state() -> None:

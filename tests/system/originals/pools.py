@@ -258,14 +258,10 @@ def sample_at(chosen):
     return model.predict(10), count
 
 
-def sample_above(chosen):
-    return sample_at(chosen + 100)
-
-
 @program
-def an_object_of_the_initializer_shares_the_globals_of_calls(_here):
+def an_object_of_the_initializer_reads_a_global_of_the_call(_here):
     with pool(initializer=load_sampler) as executor:
-        return [list(executor.map(each, [2, 3])) for each in (sample_at, sample_above, sample_at, partial(sample_at))]
+        return list(executor.map(sample_at, [2, 3]))
 
 
 def scale_by_default(number, config=CONFIG):
@@ -276,46 +272,28 @@ def scale_by_attribute(number):
     return number * getattr(scale_by_attribute, "scale", 1)
 
 
-class Scaler:
-    config = CONFIG
-
-
-def scale_by_class(number):
-    return number * Scaler.config["scale"], Sampler.options["scale"]
+@program
+def the_initializer_changes_a_default(_here):
+    return once(scale_by_default, 2, initializer=load_sampler)
 
 
 @program
-def changes_of_the_initializer_show_by_every_way(_here):
-    with pool(initializer=load_sampler) as executor:
-        functions = [scale_by_default, scale_by_attribute, scale_by_class, scale_negated] * 2
-        return [executor.submit(function, 2).result() for function in functions]
+def the_initializer_sets_an_attribute_of_the_function(_here):
+    return once(scale_by_attribute, 2, initializer=load_sampler)
+
+
+def scale_by_class(number):
+    return number * Sampler.options["scale"]
 
 
 def scale_negated(number):
     return scale_by_class(-number)
 
 
-def configure_by_class():
-    Scaler.config["scale"] = 3
-
-
 @program
-def the_initializer_changes_a_global_through_a_class(_here):
-    return once(scale_by_default, 2, initializer=configure_by_class)
-
-
-def replace_config():
-    global CONFIG
-    CONFIG = {"scale": 7}
-
-
-def both_configs(config=CONFIG):
-    return config, CONFIG, Scaler.config
-
-
-@program
-def the_initializer_replaces_a_global_that_is_a_default(_here):
-    return once(both_configs, initializer=replace_config)
+def the_initializer_changes_class_data_with_a_module(_here):
+    with pool(initializer=load_sampler) as executor:
+        return [executor.submit(function, 2).result() for function in (scale_by_class, scale_negated)]
 
 
 # ---------------------------------------------------------------- the end of a worker

@@ -335,3 +335,7 @@ srun bash -c 'false; echo went on' || echo "exit $?"
 srun bash -c 'echo "<$missing>"' || echo failed
 END
 }
+
+step_gpus_in_a_job_with_gpus_per_node() {
+    batch --nodes=2 --ntasks-per-node=1 --gpus-per-node=2 <<<'srun --gpus=2 printenv CUDA_VISIBLE_DEVICES'
+}
