@@ -274,7 +274,7 @@ class _ShellText:
         position, is_at_start, self._is_at_start = 0, self._is_at_start, False
         while position < len(text):
             sign, inner = text[position], self._open[-1]
-            begins_word, is_at_start = is_at_start, sign in " \t\n;&|"
+            begins_word, is_at_start = is_at_start, sign in " \t\n;&|("
             if self._is_in_comment and (sign, inner) != ("`", "`"):
                 self._is_in_comment = sign != "\n"
             elif sign == _CLOSERS[inner]:
@@ -292,6 +292,7 @@ class _ShellText:
                 return text[:-1] + ("\\" + sign if self.quote or sign == "$" else "")
             elif sign == "\\":
                 position += 1
+                is_at_start = begins_word and text[position] == "\n"  # A continued line goes on as if it were one.
             elif text.startswith("$(", position):
                 self._open.append("((" if text.startswith("$((", position) else "(")
                 position += 1

@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 from functools import lru_cache
 
 from depalma.model.jobs import SCRIPT_START, JobSpec, shown_argv
-from depalma.model.map_template import ASSIGN, REPLACEMENT, VARIABLE, original_line
+from depalma.model.map_template import ASSIGN, HEADING, REPLACEMENT, VARIABLE, original_line, with_positions
 from depalma.model.shell_lines import (
     begins_with_argument,
     expanded_part,
@@ -34,8 +34,10 @@ _ALSO_SUBCOMMANDS = ("eval", "export", "help", "set", "test")
 _MAP_ARGUMENTS = ("sh", "{}")
 _EXEC_SCRIPT = shlex.join(["exec", *SCRIPT_START]) + " "
 _WRITE_THE_LINE = f"write only the line, without {ASSIGN.strip()} or a shell around it, and with {{1}}, {{2}} and so on"
-#: Any replacement string, also one with the heading of a column.
-_BRACES = re.compile(r"(?<!\$)\{[^\s{},]*\}")
+#: A shell with its line, as `command_line` shows it, and then a further word.
+_SHELL_AND_WORD = re.compile(
+    r"""(?:bash|/bin/sh) -c ((?:'[^']*'|"'"|[\w./-])++)( sh \{\})?+[ \t]+(?![0-9]*[<>])[^\s|&;#]"""
+)
 #: Longer lines are not analysed, because a list shows thousands of jobs.
 _MAX_CHARACTERS = 2_000
 
@@ -101,11 +103,8 @@ def edited_command(spec: JobSpec, text: str, *, has_image: bool) -> TypedCommand
     )
     was_program = _maps_program(spec.argv)
     has_assignments = ASSIGN in text and spec.arguments is not None
-    # The line of a map is shown with its shell and variables if it cannot be turned back, as when it has line breaks.
-    has_shell_of_map = has_assignments or (
-        bool(_mapped_line(spec.argv)) and text.endswith(" ".join(("", *_MAP_ARGUMENTS)))
-    )
-    if has_shell_of_map and not shell_line(spec) and len(_BRACES.findall(text)) > len(_BRACES.findall(earlier)):
+    # A map whose line cannot be turned back is shown with its variables, and nothing would fill a string among these.
+    if has_assignments and _count_replacements(spec, text) > _count_replacements(spec, earlier):
         raise ValueError(_WRITE_THE_LINE)
     if has_image and not keeps_script and (words := _words_in_image(text, "" if is_shell_line(spec) else earlier)):
         return words
@@ -166,13 +165,27 @@ def warnings_of_edit(earlier: JobSpec, text: str | None, copy: JobSpec) -> Itera
         starts = 1 if has_script(copy) else 0
         if words.count(name) > starts:
             yield f"{name} is the job's script only as the first word of an edit; here it is another program or file"
-    argv = copy.argv
-    has_further_words = argv[:2] in _SHELLS and len(argv) > len(earlier.argv) and argv[:2] == earlier.argv[:2]
-    if has_further_words and not has_script(copy) and not re.search(r"\$\{?[0-9@*]", argv[2]):
-        yield f"{argv[0]} does not pass on the words after the quotes; put them inside"
+    if text and not has_script(copy) and _drops_further_words(text.strip()):
+        yield "the shell does not pass on the words after its quoted line; put them inside the quotes"
     line, value = _mapped_line(copy.argv), rf"\$1|{VARIABLE}"
     if re.search(value, line) and not re.search(value, expanded_part(line)):
         yield "the values of the tasks fall into a comment, so all tasks do the same; put {} before the #"
+
+
+def _drops_further_words(text: str) -> bool:
+    """Returns whether words follow `bash -c 'LINE'`, which the line does not read. The `$1` of a map is its value."""
+    match = _SHELL_AND_WORD.match(text)
+    if match is None:
+        return False
+    line, is_map = "".join(shlex.split(match[1])), bool(match[2])
+    return not re.search(r"\$\{?[2-9@*]" if is_map else r"\$\{?[0-9@*]", expanded_part(line))
+
+
+def _count_replacements(spec: JobSpec, text: str) -> int:
+    """Returns how many replacement strings a text has, with those that name a column of the map."""
+    arguments = spec.arguments.inline.decode(errors="replace") if spec.arguments else ""
+    headings = sorted(set(re.findall(rf"{HEADING}=([\w-]+) ", arguments)))
+    return len(REPLACEMENT.findall(with_positions(text, headings)))
 
 
 def _script_name(spec: JobSpec) -> str:

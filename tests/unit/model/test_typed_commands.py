@@ -229,10 +229,20 @@ def test_a_script_that_is_named_but_not_started_gets_a_warning() -> None:
     assert not any(warnings_of_edit(job, None, replace(job, argv=(*job.argv, "2"))))
 
 
-@pytest.mark.parametrize(("line", "is_warned"), [("train", True), ('train "$@"', False)])
-def test_words_after_the_quotes_of_a_shell_get_a_warning(line: str, is_warned: bool) -> None:
-    job = JobSpec(kind="command", argv=("bash", "-c", line))
-    text = f"{command_line(job)} --lr 2"
+@pytest.mark.parametrize(
+    ("argv", "added", "is_warned"),
+    [
+        (("bash", "-c", "train"), "--lr 2", True),
+        (("bash", "-c", "train | awk '{print $1}'"), '--name "run 2" | cat', True),
+        (("/bin/sh", "-c", 'prepare\ntrain "$1"', "sh", "{}"), "--lr 2", True),
+        (("/bin/sh", "-c", 'prepare\ntrain "$1"', "sh", "{}"), "| cat", False),
+        (("bash", "-c", 'train "$@"'), "--lr 2", False),
+        (("bash", "-c", "train x"), "2>&1 | cat", False),
+    ],
+)
+def test_words_after_the_quotes_of_a_shell_get_a_warning(argv: tuple[str, ...], added: str, is_warned: bool) -> None:
+    job = JobSpec(kind="command", argv=argv)
+    text = f"{command_line(job)} {added}"
     copy = replace(job, argv=argv_of(edited_command(job, text, has_image=False)))
     assert any(warnings_of_edit(job, text, copy)) == is_warned
 
@@ -251,6 +261,8 @@ def test_values_that_end_up_in_a_comment_get_a_warning(columns: int, text: str, 
         'true # {} is "{}\necho {}',
         "echo {} # it's {}",
         "true;# didn't work\necho {}",
+        "true \\\n# didn't work\necho {}",
+        "(# it's\necho {})",
         "echo ${none%% #*} '{}'",
         'true run\\ #1; echo "{}"',
         "echo ` # note` '{}'",
@@ -269,12 +281,12 @@ def test_the_exec_of_a_user_stays_in_a_map(columns: int) -> None:
 
 
 @pytest.mark.parametrize("has_image", [False, True])
-@pytest.mark.parametrize(("columns", "added"), [(2, "{.}"), (2, "{lr}"), (1, "{}")])
-def test_no_replacement_string_can_be_added_within_the_shell_of_a_map(
-    has_image: bool, columns: int, added: str
-) -> None:
-    job = map_job(["tool {}\ntool"], columns)
-    assert edited_command(job, command_line(job).replace("tool", "tool -v"), has_image=has_image)
+@pytest.mark.parametrize("added", ["{.}", "{lr}"])
+def test_no_replacement_string_can_be_added_within_the_shell_of_a_map(has_image: bool, added: str) -> None:
+    template = Template(["tool {}\ntool"], 2, 2, headings=["lr", "wd"])
+    arguments = Payload(items.pack([template.argument(("1", "2"), 1).encode()]))
+    job = JobSpec(kind="command", argv=tuple(template.argv()), arguments=arguments)
+    assert edited_command(job, command_line(job).replace("tool", "tool ckpt-{epoch}"), has_image=has_image)
     with pytest.raises(ValueError, match="without eval"):
         edited_command(job, command_line(job).replace("tool", f"tool {added}"), has_image=has_image)
 
