@@ -30,6 +30,11 @@ def nested_code(code: CodeType) -> Iterator[CodeType]:
             yield from nested_code(constant)
 
 
+def globals_read(code: CodeType) -> set[str]:
+    """Returns the names of the globals that the code itself reads."""
+    return {instruction.argval for instruction in dis.get_instructions(code) if instruction.opname == "LOAD_GLOBAL"}
+
+
 @lru_cache(maxsize=1024)
 def facts_of(code: CodeType) -> CodeFacts:
     """Returns the facts of a function's code."""

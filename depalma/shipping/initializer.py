@@ -13,8 +13,8 @@ from __future__ import annotations
 
 import os
 import sys
-import warnings
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable
+from contextlib import suppress
 from types import FunctionType
 from typing import Any
 
@@ -23,10 +23,11 @@ from depalma.shipping import coroutines, preparation, script
 #: In a worker, which serves one executor: the globals of the script, once the initializer has returned.
 _kept: dict[str, Any] | None = None
 _directory = ""  #: where the initializer has gone
-_judged: set[str] = set()  #: the globals for which it is decided whether their assignment needs a warning
+_read_by_objects: set[str] = set()  #: the globals that the initializer's pickle reads, apart from the initializer
+_warned: set[str] = set()
 _SEEN_LATE = (
-    "the global {!r} was assigned during a call, but the call and what the initializer has made see each other's "
-    "assignments only from the next call on; pass the value as an argument, or keep it in an attribute"
+    "depalma: the global {} was assigned during a call, but the call and what the initializer has made see each "
+    "other's assignments only from the next call on; if both use it, pass it as an argument\n"
 )
 
 
@@ -56,10 +57,7 @@ def call_after(setup: bytes, anchor: FunctionType, function: Callable[..., Any],
     finally:
         by_call, by_initializers_code = _assigned(namespace, given), _assigned(_kept, kept_before)
         _kept.update(by_call)
-        for name in (by_call.keys() | by_initializers_code.keys()) - _judged:
-            _judged.add(name)
-            if any(name in each.__code__.co_names for each in _lasting_functions(_kept)):
-                warnings.warn(_SEEN_LATE.format(name), RuntimeWarning, stacklevel=1)
+        _warn_if_seen_late(by_call, by_initializers_code)
 
 
 def forget_globals() -> None:
@@ -73,16 +71,12 @@ def _assigned(namespace: dict[str, Any], before: dict[str, Any]) -> dict[str, An
     return {name: now for name, now in namespace.copy().items() if name not in before or now is not before[name]}
 
 
-def _lasting_functions(kept: dict[str, Any]) -> Iterator[FunctionType]:
-    """Yields what calls may run with the initializer's globals: methods, and functions that it has stored or made."""
-    found = [value for name, value in kept.copy().items() if type(value) is FunctionType and value.__name__ != name]
-    for lasting in script.lasting_classes.values():
-        found += [value for name, value in vars(lasting.cls).items() if name != "__init__"]
-    for value in found:
-        if isinstance(value, staticmethod | classmethod | property):
-            value = value.fget if isinstance(value, property) else value.__func__
-        if isinstance(value, FunctionType) and value.__globals__ is kept:
-            yield value
+def _warn_if_seen_late(by_call: Collection[str], by_initializers_code: Collection[str]) -> None:
+    """Takes the globals that were assigned during a call. `warnings` is not used, as a filter could fail the call."""
+    for name in {*_read_by_objects.intersection(by_call), *by_initializers_code} - _warned:
+        _warned.add(name)
+        with suppress(OSError):  # The function has closed its standard error.
+            os.write(2, _SEEN_LATE.format(name).encode())
 
 
 def _is_copy(one: object, other: object) -> bool:
@@ -90,8 +84,12 @@ def _is_copy(one: object, other: object) -> bool:
 
 
 def _initialize(anchor: FunctionType, initializer: Callable[..., object], arguments: Iterable[Any]) -> dict[str, Any]:
+    from depalma.shipping import code_scan  # Only workers that need it pay for it.
+
     global _directory
     before = os.getcwd()
+    parts = {part for code in script.initializers_code for part in code_scan.nested_code(code)}
+    _read_by_objects.update(*map(code_scan.globals_read, parts - {getattr(initializer, "__code__", None)}))
     with script.keeping_changes_of_classes():
         preparation.run("the initializer", lambda: coroutines.completed(initializer(*arguments)))
     _directory = os.getcwd() if os.getcwd() != before else ""

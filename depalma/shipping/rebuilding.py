@@ -153,6 +153,8 @@ def _fill_function(default: Default, source: Source | None, function: FunctionTy
     if load is not None:
         if source is not None:
             _add_source(load, function, *source)
+        if load.role == "initializer":
+            script.initializers_code.append(function.__code__)
         _, fields = state
         _drop_duplicates(load, function.__globals__, fields)
     default(function, state)

@@ -14,7 +14,7 @@ import pickle
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from types import FunctionType, ModuleType
+from types import CodeType, FunctionType, ModuleType
 from typing import Any, Literal, NamedTuple
 
 from depalma.shipping import script_classes
@@ -87,6 +87,7 @@ class Load:
 #: None for any pickle that is not loaded through this module, such as a result.
 running_load: ContextVar[Load | None] = ContextVar("running_load", default=None)
 lasting_classes: dict[str, LastingClass] = {}
+initializers_code: list[CodeType] = []  #: of all functions that the initializer's pickle has brought
 _task: Task | None = None
 
 
@@ -164,18 +165,25 @@ def keeping_changes_of_classes() -> Iterator[None]:
     before = [(one, name, _fingerprint(value)) for one in lasting_classes.values() for name, value in one.sent.items()]
     yield
     for lasting, name, pickled in before:
-        value = lasting.sent[name]
-        is_data = not (hasattr(type(value), "__get__") or name.startswith("__"))
-        # Data that cannot be compared, such as a lock or what holds one, may have been changed.
-        if _fingerprint(value) != pickled or (pickled is None and is_data):
+        if _fingerprint(lasting.sent[name]) != pickled:
             lasting.sent[name] = object()
 
 
 class _Fingerprinter(pickle.Pickler):
-    """Takes modules, and the functions and classes of a script, by their identity, since they cannot be pickled."""
+    """Takes modules, locks, and the functions and classes of a script by their identity, as they cannot be pickled."""
 
     def persistent_id(self, value: object) -> int | None:
         return id(value) if isinstance(value, FunctionType | ModuleType | type) else None
+
+    def reducer_override(self, value: Any) -> Any:
+        import threading  # Workers without an initializer do without it.
+
+        if isinstance(value, threading.local):
+            return dict, (vars(value),)
+        try:
+            return value.__reduce_ex__(pickle.DEFAULT_PROTOCOL)
+        except TypeError:
+            return int, (id(value),)
 
 
 def _fingerprint(value: object) -> bytes | None:

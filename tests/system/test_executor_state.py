@@ -9,6 +9,7 @@ import string
 import sys
 import time
 from pathlib import Path
+from types import MappingProxyType
 from typing import Any
 
 import numpy as np
@@ -236,13 +237,16 @@ def test_an_output_that_setup_keeps_open_gets_a_warning(client: Client) -> None:
     [
         ("return level", "global level; level += 1; model.use()", True),
         ("global level; level += 1", "model.use(); return level", True),
+        ("return sum(level for _ in 'a')", "global level; level += 1; model.use()", True),
+        ("return self.level", "global level; level += 1", False),
         ("return 1", "global level; level += 1; model.use()", False),
         ("return level", "return model.use(), level", False),
     ],
 )
 def test_a_global_that_is_seen_one_call_late_gets_a_warning(client: Client, method, call, is_warned) -> None:
-    lines = ["level = 0", f"class Model:\n def use(self): {method}", "def load(): global model; model = Model()"]
-    main = script("\n".join([*lines, f"def run(): {call}"]))
+    lines = ["level = 0", f"class Model:\n def use(self): {method}", f"def run(): {call}"]
+    load = "def load(): global model; model = Model(); import warnings; warnings.simplefilter('error')"
+    main = script("\n".join([*lines, load]))
     with client.executor(initializer=main["load"]) as executor:
         future = executor.submit(main["run"])
         future.result(60)
@@ -290,6 +294,20 @@ def test_class_data_that_the_initializer_has_not_changed_follows_the_script(clie
         for rate in range(3):
             main["Settings"].rates = {"lr": rate}
             assert executor.submit(main["read"]).result(60) == {"lr": rate}
+
+
+def test_class_data_that_cannot_be_pickled_is_the_workers_only_if_the_initializer_has_changed_it(
+    client: Client,
+) -> None:
+    main = script(
+        "import threading\nclass Settings:\n local = threading.local()\n rates = None\n"
+        "def load(): Settings.local.device = 'gpu'\ndef read(): return Settings.local.device, Settings.rates['lr']"
+    )
+    main["Settings"].rates = MappingProxyType({"lr": 0})
+    with client.executor(initializer=main["load"], max_workers=1, on_host=client.hosts()[0].name) as executor:
+        for rate in range(3):
+            main["Settings"].rates = MappingProxyType({"lr": rate})
+            assert executor.submit(main["read"]).result(60) == ("gpu", rate)
 
 
 def test_the_end_of_an_executor_with_other_options_leaves_the_workers_alone(client: Client) -> None:
