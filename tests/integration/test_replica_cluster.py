@@ -63,6 +63,7 @@ async def test_the_others_go_on_when_the_leader_stops(tmp_path: Path) -> None:
     async with Replicas(tmp_path) as cluster:
         await cluster.start()
         await cluster.propose(b"before")
+        await cluster.wait_until_joined()
         gone = cluster.leader_name()
         term = cluster.running[gone].term
         await cluster.stop(gone)

@@ -17,6 +17,7 @@ def test_three_replicas_commit_and_fail_over_on_uvloop(tmp_path: Path) -> None:
         async with Replicas(tmp_path) as cluster:
             await cluster.start()
             assert await cluster.propose(b"before") == 1
+            await cluster.wait_until_joined()
             await cluster.stop(cluster.leader_name())
             assert await cluster.propose(b"after") == 2
             await cluster.wait_for_agreement()

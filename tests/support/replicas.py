@@ -94,6 +94,10 @@ class Replicas:
             if time.monotonic() > deadline:
                 raise TooLate(self.describe())
 
+    async def wait_until_joined(self) -> None:
+        """Return once all running replicas may vote. Before that, they cannot replace a leader that stops."""
+        await wait_until(lambda: all(replica.has_joined for replica in self.running.values()), what=self.describe)
+
     async def wait_for_agreement(self) -> None:
         """Return once all running replicas have the same state."""
         with guarantee():
