@@ -31,8 +31,9 @@ def nested_code(code: CodeType) -> Iterator[CodeType]:
 
 
 def globals_read(code: CodeType) -> set[str]:
-    """Returns the names of the globals that the code itself reads."""
-    return {instruction.argval for instruction in dis.get_instructions(code) if instruction.opname == "LOAD_GLOBAL"}
+    """Returns the names of the globals that the code reads, also through `globals()` or in the body of a class."""
+    plain = {instruction.argval for instruction in dis.get_instructions(code) if instruction.opname == "LOAD_GLOBAL"}
+    return plain.union(facts_of(code).hidden_globals)
 
 
 @lru_cache(maxsize=1024)

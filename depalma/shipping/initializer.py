@@ -84,13 +84,13 @@ def _is_copy(one: object, other: object) -> bool:
 
 
 def _initialize(anchor: FunctionType, initializer: Callable[..., object], arguments: Iterable[Any]) -> dict[str, Any]:
-    from depalma.shipping import code_scan  # Only workers that need it pay for it.
+    from depalma.shipping import class_changes, code_scan  # Only workers that need them pay for them.
 
     global _directory
     before = os.getcwd()
     parts = {part for code in script.initializers_code for part in code_scan.nested_code(code)}
     _read_by_objects.update(*map(code_scan.globals_read, parts - {getattr(initializer, "__code__", None)}))
-    with script.keeping_changes_of_classes():
+    with class_changes.keeping_changes():
         preparation.run("the initializer", lambda: coroutines.completed(initializer(*arguments)))
     _directory = os.getcwd() if os.getcwd() != before else ""
     return anchor.__globals__

@@ -8,13 +8,11 @@ caller. The function is loaded first, and its copies win. The merging is done by
 from __future__ import annotations
 
 import copyreg
-import io
 import linecache
 import pickle
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from contextvars import ContextVar
-from types import CodeType, FunctionType, ModuleType
+from types import CodeType
 from typing import Any, Literal, NamedTuple
 
 from depalma.shipping import script_classes
@@ -154,46 +152,6 @@ def resume(script: Script | None) -> bool:
     _task.shares_script = True
     _register(script)
     return True
-
-
-@contextmanager
-def keeping_changes_of_classes() -> Iterator[None]:
-    """Makes the data that is changed in place in the script's classes this worker's, as if a task had assigned it.
-
-    The pickles of later calls then do not replace it.
-    """
-    before = [(one, name, _fingerprint(value)) for one in lasting_classes.values() for name, value in one.sent.items()]
-    yield
-    for lasting, name, pickled in before:
-        if _fingerprint(lasting.sent[name]) != pickled:
-            lasting.sent[name] = object()
-
-
-class _Fingerprinter(pickle.Pickler):
-    """Takes modules, locks, and the functions and classes of a script by their identity, as they cannot be pickled."""
-
-    def persistent_id(self, value: object) -> int | None:
-        return id(value) if isinstance(value, FunctionType | ModuleType | type) else None
-
-    def reducer_override(self, value: Any) -> Any:
-        import threading  # Workers without an initializer do without it.
-
-        if isinstance(value, threading.local):
-            return dict, (vars(value),)
-        try:
-            return value.__reduce_ex__(pickle.DEFAULT_PROTOCOL)
-        except TypeError:
-            return int, (id(value),)
-
-
-def _fingerprint(value: object) -> bytes | None:
-    """Returns bytes that change when a value is changed in place; None if it holds what cannot be compared."""
-    buffer = io.BytesIO()
-    try:
-        _Fingerprinter(buffer).dump(value)
-    except Exception:
-        return None
-    return buffer.getvalue()
 
 
 def _register(script: Script) -> None:

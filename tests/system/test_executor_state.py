@@ -238,6 +238,7 @@ def test_an_output_that_setup_keeps_open_gets_a_warning(client: Client) -> None:
         ("return level", "global level; level += 1; model.use()", True),
         ("global level; level += 1", "model.use(); return level", True),
         ("return sum(level for _ in 'a')", "global level; level += 1; model.use()", True),
+        ("return globals()['level']", "global level; level += 1; model.use()", True),
         ("return self.level", "global level; level += 1", False),
         ("return 1", "global level; level += 1; model.use()", False),
         ("return level", "return model.use(), level", False),
@@ -308,6 +309,38 @@ def test_class_data_that_cannot_be_pickled_is_the_workers_only_if_the_initialize
         for rate in range(3):
             main["Settings"].rates = MappingProxyType({"lr": rate})
             assert executor.submit(main["read"]).result(60) == ("gpu", rate)
+
+
+HOLDERS = """
+import contextvars, functools, types, typing
+@functools.cache
+def square(x): return x * x
+class Model:
+    __slots__ = ("weights",)
+    def __init__(self): self.weights = None
+    def __reduce__(self): return Model, ()
+class Vocabulary:
+    def __init__(self): self.ids, self.find = {}, functools.lru_cache(10)(self.look_up)
+    def look_up(self, word): return self.ids[word]
+"""
+
+
+@pytest.mark.parametrize(
+    ("value", "change", "read"),
+    [
+        ("{'square': square}", "['device'] = 7", "['device']"),
+        ("[typing.NewType('Id', int)]", ".append(7)", "[-1]"),
+        ("Vocabulary()", ".ids['a'] = 7", ".ids['a']"),
+        ("Model()", ".weights = 7", ".weights"),
+        ("contextvars.ContextVar('device', default=0)", ".set(7)", ".get()"),
+        ("types.MappingProxyType({'models': [0]})", "['models'].append(7)", "['models'][-1]"),
+    ],
+)
+def test_a_change_of_class_data_stays_even_if_no_pickle_shows_it(client: Client, value, change, read) -> None:
+    lines = [f"class App: data = {value}", f"def load(): App.data{change}", f"def read(): return App.data{read}"]
+    main = script("\n".join([HOLDERS, *lines, "def other(): return read()"]))
+    with client.executor(initializer=main["load"], max_workers=1, on_host=client.hosts()[0].name) as executor:
+        assert [executor.submit(main[name]).result(60) for name in ("read", "other", "read")] == [7, 7, 7]
 
 
 def test_the_end_of_an_executor_with_other_options_leaves_the_workers_alone(client: Client) -> None:

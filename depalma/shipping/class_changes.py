@@ -1,0 +1,89 @@
+"""Finds the data of the script's classes that an initializer changes in place, as by `Registry.models.append(…)`.
+
+Each call brings the classes anew, which would undo such a change. Python does not report changes in place, so each
+attribute gets a fingerprint before and after the initializer. A plain pickle would not do as a fingerprint: classes
+leave loaded models and open handles out of theirs, and some objects have none. In doubt an attribute counts as changed,
+since the standard library's pools never replace one.
+"""
+
+from __future__ import annotations
+
+import io
+import pickle
+import sys
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from types import FunctionType, MappingProxyType, ModuleType
+from typing import Any
+
+from depalma.shipping.script import lasting_classes
+
+
+@contextmanager
+def keeping_changes() -> Iterator[None]:
+    """Makes the data that is changed in place in the script's classes this worker's, as if a task had assigned it.
+
+    The pickles of later calls then do not replace it.
+    """
+    before = [(one, name, _fingerprint(value)) for one in lasting_classes.values() for name, value in one.sent.items()]
+    yield
+    for lasting, name, earlier in before:
+        if _may_have_changed(name, lasting.sent[name], earlier):
+            lasting.sent[name] = object()  # An attribute that is not the one that was sent counts as assigned.
+
+
+def _may_have_changed(name: str, value: object, earlier: bytes | None) -> bool:
+    if earlier is None:
+        is_method_or_special = hasattr(type(value), "__get__") or name.startswith("__")
+        return not is_method_or_special
+    return _fingerprint(value, most_bytes=len(earlier)) != earlier
+
+
+def _fingerprint(value: object, most_bytes: int = sys.maxsize) -> bytes | None:
+    """Returns bytes that change when a value is changed in place; None if they cannot be made or are too many."""
+    buffer = _LimitedBuffer(most_bytes)
+    try:
+        _Fingerprinter(buffer).dump(value)
+    except Exception:
+        return None
+    return buffer.getvalue()
+
+
+class _LimitedBuffer(io.BytesIO):
+    """Ends the pickling early, so that a model of many gigabytes is not copied only to find that it is new."""
+
+    def __init__(self, most_bytes: int) -> None:
+        super().__init__()
+        self._most_bytes = most_bytes
+
+    def write(self, data: Any, /) -> int:
+        if self.tell() + memoryview(data).nbytes > self._most_bytes:
+            raise OverflowError("the fingerprint has grown")
+        return super().write(data)
+
+
+class _Fingerprinter(pickle.Pickler):
+    """Writes all that can be seen of an object's state. The result is only compared, and cannot be unpickled."""
+
+    def persistent_id(self, value: object) -> int | None:
+        return id(value) if isinstance(value, FunctionType | ModuleType | type) else None
+
+    def reducer_override(self, value: Any) -> Any:
+        # The contents take the place of the state, which is the only part of a reduction that may refer to `value`.
+        return list, (), [_contents(value), object.__getstate__(value)]
+
+
+def _contents(value: Any) -> object:
+    """Returns what an object holds besides its attributes; its identity if that is hidden, as in a lock."""
+    if isinstance(value, threading.local):
+        return vars(value)
+    if isinstance(value, MappingProxyType):
+        return dict(value)
+    if isinstance(value, ContextVar):
+        return value.get(None)
+    try:
+        return value.__reduce_ex__(pickle.DEFAULT_PROTOCOL)
+    except TypeError:
+        return id(value)
