@@ -295,11 +295,12 @@ class _ShellText:
                 is_at_start = begins_word and text[position] == "\n"  # A continued line goes on as if it were one.
             elif text.startswith("$(", position):
                 self._open.append("((" if text.startswith("$((", position) else "(")
-                position += 1
+                position, is_at_start = position + 1, True
             elif text.startswith("${", position) and not self.quote:
                 self._open.append("${")
             elif sign == "`" or (sign in "'\"(" and inner != '"'):
                 self._open.append("((" if (sign, inner) == ("(", "((") else sign)
+                is_at_start = sign in "(`"
             elif sign == "#" and begins_word and inner in ("", "(", "`"):
                 self._is_in_comment = True
             position += 1

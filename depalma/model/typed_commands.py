@@ -7,14 +7,14 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Iterator, Sequence
+from collections import Counter
+from collections.abc import Sequence
 from functools import lru_cache
 
 from depalma.model.jobs import SCRIPT_START, JobSpec, shown_argv
-from depalma.model.map_template import ASSIGN, HEADING, REPLACEMENT, VARIABLE, original_line, with_positions
+from depalma.model.map_template import ASSIGN, REPLACEMENT, original_line
 from depalma.model.shell_lines import (
     begins_with_argument,
-    expanded_part,
     has_operators,
     may_need_expanding,
     names_no_program,
@@ -29,15 +29,13 @@ TypedCommand = str | tuple[str, ...]
 _SHELLS = (("/bin/sh", "-c"), ("bash", "-c"))
 _ONLY_IN_SHELLS = frozenset({".", "source", "eval", "exec", "exit", "cd", "command"})
 #: Commands of the shell that do next to nothing with plain words, and that many entry points have too.
-_ALSO_SUBCOMMANDS = ("eval", "export", "help", "set", "test")
+ALSO_SUBCOMMANDS = ("eval", "export", "help", "set", "test")
 #: What follows the shell line in the `argv` of a map.
 _MAP_ARGUMENTS = ("sh", "{}")
 _EXEC_SCRIPT = shlex.join(["exec", *SCRIPT_START]) + " "
 _WRITE_THE_LINE = f"write only the line, without {ASSIGN.strip()} or a shell around it, and with {{1}}, {{2}} and so on"
-#: A shell with its line, as `command_line` shows it, and then a further word.
-_SHELL_AND_WORD = re.compile(
-    r"""(?:bash|/bin/sh) -c ((?:'[^']*'|"'"|[\w./-])++)( sh \{\})?+[ \t]+(?![0-9]*[<>])[^\s|&;#]"""
-)
+#: Whatever may be a replacement string, also one that names a column. Blocks of a shell or of awk have `$` or `;`.
+_BRACES = re.compile(r"(?<!\$)\{[^{}$;\n]*\}")
 #: Longer lines are not analysed, because a list shows thousands of jobs.
 _MAX_CHARACTERS = 2_000
 
@@ -73,11 +71,11 @@ def is_shell_line(spec: JobSpec) -> bool:
 
 def _maps_program(argv: tuple[str, ...]) -> bool:
     """Returns whether `map` has made a shell line of words. An `exec` with a redirection is the user's own."""
-    line = _mapped_line(argv)
+    line = mapped_line(argv)
     return line.startswith("exec ") and not has_operators(line)
 
 
-def _mapped_line(argv: tuple[str, ...]) -> str:
+def mapped_line(argv: tuple[str, ...]) -> str:
     """Returns the shell line of a map, with variables for its values; empty for any other command."""
     return argv[2].removeprefix(ASSIGN) if argv[3:] == _MAP_ARGUMENTS else ""
 
@@ -98,13 +96,10 @@ def edited_command(spec: JobSpec, text: str, *, has_image: bool) -> TypedCommand
         raise ValueError("it is empty")
     if text == earlier:
         return spec.argv
-    keeps_script = (
-        has_script(spec) and _rough_words(text)[0] == _rough_words(earlier)[0] and SCRIPT_START[2] not in text
-    )
+    keeps_script = has_script(spec) and rough_words(text)[0] == rough_words(earlier)[0] and SCRIPT_START[2] not in text
     was_program = _maps_program(spec.argv)
     has_assignments = ASSIGN in text and spec.arguments is not None
-    # A map whose line cannot be turned back is shown with its variables, and nothing would fill a string among these.
-    if has_assignments and _count_replacements(spec, text) > _count_replacements(spec, earlier):
+    if (has_assignments or _keeps_shown_shell(spec, text)) and _adds_braces(earlier, text):
         raise ValueError(_WRITE_THE_LINE)
     if has_image and not keeps_script and (words := _words_in_image(text, "" if is_shell_line(spec) else earlier)):
         return words
@@ -117,6 +112,23 @@ def edited_command(spec: JobSpec, text: str, *, has_image: bool) -> TypedCommand
         text = f"{shlex.join(SCRIPT_START)} {text}"
     # Without `exec` the shell would stay as the task's first process, and get the signals that are for the program.
     return f"exec {text}" if was_program and words else text
+
+
+def _keeps_shown_shell(spec: JobSpec, text: str) -> bool:
+    """Returns whether an edit keeps the shell with which a map is shown if its line cannot be turned back."""
+    is_shown_with_shell = bool(mapped_line(spec.argv)) and not shell_line(spec)
+    passes_value_to_shell = "$1" in text or " ".join(_MAP_ARGUMENTS) in text
+    return (
+        is_shown_with_shell and passes_value_to_shell and bool(re.search(r"\b(ba)?sh(\s+[-\w]+){0,4}\s+-\w*c\s", text))
+    )
+
+
+def _adds_braces(earlier: str, text: str) -> bool:
+    """Returns whether an edit may have added a replacement string, which inside a map's shell would not be filled.
+
+    This errs towards yes: the names of the columns are in the arguments, which may be in a blob.
+    """
+    return bool(Counter(_BRACES.findall(text)) - Counter(_BRACES.findall(earlier)))
 
 
 def _words_in_image(text: str, earlier_words: str) -> tuple[str, ...]:
@@ -133,74 +145,15 @@ def _words_in_image(text: str, earlier_words: str) -> tuple[str, ...]:
         return split_words(text)
     if syntax or may_need_expanding(REPLACEMENT.sub("x", text)):
         return ()
-    return split_words(text) if earlier_words or _start_of(text) in _ALSO_SUBCOMMANDS else ()
+    return split_words(text) if earlier_words or start_of(text) in ALSO_SUBCOMMANDS else ()
 
 
-def warning_of_reading(earlier: JobSpec, text: str, command: TypedCommand) -> str:
-    """Says how an edited command was read, if its user may have meant it otherwise. It is for jobs with an entry point.
-
-    A text does not always show whether it is a shell line or arguments, and the wrong one may succeed without work.
-    """
-    text = text.strip()
-    has_same_start = _start_of(text) == _start_of(command_line(earlier))
-    if isinstance(command, str):
-        was_read_alike = has_same_start and (is_shell_line(earlier) or has_script(earlier))
-        if was_read_alike and _start_of(text) not in _ALSO_SUBCOMMANDS:
-            return ""
-        return "a shell runs the edited command; to give words to the entry point, use: submit --like JOB -- WORD..."
-    if begins_with_argument(text) and not has_same_start and not names_no_program(text):
-        return f"{_start_of(text)} is an argument for the entry point; to set a variable, use --env"
-    if command != earlier.argv and may_need_expanding(REPLACEMENT.sub("x", text)):
-        return "these words go to the entry point as they are: no shell expands patterns or runs further lines"
-    return ""
-
-
-def warnings_of_edit(earlier: JobSpec, text: str | None, copy: JobSpec) -> Iterator[str]:
-    """Yields a sentence for each way in which a new command can succeed without the work that was meant.
-
-    `text` is the edited `command_line`; None if the command came as words.
-    """
-    if name := _script_name(earlier):
-        words = _rough_words(" ".join(shown_argv(copy)) if text is None else text.strip())
-        starts = 1 if has_script(copy) else 0
-        if words.count(name) > starts:
-            yield f"{name} is the job's script only as the first word of an edit; here it is another program or file"
-    if text and not has_script(copy) and _drops_further_words(text.strip()):
-        yield "the shell does not pass on the words after its quoted line; put them inside the quotes"
-    line, value = _mapped_line(copy.argv), rf"\$1|{VARIABLE}"
-    if re.search(value, line) and not re.search(value, expanded_part(line)):
-        yield "the values of the tasks fall into a comment, so all tasks do the same; put {} before the #"
-
-
-def _drops_further_words(text: str) -> bool:
-    """Returns whether words follow `bash -c 'LINE'`, which the line does not read. The `$1` of a map is its value."""
-    match = _SHELL_AND_WORD.match(text)
-    if match is None:
-        return False
-    line, is_map = "".join(shlex.split(match[1])), bool(match[2])
-    return not re.search(r"\$\{?[2-9@*]" if is_map else r"\$\{?[0-9@*]", expanded_part(line))
-
-
-def _count_replacements(spec: JobSpec, text: str) -> int:
-    """Returns how many replacement strings a text has, with those that name a column of the map."""
-    arguments = spec.arguments.inline.decode(errors="replace") if spec.arguments else ""
-    headings = sorted(set(re.findall(rf"{HEADING}=([\w-]+) ", arguments)))
-    return len(REPLACEMENT.findall(with_positions(text, headings)))
-
-
-def _script_name(spec: JobSpec) -> str:
-    """Returns the name of the script that a command starts; empty if it starts none."""
-    if not has_script(spec):
-        return ""
-    return _rough_words(command_line(spec).removeprefix(f"{shlex.join(SCRIPT_START)} "))[0]
-
-
-def _rough_words(text: str) -> list[str]:
+def rough_words(text: str) -> list[str]:
     """Splits a text at blanks and operators, also within quotes."""
     return re.split(r"[\s|&;<>()`]+", text)
 
 
-def _start_of(text: str) -> str:
+def start_of(text: str) -> str:
     """Returns the first word of a text; of a setting only its name, with the `=`."""
     return "".join(re.findall(r"^[^\s=]*=?", text))
 

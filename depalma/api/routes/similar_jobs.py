@@ -28,6 +28,7 @@ from depalma.api.task_copies import chosen_arguments, spec_of_task, with_mapped_
 from depalma.blobs.attached import payloads_of_spec
 from depalma.blobs.errors import UnknownBlob
 from depalma.model import JobSpec
+from depalma.model.edit_warnings import warning_of_reading, warnings_of_edit
 from depalma.model.images import IMAGE_COMMAND
 from depalma.model.job_changes import changed_spec
 from depalma.model.job_names import default_name
@@ -52,8 +53,6 @@ from depalma.model.typed_commands import (
     edited_command,
     has_script,
     shell_line,
-    warning_of_reading,
-    warnings_of_edit,
 )
 from depalma.state.jobs import Job
 from depalma.state.queue.gangs import checkpoint_owner

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from depalma import items
 from depalma.model import JobSpec, Payload
+from depalma.model.edit_warnings import warning_of_reading, warnings_of_edit
 from depalma.model.exception_lines import exception_in
 from depalma.model.id_lists import ids_text, parse_ids
 from depalma.model.images import Image
@@ -20,7 +21,7 @@ from depalma.model.jobs import SCRIPT_START
 from depalma.model.map_copies import mapped_again
 from depalma.model.map_template import Template
 from depalma.model.shell_lines import is_argument, is_several_arguments
-from depalma.model.typed_commands import argv_of, command_line, edited_command, warning_of_reading, warnings_of_edit
+from depalma.model.typed_commands import argv_of, command_line, edited_command
 from tests.support.seeds import SEED
 
 IMAGE = Image(reference="tool")
@@ -236,6 +237,11 @@ def test_a_script_that_is_named_but_not_started_gets_a_warning() -> None:
         (("bash", "-c", "train | awk '{print $1}'"), '--name "run 2" | cat', True),
         (("/bin/sh", "-c", 'prepare\ntrain "$1"', "sh", "{}"), "--lr 2", True),
         (("/bin/sh", "-c", 'prepare\ntrain "$1"', "sh", "{}"), "| cat", False),
+        (("sh", "-c", "train"), "--lr 2", True),
+        (("bash", "-c", "train"), "> log --lr 2", True),
+        (("bash", "-c", 'train "$1"', "_", "{}"), "2>&1 --lr 2", True),
+        (("bash", "-c", 'train "$1" "${2}"', "_", "{}"), "2", False),
+        (("bash", "-c", "train"), "&> 'my log' # --lr 2", False),
         (("bash", "-c", 'train "$@"'), "--lr 2", False),
         (("bash", "-c", "train x"), "2>&1 | cat", False),
     ],
@@ -245,6 +251,12 @@ def test_words_after_the_quotes_of_a_shell_get_a_warning(argv: tuple[str, ...], 
     text = f"{command_line(job)} {added}"
     copy = replace(job, argv=argv_of(edited_command(job, text, has_image=False)))
     assert any(warnings_of_edit(job, text, copy)) == is_warned
+
+
+def test_words_after_a_shell_line_get_a_warning_also_if_the_command_came_as_words() -> None:
+    job = JobSpec(kind="command", argv=("bash", "-c", "train"))
+    assert any(warnings_of_edit(job, None, replace(job, argv=(*job.argv, "--lr", "2"))))
+    assert not any(warnings_of_edit(job, None, replace(job, argv=("bash", "-c", "train --lr 2"))))
 
 
 @pytest.mark.parametrize("columns", [1, 2])
@@ -263,6 +275,7 @@ def test_values_that_end_up_in_a_comment_get_a_warning(columns: int, text: str, 
         "true;# didn't work\necho {}",
         "true \\\n# didn't work\necho {}",
         "(# it's\necho {})",
+        'x=$(# it\'s\necho {}); echo "$x"',
         "echo ${none%% #*} '{}'",
         'true run\\ #1; echo "{}"',
         "echo ` # note` '{}'",
@@ -281,12 +294,11 @@ def test_the_exec_of_a_user_stays_in_a_map(columns: int) -> None:
 
 
 @pytest.mark.parametrize("has_image", [False, True])
-@pytest.mark.parametrize("added", ["{.}", "{lr}"])
-def test_no_replacement_string_can_be_added_within_the_shell_of_a_map(has_image: bool, added: str) -> None:
-    template = Template(["tool {}\ntool"], 2, 2, headings=["lr", "wd"])
-    arguments = Payload(items.pack([template.argument(("1", "2"), 1).encode()]))
-    job = JobSpec(kind="command", argv=tuple(template.argv()), arguments=arguments)
-    assert edited_command(job, command_line(job).replace("tool", "tool ckpt-{epoch}"), has_image=has_image)
+@pytest.mark.parametrize("columns", [1, 2])
+@pytest.mark.parametrize("added", ["{}", "{.}", "{1..}", "{lr}", "{optim.lr}", "{learning rate}"])
+def test_no_replacement_string_can_be_added_within_the_shell_of_a_map(has_image, columns, added) -> None:
+    job = map_job(["tool {}\ntool"], columns)
+    assert edited_command(job, command_line(job).replace("tool", "tool ${HOME}"), has_image=has_image)
     with pytest.raises(ValueError, match="without eval"):
         edited_command(job, command_line(job).replace("tool", f"tool {added}"), has_image=has_image)
 

@@ -1,0 +1,100 @@
+"""Warns where the edited command of a job's copy can succeed without the work that its user meant. [pure]"""
+
+from __future__ import annotations
+
+import posixpath
+import re
+import shlex
+from collections.abc import Iterator, Sequence
+
+from depalma.model.jobs import SCRIPT_START, JobSpec, shown_argv
+from depalma.model.map_template import REPLACEMENT, VARIABLE
+from depalma.model.shell_lines import (
+    begins_with_argument,
+    expanded_part,
+    may_need_expanding,
+    names_no_program,
+    split_words,
+)
+from depalma.model.typed_commands import (
+    ALSO_SUBCOMMANDS,
+    TypedCommand,
+    command_line,
+    has_script,
+    is_shell_line,
+    mapped_line,
+    rough_words,
+    start_of,
+)
+
+#: One word of a shell line with its quotes, and the operator before it if the word is the target of a redirection.
+_WORD = re.compile(
+    r"""(?sx)(?:[ \t]|\\\n)*+
+    (?P<redirection>(?:[0-9]*[<>]+&?|&>>?)[ \t]*)?
+    (?P<word>(?!\#)(?:'[^']*'|"(?:[^"\\]|\\.)*+"|\\.|[^\s'"\\|&;<>()])++)"""
+)
+
+
+def warning_of_reading(earlier: JobSpec, text: str, command: TypedCommand) -> str:
+    """Says how an edited command was read, if its user may have meant it otherwise. It is for jobs with an entry point.
+
+    A text does not always show whether it is a shell line or arguments, and the wrong one may succeed without work.
+    """
+    text = text.strip()
+    has_same_start = start_of(text) == start_of(command_line(earlier))
+    if isinstance(command, str):
+        was_read_alike = has_same_start and (is_shell_line(earlier) or has_script(earlier))
+        if was_read_alike and start_of(text) not in ALSO_SUBCOMMANDS:
+            return ""
+        return "a shell runs the edited command; to give words to the entry point, use: submit --like JOB -- WORD..."
+    if begins_with_argument(text) and not has_same_start and not names_no_program(text):
+        return f"{start_of(text)} is an argument for the entry point; to set a variable, use --env"
+    if command != earlier.argv and may_need_expanding(REPLACEMENT.sub("x", text)):
+        return "these words go to the entry point as they are: no shell expands patterns or runs further lines"
+    return ""
+
+
+def warnings_of_edit(earlier: JobSpec, text: str | None, copy: JobSpec) -> Iterator[str]:
+    """Yields a sentence for each way in which a new command can succeed without the work that was meant.
+
+    `text` is the edited `command_line`; None if the command came as words.
+    """
+    if name := _script_name(earlier):
+        words = rough_words(" ".join(shown_argv(copy)) if text is None else text.strip())
+        starts = 1 if has_script(copy) else 0
+        if words.count(name) > starts:
+            yield f"{name} is the job's script only as the first word of an edit; here it is another program or file"
+    if not has_script(copy) and _drops_further_words(copy.argv if text is None else _first_command(text.strip())):
+        yield "the shell does not pass on the words after its quoted line; put them inside the quotes"
+    line, value = mapped_line(copy.argv), rf"\$1|{VARIABLE}"
+    if re.search(value, line) and not re.search(value, expanded_part(line)):
+        yield "the values of the tasks fall into a comment, so all tasks do the same; put {} before the #"
+
+
+def _first_command(text: str) -> list[str]:
+    """Returns the words of a shell line up to its first operator or comment, without redirections."""
+    words: list[str] = []
+    position = 0
+    while match := _WORD.match(text, position):
+        position = match.end()
+        if not match["redirection"]:
+            words += split_words(match["word"])
+    return words
+
+
+def _drops_further_words(words: Sequence[str]) -> bool:
+    """Returns whether a command is `sh -c LINE WORD...` with more words than the line reads as `$0`, `$1` and so on."""
+    match words:
+        case [shell, option, line, *further] if posixpath.basename(shell) in ("sh", "bash", "dash", "zsh"):
+            read = re.findall(r"\$\{?([0-9@*])", expanded_part(line))
+            if not re.fullmatch(r"-[a-z]*c[a-z]*", option) or "@" in read or "*" in read:
+                return False
+            return len(further) > max(map(int, read), default=-1) + 1
+    return False
+
+
+def _script_name(spec: JobSpec) -> str:
+    """Returns the name of the script that a command starts; empty if it starts none."""
+    if not has_script(spec):
+        return ""
+    return rough_words(command_line(spec).removeprefix(f"{shlex.join(SCRIPT_START)} "))[0]
