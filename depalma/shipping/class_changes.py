@@ -12,13 +12,16 @@ import io
 import pickle
 import sys
 import threading
+from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from types import FunctionType, MappingProxyType, ModuleType
 from typing import Any
 
-from depalma.shipping.script import lasting_classes
+from depalma.shipping.script import CHANGED_HERE, lasting_classes
+
+_UNSET = object()
 
 
 @contextmanager
@@ -31,7 +34,7 @@ def keeping_changes() -> Iterator[None]:
     yield
     for lasting, name, earlier in before:
         if _may_have_changed(name, lasting.sent[name], earlier):
-            lasting.sent[name] = object()  # An attribute that is not the one that was sent counts as assigned.
+            lasting.sent[name] = CHANGED_HERE
 
 
 def _may_have_changed(name: str, value: object, earlier: bytes | None) -> bool:
@@ -72,7 +75,15 @@ class _Fingerprinter(pickle.Pickler):
 
     def reducer_override(self, value: Any) -> Any:
         # The contents take the place of the state, which is the only part of a reduction that may refer to `value`.
-        return list, (), [_contents(value), object.__getstate__(value)]
+        return list, (), [_contents(value), _items(value), object.__getstate__(value)]
+
+
+def _items(value: object) -> list[object]:
+    """Returns the items of a subclass of a built-in container, whose own reduction may leave them out."""
+    if isinstance(value, dict):
+        return list(dict.items(value))
+    container: Any = next((kind for kind in (list, set, deque) if isinstance(value, kind)), None)
+    return [] if container is None else list(container.__iter__(value))
 
 
 def _contents(value: Any) -> object:
@@ -82,8 +93,12 @@ def _contents(value: Any) -> object:
     if isinstance(value, MappingProxyType):
         return dict(value)
     if isinstance(value, ContextVar):
-        return value.get(None)
+        return value.get(_UNSET)
     try:
-        return value.__reduce_ex__(pickle.DEFAULT_PROTOCOL)
+        reduction = value.__reduce_ex__(pickle.DEFAULT_PROTOCOL)
     except TypeError:
         return id(value)
+    if isinstance(reduction, str):  # the name of a global
+        return reduction
+    # The fourth and fifth parts are iterators over items. Pickled as such, they would only refer back to `value`.
+    return [*reduction[:3], *(list(items or ()) for items in reduction[3:5])]

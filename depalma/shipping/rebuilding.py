@@ -264,11 +264,16 @@ def _fill_class_of_task(load: Load, class_id: str, cls: type, body: class_buildi
     if class_id in script.lasting_classes:
         sent = script.lasting_classes[class_id].sent
         assigned_by_tasks = {name: value for name, value in vars(cls).items() if sent.get(name, value) is not value}
+    # The members of an enum are never replaced but filled anew, which would undo what the initializer has done to them.
+    changed_members = assigned_by_tasks.keys() & body.member_attributes.keys()
+    for name in changed_members:
+        del body.member_attributes[name]
     class_building.fill(cls, body)
     if body.reducer is not None:
         current.reducers[cls] = body.reducer
     if load.task.keeps_state:
-        script.lasting_classes[class_id] = LastingClass(cls, dict(vars(cls)), current)
+        sent = {**vars(cls), **dict.fromkeys(changed_members, script.CHANGED_HERE)}
+        script.lasting_classes[class_id] = LastingClass(cls, sent, current)
         class_building.set_attributes(cls, assigned_by_tasks)
 
 

@@ -84,6 +84,8 @@ class Load:
 
 #: None for any pickle that is not loaded through this module, such as a result.
 running_load: ContextVar[Load | None] = ContextVar("running_load", default=None)
+#: Stands in `LastingClass.sent` for an attribute that was changed in place, so that it counts as assigned by a task.
+CHANGED_HERE = object()
 lasting_classes: dict[str, LastingClass] = {}
 initializers_code: list[CodeType] = []  #: of all functions that the initializer's pickle has brought
 _task: Task | None = None

@@ -312,13 +312,19 @@ def test_class_data_that_cannot_be_pickled_is_the_workers_only_if_the_initialize
 
 
 HOLDERS = """
-import contextvars, functools, types, typing
+import collections, contextvars, enum, functools, types, typing
 @functools.cache
 def square(x): return x * x
 class Model:
     __slots__ = ("weights",)
     def __init__(self): self.weights = None
     def __reduce__(self): return Model, ()
+class Steps(list): pass
+class Cache(collections.OrderedDict):
+    def __reduce__(self): return Cache, ()
+class Size(enum.Enum):
+    SMALL = 1
+    def __init__(self, value): self.weights = None
 class Vocabulary:
     def __init__(self): self.ids, self.find = {}, functools.lru_cache(10)(self.look_up)
     def look_up(self, word): return self.ids[word]
@@ -331,6 +337,11 @@ class Vocabulary:
         ("{'square': square}", "['device'] = 7", "['device']"),
         ("[typing.NewType('Id', int)]", ".append(7)", "[-1]"),
         ("Vocabulary()", ".ids['a'] = 7", ".ids['a']"),
+        ("collections.deque()", ".append(7)", "[0]"),
+        ("Steps([{}])", "[0]['a'] = 7", "[0]['a']"),
+        ("Cache()", "['a'] = 7", "['a']"),
+        ("Size.SMALL", ".weights = 7", ".weights"),
+        ("contextvars.ContextVar('limit', default=1)", ".set(None)", ".get() or 7"),
         ("Model()", ".weights = 7", ".weights"),
         ("contextvars.ContextVar('device', default=0)", ".set(7)", ".get()"),
         ("types.MappingProxyType({'models': [0]})", "['models'].append(7)", "['models'][-1]"),
@@ -338,9 +349,9 @@ class Vocabulary:
 )
 def test_a_change_of_class_data_stays_even_if_no_pickle_shows_it(client: Client, value, change, read) -> None:
     lines = [f"class App: data = {value}", f"def load(): App.data{change}", f"def read(): return App.data{read}"]
-    main = script("\n".join([HOLDERS, *lines, "def other(): return read()"]))
+    main = script("\n".join([HOLDERS, *lines, "def other(): return read()", "def third(): return read()"]))
     with client.executor(initializer=main["load"], max_workers=1, on_host=client.hosts()[0].name) as executor:
-        assert [executor.submit(main[name]).result(60) for name in ("read", "other", "read")] == [7, 7, 7]
+        assert [executor.submit(main[name]).result(60) for name in ("read", "other", "third", "read")] == [7] * 4
 
 
 def test_the_end_of_an_executor_with_other_options_leaves_the_workers_alone(client: Client) -> None:
