@@ -6,6 +6,7 @@ import posixpath
 import re
 import shlex
 from collections.abc import Iterator, Sequence
+from itertools import dropwhile
 
 from depalma.model.jobs import SCRIPT_START, JobSpec, shown_argv
 from depalma.model.map_template import REPLACEMENT, VARIABLE
@@ -22,17 +23,22 @@ from depalma.model.typed_commands import (
     command_line,
     has_script,
     is_shell_line,
+    is_shown_with_shell,
     mapped_line,
     rough_words,
     start_of,
 )
 
-#: One word of a shell line with its quotes, and the operator before it if the word is the target of a redirection.
-_WORD = re.compile(
-    r"""(?sx)(?:[ \t]|\\\n)*+
-    (?P<redirection>(?:[0-9]*[<>]+&?|&>>?)[ \t]*)?
-    (?P<word>(?!\#)(?:'[^']*'|"(?:[^"\\]|\\.)*+"|\\.|[^\s'"\\|&;<>()])++)"""
+#: A word of a shell line with its quotes, which may be the target of a redirection; or else a comment or an operator.
+_TOKEN = re.compile(
+    r"""(?sx)(?:[ \t]|\\\n)*+(?:
+        (?P<redirection>(?:[0-9]*[<>]+&?|&>>?)[ \t]*)?
+        (?P<word>(?!\#)(?:'[^']*'|"(?:[^"\\]|\\.)*+"|\\.|[^\s'"\\|&;<>()])++)
+      | \#[^\n]* | .
+    )"""
 )
+#: The options of a shell that may stand before its `-c`.
+_BEFORE_LINE = r"--[a-z]+|-[abd-z]+|pipefail|errexit|nounset"
 
 
 def warning_of_reading(earlier: JobSpec, text: str, command: TypedCommand) -> str:
@@ -64,32 +70,34 @@ def warnings_of_edit(earlier: JobSpec, text: str | None, copy: JobSpec) -> Itera
         starts = 1 if has_script(copy) else 0
         if words.count(name) > starts:
             yield f"{name} is the job's script only as the first word of an edit; here it is another program or file"
-    if not has_script(copy) and _drops_further_words(copy.argv if text is None else _first_command(text.strip())):
+    commands = [list(copy.argv)] if text is None else _commands(text)
+    if not has_script(copy) and any(map(_drops_further_words, commands)):
         yield "the shell does not pass on the words after its quoted line; put them inside the quotes"
+    if text and is_shown_with_shell(earlier) and "$1" in expanded_part(text):
+        yield "$1 stands for the value of a task only inside the shell of the map; without that shell, write {}"
     line, value = mapped_line(copy.argv), rf"\$1|{VARIABLE}"
     if re.search(value, line) and not re.search(value, expanded_part(line)):
         yield "the values of the tasks fall into a comment, so all tasks do the same; put {} before the #"
 
 
-def _first_command(text: str) -> list[str]:
-    """Returns the words of a shell line up to its first operator or comment, without redirections."""
-    words: list[str] = []
-    position = 0
-    while match := _WORD.match(text, position):
-        position = match.end()
-        if not match["redirection"]:
-            words += split_words(match["word"])
-    return words
+def _commands(text: str) -> list[list[str]]:
+    """Returns the words of each command of a shell line, without redirections."""
+    commands: list[list[str]] = [[]]
+    for token in _TOKEN.finditer(text):
+        if token["word"] is None:
+            commands.append([])
+        elif not token["redirection"]:
+            commands[-1] += split_words(token["word"])
+    return commands
 
 
 def _drops_further_words(words: Sequence[str]) -> bool:
-    """Returns whether a command is `sh -c LINE WORD...` with more words than the line reads as `$0`, `$1` and so on."""
-    match words:
-        case [shell, option, line, *further] if posixpath.basename(shell) in ("sh", "bash", "dash", "zsh"):
+    """Returns whether a command has `sh -c LINE WORD...` with more words than the line reads, from `$0` on."""
+    from_shell = dropwhile(lambda word: posixpath.basename(word) not in ("sh", "bash", "dash", "zsh"), words)
+    match list(dropwhile(lambda word: re.fullmatch(_BEFORE_LINE, word), list(from_shell)[1:])):
+        case [option, line, *further] if re.fullmatch(r"-[a-z]*c[a-z]*", option):
             read = re.findall(r"\$\{?([0-9@*])", expanded_part(line))
-            if not re.fullmatch(r"-[a-z]*c[a-z]*", option) or "@" in read or "*" in read:
-                return False
-            return len(further) > max(map(int, read), default=-1) + 1
+            return "@" not in read and "*" not in read and len(further) > max(map(int, read), default=-1) + 1
     return False
 
 

@@ -255,6 +255,9 @@ class _PlainWord:
 
 #: What ends each kind of quote or bracket; nothing ends the line itself.
 _CLOSERS = {"": "", "'": "'", "$'": "'", '"': '"', "`": "`", "(": ")", "((": ")", "${": "}"}
+_HERE_DOCUMENT = re.compile(r"""(?<!<)<<-?[ \t]*(?P<quote>['"\\]?)(?P<end>[A-Za-z_][\w-]*)['"]?""")
+#: These stand among the open quotes for the text of a here-document, in which the shell expands variables or not.
+_DOCUMENT, _LITERAL_DOCUMENT = "<<", "<<'"
 
 
 class _ShellText:
@@ -264,23 +267,33 @@ class _ShellText:
         self._open = [""]
         self._is_at_start = True
         self._is_in_comment = False
+        self._documents: list[re.Match[str]] = []  #: the here-documents that have been announced and have not ended
 
     @property
     def quote(self) -> str:
-        """The quote that is open; arithmetic counts as `"`, as it takes no quotes within."""
-        return {"'": "'", "$'": "$'", '"': '"', "((": '"'}.get(self._open[-1], "")
+        """The quote that is open; arithmetic and here-documents count as `"`, as they take no quotes within.
+
+        Errors: TemplateError if no value can stand here.
+        """
+        if self._open[-1] == _LITERAL_DOCUMENT:
+            end = self._documents[0]["end"]
+            raise TemplateError(f"no value can be filled into a here-document with a quoted end; write <<{end} instead")
+        return {"'": "'", "$'": "$'", '"': '"', "((": '"', _DOCUMENT: '"'}.get(self._open[-1], "")
 
     def before_value(self, text: str) -> str:
         position, is_at_start, self._is_at_start = 0, self._is_at_start, False
         while position < len(text):
             sign, inner = text[position], self._open[-1]
-            begins_word, is_at_start = is_at_start, sign in " \t\n;&|("
-            if self._is_in_comment and (sign, inner) != ("`", "`"):
+            begins_word, is_at_start = is_at_start, sign in " \t\n;&|"
+            if sign == "\n" and self._documents and inner in ("", "(", "`", _DOCUMENT, _LITERAL_DOCUMENT):
+                self._is_in_comment = False
+                position = self._after_line_break(text, position)
+            elif self._is_in_comment and (sign, inner) != ("`", "`"):
                 self._is_in_comment = sign != "\n"
-            elif sign == _CLOSERS[inner]:
+            elif sign == _CLOSERS.get(inner):
                 self._open.pop()
                 self._is_in_comment = False
-            elif inner == "'":
+            elif inner in ("'", _LITERAL_DOCUMENT):
                 pass
             elif inner == "$'":
                 if sign == "\\":
@@ -298,10 +311,29 @@ class _ShellText:
                 position, is_at_start = position + 1, True
             elif text.startswith("${", position) and not self.quote:
                 self._open.append("${")
-            elif sign == "`" or (sign in "'\"(" and inner != '"'):
+            elif sign == "`" or (sign in "'\"(" and inner not in ('"', _DOCUMENT)):
                 self._open.append("((" if (sign, inner) == ("(", "((") else sign)
-                is_at_start = sign in "(`"
+                is_at_start = sign == "`" or (sign == "(" and begins_word)
+            elif self._may_begin_document() and (document := _HERE_DOCUMENT.match(text, position)):
+                self._documents.append(document)
+                position = document.end() - 1
             elif sign == "#" and begins_word and inner in ("", "(", "`"):
                 self._is_in_comment = True
             position += 1
         return text
+
+    def _may_begin_document(self) -> bool:
+        is_arithmetic = self._open[-2:] == ["(", "("]  # There `<<` shifts bits.
+        return self._open[-1] in ("", "(", "`") and not is_arithmetic
+
+    def _after_line_break(self, text: str, position: int) -> int:
+        """Enters or leaves the next here-document at a line break; returns the position of the last character read."""
+        document = self._documents[0]
+        if self._open[-1] not in (_DOCUMENT, _LITERAL_DOCUMENT):
+            self._open.append(_LITERAL_DOCUMENT if document["quote"] else _DOCUMENT)
+        last_line = re.compile(rf"\n\t*{document['end']}(?=\n|\Z)").match(text, position)
+        if last_line is None:
+            return position
+        self._open.pop()
+        del self._documents[0]
+        return last_line.end() - 1

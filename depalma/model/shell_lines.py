@@ -147,6 +147,7 @@ def _without_literal_text(text: str) -> tuple[str, str]:
     while match := tokens.match(text, position):
         token, position = match[0], match.end()
         in_double_quotes = closers[-1] == '"'
+        follows_opening = code[-1:] == ["$("] or (code[-1:] == ["`"] and closers[-1] == "`")
         if token.startswith("\\"):
             token = "" if token == "\\\n" else _QUOTED
         elif token == closers[-1]:
@@ -159,8 +160,8 @@ def _without_literal_text(text: str) -> tuple[str, str]:
                 token, position = "<", match.start() + 1
         elif token == "'":
             position = _find(text, "'", position) + 1
-        elif token == "#" and (position == 1 or text[position - 2] in " \t\n;"):
-            position = _find(text, "\n", position)
+        elif token == "#" and (position == 1 or text[position - 2] in " \t\n;" or follows_opening):
+            position = _find(text, "[\n`]" if closers[-1] == "`" else "\n", position)
         elif match["end"]:
             documents.append(match)
         elif token == "\n":

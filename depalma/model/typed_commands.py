@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from functools import lru_cache
 
 from depalma.model.jobs import SCRIPT_START, JobSpec, shown_argv
-from depalma.model.map_template import ASSIGN, REPLACEMENT, original_line
+from depalma.model.map_template import ASSIGN, REPLACEMENT, VARIABLE, original_line
 from depalma.model.shell_lines import (
     begins_with_argument,
     has_operators,
@@ -22,6 +22,7 @@ from depalma.model.shell_lines import (
     shell_syntax,
     split_words,
 )
+from depalma.model.task_parameters import has_assignments
 
 #: A shell line, or the words of a program or script. Its replacement strings are still in it.
 TypedCommand = str | tuple[str, ...]
@@ -33,9 +34,12 @@ ALSO_SUBCOMMANDS = ("eval", "export", "help", "set", "test")
 #: What follows the shell line in the `argv` of a map.
 _MAP_ARGUMENTS = ("sh", "{}")
 _EXEC_SCRIPT = shlex.join(["exec", *SCRIPT_START]) + " "
-_WRITE_THE_LINE = f"write only the line, without {ASSIGN.strip()} or a shell around it, and with {{1}}, {{2}} and so on"
+_WRITE_THE_LINE = (
+    f"write only the line, without {ASSIGN.strip()} or a shell around it, "
+    'and with {}, {1}, {2} and so on in place of "$1", "${_1}" and "${_2}"'
+)
 #: Whatever may be a replacement string, also one that names a column. Blocks of a shell or of awk have `$` or `;`.
-_BRACES = re.compile(r"(?<!\$)\{[^{}$;\n]*\}")
+_BRACES = re.compile(r"\{\}|(?<!\$)\{[^{}$;\n]*\}")
 #: Longer lines are not analysed, because a list shows thousands of jobs.
 _MAX_CHARACTERS = 2_000
 
@@ -98,15 +102,12 @@ def edited_command(spec: JobSpec, text: str, *, has_image: bool) -> TypedCommand
         return spec.argv
     keeps_script = has_script(spec) and rough_words(text)[0] == rough_words(earlier)[0] and SCRIPT_START[2] not in text
     was_program = _maps_program(spec.argv)
-    has_assignments = ASSIGN in text and spec.arguments is not None
-    if (has_assignments or _keeps_shown_shell(spec, text)) and _adds_braces(earlier, text):
-        raise ValueError(_WRITE_THE_LINE)
     if has_image and not keeps_script and (words := _words_in_image(text, "" if is_shell_line(spec) else earlier)):
         return words
     words = _plain_words(text)
     if words and (not shell_line(spec) or (was_program and not REPLACEMENT.search(text))):
         return (*SCRIPT_START, *words) if keeps_script else words
-    if has_assignments:  # It would run the values as commands.
+    if ASSIGN in text and spec.arguments is not None:  # It would run the values as commands.
         raise ValueError(_WRITE_THE_LINE)
     if keeps_script:
         text = f"{shlex.join(SCRIPT_START)} {text}"
@@ -114,21 +115,26 @@ def edited_command(spec: JobSpec, text: str, *, has_image: bool) -> TypedCommand
     return f"exec {text}" if was_program and words else text
 
 
-def _keeps_shown_shell(spec: JobSpec, text: str) -> bool:
-    """Returns whether an edit keeps the shell with which a map is shown if its line cannot be turned back."""
-    is_shown_with_shell = bool(mapped_line(spec.argv)) and not shell_line(spec)
-    passes_value_to_shell = "$1" in text or " ".join(_MAP_ARGUMENTS) in text
-    return (
-        is_shown_with_shell and passes_value_to_shell and bool(re.search(r"\b(ba)?sh(\s+[-\w]+){0,4}\s+-\w*c\s", text))
-    )
+def is_shown_with_shell(spec: JobSpec) -> bool:
+    """Returns whether a map is shown with the shell and variables that `map` has made, as when it has line breaks."""
+    return bool(mapped_line(spec.argv)) and not shell_line(spec)
 
 
-def _adds_braces(earlier: str, text: str) -> bool:
-    """Returns whether an edit may have added a replacement string, which inside a map's shell would not be filled.
+def check_shell_of_map(earlier: JobSpec, command: TypedCommand) -> None:
+    """Refuses a map's new command if that keeps parts of the map's shell, but breaks it. Errors: ValueError.
 
-    This errs towards yes: the names of the columns are in the arguments, which may be in a blob.
+    Such a shell works only if it is whole: `sh -c 'eval "$1"; LINE' sh {}`. Its line can take no replacement string.
     """
-    return bool(Counter(_BRACES.findall(text)) - Counter(_BRACES.findall(earlier)))
+    words = () if isinstance(command, str) else command
+    is_whole_shell = words[:2] in _SHELLS and words[3:] == _MAP_ARGUMENTS
+    text = command if isinstance(command, str) else " ".join(command)
+    has_variables = has_assignments(earlier.argv) and bool(ASSIGN.rstrip("; ") in text or re.search(VARIABLE, text))
+    if has_variables and not (is_whole_shell and has_assignments(words)):
+        raise ValueError(_WRITE_THE_LINE)
+    # Any new braces count, because the names of the columns are in the arguments, which may be in a blob.
+    is_earlier_shell = is_whole_shell and (has_variables or is_shown_with_shell(earlier))
+    if is_earlier_shell and Counter(_BRACES.findall(words[2])) - Counter(_BRACES.findall(earlier.argv[2])):
+        raise ValueError(_WRITE_THE_LINE)
 
 
 def _words_in_image(text: str, earlier_words: str) -> tuple[str, ...]:

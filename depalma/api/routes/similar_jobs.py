@@ -49,6 +49,7 @@ from depalma.model.task_parameters import has_assignments
 from depalma.model.typed_commands import (
     TypedCommand,
     argv_of,
+    check_shell_of_map,
     command_in,
     edited_command,
     has_script,
@@ -176,9 +177,14 @@ async def _fitted_to_arguments(
     edited = () if wanted.command_line is None else earlier.argv
     copy = replace(copy, argv=await api.in_thread(partial(argv_of, command, edited)))
     is_map = earlier.kind == "command" and (copy.arguments is not None or copy.open)
-    if not is_map or command == earlier.argv or has_assignments(copy.argv):
+    if not is_map or command == earlier.argv:
         return copy
-    if wanted.changes.arguments is msgspec.UNSET:
+    keeps_arguments = wanted.changes.arguments is msgspec.UNSET
+    if keeps_arguments or wanted.command_line is not None:
+        await api.in_thread(partial(check_shell_of_map, earlier, command))
+    if has_assignments(copy.argv):
+        return copy
+    if keeps_arguments:
         return await with_mapped_command(api, earlier, copy, command, is_task=wanted.task is not None)
     argv = copy.argv if wanted.command_line is None else await api.in_thread(partial(plain_argv, command))
     if argv is None:

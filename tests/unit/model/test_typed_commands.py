@@ -19,9 +19,9 @@ from depalma.model.images import Image
 from depalma.model.job_names import default_name
 from depalma.model.jobs import SCRIPT_START
 from depalma.model.map_copies import mapped_again
-from depalma.model.map_template import Template
+from depalma.model.map_template import Template, TemplateError
 from depalma.model.shell_lines import is_argument, is_several_arguments
-from depalma.model.typed_commands import argv_of, command_line, edited_command
+from depalma.model.typed_commands import argv_of, check_shell_of_map, command_line, edited_command
 from tests.support.seeds import SEED
 
 IMAGE = Image(reference="tool")
@@ -238,6 +238,9 @@ def test_a_script_that_is_named_but_not_started_gets_a_warning() -> None:
         (("/bin/sh", "-c", 'prepare\ntrain "$1"', "sh", "{}"), "--lr 2", True),
         (("/bin/sh", "-c", 'prepare\ntrain "$1"', "sh", "{}"), "| cat", False),
         (("sh", "-c", "train"), "--lr 2", True),
+        (("nice", "bash", "-euo", "pipefail", "-c", "train"), "--lr 2", True),
+        (("cd", "x"), "&& bash -lc train --lr 2", True),
+        (("bash", "train.sh", "-c", "config"), "--lr 2", False),
         (("bash", "-c", "train"), "> log --lr 2", True),
         (("bash", "-c", 'train "$1"', "_", "{}"), "2>&1 --lr 2", True),
         (("bash", "-c", 'train "$1" "${2}"', "_", "{}"), "2", False),
@@ -298,9 +301,62 @@ def test_the_exec_of_a_user_stays_in_a_map(columns: int) -> None:
 @pytest.mark.parametrize("added", ["{}", "{.}", "{1..}", "{lr}", "{optim.lr}", "{learning rate}"])
 def test_no_replacement_string_can_be_added_within_the_shell_of_a_map(has_image, columns, added) -> None:
     job = map_job(["tool {}\ntool"], columns)
-    assert edited_command(job, command_line(job).replace("tool", "tool ${HOME}"), has_image=has_image)
+    check_edit(job, command_line(job).replace("tool", "tool ${HOME}"), has_image)
     with pytest.raises(ValueError, match="without eval"):
-        edited_command(job, command_line(job).replace("tool", f"tool {added}"), has_image=has_image)
+        check_edit(job, command_line(job).replace("tool", f"tool {added}"), has_image)
+
+
+def check_edit(job: JobSpec, text: str, has_image: bool = False) -> None:
+    check_shell_of_map(job, edited_command(job, text, has_image=has_image))
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        ("'eval", "'cd /tmp; eval"),
+        ('"$1"; ', '"$1";\n'),
+        ('eval "$1"; ', ""),
+        ("/bin/sh -c", "nice /bin/sh -c"),
+        ("/bin/sh -c", "bash -l -c"),
+        ("' sh {}", " {}'"),
+        ("tool", "tool ${}"),
+    ],
+)
+def test_an_edit_that_breaks_the_shell_of_a_map_is_refused(old: str, new: str) -> None:
+    job = map_job(["prepare {1}\ntool {2}"], 2)
+    with pytest.raises(ValueError, match="write only the line"):
+        check_edit(job, command_line(job).replace(old, new))
+
+
+def test_a_map_of_one_column_may_be_edited_outside_its_shell_or_written_anew() -> None:
+    job = map_job(["prepare {}\ntool {}"])
+    check_edit(job, f"{command_line(job)} > {{}}.log")
+    check_edit(job, "prepare {}\nbash -c 'tool' | awk '{print $1}'\necho {.}")
+    assert not any(warnings_of_edit(job, command_line(job).replace("tool", "other"), job))
+    assert any(warnings_of_edit(job, 'prepare "$1"\ntool {}', job))
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "cat <<E\n{}\nE",
+        "cat <<-E # it's\n\t{}\n\tE",
+        "cat >/dev/null <<E\nit's \"(\nE\necho {}",
+        "cat >/dev/null <<'A' <<B\nit's `\nA\nB\necho {}",
+        "cat <<E\n$(echo {})\nE",
+        "cat <<< {}",
+        ": $((1 << n))\necho {}",
+        "[[ {} =~ ^(#|$) ]] || echo '{}'",
+        'x=$(# it\'s\necho {}); echo -e "$x"',
+    ],
+)
+def test_a_value_is_filled_in_and_after_here_documents_and_what_resembles_them(line: str) -> None:
+    assert subprocess.check_output([*map_job([line]).argv[:-1], "a  b"]) == b"a  b\n"
+
+
+def test_a_value_in_a_literal_here_document_is_refused() -> None:
+    with pytest.raises(TemplateError, match="write <<END instead"):
+        map_job(["cat <<'END'\n{}\nEND"])
 
 
 def test_an_edited_line_of_bash_stays_with_bash() -> None:
