@@ -73,7 +73,7 @@ def warnings_of_edit(earlier: JobSpec, text: str | None, copy: JobSpec) -> Itera
     commands = [list(copy.argv)] if text is None else _commands(text)
     if not has_script(copy) and any(map(_drops_further_words, commands)):
         yield "the shell does not pass on the words after its quoted line; put them inside the quotes"
-    if text and is_shown_with_shell(earlier) and "$1" in expanded_part(text):
+    if text and is_shown_with_shell(earlier) and re.search(r"\$\{?1", expanded_part(text)):
         yield "$1 stands for the value of a task only inside the shell of the map; without that shell, write {}"
     line, value = mapped_line(copy.argv), rf"\$1|{VARIABLE}"
     if re.search(value, line) and not re.search(value, expanded_part(line)):

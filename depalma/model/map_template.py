@@ -80,12 +80,17 @@ class Template:
         if not literal_braces and (found := _UNSUPPORTED.search(" ".join(words))):
             raise TemplateError(f"{found[0]}: Perl expressions and those of --plus are not supported ({_AS_THEY_ARE})")
         self.has_places = any(map(self._replacements, words))  #: it says where the values go
+        if not self.has_places and self._is_shell_line and _ends_in_document(words[0]):
+            raise TemplateError("the command ends with a here-document, so write {} where the values are to go")
         if not self.has_places:
             words = [words[0] + " {}"] if self._is_shell_line else [*words, "{}"]
         self._words = list(words)
         self._used = [match for word in words for match in self._replacements(word)]
         #: Whether a task's argument is its one value as it is.
         self.is_plain = most == 1 and not headings and all(match[0] == "{}" for match in self._used)
+        if self._is_shell_line:
+            self.is_plain &= not any(_has_other_arguments(match.string, match.start()) for match in self._used)
+            self._line(self._reference)  # It raises for a place at which no value can stand.
 
     def argv(self, rows: Iterable[Row] = (), starter: Sequence[str] = ()) -> list[str]:
         """Returns the command of the job for these rows. `starter` goes before its words, to start a script."""
@@ -167,6 +172,25 @@ class Template:
             rest = word[position:]
             lines.append(line + (rest if self._is_shell_line else literal.before_value(rest)) if word else "''")
         return " ".join(lines)
+
+
+def _ends_in_document(line: str) -> bool:
+    shell = _ShellText()
+    shell.before_value(f"{line} ")
+    return shell.is_in_document
+
+
+def _has_other_arguments(line: str, position: int) -> bool:
+    """Returns whether `$1` may not be the task's value at a place of a line: in a function, or after `set` or `shift`.
+
+    It errs towards yes, which only makes the value travel in a named variable.
+    """
+    before, after = line[:position], line[position:]
+    if re.search(r"\bshift\b|\bset[ \t]+(?:-\w+[ \t]+)*(?:--|[^-+\s])", before.replace("o pipefail", "")):
+        return True
+    function = re.search(r"\w[ \t]*\([ \t]*\)|\bfunction[ \t]", before)
+    end_of_body = re.compile(r"[;&\n]\s*\}")
+    return function is not None and bool(end_of_body.search(after) or not end_of_body.search(before, function.end()))
 
 
 def original_line(line: str, *, has_one_column: bool) -> str:
@@ -255,9 +279,11 @@ class _PlainWord:
 
 #: What ends each kind of quote or bracket; nothing ends the line itself.
 _CLOSERS = {"": "", "'": "'", "$'": "'", '"': '"', "`": "`", "(": ")", "((": ")", "${": "}"}
-_HERE_DOCUMENT = re.compile(r"""(?<!<)<<-?[ \t]*(?P<quote>['"\\]?)(?P<end>[A-Za-z_][\w-]*)['"]?""")
+_HERE_DOCUMENT = re.compile(r"""(?<!<)<<(?P<indented>-?)[ \t]*(?P<word>(?:'[^']*'|"[^"\\]*"|\\.|[^\s|&;<>()'"\\`])+)""")
 #: These stand among the open quotes for the text of a here-document, in which the shell expands variables or not.
-_DOCUMENT, _LITERAL_DOCUMENT = "<<", "<<'"
+_DOCUMENTS = _DOCUMENT, _LITERAL_DOCUMENT = "<<", "<<'"
+#: Where the shell reads commands.
+_CODE = ("", "(", "`")
 
 
 class _ShellText:
@@ -270,13 +296,18 @@ class _ShellText:
         self._documents: list[re.Match[str]] = []  #: the here-documents that have been announced and have not ended
 
     @property
+    def is_in_document(self) -> bool:
+        """Whether a here-document has begun and not ended."""
+        return any(one in _DOCUMENTS for one in self._open)
+
+    @property
     def quote(self) -> str:
         """The quote that is open; arithmetic and here-documents count as `"`, as they take no quotes within.
 
         Errors: TemplateError if no value can stand here.
         """
         if self._open[-1] == _LITERAL_DOCUMENT:
-            end = self._documents[0]["end"]
+            end = _end_of(self._documents[0])
             raise TemplateError(f"no value can be filled into a here-document with a quoted end; write <<{end} instead")
         return {"'": "'", "$'": "$'", '"': '"', "((": '"', _DOCUMENT: '"'}.get(self._open[-1], "")
 
@@ -285,7 +316,7 @@ class _ShellText:
         while position < len(text):
             sign, inner = text[position], self._open[-1]
             begins_word, is_at_start = is_at_start, sign in " \t\n;&|"
-            if sign == "\n" and self._documents and inner in ("", "(", "`", _DOCUMENT, _LITERAL_DOCUMENT):
+            if sign == "\n" and self._may_begin_or_end_document():
                 self._is_in_comment = False
                 position = self._after_line_break(text, position)
             elif self._is_in_comment and (sign, inner) != ("`", "`"):
@@ -313,27 +344,40 @@ class _ShellText:
                 self._open.append("${")
             elif sign == "`" or (sign in "'\"(" and inner not in ('"', _DOCUMENT)):
                 self._open.append("((" if (sign, inner) == ("(", "((") else sign)
-                is_at_start = sign == "`" or (sign == "(" and begins_word)
-            elif self._may_begin_document() and (document := _HERE_DOCUMENT.match(text, position)):
+                # After other characters a parenthesis belongs to a pattern, as in `^(#|$)`.
+                is_at_start = sign == "`" or (sign == "(" and (begins_word or text.endswith(tuple("=<>"), 0, position)))
+            elif (document := _HERE_DOCUMENT.match(text, position)) and self._may_begin_document(text, position):
                 self._documents.append(document)
                 position = document.end() - 1
-            elif sign == "#" and begins_word and inner in ("", "(", "`"):
+            elif sign == "#" and begins_word and inner in _CODE:
                 self._is_in_comment = True
             position += 1
         return text
 
-    def _may_begin_document(self) -> bool:
-        is_arithmetic = self._open[-2:] == ["(", "("]  # There `<<` shifts bits.
-        return self._open[-1] in ("", "(", "`") and not is_arithmetic
+    def _may_begin_document(self, text: str, position: int) -> bool:
+        is_bit_shift = text.rfind("((", 0, position) > text.rfind(")", 0, position)
+        return self._open[-1] in _CODE and not is_bit_shift
+
+    def _may_begin_or_end_document(self) -> bool:
+        """Returns whether a line break counts for a here-document, which one in a `$(…)` inside it does not."""
+        inner = self._open[-1]
+        return bool(self._documents) and (inner in _DOCUMENTS or (inner in _CODE and not self.is_in_document))
 
     def _after_line_break(self, text: str, position: int) -> int:
         """Enters or leaves the next here-document at a line break; returns the position of the last character read."""
         document = self._documents[0]
-        if self._open[-1] not in (_DOCUMENT, _LITERAL_DOCUMENT):
-            self._open.append(_LITERAL_DOCUMENT if document["quote"] else _DOCUMENT)
-        last_line = re.compile(rf"\n\t*{document['end']}(?=\n|\Z)").match(text, position)
+        end = _end_of(document)
+        if not self.is_in_document:
+            self._open.append(_DOCUMENT if end == document["word"] else _LITERAL_DOCUMENT)
+        indent = r"\t*" if document["indented"] else ""
+        last_line = re.compile(rf"\n{indent}{re.escape(end)}(?=\n)").match(text, position)
         if last_line is None:
             return position
         self._open.pop()
         del self._documents[0]
         return last_line.end() - 1
+
+
+def _end_of(document: re.Match[str]) -> str:
+    """Returns the line that ends a here-document: the word after `<<`, without its quotes."""
+    return "".join(shlex.split(document["word"]))

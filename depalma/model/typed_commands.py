@@ -125,16 +125,23 @@ def check_shell_of_map(earlier: JobSpec, command: TypedCommand) -> None:
 
     Such a shell works only if it is whole: `sh -c 'eval "$1"; LINE' sh {}`. Its line can take no replacement string.
     """
-    words = () if isinstance(command, str) else command
-    is_whole_shell = words[:2] in _SHELLS and words[3:] == _MAP_ARGUMENTS
     text = command if isinstance(command, str) else " ".join(command)
+    shell_and_line = text.rpartition(" " + " ".join(_MAP_ARGUMENTS))[0]
+    has_shell = bool(re.match(r"[^\n]*sh(?: -\w+)* -\w*c ", shell_and_line))
     has_variables = has_assignments(earlier.argv) and bool(ASSIGN.rstrip("; ") in text or re.search(VARIABLE, text))
-    if has_variables and not (is_whole_shell and has_assignments(words)):
-        raise ValueError(_WRITE_THE_LINE)
+    if has_variables:
+        is_whole = not isinstance(command, str) and has_assignments(command) and command[3:] == _MAP_ARGUMENTS
+        if not (has_shell and is_whole) or _derived_values(text) - _derived_values(earlier.argv[2]):
+            raise ValueError(_WRITE_THE_LINE)
     # Any new braces count, because the names of the columns are in the arguments, which may be in a blob.
-    is_earlier_shell = is_whole_shell and (has_variables or is_shown_with_shell(earlier))
-    if is_earlier_shell and Counter(_BRACES.findall(words[2])) - Counter(_BRACES.findall(earlier.argv[2])):
+    is_earlier_shell = has_shell and (has_variables or is_shown_with_shell(earlier))
+    if is_earlier_shell and Counter(_BRACES.findall(shell_and_line)) - Counter(_BRACES.findall(earlier.argv[2])):
         raise ValueError(_WRITE_THE_LINE)
+
+
+def _derived_values(line: str) -> set[str]:
+    """Returns the variables such as `_1_noext`, which the arguments of a map have only if its command uses them."""
+    return {match[1] for match in re.finditer(VARIABLE, line) if not match[1].removeprefix("_").isdigit()}
 
 
 def _words_in_image(text: str, earlier_words: str) -> tuple[str, ...]:

@@ -320,6 +320,7 @@ def check_edit(job: JobSpec, text: str, has_image: bool = False) -> None:
         ("/bin/sh -c", "bash -l -c"),
         ("' sh {}", " {}'"),
         ("tool", "tool ${}"),
+        ("tool", "tool ${_1_noext}"),
     ],
 )
 def test_an_edit_that_breaks_the_shell_of_a_map_is_refused(old: str, new: str) -> None:
@@ -334,6 +335,17 @@ def test_a_map_of_one_column_may_be_edited_outside_its_shell_or_written_anew() -
     check_edit(job, "prepare {}\nbash -c 'tool' | awk '{print $1}'\necho {.}")
     assert not any(warnings_of_edit(job, command_line(job).replace("tool", "other"), job))
     assert any(warnings_of_edit(job, 'prepare "$1"\ntool {}', job))
+    assert any(warnings_of_edit(job, 'prepare "${1%.txt}"\ntool {}', job))
+    with pytest.raises(ValueError, match="write only the line"):
+        check_edit(job, "X=1 " + command_line(job).replace("tool", "tool {}.out") + " 2>&1")
+
+
+@pytest.mark.parametrize("shell", ["/bin/bash -c", "sh -c", "/bin/sh -ec"])
+def test_the_shown_shell_of_a_map_may_be_exchanged(shell: str) -> None:
+    job = map_job(["prepare {1}\ntool {2}"], 2)
+    command = edited_command(job, command_line(job).replace("/bin/sh -c", shell), has_image=False)
+    check_shell_of_map(job, command)
+    assert command == (*shell.split(), *job.argv[2:])
 
 
 @pytest.mark.parametrize(
@@ -344,6 +356,14 @@ def test_a_map_of_one_column_may_be_edited_outside_its_shell_or_written_anew() -
         "cat >/dev/null <<E\nit's \"(\nE\necho {}",
         "cat >/dev/null <<'A' <<B\nit's `\nA\nB\necho {}",
         "cat <<E\n$(echo {})\nE",
+        "cat <<E\n$(echo N |\n sed 's/N/{}/')\nE",
+        "cat <<'END OF' >/dev/null\nit's\nEND OF\necho {}",
+        "cat <<END. >/dev/null\n{}\nEND.\necho '{}'",
+        "cat <<!\n{}\n!",
+        "cat <<E >/dev/null\n\tE\nE{} it's\nE\necho {}",
+        'echo "$(echo "$(cat <<E\n{}\nE\n)")"',
+        "(( 1 << 2 ))\necho {}",
+        'a=(# don\'t\n{}); echo "${a[@]}"',
         "cat <<< {}",
         ": $((1 << n))\necho {}",
         "[[ {} =~ ^(#|$) ]] || echo '{}'",
@@ -354,9 +374,32 @@ def test_a_value_is_filled_in_and_after_here_documents_and_what_resembles_them(l
     assert subprocess.check_output([*map_job([line]).argv[:-1], "a  b"]) == b"a  b\n"
 
 
+@pytest.mark.parametrize(
+    ("line", "is_plain"),
+    [
+        ("run() { echo {}; }; run 7", False),
+        ("function run {\n { true; }\n echo {}\n}\nrun", False),
+        ("run() (echo {}); run", False),
+        ("set -- 7; echo {}", False),
+        ("set -eu; shift; echo {}", False),
+        ('run() { echo "$1"; }; run {}', True),
+        ("set -eu; echo {}", True),
+    ],
+)
+def test_a_value_is_filled_in_where_the_shell_has_other_arguments(line: str, is_plain: bool) -> None:
+    template = Template([line])
+    assert subprocess.check_output([*template.argv()[:-1], template.argument(("a  b",), 1)]) == b"a  b\n"
+    assert template.is_plain == is_plain
+
+
+def test_a_value_is_not_appended_to_the_end_of_a_here_document() -> None:
+    with pytest.raises(TemplateError, match="ends with a here-document"):
+        Template(["cat <<END\ntext\nEND"])
+
+
 def test_a_value_in_a_literal_here_document_is_refused() -> None:
     with pytest.raises(TemplateError, match="write <<END instead"):
-        map_job(["cat <<'END'\n{}\nEND"])
+        Template(["cat <<'END'\n{}\nEND"])
 
 
 def test_an_edited_line_of_bash_stays_with_bash() -> None:
