@@ -7,6 +7,7 @@ behave like the original (see DESIGN.md).
 from __future__ import annotations
 
 import copyreg
+import enum
 import gc
 import operator
 import sys
@@ -168,6 +169,9 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             return self._by_name(value, standard_objects.name_of(value), reduced)
         if kind.__module__ != "__main__":
             return self._reduce_sentinel(value)
+        if kind.__reduce_ex__ is enum.Enum.__reduce_ex__:
+            # Pickle would look a member up by its value, but a worker may have the enum already, with an unequal copy.
+            return (getattr, (kind, value._name_)) if value._name_ in kind.__members__ else None
         if kind.__reduce__ is not object.__reduce__:
             return self._reduce_by_own_method(value)
         self._ordinary_types.add(kind)

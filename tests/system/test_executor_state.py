@@ -354,6 +354,15 @@ def test_a_change_of_class_data_stays_even_if_no_pickle_shows_it(client: Client,
         assert [executor.submit(main[name]).result(60) for name in ("read", "other", "third", "read")] == [7] * 4
 
 
+def test_the_values_of_an_enum_need_not_equal_their_copies(client: Client) -> None:
+    main = script(
+        "import enum\nclass Size(enum.Enum):\n SMALL = lambda: 1, 'a'\n LARGE = {'device': 'cpu'}\n"
+        "def load(): Size.LARGE.value['device'] = 'gpu'\ndef read(size): return size, Size.LARGE.value['device']"
+    )
+    with client.executor(initializer=main["load"], max_workers=1) as executor:
+        assert list(executor.map(main["read"], main["Size"])) == [(size, "gpu") for size in main["Size"]]
+
+
 def test_the_end_of_an_executor_with_other_options_leaves_the_workers_alone(client: Client) -> None:
     with client.executor(initializer=int, max_workers=1, on_host=client.hosts()[0].name) as executor:
         pid = executor.submit(os.getpid).result(60)
