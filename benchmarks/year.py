@@ -51,7 +51,7 @@ def be_agents(directory: Path, program: str, *words: str) -> None:
     sys.argv = [program, *words]
     if program == "real":
         from depalma import remote
-        from depalma.agent.files import retention
+        from depalma.agent.leftovers import retention
 
         retention._SWEEP_S, retention._SWEEP_SHARE = 2.0, 0.2
         remote.main()

@@ -5,8 +5,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from depalma.api.app import ROUTES
 from depalma.api.route_permissions import Permission
+from depalma.web.app import ROUTES
 
 PAGE = Path(__file__).parents[1] / "docs" / "reference" / "permissions.md"
 HEADING = "| route | what | who may |\n|---|---|---|\n"

@@ -29,7 +29,6 @@ from typing import TYPE_CHECKING
 from depalma.integrations import joblib_registration
 
 if TYPE_CHECKING:
-    from depalma.archive import ArchiveError
     from depalma.client.aio import AsyncClient
     from depalma.client.aio import AsyncGraph as AsyncGraph
     from depalma.client.aio import AsyncJobHandle as AsyncJobHandle
@@ -51,6 +50,7 @@ if TYPE_CHECKING:
     from depalma.client.progress import progress
     from depalma.client.reporting import report as report
     from depalma.errors import (
+        ArchiveError,
         CheckpointFailed,
         ConfigError,
         DepalmaError,
@@ -104,7 +104,7 @@ _HOME = {
     "HostMismatch": "depalma.errors",
     "RemoteError": "depalma.errors",
     "StoredValue": "depalma.shipping.stored_value",
-    "ArchiveError": "depalma.archive",
+    "ArchiveError": "depalma.errors",
     "BadRequirements": "depalma.model.requirements",
 }
 

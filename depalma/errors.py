@@ -69,5 +69,9 @@ class ConfigError(DepalmaError):
     """The configuration is invalid; the message names the file, the field and what is allowed."""
 
 
+class ArchiveError(DepalmaError):
+    """The archive is damaged or not made by Depalma; nothing was unpacked."""
+
+
 class CheckpointFailed(DepalmaError):
     """A checkpoint was not committed. The version before it still holds."""

@@ -27,7 +27,7 @@ from typing import TypeVar
 from aiohttp import web
 
 from depalma import config as config_module
-from depalma.api.app import API, make_app
+from depalma.api.app import API
 from depalma.api.event_loop_lag import EventLoopLag
 from depalma.api.listener import Listener, ServerKeys
 from depalma.audit.log import AuditArchive
@@ -81,6 +81,7 @@ from depalma.state.completions import SharedOutcome
 from depalma.state.jobs import Job
 from depalma.state.machine import ClusterStateMachine
 from depalma.state.steps import Steps
+from depalma.web.app import make_app
 
 log = logging.getLogger("depalma.master")
 T = TypeVar("T")

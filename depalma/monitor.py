@@ -34,12 +34,13 @@ from depalma.agent.monitor import namespaces, process_tree, sandbox
 from depalma.agent.monitor.alarm import Alarm
 from depalma.agent.monitor.cgroups import GROUPS, ControlGroups
 from depalma.agent.monitor.channel import MonitorChannel
+from depalma.agent.monitor.clock import boottime
 from depalma.agent.monitor.fork_exec import ChildMessages
-from depalma.agent.monitor.processes import AGENT_DIED, COALESCE_S, SANDBOX_ENDS_S, Monitor, boottime, say
+from depalma.agent.monitor.processes import AGENT_DIED, COALESCE_S, SANDBOX_ENDS_S, Monitor, say
 from depalma.agent.monitor.spawner import fork_helper
 from depalma.agent.monitor.takeover import Dismissed, TakeoverSocket
 
-__all__ = ["Monitor", "boottime", "main"]
+__all__ = ["Monitor", "main"]
 
 #: How soon a new agent is noticed.
 _AGENT_LOOK_S = 0.1

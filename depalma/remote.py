@@ -17,15 +17,15 @@ import sys
 from pathlib import Path
 
 from depalma import config as cluster_file
+from depalma.agent.directory.agent_directory import DirectoryInUse
+from depalma.agent.directory.disk_space import DISK_ERRORS
 from depalma.agent.driver import EXIT_CUT_OFF, EXIT_FAULT, EXIT_REFUSED, Agent
-from depalma.agent.files.agent_directory import DirectoryInUse
-from depalma.agent.files.disk_space import DISK_ERRORS
 from depalma.agent.host import joining
 from depalma.agent.host.certificate import own_file
 from depalma.agent.monitor import process_tree
 from depalma.errors import ConfigError
+from depalma.joining import JoinString
 from depalma.security.certificates import CA_FILE
-from depalma.security.joining import JoinString
 from depalma.security.trust import BadCA, Trust
 
 EXIT_USAGE, EXIT_IN_USE = 2, 5

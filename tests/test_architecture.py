@@ -20,13 +20,13 @@ TESTS = sorted((ROOT / "tests").rglob("*.py"))
 
 IMPURE = frozenset(["time", "random", "uuid", "os", "socket", "threading", "asyncio", "subprocess", "logging"])
 PURE = (
-    "model/", "items.py", "accounting.py", "dispatcher.py", "scheduler/", "state/", "agent/core/",
-    "agent/files/needs.py", "agent/projects/needs.py",
+    "model/", "items.py", "back_off.py", "dispatcher.py", "scheduler/", "state/", "agent/core/",
+    "agent/scratch/needs.py", "agent/projects/needs.py",
     "agent/host/load_history.py", "leader/leases.py", "leader/idle_jobs.py", "leader/code_lag.py",
     "leader/failure_attribution.py", "leader/failure_causes.py", "blobs/chains.py",
     "consensus/append_filter.py", "consensus/replication.py", "consensus/messages.py", "consensus/envelope.py",
     "jobarchive/record.py", "jobarchive/usage.py", "jobarchive/search.py", "jobarchive/ranges.py",
-    "history/recorder.py", "web/patches.py", "web/client_hello.py", "jobarchive/results.py",
+    "history/recorder.py", "web/patches.py", "api/client_hello.py", "jobarchive/results.py",
 )  # fmt: skip
 #: Third-party package → where it may be imported (prefixes below depalma/).
 HOMES = {
@@ -61,33 +61,57 @@ HOMES = {
     **dict.fromkeys(("jupyter_server", "jupyterlab", "tornado", "traitlets"), ("ctl/notebook/on_host.py",)),
     "sqlite3": ("jobarchive/", "history/", "backup/databases.py"),
 }
-#: Part → parts of depalma that it must not import.
-CLOSED = {
-    "client/": ("consensus", "state", "master", "leader", "api", "agent", "ctl", "testing"),
-    "ctl/": ("consensus", "state", "master", "leader", "api", "agent", "testing"),
-    "agent/": ("consensus", "state", "master", "leader", "api", "client", "ctl", "testing"),
-    "remote.py": ("consensus", "state", "master", "leader", "api", "client", "ctl", "testing"),
-    "monitor.py": ("consensus", "state", "master", "leader", "api", "client", "ctl", "testing"),
-    "shipping/": ("consensus", "state", "master", "leader", "api", "agent", "client", "ctl", "testing"),
-    "streams/": ("consensus", "state", "master", "leader", "api", "agent", "client", "ctl", "testing"),
-    "integrations/": ("consensus", "state", "master", "leader", "api", "agent", "ctl", "testing"),
-    "deploy/": ("consensus", "state", "master", "leader", "api", "agent", "ctl", "testing"),
-    "local/": ("consensus", "state", "master", "leader", "api", "ctl", "testing"),
-    "state/": ("consensus", "leader", "api", "agent", "client", "ctl", "testing", "dispatcher", "master", "config"),
-    "consensus/": ("state", "leader", "api", "agent", "client", "ctl", "dispatcher", "master", "model", "testing"),
-    "scheduler/": ("consensus", "leader", "api", "agent", "client", "ctl", "testing", "master", "dispatcher"),
-    "dispatcher.py": ("consensus", "leader", "api", "agent", "client", "ctl", "testing", "master"),
-    "jobarchive/": ("consensus", "leader", "api", "agent", "client", "ctl", "testing", "master"),
-    "history/": ("consensus", "leader", "api", "agent", "client", "ctl", "testing", "master"),
-    "master.py": ("agent", "client", "ctl", "testing"),
-    "blobs/": ("agent", "client", "ctl", "testing", "master"),
-    "leader/": ("api", "agent", "client", "ctl", "testing", "master"),
-    "api/": ("agent", "client", "ctl", "testing", "master"),
-    "web/": ("agent", "client", "ctl", "testing", "master"),
-    "testing/": ("ctl",),
+#: Small modules of values that every package may import.
+SHARED = ("errors", "items", "model", "back_off")
+#: Each package or top-level module, and the further ones that it may import, also for annotations. A package imports
+#: only those above it, so none import each other.
+MAY_IMPORT = {
+    "errors": "",
+    "items": "",
+    "back_off": "",
+    "model": "",
+    "event_loop": "",
+    "loop_errors": "",
+    "http_server": "",
+    "request_trace": "",
+    "files": "",
+    "archive": "files",
+    "accounting": "",
+    "security": "files",
+    "config": "files security",
+    "service": "files",
+    "images": "files",
+    "shipping": "files",
+    "streams": "security",
+    "blob_files": "files",
+    "state": "",
+    "joining": "config security state",
+    "scheduler": "state",
+    "dispatcher": "scheduler state",
+    "consensus": "event_loop files security",
+    "client": "files images request_trace security shipping streams",
+    "integrations": "client shipping",
+    "local": "client config security",
+    "deploy": "client config files joining local security service",
+    "agent": "blob_files config event_loop files http_server images joining loop_errors security service shipping "
+    "streams",
+    "monitor": "agent",
+    "remote": "agent config joining security",
+    "blobs": "blob_files config event_loop files scheduler security state",
+    "jobarchive": "blobs event_loop state",
+    "audit": "event_loop files jobarchive state",
+    "history": "event_loop jobarchive state",
+    "leader": "blob_files blobs config consensus dispatcher event_loop jobarchive joining scheduler security state",
+    "api": "audit blob_files blobs config consensus event_loop files history http_server images jobarchive joining "
+    "leader request_trace scheduler security shipping state",
+    "web": "api consensus http_server security",
+    "backup": "audit blob_files blobs client config consensus deploy files history jobarchive security state",
+    "master": "api audit backup blobs config consensus event_loop history http_server jobarchive leader loop_errors "
+    "scheduler security state web",
+    "ctl": "backup blobs client config deploy files joining local security shipping streams",
+    "testing": "backup consensus dispatcher state",
+    "__init__": "client integrations local shipping",
 }
-
-
 #: What runs beside the agent and must come up fast, and alone: nothing but the standard library and itself.
 ALONE = ("monitor.py", "agent/monitor/", "model/amounts.py")
 
@@ -102,12 +126,12 @@ def tree_of(path: Path) -> ast.Module:
 
 
 @cache
-def imports_of(path: Path) -> list[tuple[int, str]]:
+def imports_of(path: Path, *, with_annotations: bool = False) -> list[tuple[int, str]]:
     """Returns line and full name of everything that the file imports at run time, wherever in the file it stands."""
-    return list(_imports(path, tree_of(path)))
+    return list(_imports(path, tree_of(path), with_annotations))
 
 
-def _imports(path: Path, tree: ast.Module) -> Iterator[tuple[int, str]]:
+def _imports(path: Path, tree: ast.Module, with_annotations: bool) -> Iterator[tuple[int, str]]:
     typing_only = {
         id(inner)
         for node in ast.walk(tree)
@@ -116,7 +140,7 @@ def _imports(path: Path, tree: ast.Module) -> Iterator[tuple[int, str]]:
         for inner in ast.walk(statement)
     }
     for node in ast.walk(tree):
-        if id(node) in typing_only:
+        if id(node) in typing_only and not with_annotations:
             continue
         if isinstance(node, ast.Import):
             yield from ((node.lineno, alias.name) for alias in node.names)
@@ -163,17 +187,37 @@ def test_third_party_packages_stay_at_home(package: str) -> None:
     assert not found, offences(found)
 
 
-@pytest.mark.parametrize("part", CLOSED)
-def test_parts_do_not_reach_into_each_other(part: str) -> None:
-    found = [
-        f"depalma/{name_of(path)}:{line} imports {name}"
-        for path in MODULES
-        if name_of(path).startswith(part)
-        for line, name in imports_of(path)
-        if name.startswith("depalma.") and name.split(".")[1] in CLOSED[part]
-    ]
+def part_of(path: Path) -> str:
+    return path.relative_to(PACKAGE).parts[0].removesuffix(".py")
 
-    assert not found, offences(found)
+
+def parts_imported_by(part: str) -> dict[str, str]:
+    """Returns the other parts that a part imports, each with a line that does so."""
+    found = {}
+    for path in MODULES:
+        if part_of(path) == part:
+            for line, name in imports_of(path, with_annotations=True):
+                imported = name.split(".")[1] if name.startswith("depalma.") else part
+                # Plugins of other programs use the package as its users do.
+                is_public_name = part == "integrations" and imported not in MAY_IMPORT
+                if imported not in (part, "__version__") and not is_public_name:
+                    found[imported] = f"depalma/{name_of(path)}:{line} imports {name}"
+    return found
+
+
+@pytest.mark.parametrize("part", sorted({part_of(path) for path in MODULES}))
+def test_a_part_imports_just_what_is_listed(part: str) -> None:
+    listed, imported = set(MAY_IMPORT[part].split()), parts_imported_by(part)
+
+    unlisted = [line for other, line in imported.items() if other not in listed and other not in SHARED]
+    assert not unlisted, offences(unlisted)
+    assert listed <= imported.keys(), "take what is no longer imported off the list"
+
+
+@pytest.mark.parametrize("part", MAY_IMPORT)
+def test_a_part_imports_only_those_above_it(part: str) -> None:
+    above = list(MAY_IMPORT)[: list(MAY_IMPORT).index(part)]
+    assert parts_imported_by(part).keys() <= set(above)
 
 
 def module_name(path: Path) -> str:
@@ -329,11 +373,11 @@ def test_the_package_imports_next_to_nothing() -> None:
 
 
 def test_the_runner_and_the_plan_know_no_feature() -> None:
-    """`files/` also has the spools and the scratch directories, which every attempt has."""
+    """Every attempt has a scratch directory, so of `scratch/` only its feature is closed to them."""
     agent = PACKAGE / "agent"
-    features = {path.parent.name for path in agent.glob("*/feature.py")} - {"launch", "files"}
+    features = {path.parent.name for path in agent.glob("*/feature.py")} - {"launch", "scratch"}
     assert {"images", "projects", "checkpoints"} <= features
-    closed = (*(f"depalma.agent.{name}." for name in features), "depalma.agent.files.feature")
+    closed = (*(f"depalma.agent.{name}." for name in features), "depalma.agent.scratch.feature")
     paths = [
         agent / "runner.py",
         agent / "workers/worker_handle.py",

@@ -8,10 +8,10 @@ from pathlib import Path
 from typing import Any
 
 from chaos.lab.ledger import Ledger
+from depalma.agent.monitor.clock import boottime
 from depalma.client.client import Client
 from depalma.client.job import JobHandle
 from depalma.model import FINAL_STATES, TaskView
-from depalma.monitor import boottime
 
 #: how long the tasks of a job take, in leases
 LEASES = (0, 0, 0.05, 0.5, 1, 1, 2, 2, 3, 3, 4, 4, 4, 5, 5, 6)

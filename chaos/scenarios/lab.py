@@ -25,9 +25,9 @@ from chaos.scenarios.registry import scenario
 from chaos.trial import Trial
 from depalma.agent.host.kernel_counters import cpu_ticks_below
 from depalma.agent.monitor import process_tree
+from depalma.agent.monitor.clock import boottime
 from depalma.client.client import Client
 from depalma.errors import DepalmaError
-from depalma.monitor import boottime
 
 TELL_EVERY_S = 60.0
 #: how the faults end a daemon

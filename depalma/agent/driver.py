@@ -18,6 +18,8 @@ import msgspec
 
 import depalma
 from depalma.agent import known_masters
+from depalma.agent.blobs.blob_link import BlobLink
+from depalma.agent.blobs.blob_transfer import BlobTransfer
 from depalma.agent.checkpoints.committer import Committer
 from depalma.agent.checkpoints.feature import CheckpointFeature
 from depalma.agent.checkpoints.needed_versions import NeededVersions
@@ -33,21 +35,10 @@ from depalma.agent.core import events as ev
 from depalma.agent.core.agent_core import STOP_GRACE_S, AgentCore
 from depalma.agent.core.disk_use import may_wait_for_room, needs_blob, needs_home
 from depalma.agent.core.needs import BlobNeed
+from depalma.agent.directory.agent_directory import ReportJournal, empty_directory
+from depalma.agent.directory.disk_space import Ballast, write_problem
+from depalma.agent.directory.report_store import ReportStore
 from depalma.agent.exec_sessions import ExecSessions
-from depalma.agent.files.agent_directory import ReportJournal, empty_directory
-from depalma.agent.files.attempt_inputs import AttemptInputs
-from depalma.agent.files.attempt_notes import AttemptNotes
-from depalma.agent.files.blob_link import BlobLink
-from depalma.agent.files.blob_transfer import BlobTransfer
-from depalma.agent.files.disk_space import Ballast, write_problem
-from depalma.agent.files.feature import FilesFeature
-from depalma.agent.files.output_tails import OutputTails
-from depalma.agent.files.report_store import ReportStore
-from depalma.agent.files.retention import OutputRetention
-from depalma.agent.files.staging import StagingDirectory
-from depalma.agent.files.stale_output import StaleOutput
-from depalma.agent.files.task_data import TaskData
-from depalma.agent.files.user_files import UserFiles
 from depalma.agent.gangs.feature import GangFeature
 from depalma.agent.gangs.rendezvous import Rendezvous
 from depalma.agent.gpus.feature import GpuFeature
@@ -73,10 +64,16 @@ from depalma.agent.inheritance import AgentNotes, Inheritance, claim_directory
 from depalma.agent.launch.basics import Basics
 from depalma.agent.leader_finder import LeaderFinder, headers_of
 from depalma.agent.leader_queries import LeaderQueries
+from depalma.agent.leftovers.attempt_notes import AttemptNotes
+from depalma.agent.leftovers.retention import OutputRetention
+from depalma.agent.leftovers.user_files import UserFiles
 from depalma.agent.monitor import messages as msg
 from depalma.agent.monitor import process_tree
+from depalma.agent.monitor.clock import boottime
 from depalma.agent.monitor.death_notice import TELL_S
 from depalma.agent.outdated_monitor import OutdatedMonitor
+from depalma.agent.output.output_tails import OutputTails
+from depalma.agent.output.stale_output import StaleOutput
 from depalma.agent.pace import TickPace, meter_period_s, until_wakeup_s
 from depalma.agent.ports.feature import PortsFeature
 from depalma.agent.progress.tracker import ProgressTracker
@@ -88,6 +85,10 @@ from depalma.agent.sandboxes.account_risks import keys_in_reach
 from depalma.agent.sandboxes.homes import Homes
 from depalma.agent.sandboxes.layout import Sandboxes
 from depalma.agent.sandboxes.monitor_router import MonitorRouter
+from depalma.agent.scratch.attempt_inputs import AttemptInputs
+from depalma.agent.scratch.feature import FilesFeature
+from depalma.agent.scratch.staging import StagingDirectory
+from depalma.agent.scratch.task_data import TaskData
 from depalma.agent.session import LeaderSession
 from depalma.agent.slow_links import RoamingConnector
 from depalma.agent.streams import Streams
@@ -119,7 +120,6 @@ from depalma.model.protocol import (
     Welcome,
     WorkersEnded,
 )
-from depalma.monitor import boottime
 from depalma.security.trust import Trust
 
 log = logging.getLogger(__name__)

@@ -22,7 +22,7 @@ from msgspec.structs import replace
 
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.core.events import LocalAttempt
-from depalma.agent.files.agent_directory import UNTRUSTED
+from depalma.agent.directory.agent_directory import UNTRUSTED
 from depalma.agent.host import owner_activity
 from depalma.agent.host.host_facts import printable
 from depalma.agent.launch.plan import LaunchPlan, Process

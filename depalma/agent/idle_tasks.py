@@ -15,11 +15,11 @@ from depalma.agent.attempt_listener import AttemptListener, Running
 from depalma.agent.core import events as ev
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.host.load_meter import LoadMeter
+from depalma.agent.monitor.clock import boottime
 from depalma.agent.progress.tracker import ProgressTracker
 from depalma.model import AttemptRef
 from depalma.model.features import Capability
 from depalma.model.protocol import GangIdle
-from depalma.monitor import boottime
 
 #: Servers that wait for work stay below these.
 _BUSY_CPUS, _BUSY_GPU_PERCENT = 0.05, 5.0

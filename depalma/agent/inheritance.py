@@ -13,7 +13,7 @@ from msgspec import Struct
 
 from depalma.agent.core.events import OutlivingCommand, TookOver
 from depalma.agent.core.outliving_commands import on_distinct_slots
-from depalma.agent.files.agent_directory import DirectoryInUse, lock_directory
+from depalma.agent.directory.agent_directory import DirectoryInUse, lock_directory
 from depalma.agent.monitor import messages as msg
 from depalma.agent.monitor import takeover
 from depalma.agent.monitor.channel import Message, MonitorChannel

@@ -13,18 +13,18 @@ from urllib.parse import unquote_to_bytes
 import msgspec
 
 from depalma.agent.core.agent_core import AgentCore
-from depalma.agent.files import leftover_files, live_files
-from depalma.agent.files.output_search import search_output
-from depalma.agent.files.saved_output import SavedOutput
-from depalma.agent.files.staging import StagingDirectory
 from depalma.agent.gpus.watch import with_gpu_use
 from depalma.agent.host.host_facts import ProcessTable, printable
 from depalma.agent.host.load_meter import LoadMeter
+from depalma.agent.leftovers import leftover_files, live_files
 from depalma.agent.monitor import messages as msg
 from depalma.agent.monitor.output_limit import beginning_bytes
 from depalma.agent.monitor_link import MonitorLink
+from depalma.agent.output.output_search import search_output
+from depalma.agent.output.saved_output import SavedOutput
 from depalma.agent.runner import Runner
 from depalma.agent.sampler import Sampler
+from depalma.agent.scratch.staging import StagingDirectory
 from depalma.model.protocol import (
     Answer,
     AskInstalled,

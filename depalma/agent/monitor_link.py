@@ -13,15 +13,15 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-import depalma.monitor
-from depalma.agent.files.agent_directory import sign_lock
+from depalma.agent.directory.agent_directory import sign_lock
 from depalma.agent.inheritance import Inheritance
 from depalma.agent.monitor import messages as msg
 from depalma.agent.monitor import process_tree
 from depalma.agent.monitor.channel import MonitorChannel
+from depalma.agent.monitor.clock import boottime
 from depalma.agent.monitor.deadlines import Deadlines
+from depalma.agent.monitor.program import MONITOR_PROGRAM
 from depalma.agent.watchdog_link import WatchdogLink
-from depalma.monitor import boottime
 
 log = logging.getLogger(__name__)
 
@@ -121,7 +121,7 @@ class MonitorLink:
         self._watchdog.monitor = (0, 0)
         self._watchdog.hold(0.0)
         near, far = socket.socketpair()
-        argv = [sys.executable, "-I", "-S", depalma.monitor.__file__, str(far.fileno()), str(lock_fd), str(root)]
+        argv = [sys.executable, "-I", "-S", MONITOR_PROGRAM, str(far.fileno()), str(lock_fd), str(root)]
         argv.append(str(output_limit_bytes))
         # The child inherits the mask: a signal to all processes of a service cannot end it before it ignores them.
         before = signal.pthread_sigmask(signal.SIG_BLOCK, (signal.SIGTERM, signal.SIGINT, signal.SIGHUP))

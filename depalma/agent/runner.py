@@ -32,15 +32,13 @@ from depalma.agent.core.events import (
 from depalma.agent.core.outcomes import bare_report
 from depalma.agent.core.warning_text import as_warning
 from depalma.agent.core.worker_key import WorkerKey
-from depalma.agent.files.agent_directory import OutputFiles, cut, empty_directory, read_slice
-from depalma.agent.files.interrupted_attempts import InterruptedAttempts
-from depalma.agent.files.scratch_meter import ScratchDirectories, ScratchMeter
-from depalma.agent.files.staging import name_of as name_of_attempt
+from depalma.agent.directory.agent_directory import OutputFiles, cut, empty_directory, read_slice
 from depalma.agent.host.host_facts import printable
 from depalma.agent.inheritance import Inheritance
 from depalma.agent.launch.basics import host_variables
 from depalma.agent.launch.feature import Feature
 from depalma.agent.launch.plan import PLANNING_ERRORS, LaunchPlan
+from depalma.agent.leftovers.interrupted_attempts import InterruptedAttempts
 from depalma.agent.monitor import messages as msg
 from depalma.agent.monitor.channel import Message
 from depalma.agent.monitor.messages import ProcessExit, SpawnRequest
@@ -49,6 +47,8 @@ from depalma.agent.monitor.task_limits import encode
 from depalma.agent.sandboxes.layout import inherited_variables
 from depalma.agent.sandboxes.monitor_router import MonitorRouter
 from depalma.agent.sandboxes.task_directories import TaskDirectories, TaskDirectory
+from depalma.agent.scratch.scratch_meter import ScratchDirectories, ScratchMeter
+from depalma.agent.scratch.staging import name_of as name_of_attempt
 from depalma.agent.workers import forkserver
 from depalma.agent.workers import worker as worker_program
 from depalma.agent.workers.forkserver_client import ForkServerClient, ForkServerClients

@@ -11,10 +11,10 @@ from depalma.agent.attempt_listener import AttemptListener, Running
 from depalma.agent.core import events as ev
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.monitor import messages as msg
+from depalma.agent.monitor.clock import boottime
 from depalma.agent.pace import until_wakeup_s
 from depalma.agent.runner import Runner
 from depalma.model import AttemptRef
-from depalma.monitor import boottime
 
 _MONITOR_S = 30.0
 

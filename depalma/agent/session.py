@@ -16,6 +16,7 @@ from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.core.events import AnyEvent, Connected, Disconnected, HeartbeatSent
 from depalma.agent.host.incarnations import Incarnations
 from depalma.agent.leader_finder import ELECTION_S, LeaderFinder, Socket
+from depalma.agent.monitor.clock import boottime
 from depalma.agent.slow_links import LinkProgress
 from depalma.model import HostFacts, Load, Report
 from depalma.model.health import HealthReport
@@ -31,7 +32,6 @@ from depalma.model.protocol import (
     decode_to_agent,
     encode,
 )
-from depalma.monitor import boottime
 
 log = logging.getLogger(__name__)
 

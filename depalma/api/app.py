@@ -16,6 +16,7 @@ from functools import partial
 from aiohttp import web
 from aiohttp.typedefs import Handler, Middleware
 
+from depalma.api import origins
 from depalma.api.caller import CALLER, SERVED
 from depalma.api.context import Api, now
 from depalma.api.feature_level import FeatureGate
@@ -74,8 +75,23 @@ from depalma.api.routes import (
 )
 from depalma.api.routes.result_streams import CompletionStreams
 from depalma.api.services import Services
-from depalma.api.views import gpus, progress, ranking
-from depalma.blobs.errors import StoreFull
+from depalma.api.views import (
+    alerts,
+    gpus,
+    graph,
+    history,
+    job,
+    job_search,
+    output,
+    progress,
+    ranking,
+    result_files,
+    why,
+)
+from depalma.api.views import cluster as cluster_views
+from depalma.api.views import code as code_views
+from depalma.api.views.caches import CACHES, Caches
+from depalma.blob_files.errors import StoreFull
 from depalma.blobs.service import BadBlob, NoMajority, UnknownBlob
 from depalma.consensus import (
     CommandTooLarge,
@@ -88,12 +104,10 @@ from depalma.consensus import (
 from depalma.errors import Rejected
 from depalma.leader.change_notifier import LEADER
 from depalma.model.credential_headers import EXPIRES_HEADER, WARN_S
-from depalma.web import origins
-from depalma.web import routes as page
 
 log = logging.getLogger(__name__)
 
-ROUTES: tuple[Route, ...] = (
+API_ROUTES: tuple[Route, ...] = (
     *jobs.ROUTES,
     *submission_socket.ROUTES,
     *job_listing.ROUTES,
@@ -142,7 +156,16 @@ ROUTES: tuple[Route, ...] = (
     *leases.ROUTES,
     *openapi.ROUTES,
     *metrics.ROUTES,
-    *page.ROUTES,
+    *cluster_views.ROUTES,
+    *alerts.ROUTES,
+    *graph.ROUTES,
+    *job_search.ROUTES,
+    *job.ROUTES,
+    *result_files.ROUTES,
+    *output.ROUTES,
+    *why.ROUTES,
+    *code_views.ROUTES,
+    *history.ROUTES,
 )
 _CONSISTENCY = ("linearizable", "stale")
 API: web.AppKey[Api] = web.AppKey("api", Api)
@@ -150,13 +173,13 @@ API: web.AppKey[Api] = web.AppKey("api", Api)
 IDLE_S = 60.0
 
 
-def make_app(services: Services) -> web.Application:
-    """Returns the aiohttp application of one master; run it with AppRunner."""
+def make_api(services: Services, routes: tuple[Route, ...]) -> web.Application:
+    """Returns an aiohttp application that serves these routes. `web/app.py` adds those of the web UI to API_ROUTES."""
     forwarder = Forwarder(services)
     streams = CompletionStreams(services)
     totals = JobTotals()
     services.notifier.watch(totals.changed)
-    api = Api(services, forwarder, streams, totals, ROUTES)
+    api = Api(services, forwarder, streams, totals, routes)
     api.features = FeatureGate(services, partial(ask_status, api))
     app = web.Application(
         middlewares=[_guard(api)],
@@ -170,9 +193,10 @@ def make_app(services: Services) -> web.Application:
     )
     app[API] = api
     app[task_streams.TICKETS] = {}
-    page.install(app, api, _problem)
-    own_heads = {route.path for route in ROUTES if route.method == "HEAD"}
-    for route in ROUTES:
+    app[CACHES] = Caches()
+    services.notifier.watch(app[CACHES].changed)
+    own_heads = {route.path for route in routes if route.method == "HEAD"}
+    for route in routes:
         handler = partial(route.handler, api)
         api.routes_by_handler[handler] = route
         path = route.path.replace("}", ":.*}") if route.catch_all else route.path
@@ -224,7 +248,7 @@ def _guard(api: Api) -> Middleware:
         except ConnectionError:
             raise  # the client is gone, or the response was cut off: an error can no longer be sent
         except Exception as error:
-            problem = archived_jobs.as_forgotten(api, _problem(error, request, route))
+            problem = archived_jobs.as_forgotten(api, problem_of(error, request, route))
             response = problem.response(api.leader_url())
         counts[response.status] = counts.get(response.status, 0) + 1
         return response
@@ -243,7 +267,7 @@ async def _expect(api: Api, route: Route, request: web.Request) -> web.Response 
         if (request.content_length or 0) > limit_bytes:
             raise too_large(limit_bytes, f"{request.content_length} bytes")
     except (Problem, ConsensusError) as error:
-        return _problem(error, request, None).response(api.leader_url())
+        return problem_of(error, request, None).response(api.leader_url())
     await request.writer.write(b"HTTP/1.1 100 Continue\r\n\r\n")
     request.writer.output_size = 0  # the final response has not begun
     return None
@@ -281,7 +305,7 @@ def _check_may_forward(api: Api, route: Route, request: web.Request, leader: str
         raise Problem("not_leader", f"{request.path} is served by the leader, {leader} at {api.leader_url()}")
 
 
-def _problem(error: Exception, request: web.Request, route: Route | None) -> Problem:
+def problem_of(error: Exception, request: web.Request, route: Route | None) -> Problem:
     """Returns the problem to send for an error; an unexpected one is logged and reported as `internal`."""
     match error:
         case Problem():

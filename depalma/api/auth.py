@@ -17,10 +17,10 @@ from depalma.api.problems import Problem, shown
 from depalma.api.route_permissions import Role
 from depalma.blobs.service import master_token
 from depalma.http_server import abort
+from depalma.joining import common_tokens, host_token
 from depalma.model.protocol import HOST_HEADER
 from depalma.model.users import SHARED
 from depalma.security.certificate_names import host_in
-from depalma.security.joining import common_tokens, host_token
 from depalma.security.tokens import BROWSER, PERSONAL, TASK, browser_token, task_token, token_hash
 from depalma.state.printable_text import moment
 

@@ -15,8 +15,8 @@ from aiohttp import web
 
 from depalma.api.caller import SERVED
 from depalma.api.context import Api
-from depalma.blobs.errors import BadBlob, UnknownBlob
-from depalma.blobs.pulling import Pieces
+from depalma.blob_files.errors import BadBlob, UnknownBlob
+from depalma.blob_files.pulling import Pieces
 from depalma.http_server import abort
 from depalma.model.digests import is_chunked
 from depalma.model.manifests import BATCH_BYTES, Bytes

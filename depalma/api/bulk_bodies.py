@@ -10,7 +10,7 @@ from aiohttp import web
 
 from depalma.api.problems import Problem
 from depalma.api.request_parsing import BODY_TIMEOUT_S, check_encoding, too_large
-from depalma.blobs.pulling import receive_batch
+from depalma.blob_files.pulling import receive_batch
 from depalma.model.manifests import BATCH_BYTES, Bytes
 
 

@@ -11,8 +11,9 @@ from depalma.api.caller import Caller
 from depalma.api.permissions import refusal
 from depalma.api.problems import Problem
 from depalma.api.services import Services
-from depalma.archive import ArchiveError, top_level_names
 from depalma.blobs.service import UnknownBlob
+from depalma.errors import ArchiveError
+from depalma.files.archive import top_level_names
 from depalma.model.code_tree import COMMAND
 from depalma.shipping.installed_modules import installed_among
 from depalma.state.cluster_state import ClusterState

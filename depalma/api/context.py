@@ -70,7 +70,7 @@ class Api:
         self.authentication = Authentication(services)
         self.access = Access(self)
         self.sign_ins: dict[str, PendingSignIn] = {}  #: by the hash of the code
-        self.features: FeatureGate  #: set by `make_app`
+        self.features: FeatureGate  #: set by `make_api`
         self._code_names = CodeNames(services)
         # Whose a name is must not change between the check of a command and its turn in the log.
         code, schedules = asyncio.Lock(), asyncio.Lock()

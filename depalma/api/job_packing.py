@@ -1,4 +1,4 @@
-"""Has hosts pack the files of a job (agent/files/job_packer.py). Callers repeat a call while its result is pending.
+"""Has hosts pack the files of a job (agent/leftovers/job_packer.py). Callers repeat a call while its result is pending.
 
 The leader remembers nothing between two calls, so the next leader can take the repeat.
 Errors of all functions: BadBlob, with the code FILES_GONE if a later try cannot help.
@@ -12,7 +12,7 @@ import contextlib
 from msgspec.structs import replace
 
 from depalma.api.caller import Caller
-from depalma.blobs.errors import BadBlob, Unreachable
+from depalma.blob_files.errors import BadBlob, Unreachable
 from depalma.blobs.host_links import HostLink, HostLinks
 from depalma.blobs.service import BlobService
 from depalma.leader.job_outputs import JobFiles

@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from depalma.blobs.errors import OverQuota
+from depalma.blob_files.errors import OverQuota
 from depalma.event_loop import Slices, in_slices
 from depalma.model import JobSpec
 from depalma.model.amounts import size_text

@@ -16,6 +16,7 @@ import threading
 from collections.abc import Coroutine
 from typing import Any
 
+from depalma.api.client_hello import HELLO_BYTES, is_of_browser
 from depalma.consensus.addresses import own_addresses
 from depalma.errors import ConfigError
 from depalma.event_loop import sleep_aligned
@@ -23,7 +24,6 @@ from depalma.http_server import HttpServerConnections, abort
 from depalma.security import cross_signing
 from depalma.security.certificates import CertificateFiles
 from depalma.security.trust import BadCA, Trust, context_of, fingerprint
-from depalma.web.client_hello import HELLO_BYTES, is_of_browser
 
 log = logging.getLogger(__name__)
 

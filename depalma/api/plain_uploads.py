@@ -13,8 +13,8 @@ from collections.abc import AsyncIterator
 import msgspec
 
 from depalma.api.caller import Caller
+from depalma.blob_files.errors import OverQuota
 from depalma.blobs.admission import is_charged
-from depalma.blobs.errors import OverQuota
 from depalma.blobs.service import BlobService
 from depalma.model.attachments import Digest
 from depalma.model.manifests import Bytes

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from depalma.api.kept_jobs import admit_keeping
-from depalma.blobs.errors import OverQuota
+from depalma.blob_files.errors import OverQuota
 from depalma.state.commands import AddSchedule, AddTasks, AnyCommand, SubmitGraph, SubmitJob
 from depalma.state.queue.quotas import Holder
 

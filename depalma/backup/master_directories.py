@@ -17,9 +17,9 @@ from depalma import __version__
 from depalma.backup.errors import DirectoryOccupied, converted_errors
 from depalma.backup.secrets_removal import NO_STATE_HASH
 from depalma.backup.snapshot_inspection import Loaded, load, owners_of
+from depalma.blob_files.chunked_files import manifest_path
 from depalma.blobs.attached import attachments_of, durable_blobs_of, table_at
 from depalma.blobs.backup import CHUNK_BYTES, BlobFile, BlobWriter, chunks_of
-from depalma.blobs.chunked_files import manifest_path
 from depalma.blobs.store import BlobStore
 from depalma.config import ClusterConfig
 from depalma.consensus import recovery

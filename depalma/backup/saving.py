@@ -16,8 +16,8 @@ from depalma.backup.databases import DatabaseFailed, export_archive, export_hist
 from depalma.backup.directory import BackupDirectory
 from depalma.backup.manifest import ChunkedBlob, Manifest
 from depalma.backup.snapshot_inspection import load
+from depalma.blob_files.chunked_files import manifest_path, verify_file
 from depalma.blobs.attached import attachments_of, durable_blobs_of, table_at
-from depalma.blobs.chunked_files import manifest_path, verify_file
 from depalma.blobs.store import blob_path
 from depalma.config import ClusterConfig
 from depalma.model.attachments import Table

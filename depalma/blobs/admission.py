@@ -14,7 +14,7 @@ from math import inf
 from typing import TYPE_CHECKING, NamedTuple
 from weakref import WeakKeyDictionary
 
-from depalma.blobs.errors import OverQuota
+from depalma.blob_files.errors import OverQuota
 from depalma.blobs.ledger import Account
 from depalma.model.amounts import counted, size_text
 from depalma.model.manifests import CHUNKED_FROM_BYTES, is_chunked
@@ -22,7 +22,7 @@ from depalma.model.storage import STORAGE
 from depalma.state.queue.quotas import Holder
 
 if TYPE_CHECKING:
-    from depalma.api.caller import Caller
+    from depalma.blobs.requester import Requester
     from depalma.blobs.service import BlobService
 
 #: An admitted upload counts for this long even if no machine shows a sign of it yet.
@@ -67,7 +67,7 @@ class _UserUploads:
         return self._master_bytes, self._host_bytes - upload.size_bytes
 
 
-def is_charged(caller: Caller) -> bool:
+def is_charged(caller: Requester) -> bool:
     """Returns whether the caller's uploads belong to a user. Those of agents and of the shared token do not."""
     return caller.kind != "machine" and not caller.claims_names
 
@@ -138,7 +138,7 @@ class Admission:
 
     # ------------------------------------------------------------ uploads
 
-    async def admit_upload(self, caller: Caller, digest: str, size_bytes: int) -> bool:
+    async def admit_upload(self, caller: Requester, digest: str, size_bytes: int) -> bool:
         """Counts an upload towards the caller's quota. Returns whether the masters may take it, or only hosts.
 
         Errors: OverQuota.
@@ -163,7 +163,7 @@ class Admission:
             self.expire()
             return self._admit(caller, digest, size_bytes)
 
-    async def renew_upload(self, caller: Caller, digest: str, size_bytes: int) -> None:
+    async def renew_upload(self, caller: Requester, digest: str, size_bytes: int) -> None:
         """Keeps an upload counted, or admits it again if it has expired during a pause. Errors: OverQuota."""
         uploads = self._admitted[caller.name]
         if upload := uploads.by_digest.get(digest):
@@ -171,7 +171,7 @@ class Admission:
         else:
             await self.admit_upload(caller, digest, size_bytes)
 
-    def _admit(self, caller: Caller, digest: str, size_bytes: int) -> bool:
+    def _admit(self, caller: Requester, digest: str, size_bytes: int) -> bool:
         blobs, holder = self._blobs, ("user", caller.name)
         account, uploads = self._ledger.of(holder), self._admitted[caller.name]
         if digest in account.digests:
@@ -222,7 +222,7 @@ class Admission:
         is_stored = blobs.has(digest) or bool(blobs.copies.durable_holders(digest))
         return is_stored or blobs.store.chunked.is_arriving(digest)
 
-    def abandon_upload(self, caller: Caller, digest: str) -> None:
+    def abandon_upload(self, caller: Requester, digest: str) -> None:
         """Stops counting an upload that has failed, unless its bytes are stored all the same."""
         if not self._takes_room(digest):
             self._admitted[caller.name].remove(digest)

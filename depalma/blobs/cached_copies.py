@@ -13,7 +13,7 @@ import contextlib
 from collections.abc import Collection
 from functools import partial
 
-from depalma.blobs.errors import BadBlob, NoRoom, UnknownBlob
+from depalma.blob_files.errors import BadBlob, NoRoom, UnknownBlob
 from depalma.blobs.host_links import HostLink
 from depalma.blobs.service import BlobService
 from depalma.event_loop import Slices, in_slices

@@ -8,7 +8,7 @@ import logging
 from collections import defaultdict
 from typing import TYPE_CHECKING
 
-from depalma.blobs.errors import BadBlob, UnknownBlob, Unreachable
+from depalma.blob_files.errors import BadBlob, UnknownBlob, Unreachable
 from depalma.blobs.host_links import HostLink
 from depalma.event_loop import in_slices
 from depalma.model.blob_protocol import NoteCommit

@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from depalma.blobs.errors import BadBlob
+from depalma.blob_files.errors import BadBlob
+from depalma.blob_files.read_leases import ReadLeases
 from depalma.blobs.host_links import HostLink
-from depalma.blobs.read_leases import ReadLeases
 from depalma.model.attachments import MOST_DIGESTS, Digest
 from depalma.model.blob_protocol import AskUse
 from depalma.model.digests import is_chunked

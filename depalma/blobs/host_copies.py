@@ -14,9 +14,9 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Collection
 from functools import lru_cache, partial
 
-from depalma.blobs.errors import BadBlob, NoRoom, StoreFull, UnknownBlob, Unreachable
+from depalma.blob_files.errors import BadBlob, NoRoom, StoreFull, UnknownBlob, Unreachable
+from depalma.blob_files.shared_tasks import SharedTasks
 from depalma.blobs.host_links import HostLink, HostLinks
-from depalma.blobs.shared_tasks import SharedTasks
 from depalma.model.blob_protocol import Drop, FileSizes, Keep, MeasureFiles, Release, RemoveLeftFiles
 from depalma.model.features import Capability
 from depalma.scheduler.near_results import meeting_hosts

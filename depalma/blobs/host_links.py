@@ -13,9 +13,9 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 from itertools import count
 from math import inf
 
+from depalma.blob_files.errors import BadBlob, UnknownBlob, Unreachable, error_of
 from depalma.blobs.chains import PEERS_AT_ONCE, Chains
-from depalma.blobs.errors import BadBlob, UnknownBlob, Unreachable, error_of
-from depalma.leader.data_locations import DataLocations
+from depalma.blobs.data_locations import DataLocations
 from depalma.model.blob_protocol import (
     LEG_S,
     Admit,

@@ -16,10 +16,10 @@ from functools import partial
 from itertools import compress
 from typing import TYPE_CHECKING
 
+from depalma.blob_files.chunked_files import RESUMABLE_IF_FULL_S
+from depalma.blob_files.errors import BadBlob, NoMajority, NoRoom, UnknownBlob, Unreachable
 from depalma.blobs.backlog import claims_on
-from depalma.blobs.chunked_files import RESUMABLE_IF_FULL_S
 from depalma.blobs.commit_notes import note_on_holders
-from depalma.blobs.errors import BadBlob, NoMajority, NoRoom, UnknownBlob, Unreachable
 from depalma.blobs.host_links import HostLink
 from depalma.event_loop import in_slices
 from depalma.model.digests import is_chunked

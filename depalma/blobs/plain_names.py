@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from depalma.blobs.errors import BadBlob, UnknownBlob
+from depalma.blob_files.errors import BadBlob, UnknownBlob
 from depalma.model import Payload
 from depalma.model.attachments import Digest
 from depalma.model.digests import is_chunked

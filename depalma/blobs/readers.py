@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from depalma.blobs.errors import UnknownBlob
+from depalma.blob_files.errors import UnknownBlob
 from depalma.blobs.receipts import UNKNOWN_UPLOADER, Receipts
 from depalma.blobs.references import EVERYBODY, Owner
 from depalma.model.digests import is_chunked
@@ -19,11 +19,11 @@ from depalma.state.hosts import Host
 from depalma.state.snapshot.new_cluster import blobs_of_code
 
 if TYPE_CHECKING:
-    from depalma.api.caller import Caller
+    from depalma.blobs.requester import Requester
     from depalma.blobs.service import BlobService
 
 
-def is_restricted(caller: Caller) -> bool:
+def is_restricted(caller: Requester) -> bool:
     """Returns whether the caller is a user, who may read only some blobs."""
     return caller.role == "user"
 
@@ -33,7 +33,7 @@ def not_readable(digest: str) -> UnknownBlob:
     return UnknownBlob(digest, f"there is no blob {digest} that you may read; upload it first")
 
 
-def _lets_read(owner: Owner | None, caller: Caller) -> bool:
+def _lets_read(owner: Owner | None, caller: Requester) -> bool:
     if owner is EVERYBODY:
         return True
     is_allowed = caller.is_owner if owner.is_private else caller.is_reader
@@ -50,13 +50,13 @@ class Readers:
 
     # ------------------------------------------------------------ users
 
-    def is_known_reader(self, caller: Caller, digest: str) -> bool:
+    def is_known_reader(self, caller: Requester, digest: str) -> bool:
         """Returns whether this master already knows that the caller may read a blob."""
         if not is_restricted(caller) or self.receipts.has(f"user {caller.name}", digest):
             return True
         return any(_lets_read(owner, caller) for owner in self._referenced.owners(digest))
 
-    async def may_read(self, caller: Caller, digest: str) -> bool:
+    async def may_read(self, caller: Requester, digest: str) -> bool:
         """Returns whether the caller may read a blob, if it exists."""
         if self.is_known_reader(caller, digest):
             return True
@@ -66,24 +66,24 @@ class Readers:
         holders = [f"user {caller.name}", UNKNOWN_UPLOADER] if caller.reads_all else [f"user {caller.name}"]
         return self.is_known_reader(caller, digest) or await self.receipts.find(holders, digest)
 
-    async def check(self, caller: Caller, digest: str) -> None:
+    async def check(self, caller: Requester, digest: str) -> None:
         """Errors: UnknownBlob unless the caller may read the blob."""
         if not await self.may_read(caller, digest):
             raise not_readable(digest)
 
-    def readable(self, caller: Caller) -> frozenset[str] | None:
+    def readable(self, caller: Requester) -> frozenset[str] | None:
         """Returns the chunked blobs that the caller is known to be allowed to read; None = all."""
         if not is_restricted(caller):
             return None
         stored = {*self._blobs.store.chunked.sizes, *filter(is_chunked, self._blobs.hosts.digests())}
         return frozenset(digest for digest in stored if self.is_known_reader(caller, digest))
 
-    async def note_upload(self, caller: Caller, digest: str) -> None:
+    async def note_upload(self, caller: Requester, digest: str) -> None:
         """Records that the caller has sent a blob's bytes. Another master may lead when the job comes."""
         if is_restricted(caller):
             await self.receipts.issue(f"user {caller.name}", digest)
 
-    async def note_spared_upload(self, caller: Caller, digest: str) -> None:
+    async def note_spared_upload(self, caller: Requester, digest: str) -> None:
         """Does the same for a reader who was told not to send them: what refers to the blob now may soon be gone."""
         if not self.receipts.has(f"user {caller.name}", digest):
             await self.note_upload(caller, digest)

@@ -8,8 +8,8 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from itertools import chain, islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from depalma.blob_files.errors import BadBlob, UnknownBlob
 from depalma.blobs.attached import NeededPayload, payloads_of_job, payloads_of_spec, transient_results
-from depalma.blobs.errors import BadBlob, UnknownBlob
 from depalma.model import JobSpec
 from depalma.model.digests import is_chunked
 from depalma.state.cluster_state import ClusterState

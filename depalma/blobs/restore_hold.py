@@ -17,8 +17,8 @@ import time
 from math import inf
 from typing import TYPE_CHECKING, NamedTuple
 
-from depalma.blobs.errors import BadBlob
-from depalma.blobs.file_ages import was_written_before
+from depalma.blob_files.errors import BadBlob
+from depalma.blob_files.file_ages import was_written_before
 from depalma.blobs.host_links import HostLink
 from depalma.event_loop import in_slices
 from depalma.model.blob_protocol import ListCommits

@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterable
 from math import inf
 from typing import TYPE_CHECKING, Protocol
 
-from depalma.blobs.chunked_files import budget_of
+from depalma.blob_files.chunked_files import budget_of
 from depalma.blobs.room_choice import Shortage, jobs_to_delete
 from depalma.event_loop import Slices, in_slices
 from depalma.model.digests import is_chunked

@@ -23,26 +23,26 @@ import aiohttp
 import msgspec
 
 from depalma import items
+from depalma.blob_files.chunked_files import budget_of, drop_from_page_cache
+from depalma.blob_files.errors import BadBlob, NoMajority, NoRoom, UnknownBlob, Unreachable
+from depalma.blob_files.pulling import Holder, HttpBlobs, pull
+from depalma.blob_files.shared_tasks import SharedTasks
 from depalma.blobs.admission import Admission
-from depalma.blobs.chunked_files import budget_of, drop_from_page_cache
-from depalma.blobs.errors import BadBlob, NoMajority, NoRoom, UnknownBlob, Unreachable
+from depalma.blobs.data_locations import DataLocations
 from depalma.blobs.freeing import Freeing
 from depalma.blobs.host_copies import HostCopies
 from depalma.blobs.host_links import HostLinks
 from depalma.blobs.ledger import Ledger
 from depalma.blobs.master_copies import MasterCopies
 from depalma.blobs.plain_names import PlainNames
-from depalma.blobs.pulling import Holder, HttpBlobs, pull
 from depalma.blobs.readers import Readers
 from depalma.blobs.references import ReferencedBlobs
 from depalma.blobs.relay import Relay, relayed
 from depalma.blobs.restore_hold import RestoreHold
 from depalma.blobs.room import Room
-from depalma.blobs.shared_tasks import SharedTasks
 from depalma.blobs.store import BlobStore
 from depalma.blobs.uploads import Uploads
 from depalma.config import ClusterConfig, Secrets
-from depalma.leader.data_locations import DataLocations
 from depalma.model import Payload
 from depalma.model.attachments import MOST_DIGESTS, Table, table_of
 from depalma.model.blob_protocol import Introduction, UploadState

@@ -17,7 +17,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import ParamSpec, TypeVar
 
-from depalma.blobs.chunked_files import ChunkedFiles
+from depalma.blob_files.chunked_files import ChunkedFiles
 from depalma.files.durable import sync_to_disk
 from depalma.model.digests import BadBlob, is_chunked, is_digest
 from depalma.model.manifests import Bytes

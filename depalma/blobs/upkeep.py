@@ -16,7 +16,7 @@ import logging
 import time
 from collections.abc import Awaitable, Callable
 
-from depalma.blobs.errors import Unreachable
+from depalma.blob_files.errors import Unreachable
 from depalma.blobs.service import BadBlob, BlobService, UnknownBlob
 from depalma.model.digests import is_chunked
 from depalma.state.cluster_state import ClusterState

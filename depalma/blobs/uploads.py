@@ -16,8 +16,8 @@ from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
-from depalma.blobs.chunked_files import RESUMABLE_IF_FULL_S, RESUMABLE_S
-from depalma.blobs.errors import BadBlob, NoRoom, StoreFull, UnknownBlob, Unreachable
+from depalma.blob_files.chunked_files import RESUMABLE_IF_FULL_S, RESUMABLE_S
+from depalma.blob_files.errors import BadBlob, NoRoom, StoreFull, UnknownBlob, Unreachable
 from depalma.blobs.host_links import HostLink
 from depalma.model.blob_protocol import INTERRUPTED, Admit, Begin, Introduction, Keep, Reply, Write, Written
 from depalma.model.manifests import CHUNKED_FROM_BYTES, Bytes, Manifest

@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING, Any, TypeVar, Unpack, overload
 import aiohttp
 from yarl import URL
 
-from depalma.accounting import JobUse
 from depalma.client import (
     api_call,
     calls,
@@ -53,6 +52,7 @@ from depalma.client.specs import JobOptions
 from depalma.client.task_outcome import error_of, value_of
 from depalma.errors import DepalmaError
 from depalma.model import EventView, JobView, ScheduleView
+from depalma.model.accounting import JobUse
 from depalma.model.views import ExecGranted
 from depalma.model.wire import TaskResult
 from depalma.request_trace import RequestTrace, noting

@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import msgspec
 from msgspec import Struct
 
-from depalma.accounting import AccountingPage
 from depalma.client import api_call, deadlocks
 from depalma.client.api_call import ApiCall
 from depalma.client.display import Rows, log_warnings
@@ -24,6 +23,7 @@ from depalma.client.specs import PreparedJob
 from depalma.client.uploads import Confirmed, Uploaded, upload_attachments
 from depalma.errors import Rejected
 from depalma.model import FINAL_STATES, JobSpec, JobView, Payload, TaskView
+from depalma.model.accounting import AccountingPage
 from depalma.model.views import EventPage
 from depalma.model.wire import SESSION_HEADER, ResultsRequest
 

@@ -8,7 +8,6 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING, Any, TypeVar, Unpack, overload
 
-from depalma.accounting import JobUse
 from depalma.client import (
     api_call,
     calls,
@@ -42,6 +41,7 @@ from depalma.client.methods.webhooks import WebhookMethods
 from depalma.client.named_jobs import find_job
 from depalma.client.specs import JobOptions
 from depalma.model import EventView, JobView, ScheduleView
+from depalma.model.accounting import JobUse
 from depalma.model.views import ExecGranted
 
 if TYPE_CHECKING:

@@ -8,7 +8,6 @@ from pathlib import Path
 
 import msgspec
 
-from depalma.archive import ArchiveError
 from depalma.client.api_call import ApiCall
 from depalma.client.calls import send, typed, wait_job
 from depalma.client.freed_blobs import send_with_blobs
@@ -17,7 +16,7 @@ from depalma.client.old_masters import masters_lack
 from depalma.client.task_archives import warn_of_left_out
 from depalma.client.transfer_bar import TransferBar
 from depalma.client.trees import download_tree, upload_packed
-from depalma.errors import Rejected
+from depalma.errors import ArchiveError, Rejected
 from depalma.files import links
 from depalma.files.tree_packing import TreePacker, scan
 from depalma.model import Payload

@@ -12,11 +12,10 @@ import zlib
 from functools import partial
 from pathlib import Path
 
-from depalma.archive import ArchiveError
 from depalma.client.api_call import ApiCall
 from depalma.client.http.transport import BYTES, Request
 from depalma.client.old_masters import masters_lack
-from depalma.errors import Rejected
+from depalma.errors import ArchiveError, Rejected
 from depalma.files import merging, sparse
 from depalma.files.writer import Attributes, BadEntry, DirectoryWriter
 from depalma.model.features import Capability

@@ -7,10 +7,9 @@ import time
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from depalma.archive import ArchiveError
 from depalma.client import calls
 from depalma.client.api_call import ApiCall
-from depalma.errors import DepalmaError
+from depalma.errors import ArchiveError, DepalmaError
 from depalma.model.advice import command_with_edits
 
 #: Of many jobs that are retried together, only the first are looked at.

@@ -121,8 +121,8 @@ def _packed_inputs(inputs: object) -> IO[bytes] | None:
     paths = split_inputs(inputs).paths if inputs else None
     if not paths:
         return None
-    from depalma.archive import ArchiveError
     from depalma.client.task_archives import pack_inputs
+    from depalma.errors import ArchiveError
 
     try:
         return pack_inputs(paths)

@@ -13,12 +13,11 @@ from typing import IO
 
 import msgspec
 
-from depalma.archive import ArchiveError
 from depalma.client import blobs, host_files
 from depalma.client.api_call import ApiCall
 from depalma.client.http.transport import Request, segment
 from depalma.client.transfer_bar import TransferBar
-from depalma.errors import Rejected
+from depalma.errors import ArchiveError, Rejected
 from depalma.files import merging, names, task_files
 from depalma.model import Payload, TaskView
 from depalma.model.manifests import chunk_hash, is_chunked

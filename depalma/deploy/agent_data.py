@@ -16,9 +16,9 @@ from depalma.files.durable import sync_to_disk
 
 #: An agent's part of `blobs/`.
 _FOLDERS = ("cache", "commits")
-#: The files of a blob, by its digest (blobs/chunked_files.py).
+#: The files of a blob, by its digest (blob_files/chunked_files.py).
 _CONTENTS = ("cache/{}", "cache/{}.manifest")
-#: These say that it is durable (agent/files/blob_cache.py), or a checkpoint that a restore may need. They come last.
+#: These say that it is durable (agent/blobs/blob_cache.py), or a checkpoint that a restore may need. They come last.
 _CLAIMS = ("cache/{}.kept", "commits/{}")
 
 

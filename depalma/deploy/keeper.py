@@ -23,7 +23,7 @@ from msgspec import Struct
 
 from depalma import __version__
 from depalma.client.http.connections import FAILURES, HttpConnection
-from depalma.deploy import agent_data, launch, used_directories
+from depalma.deploy import agent_data, used_directories
 from depalma.deploy.messages import (
     REPLY_MARK,
     DaemonReport,
@@ -38,7 +38,7 @@ from depalma.errors import ConfigError
 from depalma.local.processes import ProcessIdentity, alive, descendants, dismiss_monitors, identify, send
 from depalma.security.certificates import CA_FILE
 from depalma.security.trust import Trust
-from depalma.service import autostart, control, installation, status
+from depalma.service import autostart, control, installation, launch, status
 from depalma.service.directory import MARK, Definition, Ending, ServiceDirectory, write
 from depalma.service.directory import clusters_directory as clusters_directory
 from depalma.service.supervisor import LONGEST_PAUSE_S, describe

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from depalma import __version__
 from depalma.client.http.connections import FAILURES, HttpConnection
-from depalma.deploy import joined_agents, keeper, launch, old_releases
+from depalma.deploy import joined_agents, keeper, old_releases
 from depalma.deploy.joined_agents import JoinedAgent
 from depalma.deploy.keeper import RecordedDaemon
 from depalma.deploy.messages import (
@@ -33,6 +33,7 @@ from depalma.deploy.messages import (
 )
 from depalma.security.certificates import CA_FILE
 from depalma.security.trust import Trust
+from depalma.service import launch
 
 #: A master has come up when it has served for so long without a break.
 STEADY_S = 2.0

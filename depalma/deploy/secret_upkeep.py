@@ -14,11 +14,11 @@ from depalma.config import ClusterConfig, MasterConfig
 from depalma.errors import ConfigError, DepalmaError
 from depalma.files import whole_files
 from depalma.files.durable import replace_file
+from depalma.joining import common_tokens
 from depalma.model import saved_text
 from depalma.model.identity import TrustView
 from depalma.security import secret_files
 from depalma.security.certificates import CA_FILE, CertificateFiles
-from depalma.security.joining import common_tokens
 from depalma.security.trust import BadCA, Trust
 
 #: The plan of a replacement of secrets that has not ended.

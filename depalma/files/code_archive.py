@@ -15,7 +15,7 @@ from typing import Any, Protocol
 import msgspec
 import tomli_w
 
-from depalma.archive import ArchiveError
+from depalma.errors import ArchiveError
 from depalma.files import names, sparse
 from depalma.files.trees import MAX_LAYERS, Kind, Member, Tree
 from depalma.model.digests import is_chunked

@@ -15,9 +15,9 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path, PurePath
 from typing import IO, NamedTuple
 
-from depalma import archive
-from depalma.archive import ArchiveError, Limits
-from depalma.files import links, names, walker
+from depalma.errors import ArchiveError
+from depalma.files import archive, links, names, walker
+from depalma.files.archive import Limits
 from depalma.files.globs import matches
 from depalma.files.gzip_blocks import BLOCK_BYTES, GzipBlocks
 from depalma.files.sparse import FileData

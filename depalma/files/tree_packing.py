@@ -22,7 +22,7 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from depalma.archive import ArchiveError
+from depalma.errors import ArchiveError
 from depalma.files import chunking, links, names, walker
 from depalma.files.open_writers import has_writer
 from depalma.files.sparse import FileData

@@ -10,7 +10,7 @@ from functools import cached_property, lru_cache
 from pathlib import Path
 from typing import NamedTuple
 
-from depalma.archive import ArchiveError
+from depalma.errors import ArchiveError
 from depalma.files import names, sparse
 from depalma.files.sparse import FileData
 from depalma.files.trees import Entry, Kind, Member, Tree, fingerprint_of

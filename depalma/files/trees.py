@@ -24,7 +24,7 @@ from typing import Annotated, Literal, NamedTuple
 import msgspec
 from msgspec import Meta, Struct
 
-from depalma.archive import ArchiveError
+from depalma.errors import ArchiveError
 from depalma.files import names, sparse
 from depalma.files.writer import Attributes
 from depalma.model.manifests import Chunk, Manifest, chunk_hash

@@ -18,7 +18,6 @@ from typing import TypeVar
 
 from msgspec import Struct
 
-from depalma.accounting import JobUse
 from depalma.blobs.service import BlobService
 from depalma.event_loop import Slices, sleep_aligned
 from depalma.jobarchive import peers as between
@@ -36,6 +35,7 @@ from depalma.jobarchive.record import BadRecord, RawRecord, Record, parts
 from depalma.jobarchive.results import JobResults
 from depalma.jobarchive.search import JobQuery
 from depalma.model import JobView
+from depalma.model.accounting import JobUse
 from depalma.model.features import Capability
 from depalma.state.cluster_state import ClusterState
 from depalma.state.jobs import Job

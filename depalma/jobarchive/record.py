@@ -14,11 +14,11 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from depalma.accounting import JobUse
 from depalma.jobarchive import detail as details
 from depalma.jobarchive.results import DAMAGE, JobResults, packed, results_in, results_of, with_results
 from depalma.jobarchive.usage import StoredHostUse, asked_for, host_uses, use_row
 from depalma.model import JobView, TaskCounts
+from depalma.model.accounting import JobUse
 from depalma.model.job_changes import requests_of
 from depalma.model.jobs import Alternative, fixed_gpus
 from depalma.model.submit_directory import SUBMIT_DIR

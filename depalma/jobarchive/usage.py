@@ -7,8 +7,8 @@ from collections.abc import Generator, Sequence
 
 from msgspec.structs import astuple, replace
 
-from depalma.accounting import HostUse, JobUse
 from depalma.model import slots_of
+from depalma.model.accounting import HostUse, JobUse
 from depalma.model.cards import GpuUse
 from depalma.model.gpu_fractions import WHOLE
 from depalma.model.job_changes import requests_of

@@ -17,6 +17,7 @@ from aiohttp import WSMsgType, web
 from depalma.blobs.cached_copies import should_spare_cache
 from depalma.consensus import CommandTooLarge, NotLeader, OutcomeUnknown
 from depalma.errors import Rejected
+from depalma.joining import is_signed
 from depalma.leader.admission import Admission, receive_hello, stranger
 from depalma.leader.agent_queries import AgentQueries
 from depalma.leader.agent_session import AgentSession, NotAdmitted
@@ -61,7 +62,6 @@ from depalma.model.protocol import (
     Welcome,
 )
 from depalma.model.views import Outage
-from depalma.security.joining import is_signed
 from depalma.state.commands import (
     AckCode,
     AnyCommand,

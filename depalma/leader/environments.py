@@ -15,10 +15,10 @@ from functools import partial
 from typing import NamedTuple
 from weakref import WeakKeyDictionary
 
+from depalma.blobs.data_locations import DataLocations
 from depalma.consensus import NotLeader, OutcomeUnknown
 from depalma.leader.agent_session import AgentSession
 from depalma.leader.context import LeaderContext
-from depalma.leader.data_locations import DataLocations
 from depalma.model import protocol
 from depalma.model.environments import EnvironmentCheck, Platform, PlatformNeeds, digest_of, is_image, user_of
 from depalma.model.exit_words import IMAGE_NOT_INSTALLED, NOT_INSTALLED

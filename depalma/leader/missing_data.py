@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from depalma.blobs.errors import Unreachable
+from depalma.blob_files.errors import Unreachable
 from depalma.leader.checkpoint_search import CheckpointSearch
 from depalma.leader.context import LeaderContext
 from depalma.model import Report, faults

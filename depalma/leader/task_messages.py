@@ -10,10 +10,10 @@ import msgspec
 from msgspec.structs import replace
 
 from depalma import items
+from depalma.blobs.data_locations import DataLocations
 from depalma.blobs.service import BadBlob, NoMajority, UnknownBlob
 from depalma.leader.agent_session import AgentSession
 from depalma.leader.context import LeaderContext
-from depalma.leader.data_locations import DataLocations
 from depalma.leader.hidden_gpus import hides_gpus, may_have_gpus, with_gpus_hidden
 from depalma.leader.job_outputs import attempt_outputs_for, for_agent, job_outputs_for
 from depalma.leader.kept_workers import note_private_workers

@@ -1,7 +1,7 @@
 """The claims of a job on paths of its scratch directory, and what it means when two of them overlap. [pure]
 
 The API refuses what the specification alone shows to be impossible. The names inside archives are known only to the
-agent, which applies the other rules (agent/files/scratch_layout.py). docs/files.md has the table for users.
+agent, which applies the other rules (agent/scratch/scratch_layout.py). docs/files.md has the table for users.
 
 The state machine must not use this module: a changed rule would change how stored logs are replayed.
 """

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from enum import IntEnum
 
-from depalma.accounting import HostUse, JobUse
+from depalma.model.accounting import HostUse, JobUse
 from depalma.model.card_views import GpuHolder
 from depalma.model.checkpoints import CheckpointView
 from depalma.model.cluster_views import HostTask, PastJob, PastTask

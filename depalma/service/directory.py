@@ -13,9 +13,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from depalma.deploy import launch
 from depalma.files.durable import replace_file, sync_to_disk
-from depalma.service import machine_marks
+from depalma.service import launch, machine_marks
 
 #: Environment variable of every daemon and its children, with the daemon's directory: finds children that outlived it.
 MARK = "DEPALMA_DEPLOYED"

@@ -9,9 +9,8 @@ import shlex
 import zipfile
 from pathlib import Path
 
-from depalma.deploy import launch
 from depalma.files import durable
-from depalma.service import autostart, systemd
+from depalma.service import autostart, launch, systemd
 from depalma.service.directory import Definition, ServiceDirectory, write
 
 _SCRIPT = """\
@@ -81,9 +80,9 @@ def mount_of(data: str) -> str:
 def _program() -> bytes:
     """Returns this package as a program for any Python, so that it can also run a release that does not have it."""
     files = {"__main__.py": _MAIN.encode()}
-    for package in ("depalma", "depalma/deploy", "depalma/files"):
+    for package in ("depalma", "depalma/files"):
         files[f"{package}/__init__.py"] = b""
-    for source in (Path(launch.__file__), Path(durable.__file__), *sorted(Path(__file__).parent.glob("*.py"))):
+    for source in (Path(durable.__file__), *sorted(Path(__file__).parent.glob("*.py"))):
         files[f"depalma/{source.parent.name}/{source.name}"] = source.read_bytes()
     packed = io.BytesIO()
     with zipfile.ZipFile(packed, "w") as archive:

@@ -13,11 +13,11 @@ from typing import NamedTuple
 from aiohttp import web
 
 from depalma.api.context import Api
+from depalma.api.origins import master_origins
 from depalma.api.problems import Problem, shown
 from depalma.api.route import Mode, Permission, Route
 from depalma.model.jobs import OPTIONS
 from depalma.model.options import GROUPS
-from depalma.web.origins import master_origins
 
 STATIC = Path(__file__).with_name("static")
 #: The one module that is no file.

@@ -18,7 +18,7 @@ from chaos.mounts import MountedFileSystems, power_cut
 from chaos.network import Network
 from chaos.shell import run
 from chaos.waiting import wait_until
-from depalma.agent.files.blob_cache import BlobCache
+from depalma.agent.blobs.blob_cache import BlobCache
 from depalma.client import blobs
 from tests.chaos.test_chaos_blobs import HOSTS, MIB, keepers
 from tests.unit.blobs.test_chunked_blobs import store

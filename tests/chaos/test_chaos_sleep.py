@@ -12,7 +12,7 @@ from chaos.lab.ledger import Ledger
 from chaos.lab.work import SteadyWork
 from chaos.network import Network
 from chaos.waiting import wait_until
-from depalma.monitor import boottime
+from depalma.agent.monitor.clock import boottime
 
 
 @pytest.mark.timeout(240)

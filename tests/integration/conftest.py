@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from depalma.agent.files.agent_directory import empty_directory
+from depalma.agent.directory.agent_directory import empty_directory
 from depalma.local.forked_daemons import DaemonForkServer
 from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from depalma.agent.files.blob_transfer import BlobTransfer, BlobUnavailable
+from depalma.agent.blobs.blob_transfer import BlobTransfer, BlobUnavailable
 from tests.support.fake_leader import FakeLeader, wait_until
 
 DEAD = "http://127.0.0.1:9"

@@ -10,7 +10,7 @@ from pathlib import Path
 import aiohttp
 from aiohttp import web
 
-from depalma.agent.files.blob_transfer import BlobTransfer
+from depalma.agent.blobs.blob_transfer import BlobTransfer
 from tests.support.fake_leader import wait_until
 
 _PIECE_BYTES = 200_000

@@ -6,9 +6,9 @@ import os
 import sys
 from pathlib import Path
 
+from depalma.agent.blobs.blob_cache import MOST_CACHED, BlobCache
 from depalma.agent.code.log_replay import CACHED_CODE_TREES
-from depalma.agent.files.blob_cache import MOST_CACHED, BlobCache
-from depalma.archive import pack
+from depalma.files.archive import pack
 from depalma.model import JobSpec
 from depalma.model.code_tree import CodeEntry
 from depalma.model.protocol import Assignment

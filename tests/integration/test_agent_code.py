@@ -9,7 +9,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from depalma.archive import pack
+from depalma.files.archive import pack
 from depalma.model import JobSpec, Report
 from depalma.model.code_tree import CodeEntry, code_tree_at, tree_digest
 from depalma.model.protocol import Assignment

@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from depalma.archive import pack
+from depalma.files.archive import pack
 from depalma.model import JobSpec, Report
 from depalma.model.code_tree import CodeEntry, code_tree_at, command_digest, sign, tree_digest
 from depalma.model.protocol import Assignment, CodeAcknowledged

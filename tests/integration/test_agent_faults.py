@@ -17,10 +17,10 @@ import psutil
 import pytest
 
 from chaos.waiting import guarantee
+from depalma.agent.monitor.clock import boottime
 from depalma.local.forked_daemons import DaemonForkServer
 from depalma.model import JobSpec, Report
 from depalma.model.protocol import Assignment, Refused
-from depalma.monitor import boottime
 from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until
 
 HIDES = """
@@ -312,7 +312,7 @@ async def test_a_new_agent_waits_for_the_old_ones_end(leader: FakeLeader, agent:
 async def test_two_agents_of_one_directory_are_one_too_many(
     leader: FakeLeader, agent: AgentProcess, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    import depalma.agent.files.agent_directory as store
+    import depalma.agent.directory.agent_directory as store
 
     with pytest.raises(store.DirectoryInUse, match=f"in use by agent process {agent.pid}"):
         await asyncio.to_thread(store.lock_directory, agent.root, 0.2)

@@ -13,9 +13,9 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from depalma.agent.files.agent_directory import ReportJournal
-from depalma.agent.files.disk_space import Ballast
-from depalma.agent.files.report_store import ReportStore
+from depalma.agent.directory.agent_directory import ReportJournal
+from depalma.agent.directory.disk_space import Ballast
+from depalma.agent.directory.report_store import ReportStore
 from depalma.agent.host.check_program import CheckProgram
 from depalma.agent.host.health_checks import directory_check
 from depalma.model import JobSpec, Report

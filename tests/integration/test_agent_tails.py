@@ -11,10 +11,10 @@ import aiohttp
 import pytest
 
 from depalma import items
-from depalma.agent.files import output_tails
-from depalma.agent.files.agent_directory import OutputFiles
-from depalma.agent.files.blob_transfer import BlobTransfer
-from depalma.agent.files.output_tails import OutputTails
+from depalma.agent.blobs.blob_transfer import BlobTransfer
+from depalma.agent.directory.agent_directory import OutputFiles
+from depalma.agent.output import output_tails
+from depalma.agent.output.output_tails import OutputTails
 from depalma.local.forked_daemons import DaemonForkServer
 from depalma.model import JobSpec
 from depalma.model.output_tail import AttemptTail, unpack

@@ -16,7 +16,7 @@ import msgspec
 import pytest
 
 from depalma import LocalCluster
-from depalma.api.app import ROUTES
+from depalma.web.app import ROUTES
 from tests.system.calm import STEADY
 
 PAGE = Path(__file__).parents[2] / "docs" / "api.md"

@@ -28,6 +28,7 @@ from depalma.client.http.connections import HttpConnection
 from depalma.client.http.transport import Request
 from depalma.errors import ConfigError, NoLeader, Rejected
 from depalma.http_server import HttpServerConnections
+from depalma.joining import JoinString, ca_hash
 from depalma.security import secret_files
 from depalma.security.certificate_names import role_of
 from depalma.security.certificates import (
@@ -40,7 +41,6 @@ from depalma.security.certificates import (
     host_uri,
     member_file,
 )
-from depalma.security.joining import JoinString, ca_hash
 from depalma.security.trust import Trust, verifying
 from tests.support.certificates import CLUSTER, throwaway_secrets
 from tests.support.fake_leader import wait_until

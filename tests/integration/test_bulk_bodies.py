@@ -18,7 +18,7 @@ from aiohttp import web
 from depalma.api import bulk_bodies, stream_relay
 from depalma.api.listener import Listener, ServerKeys
 from depalma.api.problems import Problem
-from depalma.blobs.sending import send_bytes
+from depalma.blob_files.sending import send_bytes
 from depalma.client.http.connections import HttpConnection
 from depalma.client.http.transport import Request
 from depalma.http_server import HttpServerConnections

@@ -14,8 +14,7 @@ from typing import Any, TypeVar
 import pytest
 
 from chaos.waiting import wait_until
-from depalma.deploy import launch
-from depalma.service import control, installation, log_file, status
+from depalma.service import control, installation, launch, log_file, status
 from depalma.service.directory import Definition, Ending, ServiceDirectory
 
 T = TypeVar("T")

@@ -15,10 +15,10 @@ import pytest
 from msgspec.structs import replace
 
 from depalma import __version__
-from depalma.blobs.errors import BadBlob
+from depalma.blob_files.errors import BadBlob
+from depalma.blobs.data_locations import DataLocations
 from depalma.blobs.host_copies import HostCopies
 from depalma.blobs.host_links import HostLink, HostLinks
-from depalma.leader.data_locations import DataLocations
 from depalma.model import HostFacts
 from depalma.model.blob_protocol import Call, Drop, Holding, Holdings, Keep, Release, Reply
 from depalma.model.identity import HostIdentity

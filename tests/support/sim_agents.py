@@ -17,8 +17,8 @@ from depalma import __version__
 from depalma.agent.core import events as ev
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.core.outliving_commands import on_distinct_slots
-from depalma.agent.files.needs import StagedFilesNeed
 from depalma.agent.projects.needs import EnvironmentNeed, SnapshotNeed
+from depalma.agent.scratch.needs import StagedFilesNeed
 from depalma.model import AttemptRef, HostFacts, Load, Report, protocol
 from depalma.model.lease import CONFIRM_WITHIN_S
 from depalma.model.output_tail import OutputTail, not_kept

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from depalma.blobs.data_locations import DataLocations
 from depalma.blobs.host_copies import HostCopies
 from depalma.blobs.host_links import HostLinks
-from depalma.leader.data_locations import DataLocations
 from depalma.model import AttemptRef
 from depalma.model.checkpoints import Checkpoint
 from depalma.model.protocol import Assignment

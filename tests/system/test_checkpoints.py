@@ -12,7 +12,7 @@ import cloudpickle
 import pytest
 
 import depalma
-from depalma.agent.files import leftover_files
+from depalma.agent.leftovers import leftover_files
 from depalma.agent.monitor import process_tree
 from tests.system.calm import START_S, STEADY
 

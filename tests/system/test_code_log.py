@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 
 from depalma import Client, LocalCluster
-from depalma.archive import pack
+from depalma.files.archive import pack
 from depalma.model import HostView, TaskView
 from depalma.model.code_tree import CodeEntry, code_tree_at, tree_digest
 

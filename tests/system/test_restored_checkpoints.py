@@ -17,7 +17,7 @@ import pytest
 import yaml
 
 from depalma import Client, LocalCluster, config
-from depalma.agent.files.blob_cache import BlobCache
+from depalma.agent.blobs.blob_cache import BlobCache
 from depalma.backup.master_directories import Additions, restore
 from depalma.model.restores import HOLD_S
 from depalma.state.cluster_state import ClusterState

@@ -15,7 +15,8 @@ from pathlib import Path
 
 import pytest
 
-from depalma.archive import MODULE_MEMBER, ArchiveError, Limits, pack, unpack
+from depalma.errors import ArchiveError
+from depalma.files.archive import MODULE_MEMBER, Limits, pack, unpack
 
 
 @pytest.fixture

@@ -15,8 +15,8 @@ from pathlib import Path
 
 import pytest
 
-from depalma.agent.files.blob_cache import BlobCache
-from depalma.blobs.chunked_files import ChunkedFiles, manifest_path
+from depalma.agent.blobs.blob_cache import BlobCache
+from depalma.blob_files.chunked_files import ChunkedFiles, manifest_path
 from depalma.blobs.store import BlobStore
 from depalma.consensus.disk import FileDisk
 from depalma.consensus.journal import Journal

@@ -14,9 +14,8 @@ from pathlib import Path
 
 import pytest
 
-from depalma import archive
-from depalma.archive import ArchiveError
-from depalma.files import task_files
+from depalma.errors import ArchiveError
+from depalma.files import archive, task_files
 from depalma.files.chunking import manifest_of
 from tests.support import random_directories
 from tests.support.directories import output_members

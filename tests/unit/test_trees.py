@@ -14,7 +14,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from depalma.archive import ArchiveError
+from depalma.errors import ArchiveError
 from depalma.files import tree_packing
 from depalma.files.tree_packing import BaseIsGone, TreePacker, scan
 from depalma.files.tree_unpacking import UnpackedTree

@@ -15,6 +15,7 @@ from collections import deque
 from collections.abc import Callable
 
 from depalma.agent.attempt_listener import AttemptListener, Running
+from depalma.agent.blobs.blob_transfer import BlobTransfer, BlobUnavailable, NoRoomYet
 from depalma.agent.checkpoints.directory import CheckpointDirectory, Listing, NotReady
 from depalma.agent.checkpoints.script_crashes import CrashedSave, ScriptCrashes
 from depalma.agent.core.agent_core import AgentCore
@@ -27,10 +28,9 @@ from depalma.agent.core.events import (
     LocalAttempt,
     WarnUser,
 )
-from depalma.agent.files.blob_transfer import BlobTransfer, BlobUnavailable, NoRoomYet
-from depalma.agent.files.staging import StagingDirectory, name_of
 from depalma.agent.host.host_facts import printable
 from depalma.agent.runner import Runner
+from depalma.agent.scratch.staging import StagingDirectory, name_of
 from depalma.errors import CheckpointFailed
 from depalma.files.names import left_out_text
 from depalma.model import AttemptRef

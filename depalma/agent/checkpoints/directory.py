@@ -14,18 +14,17 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-from depalma.agent.files import content_hashes, scratch_walk
-from depalma.agent.files.agent_directory import opened_directory
-from depalma.agent.files.content_hashes import Hashes
-from depalma.archive import ArchiveError
-from depalma.errors import CheckpointFailed
+from depalma.agent.directory.agent_directory import opened_directory
+from depalma.agent.scratch import content_hashes, scratch_walk
+from depalma.agent.scratch.content_hashes import Hashes
+from depalma.errors import ArchiveError, CheckpointFailed
 from depalma.files import sparse, task_files
 from depalma.files.open_writers import has_writer
 from depalma.files.walker import Found
 
 
 class FileState(NamedTuple):
-    """A file has changed if this has. The reverse does not hold (agent/files/content_hashes.py)."""
+    """A file has changed if this has. The reverse does not hold (agent/scratch/content_hashes.py)."""
 
     name: str
     size_bytes: int

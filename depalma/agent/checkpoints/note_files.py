@@ -13,7 +13,7 @@ from pathlib import Path
 
 import msgspec
 
-from depalma.blobs.chunked_files import manifest_path
+from depalma.blob_files.chunked_files import manifest_path
 from depalma.files.durable import replace_file, sync_to_disk
 from depalma.model.digests import is_chunked
 from depalma.model.restores import CommitNote, highest_of_each_task

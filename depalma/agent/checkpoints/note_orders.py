@@ -6,8 +6,8 @@ import asyncio
 import hashlib
 import time
 
-from depalma.agent.files.blob_transfer import BlobTransfer, BlobUnavailable
-from depalma.blobs.file_ages import written_before
+from depalma.agent.blobs.blob_transfer import BlobTransfer, BlobUnavailable
+from depalma.blob_files.file_ages import written_before
 from depalma.model.blob_protocol import ListCommits, NoteCommit, Reply, UploadCommit
 from depalma.model.digests import is_chunked, is_digest
 

@@ -21,9 +21,9 @@ from pathlib import Path
 
 import msgspec
 
-from depalma.agent.files.agent_directory import remove_recursively
-from depalma.archive import MODULE_MEMBER, unpack
-from depalma.deploy.launch import boot_id
+from depalma.agent.directory.agent_directory import remove_recursively
+from depalma.agent.host.boot import boot_id
+from depalma.files.archive import MODULE_MEMBER, unpack
 from depalma.model.code_tree import CodeEntry, code_tree_at, tree_digest, tree_digests
 
 #: Path below the archive's directory, size, times of the last change of content and of anything, inode.

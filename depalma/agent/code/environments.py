@@ -18,9 +18,9 @@ from collections.abc import Collection, Iterable
 from pathlib import Path
 
 import depalma
+from depalma.agent.blobs.blob_transfer import BlobTransfer
 from depalma.agent.code.code_directory import CodeDirectory
 from depalma.agent.code.host_commands import HostCommands
-from depalma.agent.files.blob_transfer import BlobTransfer
 from depalma.errors import DepalmaError
 from depalma.files.package_files import PackageProblem, uv_program
 from depalma.model.code_tree import CodeEntry

@@ -14,12 +14,11 @@ from pathlib import Path
 
 from msgspec import Struct
 
+from depalma.agent.blobs.blob_transfer import BlobTransfer
 from depalma.agent.code.code_directory import CodeDirectory
 from depalma.agent.code.environments import CommandFailed, Environments
 from depalma.agent.code.host_commands import Interrupted
-from depalma.agent.files.blob_transfer import BlobTransfer
-from depalma.archive import ArchiveError
-from depalma.errors import DepalmaError
+from depalma.errors import ArchiveError, DepalmaError
 from depalma.model.code_tree import ARCHIVE_KINDS, COMMAND, CodeEntry, code_tree_at, requirements_of
 
 log = logging.getLogger(__name__)

@@ -13,7 +13,7 @@ from depalma.agent.code.log_replay import CodeLogReplay, EntryApplied, EntryFail
 from depalma.agent.core import events as ev
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.core.needs import CodeNeed
-from depalma.agent.files.agent_directory import cut
+from depalma.agent.directory.agent_directory import cut
 from depalma.agent.host.host_facts import printable
 from depalma.agent.pace import until_wakeup_s
 from depalma.errors import DepalmaError

@@ -12,6 +12,7 @@ from depalma.agent.core import events as ev
 from depalma.agent.gpus.meter import PERIOD_S, GpuMeter
 from depalma.agent.gpus.readings import CardReading
 from depalma.agent.gpus.variables import held_parts
+from depalma.agent.monitor.clock import boottime
 from depalma.agent.progress.tracker import ProgressTracker
 from depalma.agent.sampler import Sampler
 from depalma.model import AttemptRef, ProcessView
@@ -19,7 +20,6 @@ from depalma.model.cards import Card, CardUse
 from depalma.model.features import Capability
 from depalma.model.gpu_fractions import WHOLE
 from depalma.model.protocol import CardList, FromAgent, Welcome
-from depalma.monitor import boottime
 
 _FIRST_READING_S = 3.0
 

@@ -20,8 +20,8 @@ import msgspec
 from depalma.agent.leader_finder import LeaderFinder
 from depalma.errors import ConfigError
 from depalma.files.durable import replace_file
+from depalma.joining import CertificateAnswer, CertificateRequest
 from depalma.security.certificates import host_request, load_certificates
-from depalma.security.joining import CertificateAnswer, CertificateRequest
 from depalma.security.trust import Trust, verifying
 
 Work = Coroutine[Any, Any, None]

@@ -13,7 +13,7 @@ import time
 from collections.abc import Awaitable, Callable, Coroutine
 from pathlib import Path
 
-from depalma.agent.files.disk_space import Ballast, shortage, write_problem
+from depalma.agent.directory.disk_space import Ballast, shortage, write_problem
 from depalma.agent.host.check_program import CheckProgram
 from depalma.agent.host.host_facts import printable
 from depalma.agent.monitor.mounts import MayHang, Mounts

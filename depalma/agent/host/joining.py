@@ -20,9 +20,7 @@ import msgspec
 
 from depalma.errors import DepalmaError
 from depalma.files.durable import replace_file
-from depalma.model.protocol import MAX_FRAME_BYTES
-from depalma.security.certificates import host_request
-from depalma.security.joining import (
+from depalma.joining import (
     JoinAnswer,
     JoinRequest,
     JoinString,
@@ -31,6 +29,8 @@ from depalma.security.joining import (
     hash_of,
     trusted_context,
 )
+from depalma.model.protocol import MAX_FRAME_BYTES
+from depalma.security.certificates import host_request
 from depalma.security.tls_tunnel import TlsTunnel, TunnelFailed
 
 log = logging.getLogger(__name__)

@@ -16,8 +16,8 @@ from depalma.agent.gpus.meter import GpuMeter
 from depalma.agent.host import kernel_counters
 from depalma.agent.host.cluster_daemons import ClusterDaemons
 from depalma.agent.host.load_history import LoadRing
+from depalma.agent.monitor.clock import boottime
 from depalma.model import Load, LoadHistory
-from depalma.monitor import boottime
 
 log = logging.getLogger(__name__)
 

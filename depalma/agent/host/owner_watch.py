@@ -21,11 +21,11 @@ from depalma.agent.core.owner_rules import OwnerReading, OwnerRules
 from depalma.agent.core.owner_steps import OWNER
 from depalma.agent.host import file_watch, owner_activity
 from depalma.agent.monitor import messages as msg
+from depalma.agent.monitor.clock import boottime
 from depalma.agent.pace import rest, until_wakeup_s
 from depalma.files.pause_file import FILE, PauseFile
 from depalma.model.owner_policy import HostPause, OwnerPolicy
 from depalma.model.protocol import OwnerReport, Welcome
-from depalma.monitor import boottime
 
 log = logging.getLogger(__name__)
 

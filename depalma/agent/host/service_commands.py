@@ -15,7 +15,7 @@ from depalma.agent.gpus.variables import CUDA, HIP, ROCR
 from depalma.agent.host import joining, systemd_unit
 from depalma.config import HostConfig
 from depalma.errors import ConfigError
-from depalma.security.joining import JoinString
+from depalma.joining import JoinString
 from depalma.service import autostart, control, installation, status, systemd, tools
 from depalma.service.directory import Definition, ServiceDirectory, clusters_directory, write
 

@@ -22,8 +22,8 @@ from typing import NamedTuple
 
 import msgspec
 
-from depalma.archive import ArchiveError
-from depalma.blobs.shared_tasks import SharedTasks
+from depalma.blob_files.shared_tasks import SharedTasks
+from depalma.errors import ArchiveError
 from depalma.files import hub_listing
 from depalma.files.hub_listing import ListedFile
 from depalma.model.hub import DEFAULT_REVISION, HubPin, Repository

@@ -16,10 +16,10 @@ import contextlib
 import secrets
 from pathlib import Path
 
-from depalma.agent.files.agent_directory import move
+from depalma.agent.directory.agent_directory import move
+from depalma.agent.host.boot import boot_id
 from depalma.agent.images.orders import SIZE
 from depalma.agent.monitor.namespaces import call
-from depalma.deploy.launch import boot_id
 from depalma.files.durable import replace_file
 from depalma.model.environments import user_of
 

@@ -12,8 +12,8 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
+from depalma.agent.blobs.blob_transfer import BlobTransfer, BlobUnavailable
 from depalma.agent.code.host_commands import HostCommands
-from depalma.agent.files.blob_transfer import BlobTransfer, BlobUnavailable
 from depalma.agent.images.directory import ImageDirectory
 from depalma.agent.images.installation import ImageInstallation
 from depalma.agent.images.look_ups import ImageLookUps

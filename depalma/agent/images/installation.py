@@ -15,8 +15,8 @@ from pathlib import Path
 
 import msgspec
 
+from depalma.agent.blobs.blob_transfer import BlobTransfer, BlobUnavailable
 from depalma.agent.code.host_commands import HostCommandResult, HostCommands
-from depalma.agent.files.blob_transfer import BlobTransfer, BlobUnavailable
 from depalma.agent.images import tools
 from depalma.agent.images.directory import ImageDirectory
 from depalma.agent.images.launcher import CANNOT_ENTER, HOST

@@ -59,8 +59,10 @@ def tell_gone(identity: dict[str, Any], reason: str, surviving: Sequence[tuple[i
 
 
 def _records(path: str, unwritten: Iterable[bytes] = ()) -> list[bytes]:
-    """Returns the records of a file of reports (see agent/files/agent_directory.py), up to the first damaged one; the
-    newest if many. `unwritten`: further ones, which the disk did not take."""
+    """Returns the records of a file of reports (see `AgentDirectory`), up to the first damaged one; the newest if many.
+
+    `unwritten` are further ones, which the disk did not take.
+    """
     try:
         with open(path, "rb") as file:
             data = file.read()

@@ -2,7 +2,7 @@
 
 Beside `STEM.out` and `STEM.err` there may be a file `STEM.order`. It gets a record, a *turn*, whenever stderr is about
 to be written to after stdout was. So a task that uses only one stream has no such file.
-`agent/files/saved_output.py` uses the turns to read both streams as one.
+`agent/output/saved_output.py` uses the turns to read both streams as one.
 
 The order is a convenience. If it cannot be saved, the task goes on and its output is still complete.
 """

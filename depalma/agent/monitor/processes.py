@@ -20,6 +20,7 @@ from depalma.agent.monitor import messages as msg
 from depalma.agent.monitor import output_pipes, process_tree, sandbox, task_signals
 from depalma.agent.monitor.cgroups import ControlGroups, TaskGroup
 from depalma.agent.monitor.channel import MonitorChannel
+from depalma.agent.monitor.clock import boottime
 from depalma.agent.monitor.deadlines import Confirmation, Deadlines
 from depalma.agent.monitor.fork_exec import SpawnError
 from depalma.agent.monitor.messages import (
@@ -75,11 +76,6 @@ AGENT_DIED = "agent died"
 
 class ExecRefused(Exception):
     """Nothing is started inside the task; the words are for the user."""
-
-
-def boottime() -> float:
-    """Returns seconds since boot, sleep included; no change of the wall clock touches it."""
-    return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
 class Monitor:

@@ -21,6 +21,7 @@ from depalma.agent.attempt_listener import AttemptListener, Running
 from depalma.agent.core import events as ev
 from depalma.agent.core.agent_core import ANNOUNCE_AFTER_S, AgentCore
 from depalma.agent.gpus.use import GpuRecord
+from depalma.agent.monitor.clock import boottime
 from depalma.agent.monitor.task_limits import cpu_time_of, resident_bytes_of
 from depalma.agent.progress import files
 from depalma.agent.progress.record import AttemptRecord
@@ -31,7 +32,6 @@ from depalma.model.features import Capability
 from depalma.model.in_task import REPORT_SUFFIX, report_file_name
 from depalma.model.progress import MAX_ATTEMPTS_IN_FRAME, AttemptCurves, TaskSample, thinned
 from depalma.model.protocol import AskCurves, CurvesAnswer, FromAgent, Samples, Welcome
-from depalma.monitor import boottime
 
 #: CPU and memory are measured this often at first, and less often once all attempts have run for a minute.
 _MEASURE_S, _CALM_MEASURE_S, _CALM_AFTER_S = 2, 5, 60.0

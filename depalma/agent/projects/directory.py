@@ -23,10 +23,10 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO
 
-from depalma.agent.files.agent_directory import move, opened_directory, remove_recursively
+from depalma.agent.directory.agent_directory import move, opened_directory, remove_recursively
+from depalma.agent.host.boot import boot_id
 from depalma.agent.monitor.namespaces import call
 from depalma.agent.sandboxes.untrusted_files import open_regular
-from depalma.deploy.launch import boot_id
 from depalma.files.durable import replace_file
 from depalma.model.environments import FailureKind
 

@@ -17,13 +17,13 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
+from depalma.agent.blobs.blob_cache import Derived
+from depalma.agent.blobs.blob_transfer import BlobTransfer, BlobUnavailable
+from depalma.agent.blobs.trees import HostTrees
 from depalma.agent.code.host_commands import HostCommandResult, HostCommands, Interrupted
 from depalma.agent.core import events as ev
 from depalma.agent.core.agent_core import AgentCore
-from depalma.agent.files.blob_cache import Derived
-from depalma.agent.files.blob_transfer import BlobTransfer, BlobUnavailable
-from depalma.agent.files.disk_space import shortage
-from depalma.agent.files.trees import HostTrees
+from depalma.agent.directory.disk_space import shortage
 from depalma.agent.host.host_facts import printable
 from depalma.agent.images.host_images import HostImages
 from depalma.agent.images.installation import NotInstalled

@@ -28,7 +28,7 @@ if __name__ == "__main__":  # Started by file name: the package is found above t
 
 import msgspec
 
-from depalma.agent.files.agent_directory import remove_recursively
+from depalma.agent.directory.agent_directory import remove_recursively
 from depalma.agent.launch.variables import Variables
 from depalma.agent.projects import activation
 from depalma.agent.projects.directory import ACTIVATION, BROUGHT, DESCRIPTION, EXIT_CODES, FILE_LIST, FROM_OTHER_HOST

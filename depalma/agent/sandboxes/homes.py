@@ -16,9 +16,9 @@ from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 
-from depalma.agent.files import scratch_walk
-from depalma.agent.files.agent_directory import move, opened_directory
-from depalma.agent.files.blob_cache import BlobCache, Derived
+from depalma.agent.blobs.blob_cache import BlobCache, Derived
+from depalma.agent.directory.agent_directory import move, opened_directory
+from depalma.agent.scratch import scratch_walk
 
 _CACHES = ".cache"
 _MEASURE_S = 10.0

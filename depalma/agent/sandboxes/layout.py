@@ -10,11 +10,12 @@ import re
 import sys
 from pathlib import Path
 
-import depalma.monitor
+import depalma
 from depalma.agent.images.directory import ImageDirectory
 from depalma.agent.monitor import sandbox
 from depalma.agent.monitor.messages import SpawnRequest
 from depalma.agent.monitor.namespaces import HIDDEN, OWN, READ, SHARED
+from depalma.agent.monitor.program import MONITOR_PROGRAM
 from depalma.agent.monitor.spawner import SANDBOX
 from depalma.agent.projects.directory import EnvironmentDirectory, runtime_directory
 from depalma.agent.projects.pythons import uv_pythons
@@ -73,7 +74,7 @@ class Sandboxes:
             user,
             settings.run_as == "person",
             [(os.path.abspath(os.path.expanduser(path)), access) for path, access in paths],
-            [*python, depalma.monitor.__file__, str(settings.output_limit_bytes)],
+            [*python, MONITOR_PROGRAM, str(settings.output_limit_bytes)],
             {**inherited_variables(), **variables},
         )
         argv = [os.fsencode(word) for word in (*python, sandbox.__file__, json.dumps(wanted))]

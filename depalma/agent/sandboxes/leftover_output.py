@@ -11,7 +11,7 @@ import re
 import stat
 from pathlib import Path
 
-from depalma.agent.files.agent_directory import move, opened_directory, read_slice, remove_recursively
+from depalma.agent.directory.agent_directory import move, opened_directory, read_slice, remove_recursively
 from depalma.agent.monitor.spool_labels import LABEL_BYTES, LABEL_ENDING
 
 _FILE = re.compile(r"[0-9]+\.[0-9]+\.(out|err|order)")

@@ -25,11 +25,11 @@ from depalma.agent.inheritance import Inheritance
 from depalma.agent.monitor import messages as msg
 from depalma.agent.monitor import process_tree
 from depalma.agent.monitor.channel import MonitorChannel
+from depalma.agent.monitor.clock import boottime
 from depalma.agent.monitor.deadlines import Deadlines
 from depalma.agent.monitor.messages import LEASE_OVER, SENT_TERMINAL, ExecRequest, ProcessExit, SpawnRequest
 from depalma.agent.monitor_link import MonitorConnection, MonitorLink, OnMessages
 from depalma.agent.sandboxes.layout import Sandboxes
-from depalma.monitor import boottime
 
 log = logging.getLogger(__name__)
 

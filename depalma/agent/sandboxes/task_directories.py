@@ -23,9 +23,9 @@ from collections.abc import Callable, Container, Iterable
 from pathlib import Path
 
 from depalma.agent.core.events import LocalAttempt
-from depalma.agent.files.agent_directory import move, opened_directory, remove_recursively
-from depalma.agent.files.staging import name_of
+from depalma.agent.directory.agent_directory import move, opened_directory, remove_recursively
 from depalma.agent.sandboxes.leftover_output import keep_left_output
+from depalma.agent.scratch.staging import name_of
 from depalma.model import AttemptRef
 from depalma.model.jobs import has_staged_files
 

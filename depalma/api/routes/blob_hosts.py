@@ -16,7 +16,7 @@ from depalma.api.route import Mode, Permission, Route
 from depalma.api.routes.blobs import ticket_for
 from depalma.api.routes.chunks import chunked_digest_in, polled
 from depalma.api.routes.task_streams import require_upgrade
-from depalma.blobs.errors import Unreachable
+from depalma.blob_files.errors import Unreachable
 from depalma.blobs.host_links import HostLink
 from depalma.http_server import abort
 from depalma.leader.job_outputs import files_of, has_too_many_tasks

@@ -19,7 +19,7 @@ from depalma.api.request_parsing import BodyDecoder, query_choice
 from depalma.api.route import Mode, Permission, Route
 from depalma.api.schemas import BlobStored
 from depalma.api.submission import check_digest
-from depalma.blobs.errors import BadBlob
+from depalma.blob_files.errors import BadBlob
 from depalma.blobs.readers import is_restricted, not_readable
 from depalma.blobs.service import TAKES_ATTACHMENTS
 from depalma.model.digests import is_chunked

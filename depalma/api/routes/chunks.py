@@ -14,13 +14,13 @@ from depalma.api.request_parsing import BodyDecoder
 from depalma.api.route import Mode, Permission, Route
 from depalma.api.routes.blobs import digest_in, if_permitted
 from depalma.api.schemas import Empty
-from depalma.blobs.errors import BadBlob
+from depalma.blob_files.errors import BadBlob
+from depalma.blob_files.pulling import Holder
+from depalma.blob_files.sending import send_bytes
 from depalma.blobs.freeing import FREEING_PATH, FreeingRequest
 from depalma.blobs.plain_names import PLAIN_NAME_PATH, PlainName
-from depalma.blobs.pulling import Holder
 from depalma.blobs.readers import is_restricted
 from depalma.blobs.receipts import RECEIPTS_PATH, ReceiptRequest
-from depalma.blobs.sending import send_bytes
 from depalma.blobs.service import HELD_PATH
 from depalma.blobs.uploads import Sender
 from depalma.files.buffers import recycle

@@ -22,11 +22,11 @@ from depalma.api.schemas import (
     Rollback,
 )
 from depalma.api.submission import check_digest, require_blob
+from depalma.joining import is_signed
 from depalma.leader.change_notifier import CODE, HOSTS
 from depalma.model import CodeView
 from depalma.model.code_tree import ARCHIVE_KINDS, COMMAND, CodeEntry, command_digest
 from depalma.model.digests import is_chunked
-from depalma.security.joining import is_signed
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AddCode, AppendCode
 from depalma.state.handlers.validation import name_problem

@@ -14,7 +14,7 @@ from depalma.api.problems import Problem
 from depalma.api.request_parsing import BodyDecoder, idempotency_key, query_choice
 from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.api.submission import prepare_payload
-from depalma.blobs.errors import BadBlob
+from depalma.blob_files.errors import BadBlob
 from depalma.leader.job_outputs import MAX_SOURCE_TASKS, NO_FILES, JobFiles, files_of, has_too_many_tasks
 from depalma.model import Dependency, Payload
 from depalma.model.data_sets import DataSet, DataSetView

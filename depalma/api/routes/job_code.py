@@ -18,9 +18,9 @@ from depalma.api.problems import Problem
 from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.api.routes.archived_jobs import or_archived
 from depalma.api.routes.jobs import find_job
-from depalma.archive import ArchiveError
-from depalma.blobs.errors import BadBlob, UnknownBlob
+from depalma.blob_files.errors import BadBlob, UnknownBlob
 from depalma.blobs.service import BlobService
+from depalma.errors import ArchiveError
 from depalma.files.code_archive import CodeArchive
 from depalma.http_server import abort
 from depalma.model.manifests import Chunk, Manifest

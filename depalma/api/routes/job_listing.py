@@ -14,7 +14,6 @@ from typing import TypeVar, get_args
 
 from aiohttp import web
 
-from depalma.accounting import AccountingPage, JobUse
 from depalma.api.context import Api, now
 from depalma.api.problems import bad_field
 from depalma.api.request_parsing import MAX_INTEGER, query_flag, query_integer, query_moment
@@ -24,6 +23,7 @@ from depalma.jobarchive.archive import ArchivePaused
 from depalma.jobarchive.search import JobQuery
 from depalma.jobarchive.usage import host_uses, job_use
 from depalma.model import TaskState
+from depalma.model.accounting import AccountingPage, JobUse
 from depalma.state.jobs import Job
 from depalma.state.queries.views import job_view
 from depalma.state.steps import Steps

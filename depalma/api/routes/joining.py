@@ -20,9 +20,7 @@ from depalma.api.schemas import InvitationToMake, Invited
 from depalma.config import ClusterConfig, HostConfig, MasterConfig
 from depalma.consensus import NotLeader, OutcomeUnknown
 from depalma.errors import ConfigError, Rejected
-from depalma.leader.known_masters import known_masters, urls
-from depalma.security.certificates import CA_FILE, HOSTS_FILE, HOSTS_KEY_FILE, CertificateAuthority, member_file
-from depalma.security.joining import (
+from depalma.joining import (
     CertificateAnswer,
     CertificateRequest,
     JoinAnswer,
@@ -30,6 +28,8 @@ from depalma.security.joining import (
     ca_hash,
     hash_of,
 )
+from depalma.leader.known_masters import known_masters, urls
+from depalma.security.certificates import CA_FILE, HOSTS_FILE, HOSTS_KEY_FILE, CertificateAuthority, member_file
 from depalma.security.pem_files import read_pem
 from depalma.security.tls_tunnel import MESSAGE_BYTES, TlsTunnel, TunnelFailed
 from depalma.state.commands import InviteHost, JoinHost

@@ -13,11 +13,11 @@ from depalma.api.request_parsing import BodyDecoder, idempotency_key, query_flag
 from depalma.api.route import PUBLIC_BODY_BYTES, READ_QUERY, Mode, Permission, Route
 from depalma.api.routes.joining import ca_bundle, host_certificate
 from depalma.api.routes.master_secrets import certificate_of
+from depalma.joining import CredentialsAnswer, CredentialsRequest
 from depalma.leader.known_masters import known_masters
 from depalma.leader.renamed_hosts import doubled
 from depalma.model.identity import HostRevoked, TrustView
 from depalma.model.isolation import Isolation
-from depalma.security.joining import CredentialsAnswer, CredentialsRequest
 from depalma.security.tokens import token_hash
 from depalma.state.commands import RevokeHost
 from depalma.state.hosts import Host

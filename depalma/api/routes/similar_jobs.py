@@ -25,8 +25,8 @@ from depalma.api.schemas import JobCreated
 from depalma.api.slurm_copies import fitted_to_prologue
 from depalma.api.submission import check_spec, prepare_payload
 from depalma.api.task_copies import chosen_arguments, spec_of_task, with_mapped_command
+from depalma.blob_files.errors import UnknownBlob
 from depalma.blobs.attached import payloads_of_spec
-from depalma.blobs.errors import UnknownBlob
 from depalma.model import JobSpec
 from depalma.model.edit_warnings import warning_of_reading, warnings_of_edit
 from depalma.model.images import IMAGE_COMMAND

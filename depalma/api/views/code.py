@@ -14,8 +14,8 @@ from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.api.views.caches import CACHES
 from depalma.api.views.file_changes import MAX_FILES, archive_changes, file_change
 from depalma.api.views.parameters import PAGE_QUERY, page_of
-from depalma.archive import ArchiveError
 from depalma.blobs.service import UnknownBlob
+from depalma.errors import ArchiveError
 from depalma.model.cluster_views import CodeDiff, CodePage, CodeRow, FileChange
 from depalma.model.code_tree import COMMAND, CodeEntry, code_tree_at
 from depalma.state.queries.views import is_awaited

@@ -8,7 +8,7 @@ from difflib import SequenceMatcher
 from itertools import takewhile
 from pathlib import Path
 
-from depalma import archive
+from depalma.files import archive
 from depalma.model.cluster_views import FileChange
 
 MAX_FILES = 200

@@ -11,13 +11,13 @@ from pathlib import Path
 from aiohttp import web
 from msgspec.structs import replace
 
-from depalma import archive
 from depalma.api.context import Api, now
 from depalma.api.views.caches import CACHES, dependencies_of
-from depalma.blobs.errors import BadBlob, UnknownBlob
-from depalma.blobs.pulling import Holder
+from depalma.blob_files.errors import BadBlob, UnknownBlob
+from depalma.blob_files.pulling import Holder
+from depalma.errors import ArchiveError
 from depalma.event_loop import in_slices
-from depalma.files import task_files
+from depalma.files import archive, task_files
 from depalma.files.names import escaped
 from depalma.model import JobSpec, JobView, Payload
 from depalma.model.digests import is_chunked
@@ -114,7 +114,7 @@ def _names_in_file(path: Path) -> tuple[str, ...]:
 
 def _names_in(source: Path | bytes) -> tuple[str, ...]:
     names, read_bytes = [], 0
-    with suppress(archive.ArchiveError, OSError):  # its tasks will say what is wrong with it
+    with suppress(ArchiveError, OSError):  # its tasks will say what is wrong with it
         for name, size_bytes, _ in islice(archive.files_in(source, task_files.LIMITS), _LISTED_FILES):
             if not name.startswith(".depalma/"):
                 names.append(escaped(name))

@@ -17,7 +17,6 @@ from urllib.parse import unquote_to_bytes
 
 from aiohttp import web
 
-from depalma import archive
 from depalma.api.context import Api
 from depalma.api.problems import Problem, shown
 from depalma.api.request_parsing import MAX_INTEGER, query_integer
@@ -26,9 +25,10 @@ from depalma.api.routes.leftover_files import left_index
 from depalma.api.routes.tasks import find_task
 from depalma.api.views.caches import CACHES
 from depalma.api.views.parameters import with_job
-from depalma.blobs.errors import BadBlob
+from depalma.blob_files.errors import BadBlob
+from depalma.errors import ArchiveError
 from depalma.event_loop import in_slices
-from depalma.files import names, task_files
+from depalma.files import archive, names, task_files
 from depalma.leader.job_outputs import files_of
 from depalma.model.job_views import JobFiles, ResultFile, TaskFiles, TaskOutputs
 from depalma.state.jobs import Job
@@ -118,7 +118,7 @@ def _listing(packed: _Packed) -> TaskFiles:
             listed_bytes += size_bytes
             if len(files) > MAX_FILES or listed_bytes > MAX_LISTED_BYTES:
                 return TaskFiles(files[:MAX_FILES], more=True)
-    except archive.ArchiveError as error:
+    except ArchiveError as error:
         raise _damaged(error) from error
     return TaskFiles(files, more=False)
 
@@ -147,12 +147,12 @@ def _chunks(packed: _Packed | None, wanted: str) -> Iterator[bytes]:
             if name == wanted:
                 yield from chunks
                 return
-    except archive.ArchiveError as error:
+    except ArchiveError as error:
         raise _damaged(error) from error
     raise Problem("not_found", f"name: the task has left no file {shown(wanted)}; …/files lists them")
 
 
-def _damaged(error: archive.ArchiveError) -> Problem:
+def _damaged(error: ArchiveError) -> Problem:
     return Problem("result_gone", f"the files of the task cannot be read: {error}")
 
 

@@ -14,7 +14,6 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
-from depalma.archive import ArchiveError
 from depalma.client.api_call import ApiCall
 from depalma.client.calls import get, send, typed
 from depalma.client.hub import library
@@ -22,7 +21,7 @@ from depalma.client.hub.library import NotOnHub, Revision
 from depalma.client.old_masters import masters_lack
 from depalma.client.transfer_bar import TransferBar
 from depalma.client.trees import upload_packed
-from depalma.errors import ConfigError, Rejected
+from depalma.errors import ArchiveError, ConfigError, Rejected
 from depalma.files import hub_listing, walker
 from depalma.files.tree_packing import TreePacker
 from depalma.model.amounts import counted, size_text

@@ -120,7 +120,7 @@ def packed_code(
     path: str | os.PathLike[str], name: str | None, requirements: str | os.PathLike[str] | None
 ) -> tuple[str, str, bytes, bytes]:
     """Returns name, kind, archive and requirements for `add_code`. Errors: ArchiveError, BadRequirements."""
-    from depalma.archive import pack
+    from depalma.files.archive import pack
     from depalma.model.requirements import as_sent, check
 
     needs = b"" if requirements is None else as_sent(whole_files.read(requirements), str(requirements))

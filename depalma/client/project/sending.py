@@ -12,7 +12,6 @@ from typing import Any, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from depalma.archive import ArchiveError
 from depalma.client import blobs
 from depalma.client.api_call import ApiCall
 from depalma.client.http.transport import JSON, Request
@@ -25,7 +24,7 @@ from depalma.client.project.request import ProjectError, ProjectRequest
 from depalma.client.project.snapshot import Snapshot, git_facts, left_out_line
 from depalma.client.transfer_bar import TransferBar
 from depalma.client.trees import upload_tree
-from depalma.errors import Rejected
+from depalma.errors import ArchiveError, Rejected
 from depalma.files.names import left_out_text
 from depalma.files.tree_packing import Purpose, scan
 from depalma.files.walker import Found

@@ -17,7 +17,7 @@ from depalma.ctl.session import CliSession
 from depalma.ctl.time_options import PAST
 
 if TYPE_CHECKING:
-    from depalma.accounting import JobUse
+    from depalma.model.accounting import JobUse
 
 GROUPS = ("job", "user", "tag", "host", "day")
 _NUMBERS = (
@@ -127,7 +127,7 @@ def _print_jobs(session: CliSession, pages: Iterable[list[JobUse]]) -> None:
 def _print_groups(session: CliSession, pages: Iterable[list[JobUse]], by: Any) -> None:
     import msgspec
 
-    from depalma.accounting import grouped
+    from depalma.model.accounting import grouped
 
     rows = []
     for group in grouped((row for page in pages for row in page), by):

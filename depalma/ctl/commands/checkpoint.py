@@ -44,9 +44,9 @@ def fetch_checkpoints(
     session: CliSession, job: int, index: int | None, directory: Path, *, force: bool = False
 ) -> None:
     """Unpacks the newest checkpoint of each task, and prints where it is. Errors: Failure."""
-    from depalma.archive import ArchiveError
     from depalma.client.result_files import with_directories
     from depalma.client.task_archives import fetch_archive
+    from depalma.errors import ArchiveError
     from depalma.model import Payload
 
     view = session.get(f"/v1/jobs/{job}")

@@ -104,8 +104,9 @@ def code_add(ctx: click.Context, path: Path, name: str | None, requirements: Pat
     """
     session = ctx.find_object(CliSession)
     assert session is not None
-    from depalma.archive import ArchiveError, pack
     from depalma.client import blobs
+    from depalma.errors import ArchiveError
+    from depalma.files.archive import pack
     from depalma.model.requirements import BadRequirements, as_sent, check
 
     needs, needs_digest = b"", ""

@@ -41,7 +41,7 @@ def host_invite(session: CliSession, name: str, valid_s: float) -> None:
     The invitation works once. Anybody who has it can join as this host, so treat it like a password.
     """
 
-    from depalma.security.joining import JoinString, hash_of
+    from depalma.joining import JoinString, hash_of
 
     secret = secrets.token_urlsafe(32)
     body = {"host": name, "secret_hash": hash_of(secret), "valid_s": valid_s, "by": login_name()}

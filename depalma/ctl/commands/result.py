@@ -122,8 +122,8 @@ def _get_files(
     force: bool,
 ) -> None:
     """Unpacks the outputs of tasks and prints where they are. Errors: Failure if there are none."""
-    from depalma.archive import ArchiveError
     from depalma.client import result_files
+    from depalma.errors import ArchiveError
 
     def warn(text: str) -> None:
         session.warn(clean(text))

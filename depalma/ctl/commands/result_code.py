@@ -20,8 +20,8 @@ from depalma.ctl.spec.job_options import checked_output
 
 def save_code(session: CliSession, job: int, folder: str | None, *, force: bool) -> None:
     """Prints the directory. Errors: click.UsageError, Failure, Rejected."""
-    from depalma.archive import ArchiveError
     from depalma.client.job_code import fetch_code
+    from depalma.errors import ArchiveError
 
     refuse_other_options(click.get_current_context(), "--code", "--output", "--force")
     directory = Path(checked_output(f"code-{job}" if folder is None else folder))

@@ -164,8 +164,8 @@ def payload_of(session: CliSession, arguments: Sequence[str]) -> dict[str, Any]:
 
 
 def _stage_inputs(session: CliSession, paths: Sequence[str | os.PathLike[str]], spec: dict[str, Any]) -> None:
-    from depalma.archive import ArchiveError
     from depalma.client.task_archives import pack_inputs, upload_inputs
+    from depalma.errors import ArchiveError
 
     progress = False if session.quiet else None
     try:

@@ -15,9 +15,9 @@ from depalma.agent.core.events import OwnerChanged
 from depalma.agent.host import owner_watch
 from depalma.agent.host.file_watch import watching
 from depalma.agent.monitor.alarm import Alarm
+from depalma.agent.monitor.clock import boottime
 from depalma.files import pause_file
 from depalma.model.owner_policy import HostPause
-from depalma.monitor import boottime
 
 
 async def test_a_calm_agent_ticks_when_its_lease_is_about_to_end(monkeypatch: pytest.MonkeyPatch) -> None:

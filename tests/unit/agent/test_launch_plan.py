@@ -13,13 +13,13 @@ from msgspec.structs import replace
 
 from depalma.agent.checkpoints.feature import CheckpointFeature
 from depalma.agent.core.worker_key import WorkerKey
-from depalma.agent.files.feature import FilesFeature
 from depalma.agent.gangs.feature import GangFeature
 from depalma.agent.gpus.feature import GpuFeature
 from depalma.agent.hub.feature import HubFeature
 from depalma.agent.hub.prepared_data import confusion_warning
 from depalma.agent.launch.variables import Source, Variables
 from depalma.agent.ports.feature import PortsFeature
+from depalma.agent.scratch.feature import FilesFeature
 from depalma.agent.workers.worker_handle import WorkerHandle
 from depalma.model import JobSpec
 from depalma.model.hub import HubPin

@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from depalma.agent.files.agent_directory import OutputFiles
-from depalma.agent.files.staging import StagingDirectory
+from depalma.agent.directory.agent_directory import OutputFiles
 from depalma.agent.leader_queries import LeaderQueries
+from depalma.agent.scratch.staging import StagingDirectory
 from depalma.model.protocol import AskOutput
 
 REF = (1, 0, 1)

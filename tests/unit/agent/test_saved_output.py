@@ -7,8 +7,8 @@ from random import Random
 
 import pytest
 
-from depalma.agent.files.saved_output import SavedOutput
 from depalma.agent.monitor import output_order
+from depalma.agent.output.saved_output import SavedOutput
 
 NO_LIMIT = 1 << 30
 

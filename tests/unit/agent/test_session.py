@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from depalma.agent.host.incarnations import Incarnations
+from depalma.agent.monitor.clock import boottime
 from depalma.agent.session import LeaderSession
 from depalma.model import HostFacts
-from depalma.monitor import boottime
 
 URL, OTHER = "http://a:1", "http://b:1"
 FACTS = HostFacts(1, 1, 1, 0, "0", "3.11", "test")

@@ -22,7 +22,6 @@ from aiohttp import web
 
 from chaos.waiting import TooLate
 from depalma import __version__
-from depalma.api.app import make_app
 from depalma.api.event_loop_lag import EventLoopLag
 from depalma.api.listener import Listener
 from depalma.audit.log import AuditArchive
@@ -59,6 +58,7 @@ from depalma.state.commands import CommandRejected as RefusedCommand
 from depalma.state.commands.origin import Origin, with_origin
 from depalma.state.machine import ClusterStateMachine
 from depalma.state.steps import Steps, at_once
+from depalma.web.app import make_app
 
 SECRETS = Secrets(token="u" * 40, agent_token="a" * 40, raft_secret=b"r" * 40, folder=Path("secrets"))
 FACTS = HostFacts(slots=4, cpus=4, memory_bytes=2**33, gpus=0, version=__version__, python="3.11", address="127.0.0.1")

@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from depalma.api.app import ROUTES
 from depalma.api.route import Mode, Route
 from depalma.blobs.service import master_token
+from depalma.web.app import ROUTES
 
 if TYPE_CHECKING:
     from conftest import Bench  # type: ignore[import-not-found]

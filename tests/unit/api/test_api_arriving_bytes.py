@@ -12,10 +12,10 @@ from pathlib import Path
 import pytest
 
 import depalma
-from depalma.api.app import ROUTES
 from depalma.api.route import Permission
 from depalma.blobs.service import master_token
 from depalma.model.manifests import CHUNKED_FROM_BYTES, Manifest, chunk_hash
+from depalma.web.app import ROUTES
 from tests.unit.api.test_api_users import JOB, Lab, lab, path_of
 
 __all__ = ["lab"]

@@ -14,10 +14,10 @@ import msgspec
 import pytest
 from aiohttp.test_utils import make_mocked_request
 
-from depalma.api.app import ROUTES
 from depalma.api.problems import Problem
 from depalma.api.routes import joining
 from depalma.api.routes.joining import MAX_JOINING, join_by_tls
+from depalma.web.app import ROUTES
 
 if TYPE_CHECKING:
     from conftest import Bench  # type: ignore[import-not-found]

@@ -18,8 +18,7 @@ from typing import TYPE_CHECKING, Any
 import aiohttp
 import pytest
 
-from depalma import archive
-from depalma.api.app import API, ROUTES
+from depalma.api.app import API
 from depalma.api.problems import Problem
 from depalma.api.route import Permission, Route
 from depalma.api.routes.users import note_uses
@@ -28,9 +27,11 @@ from depalma.backup.secrets_removal import remove_secrets
 from depalma.backup.snapshot_inspection import inspect, load
 from depalma.config import Settings
 from depalma.errors import DepalmaError
+from depalma.files import archive
 from depalma.model import Payload, ProcessView
 from depalma.security.tokens import task_token, token_hash
 from depalma.state import commands as c
+from depalma.web.app import ROUTES
 from tests.unit.api.test_api_exec import connected
 
 if TYPE_CHECKING:

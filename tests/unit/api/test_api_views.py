@@ -12,10 +12,11 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 import pytest
 
-from depalma.api.app import API, ROUTES
+from depalma.api.app import API
 from depalma.model import CodeView, EventView, HostView, LoadFigures, LoadHistory, LoadPoint, MasterView, Report
 from depalma.model.code_tree import code_tree_at, sign, tree_digest
 from depalma.state.commands import AckCode
+from depalma.web.app import ROUTES
 
 if TYPE_CHECKING:
     from conftest import Agent, Bench  # type: ignore[import-not-found]

@@ -9,7 +9,6 @@ import msgspec
 import pytest
 from msgspec import Struct, structs
 
-from depalma.api.app import ROUTES
 from depalma.api.caller import NOBODY, Caller
 from depalma.api.hidden_fields import shown_to, structs_in
 from depalma.api.redaction import Redaction
@@ -20,6 +19,7 @@ from depalma.model.job_changes import JobChanges
 from depalma.model.restores import UnusedCheckpoint
 from depalma.model.users import HIDDEN
 from depalma.model.visibility import AUDIENCES, Audience, audience_of
+from depalma.web.app import ROUTES
 
 ADVICE = "say in depalma/model/visibility.py who may see each field"
 

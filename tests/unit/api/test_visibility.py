@@ -20,7 +20,6 @@ from aiohttp import test_utils, web
 from msgspec import inspect
 from msgspec.structs import replace
 
-from depalma.api.app import ROUTES
 from depalma.api.route import Route
 from depalma.backup import snapshot_inspection
 from depalma.backup.secrets_removal import remove_secrets
@@ -37,6 +36,7 @@ from depalma.security.tokens import task_token
 from depalma.state import commands as c
 from depalma.state.commands.environments import FailQueuedTasks
 from depalma.state.commands.origin import Origin
+from depalma.web.app import ROUTES
 from depalma.web.watchers import MAX_WATCHES
 from tests.unit.api.conftest import SECRETS, Agent, Bench, wait_until
 from tests.unit.api.markers import Markers

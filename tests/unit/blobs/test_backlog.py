@@ -3,7 +3,7 @@
 import asyncio
 from math import inf
 
-from depalma.agent.files.right_of_way import RightOfWay
+from depalma.agent.blobs.right_of_way import RightOfWay
 from depalma.blobs.backlog import Claims, Turn
 from depalma.ctl.commands.doctor_storage import room_findings
 

@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from depalma import __version__
-from depalma.blobs import read_leases
+from depalma.blob_files import read_leases
+from depalma.blobs.data_locations import DataLocations
 from depalma.blobs.freeing import FreeingRequest
 from depalma.blobs.host_links import HostLink
-from depalma.leader.data_locations import DataLocations
 from depalma.model import HostFacts, JobSpec
 from depalma.model.blob_protocol import AskUse, Call, Drop, Holding, Holdings, Reply
 from depalma.model.features import CURRENT_LEVEL

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from depalma.agent.files.chain_fetch import ChainFetch
+from depalma.agent.blobs.chain_fetch import ChainFetch
+from depalma.blob_files.chunked_files import ChunkedFiles
 from depalma.blobs.chains import LONGEST_CHAIN, Chains
-from depalma.blobs.chunked_files import ChunkedFiles
 from tests.unit.blobs.test_chunked_blobs import DATA, DIGEST, MANIFEST, damage, store
 
 MB = 1_000_000

@@ -12,12 +12,12 @@ from pathlib import Path
 
 import pytest
 
-from depalma.agent.files import peers
-from depalma.agent.files.blob_cache import BlobCache, Cost, Derived
+from depalma.agent.blobs import peers
+from depalma.agent.blobs.blob_cache import BlobCache, Cost, Derived
+from depalma.blob_files.chunked_files import ChunkedFiles
+from depalma.blob_files.errors import BadBlob, NoRoom, Unreachable
+from depalma.blob_files.pulling import pull
 from depalma.blobs import backup
-from depalma.blobs.chunked_files import ChunkedFiles
-from depalma.blobs.errors import BadBlob, NoRoom, Unreachable
-from depalma.blobs.pulling import pull
 from depalma.client.http.connections import HttpConnection
 from depalma.model.blob_protocol import Admit
 from depalma.model.manifests import Manifest, chunk_hash, format_numbers, parse_numbers
@@ -123,7 +123,7 @@ async def test_chunks_are_reused_only_from_the_blobs_that_are_allowed(machines: 
 async def test_a_fetch_goes_on_with_the_source_that_is_sound(
     machines: list[ChunkedFiles], monkeypatch: pytest.MonkeyPatch, is_fresh: bool
 ) -> None:
-    monkeypatch.setattr("depalma.blobs.chunked_files.FRESH_S", 3600.0 if is_fresh else 0.0)
+    monkeypatch.setattr("depalma.blob_files.chunked_files.FRESH_S", 3600.0 if is_fresh else 0.0)
     damaged, sound, target = machines
     await store(damaged)
     await store(sound)
@@ -227,7 +227,7 @@ async def test_a_client_trusts_only_the_named_host_and_its_ticket_runs_out(
     assert await asyncio.to_thread(read, holder.certificate) == DATA[10:20]
     with pytest.raises(OSError, match="CERTIFICATE_VERIFY_FAILED"):
         await asyncio.to_thread(read, other.certificate)
-    monkeypatch.setattr("depalma.agent.files.tickets.TICKET_S", 0.0)
+    monkeypatch.setattr("depalma.agent.blobs.tickets.TICKET_S", 0.0)
     hosts[0].tickets.admit(order)
     assert b"has not allowed it" in await asyncio.to_thread(read, holder.certificate)
 

@@ -6,9 +6,9 @@ import asyncio
 
 import pytest
 
+from depalma.blobs.data_locations import DataLocations
 from depalma.blobs.host_copies import HostCopies
 from depalma.blobs.host_links import HostLink, HostLinks
-from depalma.leader.data_locations import DataLocations
 from depalma.model.blob_protocol import Holding, Holdings
 from depalma.model.features import CURRENT_LEVEL
 from depalma.state import commands as c

@@ -8,8 +8,8 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from depalma.agent.files import blob_link
-from depalma.agent.files.blob_transfer import BlobTransfer
+from depalma.agent.blobs import blob_link
+from depalma.agent.blobs.blob_transfer import BlobTransfer
 from tests.unit.blobs.test_chunked_blobs import MANIFEST, damage, store
 
 

@@ -11,13 +11,13 @@ import aiohttp
 import pytest
 from msgspec.structs import replace
 
+from depalma.agent.blobs import blob_cache
+from depalma.agent.blobs.blob_cache import BlobCache
+from depalma.agent.blobs.blob_transfer import BlobTransfer
 from depalma.agent.checkpoints import note_orders
-from depalma.agent.files import blob_cache
-from depalma.agent.files.blob_cache import BlobCache
-from depalma.agent.files.blob_transfer import BlobTransfer
+from depalma.blobs.data_locations import DataLocations
 from depalma.blobs.host_links import HostLink
 from depalma.files.chunking import manifest_of
-from depalma.leader.data_locations import DataLocations
 from depalma.model import HostFacts
 from depalma.model.blob_protocol import Call, Drop, Holdings, Reply
 from depalma.model.restores import HOLD_S, CommitNote

@@ -6,8 +6,8 @@ from dataclasses import dataclass, field
 
 from aiohttp import web
 
+from depalma.blobs.data_locations import DataLocations
 from depalma.leader.agent_session import AgentSession
-from depalma.leader.data_locations import DataLocations
 from depalma.leader.host_capacity import GPU_REST_S, LOOK_S, HostCapacity
 from depalma.model import GpuLoad, HostFacts, Load
 from depalma.state import commands as c

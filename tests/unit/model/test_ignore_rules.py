@@ -10,7 +10,8 @@ from random import Random
 
 import pytest
 
-from depalma.archive import ArchiveError, pack
+from depalma.errors import ArchiveError
+from depalma.files.archive import pack
 from depalma.model.ignore_rules import JUNK, IgnoreRules
 
 FILES = (

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
+from depalma.blobs.data_locations import DataLocations
 from depalma.dispatcher import HostOffer, plan
-from depalma.leader.data_locations import DataLocations
 from depalma.model import Payload
 from depalma.model.sources import SAME_SUBMISSION, Source, SourceGroup
 from depalma.scheduler.meeting_calls import SPAN

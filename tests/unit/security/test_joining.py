@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 from depalma.errors import ConfigError
-from depalma.security.joining import JoinString, UnauthenticatedMaster, ca_hash, check_master, hash_of, trusted_context
+from depalma.joining import JoinString, UnauthenticatedMaster, ca_hash, check_master, hash_of, trusted_context
 from depalma.security.tls_tunnel import TlsTunnel, TunnelFailed
 from tests.support.certificates import throwaway_secrets
 

@@ -6,11 +6,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from depalma.accounting import grouped
 from depalma.dispatcher import HostOffer
 from depalma.jobarchive import record as records
 from depalma.jobarchive.usage import host_uses, job_use
 from depalma.model import JobSpec
+from depalma.model.accounting import grouped
 from depalma.model.jobs import Alternative, spec_as
 from depalma.scheduler.backfill import SLACK_S
 from depalma.scheduler.preemption import preemptions

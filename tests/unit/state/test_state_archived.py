@@ -10,12 +10,12 @@ from typing import TypeVar
 import msgspec
 import pytest
 
-from depalma.accounting import JobUse
 from depalma.jobarchive import detail as details
 from depalma.jobarchive import record as records
 from depalma.jobarchive.record import BadRecord, Record
 from depalma.jobarchive.usage import host_uses, job_use
 from depalma.model import JobSpec, Payload, Report
+from depalma.model.accounting import JobUse
 from depalma.model.submit_directory import SUBMIT_DIR
 from depalma.model.working_directory import DirectoryReport
 from depalma.state import commands as c

@@ -17,11 +17,11 @@ from typing import Any
 import cloudpickle
 import pytest
 
+from depalma.api.client_hello import is_of_browser
 from depalma.api.views.file_changes import file_change
 from depalma.client.functions import pack_call
 from depalma.model import output_lines
 from depalma.model.call_text import MAX_CHARACTERS, call_text
-from depalma.web.client_hello import is_of_browser
 from depalma.web.files import OPTION_TABLE, STATIC
 from depalma.web.pacing import BUDGET, LEAST_BUDGET, TICK_S, budget_at, is_due, pauses_s, stretched_s
 from depalma.web.patches import apply, difference

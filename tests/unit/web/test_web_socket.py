@@ -11,8 +11,8 @@ import aiohttp
 import pytest
 from yarl import URL
 
-from depalma.api.app import ROUTES
 from depalma.model.users import HIDDEN
+from depalma.web.app import ROUTES
 from depalma.web.feeds import SHARED
 from depalma.web.files import STATIC
 from depalma.web.watchers import MAX_WATCHES, WATCHERS

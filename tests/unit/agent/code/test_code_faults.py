@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 
+from depalma.agent.blobs.blob_transfer import BlobTransfer
 from depalma.agent.code.code_directory import CodeDirectory
 from depalma.agent.code.environments import Environments
 from depalma.agent.code.log_replay import CodeLogReplay, EntryApplied, EntryFailed
 from depalma.agent.code.reconciler import pause_after
-from depalma.agent.files.blob_transfer import BlobTransfer
-from depalma.archive import pack
+from depalma.files.archive import pack
 from depalma.model.code_tree import CodeEntry
 
 

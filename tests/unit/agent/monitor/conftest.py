@@ -19,8 +19,8 @@ import pytest
 
 import depalma.monitor
 from depalma.agent.monitor.channel import MonitorChannel
+from depalma.agent.monitor.clock import boottime
 from depalma.agent.monitor.messages import ProcessExit, SpawnRequest
-from depalma.monitor import boottime
 
 LIMIT = 1000
 PATIENCE_S = 30.0

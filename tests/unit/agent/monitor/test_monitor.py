@@ -14,8 +14,9 @@ import psutil
 import pytest
 
 from depalma.agent.monitor.cgroups import own_places
+from depalma.agent.monitor.clock import boottime
 from depalma.agent.monitor.messages import SpawnRequest
-from depalma.agent.monitor.processes import COALESCE_S, boottime
+from depalma.agent.monitor.processes import COALESCE_S
 from depalma.agent.monitor.spawner import FORK_SERVER
 
 

@@ -12,8 +12,8 @@ import psutil
 import pytest
 
 from depalma.agent.monitor.cgroups import own_places
+from depalma.agent.monitor.clock import boottime
 from depalma.agent.monitor.messages import EXEC_REFUSED, EXEC_TASK_ENDED, ExecRequest, SpawnRequest
-from depalma.monitor import boottime
 
 #: Leaves its group and its session, ignores signals, and is nobody's child.
 HIDES = "trap '' TERM HUP INT; setsid sleep 3010 & (setsid sh -c 'trap \"\" TERM; sleep 3010' &); sleep 3010 & wait"

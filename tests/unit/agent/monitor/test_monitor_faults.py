@@ -140,7 +140,8 @@ from depalma.agent.monitor.cgroups import ControlGroups
 from depalma.agent.monitor.channel import MonitorChannel
 from depalma.agent.monitor.deadlines import Deadlines
 from depalma.agent.monitor.messages import SpawnRequest
-from depalma.monitor import Monitor, boottime
+from depalma.agent.monitor.clock import boottime
+from depalma.monitor import Monitor
 
 os.environ["DEPALMA_NO_CGROUPS"] = "1"
 near, far = socket.socketpair()

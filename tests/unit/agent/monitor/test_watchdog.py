@@ -15,9 +15,9 @@ import pytest
 
 from depalma.agent import watchdog_link
 from depalma.agent.monitor import process_tree
+from depalma.agent.monitor.clock import boottime
 from depalma.agent.monitor.watchdog import MESSAGE, Watchdog
 from depalma.agent.watchdog_link import WatchdogLink
-from depalma.monitor import boottime
 
 FAR_S = 1000.0
 PATIENCE_S = 30.0

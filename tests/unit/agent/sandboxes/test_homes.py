@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from depalma.agent.files.blob_cache import BlobCache
+from depalma.agent.blobs.blob_cache import BlobCache
 from depalma.agent.sandboxes.homes import Homes
 from tests.support.directories import write_files
 

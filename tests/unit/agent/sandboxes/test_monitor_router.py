@@ -12,13 +12,13 @@ import psutil
 import pytest
 
 from depalma import config
-from depalma.agent.files.agent_directory import lock_directory
+from depalma.agent.directory.agent_directory import lock_directory
+from depalma.agent.monitor.clock import boottime
 from depalma.agent.monitor.messages import ProcessExit, SpawnRequest, decode_to_monitor, encode
 from depalma.agent.sandboxes import monitor_router
 from depalma.agent.sandboxes.layout import Sandboxes
 from depalma.agent.sandboxes.monitor_router import MonitorRouter
 from depalma.agent.sandboxes.task_directories import TaskDirectories
-from depalma.monitor import boottime
 from tests.support.fake_leader import wait_until
 
 

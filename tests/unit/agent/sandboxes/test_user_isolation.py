@@ -13,9 +13,8 @@ from depalma import config
 from depalma.agent.monitor import run_as, sandbox
 from depalma.agent.monitor.namespaces import HIDDEN, READ, SHARED
 from depalma.agent.sandboxes.account_risks import keys_in_reach
-from depalma.archive import ArchiveError
 from depalma.ctl.commands.doctor import isolation_findings
-from depalma.errors import ConfigError
+from depalma.errors import ArchiveError, ConfigError
 from depalma.files import task_files
 from depalma.model.isolation import Isolation
 from tests.support.directories import output_members

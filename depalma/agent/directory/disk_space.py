@@ -1,0 +1,63 @@
+"""Knows whether the agent's disk is about to be full or cannot be written, and keeps a reserve on it."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import os
+from pathlib import Path
+
+from depalma.agent.directory.agent_directory import remove_recursively
+from depalma.model.amounts import size_text
+
+#: What a full, read-only or failing disk answers.
+DISK_ERRORS = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EROFS, errno.EIO})
+#: A disk with less than this counts as full; a small one with less than a fiftieth.
+_LEAST_BYTES, _LEAST_INODES, _SMALL = 256 * 1024**2, 1000, 50
+_BALLAST_FILES, _BALLAST_FILE_BYTES = 16, 64 * 1024
+
+
+def shortage(directory: Path | str, margin: float = 1.0) -> str:
+    """Returns what a file system has less of than `margin` times the least; empty if nothing. Errors: OSError."""
+    disk = os.statvfs(directory)
+    free_bytes = disk.f_bavail * disk.f_frsize
+    if free_bytes < margin * min(_LEAST_BYTES, disk.f_blocks * disk.f_frsize / _SMALL):
+        return f"the disk of {directory} is full ({size_text(free_bytes)} free)"
+    if disk.f_favail < margin * min(_LEAST_INODES, disk.f_files / _SMALL):  # both are 0 where inodes have no limit
+        return f"the disk of {directory} is full ({disk.f_favail} inodes free)"
+    return ""
+
+
+def write_problem(directory: Path) -> str:
+    """Returns why no file can be written in a directory; empty if one can. Quotas and failed disks show only so."""
+    probe = directory / "probe"
+    try:
+        probe.write_bytes(bytes(4096))
+        probe.unlink(missing_ok=True)
+    except OSError as error:
+        return f"{directory} cannot be written: {error.strerror}" if error.errno != errno.EMFILE else ""
+    return ""
+
+
+class Ballast:
+    """Space and inodes that are given up on a full disk: for reports, and for the start of an agent."""
+
+    def __init__(self, root: Path) -> None:
+        self._directory = root / "reserve"
+        self._is_whole = False
+
+    def fill(self) -> None:
+        """Takes the space, as far as there is any (blocks)."""
+        if self._is_whole:
+            return
+        with contextlib.suppress(OSError):
+            self._directory.mkdir(mode=0o700, exist_ok=True)
+            data = os.urandom(_BALLAST_FILE_BYTES)  # zeros take no space where files are compressed
+            for number in range(_BALLAST_FILES):
+                (self._directory / str(number)).write_bytes(data)
+            self._is_whole = True
+
+    def release(self) -> None:
+        """Gives it up."""
+        self._is_whole = False
+        remove_recursively(self._directory)

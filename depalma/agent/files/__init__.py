@@ -1,1 +1,0 @@
-"""What an agent keeps on disk and exchanges with the masters."""

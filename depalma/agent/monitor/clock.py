@@ -1,0 +1,10 @@
+"""The clock of an agent and its monitor."""
+
+from __future__ import annotations
+
+import time
+
+
+def boottime() -> float:
+    """Returns the seconds since the boot. Unlike `time.monotonic` it runs on in sleep, as a lease must."""
+    return time.clock_gettime(time.CLOCK_BOOTTIME)

@@ -1,0 +1,212 @@
+"""Fetches the files that an attempt starts with: source, data sets, inputs, outputs of other jobs, its checkpoint."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import posixpath
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterator
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from depalma.agent.blobs.blob_transfer import BlobTransfer
+from depalma.agent.blobs.trees import FETCH_FOR_S, HostTrees
+from depalma.agent.core import events as ev
+from depalma.agent.core.agent_core import AgentCore
+from depalma.agent.core.needs import Need
+from depalma.agent.host.host_facts import printable
+from depalma.agent.hub.cache import HubVerifier
+from depalma.agent.hub.prepared_data import confusion_warning
+from depalma.agent.projects.needs import SnapshotNeed
+from depalma.agent.scratch.fetch_faults import fault_of
+from depalma.agent.scratch.left_file_fetcher import LeftFileFetcher
+from depalma.agent.scratch.needs import StagedFilesNeed
+from depalma.agent.scratch.scratch_layout import InputFiles
+from depalma.agent.scratch.staging import StagingDirectory
+from depalma.errors import ArchiveError, DepalmaError
+from depalma.files.names import left_out_text
+from depalma.model import AttemptRef
+from depalma.model.jobs import checkpoint_dependency, trees_of
+from depalma.model.old_wording import NOT_STAGED
+from depalma.model.path_claims import data_claims, start_of
+from depalma.model.protocol import JobOutput, JobTemplate
+from depalma.model.task_parts import Part
+
+log = logging.getLogger(__name__)
+
+
+class _Unavailable(DepalmaError):
+    """This host cannot get some files now, but another host or a later attempt might."""
+
+    def __init__(self, message: str, digest: str = "") -> None:
+        super().__init__(message)
+        self.digest = digest
+
+
+class AttemptInputs:
+    """Prepares staged files and snapshots, and answers with Prepared or Unprepared."""
+
+    def __init__(
+        self,
+        root: Path,
+        core: AgentCore,
+        blobs: BlobTransfer,
+        staging: StagingDirectory,
+        deliver: Callable[[ev.AnyEvent], None],
+    ) -> None:
+        self._core = core
+        self._blobs = blobs
+        self._staging = staging
+        self._deliver = deliver
+        self._left_files = LeftFileFetcher(blobs)
+        self._hub_verifier = HubVerifier()
+        self.trees = HostTrees(root, blobs, self._attempts_with_tree, self._on_tree_removed)
+
+    async def stage_files(self, need: StagedFilesNeed) -> None:
+        """Fills the directory that becomes an attempt's scratch directory."""
+        assert need.attempt is not None
+        await self._prepare(need, self._core.attempts.get(need.attempt), self._stage)
+
+    async def unpack_snapshot(self, need: SnapshotNeed) -> None:
+        """Brings the files of a project to this host."""
+        attempt = next((each for each in self._core.attempts.values() if need in each.job.needs), None)
+        await self._prepare(need, attempt, self._snapshot_of)
+
+    async def _prepare(
+        self, need: Need, attempt: ev.LocalAttempt | None, fetch: Callable[[ev.LocalAttempt], Awaitable[object]]
+    ) -> None:
+        try:
+            if attempt is None:
+                raise _Unavailable("the attempt has ended")
+            await fetch(attempt)
+        except ArchiveError as error:
+            self._deliver(ev.Unprepared(need, printable(str(error)), for_good=True))
+        except _Unavailable as error:
+            log.warning("%s: %s", need, error)
+            self._deliver(ev.Unprepared(need, printable(f"{NOT_STAGED}{error}"), fault=fault_of(error, error.digest)))
+        else:
+            self._deliver(ev.Prepared(need))
+        self._blobs.cache.evict()
+
+    async def _snapshot_of(self, attempt: ev.LocalAttempt) -> Path | None:
+        project = attempt.job.spec.project
+        if project is None or project.source is None:
+            return None
+        with _errors_about("the project's files", project.source.digest):
+            return await self.trees.have(
+                project.source.digest, attempt.job.template.proven_user, f"project {project.name}"
+            )
+
+    async def _stage(self, attempt: ev.LocalAttempt) -> None:
+        spec, template = attempt.job.spec, attempt.job.template
+        files = InputFiles(
+            source=await self._snapshot_of(attempt),
+            start_in=start_of(spec),
+            checkpoint=spec.checkpoint,
+            inherits_checkpoint=checkpoint_dependency(spec) is not None,
+        )
+        await self._add_data(files, attempt)
+        with contextlib.ExitStack() as pins:
+
+            async def fetched(digest: str) -> Path:
+                pins.enter_context(self._blobs.cache.pinned(digest))
+                return await self._blobs.have(digest, FETCH_FOR_S)
+
+            for output in (*with_parts(template), *attempt.argument.job_outputs):
+                with _errors_about(f"the output files of job {output.source}", output.digest):
+                    if output.problem:
+                        raise ArchiveError(output.problem)
+                    with self._dispensing_with(output, attempt.ref):
+                        digest = await self._fetch_left(output, attempt.ref, pins) if output.left_on else output.digest
+                        files.add_job_output(output, await fetched(digest))
+            with _errors_about("the input files", spec.inputs.digest if spec.inputs else ""):
+                files.inputs = await fetched(spec.inputs.digest) if spec.inputs else None
+                warnings = await asyncio.to_thread(self._staging.place_files, files, attempt.ref)
+            if spec.checkpoint and attempt.argument.checkpoint:
+                with _errors_about("the checkpoint", attempt.argument.checkpoint):
+                    archive = await fetched(attempt.argument.checkpoint)
+                    left_out = await asyncio.to_thread(
+                        self._staging.place_checkpoint, archive, attempt.ref, spec.checkpoint
+                    )
+                    warnings["checkpoint links"] = left_out_text("the checkpoint directory", left_out)
+        for topic, text in warnings.items():
+            self._deliver(ev.WarnUser(attempt.ref, topic, text))
+
+    async def _fetch_left(self, output: JobOutput, ref: AttemptRef, pins: contextlib.ExitStack) -> str:
+        """Returns the digest of the files that a job has left on a host."""
+        packed = await self._left_files.fetch(output, pins)
+        if packed.warning:
+            self._warn_about(output, ref, packed.warning)
+        return packed.digest
+
+    @contextlib.contextmanager
+    def _dispensing_with(self, output: JobOutput, ref: AttemptRef) -> Iterator[None]:
+        """Turns an error into a warning if the attempt may run without these files."""
+        try:
+            yield
+        except DepalmaError as error:
+            if not (output.is_optional or (output.may_be_gone and isinstance(error, ArchiveError))):
+                raise
+            missing = "the unnamed files" if output.left_on else "the checkpoint"
+            self._warn_about(output, ref, f"the task runs without {missing}: {error}")
+
+    def _warn_about(self, output: JobOutput, ref: AttemptRef, text: str) -> None:
+        topic = f"{'files' if output.left_on else 'checkpoint'} of job {output.source}"
+        self._deliver(ev.WarnUser(ref, topic, printable(f"job:{output.source}: {text}")))
+
+    async def _add_data(self, files: InputFiles, attempt: ev.LocalAttempt) -> None:
+        claims, user = data_claims(attempt.job.spec), attempt.job.template.proven_user
+        for data in attempt.job.spec.data:
+            digest = data.tree.digest if data.tree else ""
+            with _errors_about(f"data set {data.name}", digest):
+                directory = await self.trees.have(digest, user, f"data {data.name}", attempt.ref)
+                if data.hub is not None:
+                    verified = await self._hub_verifier.files_in(directory, data.repository, data.hub)
+                    files.from_hub.append(verified)
+                    directory = verified.directory
+                    if data in claims and data.pattern and not data.path:  # `ORG/NAME` has all parts of the commit.
+                        directory = Path(posixpath.relpath(f"/{verified.snapshot}", f"/{claims[data].path}/.."))
+            if data in claims:
+                files.data_sets[claims[data]] = directory
+        if warning := confusion_warning(attempt.job.spec.data, claims):
+            self._deliver(ev.WarnUser(attempt.ref, "data sets of the hub", warning))
+
+    def _attempts_with_tree(self, digest: str, user: str) -> set[AttemptRef]:
+        jobs = {attempt.job for attempt in self._core.attempts.values() if attempt.job.template.proven_user == user}
+        with_tree = {job for job in jobs if any(tree.digest == digest for tree in trees_of(job.spec))}
+        return {ref for ref, attempt in self._core.attempts.items() if attempt.job in with_tree}
+
+    def _on_tree_removed(self, digest: str, user: str) -> None:
+        self._deliver(ev.Evicted(SnapshotNeed(user, digest)))
+
+
+def with_parts(template: JobTemplate) -> Iterator[JobOutput]:
+    """Yields the files of other jobs, each with its part, which a leader before 0.6 does not name.
+
+    Such a leader sends outputs to `TARGET` or `TARGET/INDEX`, and appends the directory's name for a checkpoint.
+    """
+    targets = {dependency.job: dependency.files for dependency in template.spec.after if dependency.files}
+    archive_counts = Counter(output.job for output in template.job_outputs if output.digest)
+    for output in template.job_outputs:
+        if output.part or output.problem:
+            yield output
+        elif output.left_on:
+            yield replace(output, part=Part.LEFT)
+        else:
+            below_target = posixpath.relpath(f"/{output.directory}", f"/{targets[output.job]}")
+            is_index = below_target.isdecimal() and archive_counts[output.job] > 1
+            yield replace(output, part=Part.OUTPUTS if below_target == "." or is_index else Part.CHECKPOINT)
+
+
+@contextlib.contextmanager
+def _errors_about(what: str, digest: str) -> Iterator[None]:
+    """Errors: ArchiveError if no host could use the files; otherwise _Unavailable."""
+    try:
+        yield
+    except ArchiveError as error:
+        raise ArchiveError(f"{what} cannot be used: {error}") from error
+    except (DepalmaError, OSError, ValueError) as error:
+        raise _Unavailable(f"{what}: {str(error) or type(error).__name__}", digest) from error

@@ -1,0 +1,318 @@
+"""Holds the input files of attempts before they start, and their scratch directories after they have ended.
+
+```
+staged/JOB.TASK.ATTEMPT         its inputs, unpacked; becomes its scratch directory
+staged/JOB.TASK.ATTEMPT.given   JSON: the `_Version` of each input, also for an agent that takes the attempt over
+staged/JOB.TASK.ATTEMPT.named   JSON: the patterns of its outputs, in case it is interrupted
+staged/JOB.TASK.ATTEMPT.done    its scratch directory after it has ended, unless it is empty
+staged/JOB.TASK.ATTEMPT.outputs the archive of its output files, until the store has taken it
+```
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import tempfile
+import threading
+from collections.abc import Container, Iterable
+from pathlib import Path
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from depalma.agent.checkpoints.directory import CheckpointDirectory, FileState
+from depalma.agent.directory.agent_directory import remove_recursively
+from depalma.agent.leftovers import leftover_files, live_files
+from depalma.agent.monitor import scratch_links
+from depalma.agent.scratch import content_hashes, scratch_walk
+from depalma.agent.scratch.content_hashes import Hashes
+from depalma.agent.scratch.scratch_layout import InputFiles, ScratchLayout, remove_entry, restore_links
+from depalma.errors import ArchiveError
+from depalma.files import task_files, walker
+from depalma.files.walker import Found
+from depalma.model import AttemptRef
+from depalma.model.working_directory import DirectoryReport
+
+#: The name, size, time of change and inode of a file. Most writes change one of them, and hashes show the others.
+_Version = tuple[str, int, int, int]
+
+
+class _Given(NamedTuple):
+    """What an attempt has started with, apart from its checkpoint."""
+
+    versions: set[_Version]
+    has_snapshot: bool
+
+    def includes(self, found: Found) -> bool:
+        """Returns whether an entry is unchanged, or is what Python has compiled from the snapshot."""
+        return _version(found) in self.versions or (self.has_snapshot and "__pycache__" in found.name.split("/"))
+
+
+class _Committed(NamedTuple):
+    """The files of an attempt's last checkpoint."""
+
+    directory: str
+    versions: set[_Version]
+    hashes: Hashes  #: of the files that the task may have written to since, by their names within `directory`
+
+
+_NOTHING_COMMITTED = _Committed("", set(), {})
+
+
+class PackedOutputs(NamedTuple):
+    """The outputs of an attempt."""
+
+    archive: Path | None  #: None if nothing matches
+    left_out: dict[str, str]  #: the reasons, by name
+
+
+class StagingDirectory:
+    """The directory `staged`. All methods block, and are to be called in a thread."""
+
+    def __init__(self, root: Path, limit_bytes: int, *, in_use: bool = False) -> None:
+        self._root = root / "staged"
+        self._output = root / "output"
+        #: A regular expression for where tasks have their scratch directories, in sandboxes and outside of them.
+        tops = "|".join(map(re.escape, (str(root), os.path.realpath(root), scratch_links.TOP)))
+        self._scratch = f"({tops})(/[^/]+/[^/]+/work)?/scratch/[^/]+"
+        self._committed: dict[AttemptRef, _Committed] = {}
+        self._input_hashes: dict[AttemptRef, Hashes] = {}  #: until they are compared, after the attempt has ended
+        self._packed: dict[AttemptRef, set[_Version]] = {}  #: outputs that the cluster does not have yet
+        self._stored: dict[AttemptRef, set[_Version]] = {}  #: outputs that it has
+        self.kept_bytes = 0  #: of all files that attempts have left
+        self._limit_bytes = limit_bytes
+        self._clearing: set[AttemptRef] = set()  #: attempts for which `keep_rest` is running
+        self._keeping_interrupted = threading.Lock()
+        if not in_use:  # by the commands of an earlier agent
+            self.sweep(())
+            remove_recursively(self._root)
+        self._root.mkdir(mode=0o700, parents=True, exist_ok=True)
+
+    def place_files(self, files: InputFiles, ref: AttemptRef) -> dict[str, str]:
+        """Makes the scratch directory of an attempt. Returns warnings by topic. Errors: ArchiveError, OSError."""
+        target = self._root / name_of(ref)
+        remove_recursively(target)
+        with tempfile.TemporaryDirectory(prefix=".", dir=self._root) as name:
+            building = Path(name)
+            warnings = ScratchLayout(files, building / "scratch", building / "next").build()
+            (building / "scratch").rename(target)
+        target.chmod(0o700)
+        # Unlike msgspec, `json` can hold names that are not UTF-8.
+        versions = list(map(_version, walker.walk(str(target))))
+        self._given_file(ref).write_text(json.dumps([versions, files.source is not None]))
+        self._input_hashes[ref] = _hash_inputs(target, files.source)
+        return warnings
+
+    def _given_file(self, ref: AttemptRef) -> Path:
+        return self._root / f"{name_of(ref)}.given"
+
+    def _given(self, ref: AttemptRef) -> _Given:
+        try:
+            versions, has_snapshot = json.loads(self._given_file(ref).read_bytes())
+        except (OSError, ValueError):  # The attempt has no inputs, or an agent of 0.4 has started it.
+            return _Given(set(), has_snapshot=False)
+        return _Given(set(map(tuple, versions)), has_snapshot)
+
+    def _given_at_end(self, ref: AttemptRef) -> _Given:
+        """Returns what an ended attempt has started with, without the inputs whose contents it has changed."""
+        given, hashes = self._given(ref), self._input_hashes.pop(ref, {})
+        rewritten = self._rewritten(ref, hashes, given.versions)
+        # The others need not be read again by the next call.
+        self._input_hashes[ref] = {name: hashes[name] for name in rewritten}
+        return given._replace(versions={version for version in given.versions if version[0] not in rewritten})
+
+    def _rewritten(self, ref: AttemptRef, hashes: Hashes, versions: set[_Version]) -> set[str]:
+        """Returns the hashed files that an ended attempt has changed. Only those that look unchanged are read."""
+        entries = (found for found in scratch_walk.readable(str(self.ended(ref))) if _version(found) in versions)
+        try:
+            return content_hashes.changed(hashes, entries)
+        except OSError:  # The task has left no directory.
+            return set(hashes)
+
+    def place_checkpoint(self, archive: Path, ref: AttemptRef, name: str) -> dict[str, str]:
+        """Puts a version into the checkpoint directory that `place_files` has made. Errors: ArchiveError, OSError.
+
+        Returns the data sets and links in that directory that had to be left out, with the reasons.
+        """
+        target = self._root / name_of(ref) / name
+        with tempfile.TemporaryDirectory(prefix=".", dir=self._root) as spare:
+            former = target.rename(Path(spare, "former"))
+            task_files.unpack(archive, target)
+            entries = walker.walk(str(target), prefix=f"{name}/")
+            versions = {_version(found) for found in entries if not found.is_directory}
+            self._committed[ref] = _Committed(name, versions, content_hashes.of_files(walker.walk(str(target))))
+            return restore_links(former, target)
+
+    def note_committed(self, ref: AttemptRef, name: str, files: Iterable[FileState], hashes: Hashes) -> None:
+        """Notes the files of the last checkpoint, which need not be kept as leftover files. Does not block."""
+        self._committed[ref] = _Committed(name, _versions(name, files), hashes)
+
+    def note_verified(self, ref: AttemptRef) -> None:
+        """Notes that an ended attempt has no uncommitted files, so that they are not read again. Does not block."""
+        self._committed[ref] = self._committed.get(ref, _NOTHING_COMMITTED)._replace(hashes={})
+
+    def committed_names(self, ref: AttemptRef) -> set[str]:
+        """Returns the files of an attempt's last checkpoint, within its directory; none if they are not known."""
+        committed = self._committed.get(ref, _NOTHING_COMMITTED)
+        return {name.removeprefix(f"{committed.directory}/") for name, *_ in committed.versions}
+
+    def looks_committed(self, ref: AttemptRef, name: str, files: Iterable[FileState]) -> bool:
+        """Returns whether names, sizes and times are those of the version that an attempt got or committed last."""
+        committed = self._committed.get(ref)
+        return committed is not None and committed.versions == _versions(name, files)
+
+    def is_committed(self, ref: AttemptRef, directory: CheckpointDirectory, files: Iterable[FileState]) -> bool:
+        """Returns whether the contents are those of that version too. Errors: CheckpointFailed."""
+        hashes = self._committed.get(ref, _NOTHING_COMMITTED).hashes
+        return self.looks_committed(ref, directory.name, files) and directory.has_contents(hashes)
+
+    def ended(self, ref: AttemptRef) -> Path:
+        """Returns the scratch directory of an attempt that has ended."""
+        return self._root / f"{name_of(ref)}.done"
+
+    def pack_outputs(self, ref: AttemptRef, globs: tuple[str, ...], *, any_size: bool = True) -> PackedOutputs:
+        """Makes an archive of an attempt's outputs. Errors: ArchiveError, OSError.
+
+        `any_size` is False while the cluster has machines of releases before 0.4, which know only small blobs.
+        """
+        directory = self.ended(ref)
+        directory.mkdir(mode=0o700, exist_ok=True)  # if it wrote nothing; missing outputs are reported below
+        outputs = self._outputs(ref, globs)
+        outputs.check_named(globs)
+        members, left_out = outputs.members, outputs.left_out
+        if not members:
+            return PackedOutputs(None, left_out)
+        # Here `sweep` removes it if it is not taken.
+        archive = self._root / f"{name_of(ref)}.outputs"
+        try:
+            with open(archive, "wb") as file:
+                task_files.write_archive(members.items(), file, os.path.realpath(directory), left_out=left_out)
+            outputs.check_named(globs)  # again, for a file that did not stop changing
+            if not any_size and archive.stat().st_size > self._limit_bytes:
+                raise ArchiveError(f"packed, the files have more than {self._limit_bytes} bytes (max_blob_bytes)")
+        except BaseException:
+            archive.unlink(missing_ok=True)  # at once, since the disk may be full
+            raise
+        self._packed[ref] = {_version(found) for name, found in members.items() if name not in left_out}
+        return PackedOutputs(archive, left_out)
+
+    def _outputs(self, ref: AttemptRef, globs: tuple[str, ...]) -> task_files.Outputs:
+        directory = str(self.ended(ref))
+        outputs = task_files.Outputs(
+            directory, scratch_walk.readable(directory), self._scratch, self._given_at_end(ref).includes
+        )
+        outputs.add_matching(globs)
+        return outputs
+
+    def note_outputs_stored(self, ref: AttemptRef) -> None:
+        """Notes that the cluster has that archive. Otherwise its files are kept here, as leftover files."""
+        self._stored[ref] = self._packed.pop(ref, set())
+
+    def keep_rest(self, ref: AttemptRef, known: DirectoryReport, globs: tuple[str, ...] = ()) -> DirectoryReport:
+        """Keeps the files of an ended attempt that are neither stored nor inputs. `globs` name its outputs."""
+        self._clearing.add(ref)
+        try:
+            found = self._clear(ref, self._named_files(ref, globs))
+        finally:
+            self._clearing.discard(ref)
+        return replace(found, in_submit_dir=known.in_submit_dir, disk_bytes=max(known.disk_bytes, found.disk_bytes))
+
+    def note_named(self, ref: AttemptRef, globs: tuple[str, ...]) -> None:
+        """Writes down the patterns of an attempt's outputs for `keep_interrupted`. Errors: OSError."""
+        if globs:
+            (self._root / f"{name_of(ref)}.named").write_text(json.dumps(globs))
+
+    def keep_interrupted(self, ref: AttemptRef) -> None:
+        """Keeps the files of an attempt that has gone without `keep_rest`, if its directory is here."""
+        index = leftover_files.directory_of(self._output, ref) / "index"
+        with self._keeping_interrupted:
+            if ref in self._clearing or os.path.lexists(index) or not os.path.lexists(self.ended(ref)):
+                return
+            try:
+                globs = tuple(json.loads((self._root / f"{name_of(ref)}.named").read_bytes()))
+            except (OSError, ValueError):
+                globs = ()
+            self._stored.pop(ref, None)  # No report names that archive, so the cluster will delete it.
+            self._clear(ref, self._named_files(ref, globs))
+
+    def live_index(self, ref: AttemptRef, scratch: str, globs: tuple[str, ...]) -> bytes:
+        """Returns the list of the files that a running attempt has written. Errors: OSError."""
+        return live_files.index(scratch, globs, self._given(ref).includes, self._scratch)
+
+    def _named_files(self, ref: AttemptRef, globs: tuple[str, ...]) -> set[str]:
+        try:
+            return set(self._outputs(ref, globs).members) if globs else set()
+        except OSError:  # The task has left no directory.
+            return set()
+
+    def _clear(self, ref: AttemptRef, named: set[str]) -> DirectoryReport:
+        directory = self.ended(ref)
+        checkpoint = self._committed.pop(ref, _NOTHING_COMMITTED)
+        hashes = {f"{checkpoint.directory}/{name}": digest for name, digest in checkpoint.hashes.items()}
+        wanted = named | self._rewritten(ref, hashes, checkpoint.versions)
+        committed = {version for version in checkpoint.versions if version[0] not in wanted}
+        elsewhere = self._stored.pop(ref, set()) | committed
+        target = leftover_files.directory_of(self._output, ref)
+        given = self._given_at_end(ref)
+        self._input_hashes.pop(ref, None)
+
+        def is_unwanted(entry: Found) -> bool:
+            if entry.is_directory and entry.name == checkpoint.directory:  # A finished program may have emptied it.
+                return not entry.problem
+            return given.includes(entry) or _version(entry) in elsewhere
+
+        found = leftover_files.keep(str(directory), target, is_unwanted, self._scratch, named)
+        self.kept_bytes += leftover_files.kept_bytes(target)
+        remove_entry(directory)
+        remove_entry(self._given_file(ref))
+        return found
+
+    def sweep(self, live: Container[AttemptRef]) -> None:
+        """Clears away the attempts that are not here any more, and keeps what interrupted ones have written.
+
+        Other names are of inputs that another thread is unpacking: they get their name when they are complete.
+        """
+        for versions in (self._committed, self._input_hashes, self._packed, self._stored):
+            for ref in list(versions):
+                if ref not in live:
+                    versions.pop(ref, None)
+        try:
+            directories = list(self._root.iterdir())
+        except OSError:  # a failed disk, which the health checks report
+            return
+        for directory in directories:
+            attempt = ref_of(re.sub(r"\.(done|outputs|given|named)$", "", directory.name))
+            if attempt is not None and attempt not in live and attempt not in self._clearing:
+                self.keep_interrupted(attempt)
+                remove_entry(directory)
+
+
+def _hash_inputs(scratch: Path, snapshot: Path | None) -> Hashes:
+    """Hashes what is not of the project. Reading its thousands of source files twice would slow every short task."""
+    entries = walker.walk(str(scratch))
+    return content_hashes.of_files(
+        one for one in entries if not (snapshot and os.path.lexists(f"{snapshot}/{one.name}"))
+    )
+
+
+def _version(found: Found) -> _Version:
+    if found.is_directory:  # Only its contents tell whether the task has written anything.
+        return found.name, 0, 0, found.status.st_ino
+    return found.name, found.status.st_size, found.status.st_mtime_ns, found.status.st_ino
+
+
+def _versions(directory: str, files: Iterable[FileState]) -> set[_Version]:
+    return {(f"{directory}/{file.name}", file.size_bytes, file.modified_ns, file.inode) for file in files}
+
+
+def name_of(ref: AttemptRef) -> str:
+    """Returns `42.7.1`."""
+    return ".".join(map(str, ref))
+
+
+def ref_of(name: str) -> AttemptRef | None:
+    """Returns the attempt that `name_of` gives this name; None for any other text."""
+    match = re.fullmatch(r"([0-9]+)\.([0-9]+)\.([0-9]+)", name)
+    return (int(match[1]), int(match[2]), int(match[3])) if match else None

@@ -1,0 +1,213 @@
+"""Fetches what attempts need before they start, and uploads their results, output files and output."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+
+from depalma.agent.blobs.blob_transfer import BlobLost, BlobTransfer, BlobUnavailable, NoRoomYet
+from depalma.agent.code.log_replay import CodeLogReplay
+from depalma.agent.core import events as ev
+from depalma.agent.core.needs import BlobNeed, CodeNeed, Need
+from depalma.agent.host.host_facts import printable
+from depalma.agent.output.output_tails import OutputTails
+from depalma.agent.scratch.fetch_faults import fault_of
+from depalma.agent.scratch.staging import StagingDirectory
+from depalma.errors import ArchiveError, DepalmaError
+from depalma.files.names import left_out_text
+from depalma.files.task_files import NotWritten
+from depalma.model import AttemptRef, Payload
+from depalma.model.digests import is_chunked
+from depalma.model.faults import Fault
+from depalma.model.old_wording import BLOB_IS_LOST
+
+log = logging.getLogger(__name__)
+
+#: How often a finished task asks whether the store has room for it by now.
+_ROOM_AGAIN_S = 2.0
+_FETCH_FOR_S = 30.0
+_FETCH_ERRORS = (DepalmaError, TimeoutError, OSError, ValueError)
+_LOST_AGAIN_S = 2.0
+_LOST_REMEMBERED = 10_000
+
+
+class TaskData:
+    """Carries out the actions Prepare and Upload, and answers them with events."""
+
+    def __init__(
+        self,
+        blobs: BlobTransfer,
+        code: CodeLogReplay,
+        staging: StagingDirectory,
+        tails: OutputTails,
+        max_blob_bytes: int,
+        deliver: Callable[[ev.AnyEvent], None],
+        may_wait_for_room: Callable[[AttemptRef], bool],
+    ) -> None:
+        self._may_wait_for_room = may_wait_for_room
+        self._blobs = blobs
+        self._code = code
+        self._staging = staging
+        self._tails = tails
+        self._max_blob_bytes = max_blob_bytes
+        self._lost: deque[str] = deque(maxlen=_LOST_REMEMBERED)
+        self._deliver = deliver
+
+    async def fetch_blob(self, need: BlobNeed) -> None:
+        """Answers with Prepared or Unprepared."""
+        digest = need.digest
+        try:
+            await self._blobs.have(digest, _FETCH_FOR_S)
+        except BlobLost as error:
+            if digest in self._lost:
+                await asyncio.sleep(_LOST_AGAIN_S)  # A leader of 0.4 would send the attempts round in a tight loop.
+            else:
+                self._lost.append(digest)
+            self._give_back(need, BLOB_IS_LOST + digest, fault_of(error, digest))
+        except _FETCH_ERRORS as error:
+            self._give_back(need, _reason(digest[:20], error), fault_of(error, digest))
+        else:
+            self._deliver(ev.Prepared(need))
+            self.evict()
+
+    async def build_code_tree(self, need: CodeNeed) -> None:
+        """Answers with Prepared or Unprepared."""
+        try:
+            digest = await self._code.have(need.index, _FETCH_FOR_S)
+        except _FETCH_ERRORS as error:
+            self._give_back(need, _reason(f"tree:{need.index}", error), fault_of(error, ""))
+        else:
+            self._deliver(ev.Prepared(need, digest))
+            self.evict()
+
+    def _give_back(self, need: Need, reason: str, fault: Fault) -> None:
+        """Gives back the attempts that need something which cannot be had. The leader decides what becomes of them."""
+        log.warning("what a task needs cannot be had: %s", reason)
+        self._deliver(ev.Unprepared(need, reason, fault=fault))
+
+    def evict(self, is_short: Callable[[], bool] = bool) -> None:
+        """Removes blobs that no attempt needs: beyond the limit of the cache, and while the disk `is_short`."""
+        self._blobs.cache.evict(is_short)
+
+    async def upload(self, action: ev.Upload, checkpoint_problem: str = "") -> None:
+        """Uploads a result and output files, however long it takes, and the end of the output if that is possible."""
+        with contextlib.ExitStack() as pins:  # Nothing may evict or free the blobs before the report names them.
+            await self._upload(action, checkpoint_problem, pins)
+        if action.outputs or action.digest:
+            self.evict()
+
+    async def _upload(self, action: ev.Upload, checkpoint_problem: str, pins: contextlib.ExitStack) -> None:
+        problem, code = "", ""
+        outputs: Payload | None = None
+        result: Payload | None = None
+        unwritten: tuple[int, ...] = ()
+        try:
+            packed = None
+            if action.outputs and not checkpoint_problem:  # Such a problem fails the attempt, so its files stay here.
+                packed, unwritten = await self._pack_outputs(action)
+            outputs, result = await self._store(action, pins, packed)
+        except ArchiveError as error:
+            problem, code = f"the output files cannot be kept: {error}", "bad_outputs"
+        except (BlobUnavailable, OSError) as error:
+            problem = f"the result was lost: {error}"
+            if action.directory and not action.digest:
+                fetch = f"depalmactl result {action.attempt[0]}.{action.attempt[1]} --all --output DIR"
+                problem = f"the output files cannot be stored, but `{fetch}` gets them from the host: {error}"
+        if action.digest and result is None:
+            with contextlib.suppress(OSError):
+                self._result_file(action).unlink()
+        tail = await self._tails.keep(action.attempt) if action.tail else None
+        self._deliver(ev.FilesStored(action.attempt))
+        named = action.named_files if problem or outputs is None else ()
+        directory = action.directory and await asyncio.to_thread(
+            self._staging.keep_rest, action.attempt, action.directory, named
+        )
+        self._deliver(
+            ev.Uploaded(
+                action.attempt,
+                printable(problem),
+                outputs,
+                code,
+                tail,
+                directory,
+                checkpoint_problem,
+                result,
+                unwritten,
+            )
+        )
+
+    async def _store(
+        self, action: ev.Upload, pins: contextlib.ExitStack, packed_outputs: Path | None
+    ) -> tuple[Payload | None, Payload | None]:
+        """Returns the output files and the result. Errors: ArchiveError, BlobUnavailable, OSError."""
+        durable = []
+        outputs = await self._blobs.adopt(packed_outputs) if packed_outputs else None
+        if outputs is not None:
+            pins.enter_context(self._blobs.cache.pinned(outputs.digest))
+            durable.append(outputs.digest)
+        result = await self._adopt_result(action) if action.digest else None
+        if result is not None:
+            pins.enter_context(self._blobs.cache.pinned(result.digest))
+            if action.durable or not is_chunked(result.digest):
+                durable.append(result.digest)
+        await self._make_durable(action, durable)
+        if outputs is not None:
+            self._staging.note_outputs_stored(action.attempt)
+        return outputs, result
+
+    async def _make_durable(self, action: ev.Upload, digests: list[str]) -> None:
+        """Waits while the store is full. Each try offers all blobs, which renews the grace period of the first."""
+        has_warned = False
+        try:
+            while True:
+                try:
+                    for digest in digests:
+                        await self._blobs.upload(digest, awaits_hosts=False)
+                    return
+                except NoRoomYet as error:
+                    if not self._may_wait_for_room(action.attempt):
+                        raise
+                    has_warned, text = True, f"the task has ended, and its results wait for room: {error}"
+                    self._deliver(ev.WarnUser(action.attempt, ev.AWAITS_ROOM, text))
+                await asyncio.sleep(_ROOM_AGAIN_S)
+        finally:
+            if has_warned:
+                self._deliver(ev.WarnUser(action.attempt, ev.AWAITS_ROOM, ""))
+
+    async def _pack_outputs(self, action: ev.Upload) -> tuple[Path | None, tuple[int, ...]]:
+        """Returns the archive, if any file matches, and `Report.unwritten_outputs`. Errors: ArchiveError, OSError."""
+        pack = partial(self._staging.pack_outputs, action.attempt, any_size=self._blobs.cluster_takes_chunks)
+        unwritten: tuple[int, ...] = ()
+        try:
+            packed, left_out = await asyncio.to_thread(pack, action.outputs)
+        except NotWritten as error:
+            if not action.may_lack_outputs:
+                raise
+            unwritten = tuple(position for position, name in enumerate(action.outputs) if name in error.names)
+            others = tuple(name for name in action.outputs if name not in error.names)
+            packed, left_out = await asyncio.to_thread(pack, others)
+        if left_out:
+            self._deliver(ev.WarnUser(action.attempt, "output files", left_out_text("the outputs", left_out)))
+        return packed, unwritten
+
+    def _result_file(self, action: ev.Upload) -> Path:
+        return self._blobs.cache.directory.with_name("out") / action.digest
+
+    async def _adopt_result(self, action: ev.Upload) -> Payload:
+        """Errors: BlobUnavailable, OSError."""
+        if action.size_bytes > self._max_blob_bytes and not self._blobs.cluster_takes_chunks:
+            raise BlobUnavailable(
+                f"the result has {action.size_bytes} bytes pickled; allowed: {self._max_blob_bytes} (the setting "
+                "max_blob_bytes), until all masters and agents run Depalma 0.4"
+            )
+        return await self._blobs.adopt(self._result_file(action), action.durable)
+
+
+def _reason(subject: str, error: Exception) -> str:
+    """Older leaders know the kind of fault by how this text begins (model/old_wording.py)."""
+    return printable(f"{subject}: {str(error) or type(error).__name__}")
