@@ -11,7 +11,7 @@ import sys
 import textwrap
 import unicodedata
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import Any, Generic, NamedTuple, TypeVar
 
 import click
 
@@ -19,6 +19,8 @@ from depalma.ctl.render.text_format import clean
 from depalma.ctl.session import CliSession
 
 Row = Mapping[str, Any]
+#: A row as JSON, mostly of a type in client/routes/json_types.py.
+R = TypeVar("R", bound=Mapping[str, object], contravariant=True)
 
 #: Colours of states on a terminal; everything else is the terminal's own colour.
 STATE_STYLES = {
@@ -32,11 +34,11 @@ STATE_STYLES = {
 }  # fmt: skip
 
 
-class Column(NamedTuple):
+class Column(NamedTuple, Generic[R]):
     """One column of a table: its heading and how a row's cell is made."""
 
     heading: str
-    cell: Callable[[Row], object]
+    cell: Callable[[R], object]
     right: bool = False
     wide: bool = False  #: only with `-o wide`
     cut: bool = False  #: may be shortened to fit a terminal
@@ -49,7 +51,7 @@ def is_read_at_terminal(session: CliSession) -> bool:
     return session.output in ("table", "wide") and sys.stdout.isatty()
 
 
-def show_rows(session: CliSession, rows: Sequence[Row], columns: Sequence[Column], *, key: str) -> None:
+def show_rows(session: CliSession, rows: Sequence[R], columns: Sequence[Column[R]], *, key: str) -> None:
     """Prints a list; `key` is the field that `-o name` prints."""
     if session.output in ("json", "yaml"):
         print_document(session, list(rows))
@@ -154,7 +156,7 @@ def _filled(text: str, width: int, to_right: bool) -> str:
     return fill + text if to_right else text + fill
 
 
-def _print_table(session: CliSession, columns: Sequence[Column], cells: Sequence[Sequence[str]]) -> None:
+def _print_table(session: CliSession, columns: Sequence[Column[Any]], cells: Sequence[Sequence[str]]) -> None:
     if session.output == "table" and sys.stdout.isatty():
         kept = _columns_that_fit(columns, cells)
         columns, cells = [columns[place] for place in kept], [[row[place] for place in kept] for row in cells]
@@ -170,7 +172,7 @@ def _print_table(session: CliSession, columns: Sequence[Column], cells: Sequence
     _print_lines(plain_table(headings, short, right, styles if session.color else None))
 
 
-def _columns_that_fit(columns: Sequence[Column], cells: Sequence[Sequence[str]]) -> list[int]:
+def _columns_that_fit(columns: Sequence[Column[Any]], cells: Sequence[Sequence[str]]) -> list[int]:
     """Returns the places of the columns to print. Optional ones go, from the right, until the others can be read."""
     needs = {}
     for place, column in enumerate(columns):
@@ -191,7 +193,7 @@ def _terminal_width() -> int:
         return 80
 
 
-def fitted(widths: Sequence[int], columns: Sequence[Column], width: int) -> list[int]:
+def fitted(widths: Sequence[int], columns: Sequence[Column[Any]], width: int) -> list[int]:
     """Returns widths that fit the room: of the columns that may be cut, the widest gives way first.
 
     Ids, states and numbers stay whole whatever the room: they are what one reads and types next.

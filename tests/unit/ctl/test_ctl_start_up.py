@@ -12,7 +12,18 @@ from pathlib import Path
 import pytest
 
 #: Never for a plain call, piped or for a program.
-HEAVY = frozenset({"aiohttp", "asyncio", "psutil", "pysyncobj", "rich", "cloudpickle", "cryptography"})
+HEAVY = frozenset(
+    {
+        "aiohttp",
+        "asyncio",
+        "psutil",
+        "pysyncobj",
+        "rich",
+        "cloudpickle",
+        "cryptography",
+        "depalma.client.routes.json_types",
+    }
+)
 
 
 def imported(*arguments: str, tmp_path: Path) -> set[str]:
@@ -47,6 +58,14 @@ def test_a_call_to_the_cluster_imports_nothing_heavy(words: str, tmp_path: Path)
         found = imported("--timeout", "0.05", "--masters", masters, *words.split(), tmp_path=tmp_path)
     assert "depalma.client.http.connections" in found
     assert not found & HEAVY
+
+
+@pytest.mark.parametrize("words", ["jobs", "jobs -o json", "logs 1", "cancel 1"])
+def test_the_quickest_calls_do_without_the_structs(words: str, tmp_path: Path) -> None:
+    with socket.socket() as taken:
+        taken.bind(("127.0.0.1", 0))
+        masters = f"http://127.0.0.1:{taken.getsockname()[1]}"
+        assert "msgspec" not in imported("--timeout", "0.05", "--masters", masters, *words.split(), tmp_path=tmp_path)
 
 
 def test_a_run_by_a_saved_context_imports_nothing_heavy(tmp_path: Path) -> None:
