@@ -47,7 +47,7 @@ class Cluster:
         while self.place():
             pass
 
-    def apply(self, command: c.AnyCommand) -> object:
+    def apply(self, command: c.AnyLogCommand) -> object:
         outcome = self.machine.apply(c.encode(command), self.machine.state.version + 1)
         self.machine.drain_changes()
         return outcome.value

@@ -97,7 +97,7 @@ class Run:
             assert answer.status != 500, path
             return await answer.read()
 
-    async def command(self, what: str, command: c.AnyCommand) -> Any:
+    async def command(self, what: str, command: c.AnyLogCommand) -> Any:
         """Measures a command, by way of its route if it has one. Returns the ids of new jobs."""
         if not what:
             return (await self.master.execute(command)).value

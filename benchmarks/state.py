@@ -48,7 +48,7 @@ def machine_with(hosts: int) -> ClusterStateMachine:
     return machine
 
 
-def send(machine: ClusterStateMachine, command: commands.AnyCommand) -> object:
+def send(machine: ClusterStateMachine, command: commands.AnyLogCommand) -> object:
     """Applies a command as replicas do, from bytes."""
     outcome = machine.apply(commands.encode(command), machine.state.version + 1)
     if not isinstance(outcome, commands.Applied):

@@ -13,8 +13,8 @@ from chaos.damage import segments
 from depalma.consensus.envelope import unpack
 from depalma.consensus.journal import EntryRecord, read_group
 from depalma.state import commands
-from depalma.state.commands import CommandRejected
-from depalma.state.machine import ClusterStateMachine, UnknownCommand, digest_of
+from depalma.state.commands import LogCommandRejected
+from depalma.state.machine import ClusterStateMachine, UnknownLogCommand, digest_of
 
 #: rare inputs for a decoder: empty, extreme values, deep nesting, a length without data
 _SPLINTERS = (
@@ -51,8 +51,8 @@ def is_refused(data: bytes) -> bool:
         commands.decode(data)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
         try:
-            return isinstance(ClusterStateMachine().apply(data, 1), CommandRejected)
-        except UnknownCommand:
+            return isinstance(ClusterStateMachine().apply(data, 1), LogCommandRejected)
+        except UnknownLogCommand:
             return False
     return False
 
@@ -92,8 +92,8 @@ def fuzz(
 ) -> Fuzzed:
     """Applies `count` damaged commands to two state machines.
 
-    Both must give the same answers and end in the same state. They may only raise UnknownCommand, which stops a replica
-    before anything is changed.
+    Both must give the same answers and end in the same state. They may only raise UnknownLogCommand, which stops
+    a replica before anything is changed.
     """
     one, two = make(), make()
     found = Fuzzed()
@@ -102,11 +102,11 @@ def fuzz(
         answer, other = _give(one, data, index), _give(two, data, index)
         if repr(answer) != repr(other):
             found.broken.append(f"{data[:80]!r}: {answer!r} and {other!r}")
-        if isinstance(answer, UnknownCommand):
+        if isinstance(answer, UnknownLogCommand):
             found.unknown += 1
         elif isinstance(answer, Exception):
             found.broken.append(f"{data[:80]!r}: {answer!r}")
-        elif isinstance(answer, CommandRejected):
+        elif isinstance(answer, LogCommandRejected):
             found.refused += 1
         else:
             found.applied += 1

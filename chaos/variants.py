@@ -15,7 +15,7 @@ from depalma.consensus.replica import Replica
 from depalma.leader.leases import Leases
 from depalma.master import Master
 from depalma.model import HostFacts
-from depalma.state.commands import AnyCommand, Applied, CommandRejected, CommitCheckpoint
+from depalma.state.commands import AnyLogCommand, Applied, CommitCheckpoint, LogCommandRejected
 from depalma.state.commands.origin import Origin
 from depalma.state.handlers import checkpoints
 from depalma.state.machine import ClusterStateMachine, Outcome
@@ -51,7 +51,7 @@ def before_each_proposal(extra: Callable[[bytes], Iterable[bytes]]) -> None:
     async def also(self: Replica, command: bytes, **options: Any) -> object:
         for data in extra(command):
             outcome = await propose(self, data)  # the options are meant for `command` alone
-            if not isinstance(outcome, CommandRejected) and data != LATER:
+            if not isinstance(outcome, LogCommandRejected) and data != LATER:
                 raise AssertionError(f"poison was accepted: {data!r}: {outcome!r}")
         return await propose(self, command, **options)
 
@@ -113,7 +113,7 @@ def _accept_stale_commits() -> None:
     execute = Master.execute
     first_commits: dict[tuple[int, int], CommitCheckpoint] = {}
 
-    async def followed_by_stale(self: Master, command: AnyCommand, origin: Origin | None = None) -> Applied:
+    async def followed_by_stale(self: Master, command: AnyLogCommand, origin: Origin | None = None) -> Applied:
         applied = await execute(self, command, origin)
         if isinstance(command, CommitCheckpoint):
             first = first_commits.setdefault(command.attempt[:2], command)

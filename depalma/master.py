@@ -66,7 +66,7 @@ from depalma.state.attempt_history import AttemptHistory
 from depalma.state.cluster_state import Changes, ClusterState
 from depalma.state.commands import (
     AddTasks,
-    AnyCommand,
+    AnyLogCommand,
     Applied,
     ChangeMasters,
     FinishTasks,
@@ -75,7 +75,7 @@ from depalma.state.commands import (
     SubmitJob,
     encode,
 )
-from depalma.state.commands import CommandRejected as RefusedCommand
+from depalma.state.commands import LogCommandRejected as RefusedCommand
 from depalma.state.commands.origin import Origin, with_origin
 from depalma.state.completions import SharedOutcome
 from depalma.state.jobs import Job
@@ -248,7 +248,7 @@ class Master:
         """Returns the free capacity of all hosts that are connected to this master."""
         return self._leader_services.host_capacity.now()
 
-    async def execute(self, command: AnyCommand, origin: Origin | None = None) -> Applied:
+    async def execute(self, command: AnyLogCommand, origin: Origin | None = None) -> Applied:
         """Proposes a command and returns its outcome. Errors: Rejected, NotLeader, OutcomeUnknown."""
         leader_services = self._leader_services
         assignments = []

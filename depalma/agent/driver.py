@@ -342,7 +342,7 @@ class Agent:
             PortsFeature(self._core.attempts),  # before a task's argument is filled in, in which `{port}` is only text
             FilesFeature(root, data.fetch_blob, inputs.stage_files),
             ImageFeature(self._images),
-            ProjectFeature(root, self._environments.prepare, inputs.unpack_snapshot),
+            ProjectFeature(root, self._environments.prepare, inputs.unpack_project),
             CodeFeature(root, self._code_reconciler.sync.environment_of, data.build_code_tree),
             CheckpointFeature(),
             HubFeature(),

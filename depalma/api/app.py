@@ -94,8 +94,8 @@ from depalma.api.views.caches import CACHES, Caches
 from depalma.blob_files.errors import StoreFull
 from depalma.blobs.service import BadBlob, NoMajority, UnknownBlob
 from depalma.consensus import (
-    CommandTooLarge,
     ConsensusError,
+    LogCommandTooLarge,
     MembershipRefused,
     NotLeader,
     OutcomeUnknown,
@@ -320,7 +320,7 @@ def problem_of(error: Exception, request: web.Request, route: Route | None) -> P
             return Problem("unknown_blob", str(error))
         case NoMajority():
             return Problem("no_majority", f"{error}; ask again when a majority of masters is up")
-        case CommandTooLarge():
+        case LogCommandTooLarge():
             return Problem("too_large", str(error))
         case MembershipRefused():
             return Problem(error.code, str(error))

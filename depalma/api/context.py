@@ -26,7 +26,7 @@ from depalma.event_loop import in_slices
 from depalma.leader.change_notifier import ANY, LEADER, Key, state_at_rest
 from depalma.leader.known_masters import known_masters, urls
 from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import AddCode, AddSchedule, AnyCommand, AppendCode, Applied, ForgetJobs, RemoveSchedule
+from depalma.state.commands import AddCode, AddSchedule, AnyLogCommand, AppendCode, Applied, ForgetJobs, RemoveSchedule
 from depalma.state.commands.origin import Origin
 from depalma.state.steps import listed
 
@@ -147,7 +147,7 @@ class Api:
         """Returns the lock with which a repeated request waits for its earlier attempt."""
         return self._request_locks.setdefault(request_id, asyncio.Lock())
 
-    async def execute(self, command: AnyCommand) -> Applied:
+    async def execute(self, command: AnyLogCommand) -> Applied:
         """Commits a command in the caller's name, if they may, and so puts it into the audit log.
 
         Errors: Problem of status 401 or 403, Problem old_masters, Rejected, NotLeader, OutcomeUnknown.
@@ -164,13 +164,13 @@ class Api:
                 await self._code_names.check(command, self.caller, self.state)
             return await self._propose(command)
 
-    async def _propose(self, command: AnyCommand) -> Applied:
+    async def _propose(self, command: AnyLogCommand) -> Applied:
         await self.state_at_rest()  # the job of a paused dry run must not pass for the caller's: its id goes to another
         applied = await self.services.execute(self.permitted(command), self.origin(command))
         self.services.blobs.admission.note_committed()
         return applied
 
-    def permitted(self, command: AnyCommand) -> AnyCommand:
+    def permitted(self, command: AnyLogCommand) -> AnyLogCommand:
         """Returns a command as the caller may propose it now. Errors: Problem."""
         caller, served = CALLER.get(), SERVED.get()
         if caller.may_end:  # its body may have taken long

@@ -19,7 +19,7 @@ from depalma.model.data_sets import DataSet
 from depalma.model.features import Capability
 from depalma.model.jobs import DataVersion, Dependency, JobSpec, checkpoint_dependency, takes_job_outputs
 from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import AddSchedule, AnyCommand, SubmitGraph, SubmitJob
+from depalma.state.commands import AddSchedule, AnyLogCommand, SubmitGraph, SubmitJob
 from depalma.state.handlers.validation import spec_problem
 from depalma.state.jobs import Job
 from depalma.state.queue.awaited_ends import end_of
@@ -46,7 +46,7 @@ def check_reader(caller: Caller, data: DataSet | DataVersion) -> None:
         raise refusal(f"data set {data.name} is not yours, so you may not read it; ask its user or an administrator")
 
 
-async def with_data_versions(api: Api, command: AnyCommand) -> AnyCommand:
+async def with_data_versions(api: Api, command: AnyLogCommand) -> AnyLogCommand:
     """Returns a command with the versions filled in, if it submits jobs. Errors: Problem, NoMajority."""
     if isinstance(command, SubmitJob | AddSchedule) and _takes_data(command.spec):
         await api.services.barrier()  # a new leader may not have applied the newest version yet

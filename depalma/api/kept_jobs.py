@@ -11,7 +11,7 @@ from depalma.event_loop import Slices, in_slices
 from depalma.model import JobSpec
 from depalma.model.amounts import size_text
 from depalma.model.sources import jobs_read_by
-from depalma.state.commands import AddTasks, AnyCommand, RetryJobs, SetJobs, SubmitGraph, SubmitJob
+from depalma.state.commands import AddTasks, AnyLogCommand, RetryJobs, SetJobs, SubmitGraph, SubmitJob
 from depalma.state.jobs import Job
 from depalma.state.queries.lasting_jobs import MAX_KEPT_JOBS, MAX_KEPT_TASKS, kept_jobs, with_sources
 from depalma.state.snapshot.new_cluster import blobs_of_data_sets
@@ -23,7 +23,7 @@ _ADVICE = "release a job with: depalmactl set JOB --no-keep"
 _MOST_NAMED = 3
 
 
-async def admit_keeping(api: Api, command: AnyCommand) -> None:
+async def admit_keeping(api: Api, command: AnyLogCommand) -> None:
     """Errors: OverQuota if the command would keep too much."""
     jobs = api.state.jobs
     new_specs: list[JobSpec] = []

@@ -19,11 +19,11 @@ from depalma.model.features import (
     UNNUMBERED,
 )
 from depalma.security.trust import verifying
-from depalma.state.commands import AnyCommand
+from depalma.state.commands import AnyLogCommand
 
 ASK_MASTER_S = 0.5
 #: Leaders of 0.2 and 0.3 look for a kind of command here before they propose it.
-_COMMANDS = tuple(str(kind.__struct_config__.tag) for kind in get_args(AnyCommand))
+_COMMANDS = tuple(str(kind.__struct_config__.tag) for kind in get_args(AnyLogCommand))
 _status = msgspec.json.Decoder(MasterStatus)
 
 

@@ -22,7 +22,7 @@ from depalma.model.names import normalised
 from depalma.model.ports import ALL_USERS
 from depalma.model.sources import jobs_read_by, source_jobs
 from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import AddTasks, AnyCommand, ExecTask, RemoveSchedule, RetryJobs, SetJobs, SubmitJob
+from depalma.state.commands import AddTasks, AnyLogCommand, ExecTask, RemoveSchedule, RetryJobs, SetJobs, SubmitJob
 from depalma.state.jobs import Job
 
 _DEEDS = {
@@ -83,7 +83,7 @@ def logins_of(request: web.Request) -> list[str]:
     return [normalised(unquote(name)) for name in logins.split(",")] if logins and logins.isascii() else []
 
 
-def permitted(command: AnyCommand, caller: Caller, state: ClusterState, request: web.Request) -> AnyCommand:
+def permitted(command: AnyLogCommand, caller: Caller, state: ClusterState, request: web.Request) -> AnyLogCommand:
     """Returns the command with the caller's own name in it. Errors: Problem not_authorised, unknown_job.
 
     It goes by the names of fields, so that a new command is covered without a line here.
@@ -124,7 +124,7 @@ def permitted_spec(spec: JobSpec, caller: Caller, request: web.Request) -> JobSp
     return replace(spec, user=caller.name)
 
 
-def _check_jobs(command: AnyCommand, caller: Caller, state: ClusterState) -> None:
+def _check_jobs(command: AnyLogCommand, caller: Caller, state: ClusterState) -> None:
     permission = Permission.ENTER if isinstance(command, AddTasks | ExecTask) else Permission.CONTROL
     for job_id in _jobs_of(command):
         job = state.jobs.get(job_id)
@@ -139,7 +139,7 @@ def _check_jobs(command: AnyCommand, caller: Caller, state: ClusterState) -> Non
             _check_priority(caller, command.changes.priority, max(0, job.spec.priority))
 
 
-def _changed_share(command: AnyCommand) -> tuple[str, ...] | None:
+def _changed_share(command: AnyLogCommand) -> tuple[str, ...] | None:
     return command.changes.share if isinstance(command, SetJobs | RetryJobs) and command.changes else None
 
 

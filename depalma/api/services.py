@@ -17,7 +17,7 @@ from depalma.leader.rates import Rates
 from depalma.model.views import BackupView
 from depalma.scheduler.placement import HostOffer
 from depalma.security.trust import Trust
-from depalma.state.commands import AnyCommand, Applied
+from depalma.state.commands import AnyLogCommand, Applied
 from depalma.state.commands.origin import Origin
 from depalma.state.machine import ClusterStateMachine
 from depalma.state.steps import Steps
@@ -55,7 +55,7 @@ class Services(Protocol):
     def refused_requests(self) -> dict[str, int]:
         """Returns how many connections the API's port refused, by reason."""
 
-    async def execute(self, command: AnyCommand, origin: Origin | None = None) -> Applied:
+    async def execute(self, command: AnyLogCommand, origin: Origin | None = None) -> Applied:
         """Returns when the command is committed and applied here.
 
         Errors: Rejected (by the state), NotLeader (not proposed), OutcomeUnknown (ask again, same request id).

@@ -6,14 +6,14 @@ from typing import TYPE_CHECKING
 
 from depalma.api.kept_jobs import admit_keeping
 from depalma.blob_files.errors import OverQuota
-from depalma.state.commands import AddSchedule, AddTasks, AnyCommand, SubmitGraph, SubmitJob
+from depalma.state.commands import AddSchedule, AddTasks, AnyLogCommand, SubmitGraph, SubmitJob
 from depalma.state.queue.quotas import Holder
 
 if TYPE_CHECKING:
     from depalma.api.context import Api
 
 
-async def admit_work(api: Api, command: AnyCommand) -> None:
+async def admit_work(api: Api, command: AnyLogCommand) -> None:
     """Errors: OverQuota if the command submits work for somebody over a quota of storage, or keeps too much."""
     await admit_keeping(api, command)
     caller, blobs = api.caller, api.services.blobs

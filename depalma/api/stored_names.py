@@ -43,7 +43,7 @@ class _Spellings:
         return name if name in stored else min(stored, default=normalised(name))
 
 
-async def as_stored(command: c.AnyCommand, state: ClusterState) -> c.AnyCommand:
+async def as_stored(command: c.AnyLogCommand, state: ClusterState) -> c.AnyLogCommand:
     """Returns the command with the state's spellings."""
     spellings = _Spellings(state)
     if isinstance(command, c.SubmitJob | c.AddSchedule):

@@ -27,6 +27,7 @@ from depalma.client import (
     result_download,
     sources,
     specs,
+    submitting,
 )
 from depalma.client.api_call import ApiCall, AsyncCaller
 from depalma.client.async_futures import AsyncTaskFuture
@@ -149,7 +150,7 @@ class AsyncClient(
             try:
                 await self._flush_burst()  # it may have futures that this call needs
                 session = await self._prepared()
-                single_calls.watch(future, await self._run(calls.submit(prepared, session)), session)
+                single_calls.watch(future, await self._run(submitting.submit(prepared, session)), session)
             except Exception:
                 single_calls.end_burst()
                 raise
@@ -222,7 +223,7 @@ class AsyncClient(
     async def _start(self, prepared: specs.PreparedJob) -> AsyncJobHandle:
         await self._await_sources(prepared.pickles)
         session = await self._prepared()
-        submitted = await self._run(calls.submit(await self._with_project(prepared), session))
+        submitted = await self._run(submitting.submit(await self._with_project(prepared), session))
         self._core.submitted.append(submitted.id)
         handle = AsyncJobHandle(self, submitted.id, count=prepared.count, first=prepared.spec.first_index)
         if prepared.spec.kind == "function":
@@ -455,7 +456,7 @@ class AsyncGraph(JobGraph):
         """Submits all jobs, or none; returns a handle for each name. Errors: as `Graph.submit`."""
         prepared_jobs = await _in_thread(with_projects, self._client._core, resolved(self._jobs))
         await self._client._await_sources(one for job in prepared_jobs.values() for one in job.pickles)
-        ids = await self._client._run(calls.submit_graph(list(prepared_jobs.values())))
+        ids = await self._client._run(submitting.submit_graph(list(prepared_jobs.values())))
         expect_notices(self._client._core, prepared_jobs.values(), ids)
         return {
             name: AsyncJobHandle(self._client, job, count=prepared.count, first=prepared.spec.first_index)

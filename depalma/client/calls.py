@@ -2,33 +2,26 @@
 
 from __future__ import annotations
 
-import hashlib
 import sys
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import msgspec
 from msgspec import Struct
 
-from depalma.client import api_call, deadlocks
+from depalma.client import deadlocks
 from depalma.client.api_call import ApiCall
-from depalma.client.display import Rows, log_warnings
-from depalma.client.freed_blobs import send_with_blobs
-from depalma.client.http.transport import BYTES, JSON, MSGPACK, Request, Response, refusal, segment, with_query
+from depalma.client.display import Rows
+from depalma.client.http.transport import BYTES, JSON, Request, refusal, segment, with_query
 from depalma.client.login import login_name
-from depalma.client.named_jobs import spare_sources, with_ids
-from depalma.client.sources import SentTogether, futures_in, source_groups
-from depalma.client.specs import PreparedJob
-from depalma.client.uploads import Confirmed, Uploaded, upload_attachments
 from depalma.errors import Rejected
-from depalma.model import FINAL_STATES, JobSpec, JobView, Payload, TaskView
+from depalma.model import FINAL_STATES, JobView, TaskView
 from depalma.model.accounting import AccountingPage
 from depalma.model.views import EventPage
-from depalma.model.wire import SESSION_HEADER, ResultsRequest
 
 if TYPE_CHECKING:
-    from depalma.client.http.connections import ConnectionPool
+    pass
 
 T = TypeVar("T")
 
@@ -39,16 +32,6 @@ PAGE = 1000
 CANCEL_AT_ONCE = 10_000
 #: Code of a refusal: not all masters can do this yet.
 OLD_MASTERS = "old_masters"
-#: Payloads up to this size are part of the request (the master itself stores them as blobs if they are large);
-#: larger ones are uploaded first.
-SENT_INLINE_BYTES = 1024 * 1024
-
-
-class Submitted(Struct, frozen=True):
-    """A submitted job, and the master that took it."""
-
-    id: int
-    master: str
 
 
 class OutputChunk(Struct, frozen=True):
@@ -98,149 +81,6 @@ def _seconds(wait: object) -> float:
 
 
 # ---------------------------------------------------------------- jobs
-
-
-def upload(data: bytes) -> ApiCall[str]:
-    """Returns the SHA-256 of the data once it is stored on a majority of masters, where any release can read it."""
-    digest = hashlib.sha256(data).hexdigest()
-    yield Request("PUT", f"/v1/blobs/{digest}", data, BYTES)
-    return digest
-
-
-def store(data: bytes) -> ApiCall[Payload]:
-    """Returns the payload for the bytes, uploaded first if they are too many for a request."""
-    if len(data) <= SENT_INLINE_BYTES:
-        return Payload(inline=data, size_bytes=len(data))
-    from depalma.client import blobs  # loads the hash library
-
-    return (yield from blobs.upload(data, for_masters=True))
-
-
-def submit(
-    prepared: PreparedJob, session: str = "", confirmed: Confirmed | None = None, together: SentTogether | None = None
-) -> ApiCall[Submitted]:
-    """Creates a job; its results go to the stream of `session`, if the same master serves that."""
-    answer = yield from post_jobs("/v1/jobs", [prepared], lambda specs: specs[0], session, confirmed, together)
-    created = answer.json()
-    log_warnings(created)
-    submitted = Submitted(int(created["id"]), answer.master)
-    deadlocks.note(submitted.id, prepared.spec)
-    return submitted
-
-
-def submit_graph(prepared_jobs: Sequence[PreparedJob]) -> ApiCall[list[int]]:
-    """Creates jobs that wait for each other, all or none; returns their ids in order."""
-    return [job.id for job in (yield from submit_many(prepared_jobs))]
-
-
-def submit_many(
-    prepared_jobs: Sequence[PreparedJob], session: str = "", together: SentTogether | None = None
-) -> ApiCall[list[Submitted]]:
-    """Creates jobs, all or none. They name their master only if it has added them to the stream of `session`."""
-    answer = yield from post_jobs("/v1/graphs", prepared_jobs, lambda specs: {"jobs": specs}, session, None, together)
-    log_warnings(answer.json())
-    master = answer.master if "depalma-streamed" in answer.headers else ""
-    return [Submitted(int(job), master) for job in answer.json()["ids"]]
-
-
-def post_jobs(
-    path: str,
-    prepared_jobs: Sequence[PreparedJob],
-    body_of: Callable[[list[JobSpec]], object],
-    session: str = "",
-    confirmed: Confirmed | None = None,
-    together: SentTogether | None = None,
-) -> ApiCall[Response]:
-    """Uploads what the jobs need, again if the cluster has freed some of it, and posts a body with their specs."""
-    headers = ((SESSION_HEADER, session),) if session else ()
-
-    def upload_all(is_repeat: bool) -> ApiCall[Request]:
-        yield from spare_sources(one for prepared in prepared_jobs for one in prepared.spec.after)
-        jobs = (yield from _with_projects_sent_again(prepared_jobs)) if is_repeat else prepared_jobs
-        pickles = (one for prepared in jobs for one in prepared.pickles)
-        uploaded = yield from upload_attachments(pickles, None if is_repeat else confirmed)
-        specs = []
-        for prepared in jobs:
-            specs.append((yield from stored(prepared, uploaded, together)))
-        return Request("POST", path, msgspec.msgpack.encode(body_of(specs)), MSGPACK, headers=headers)
-
-    return send_with_blobs(upload_all)
-
-
-def _with_projects_sent_again(prepared_jobs: Sequence[PreparedJob]) -> ApiCall[list[PreparedJob]]:
-    jobs = list(prepared_jobs)
-    projects = {place: job.attached for place, job in enumerate(jobs) if job.attached is not None}
-
-    def send_again(connections: ConnectionPool) -> None:
-        for project in projects.values():
-            project.forget_uploads()
-        for place, project in projects.items():
-            new = project.store(lambda call: api_call.run(call, connections.call)).spec
-            old = jobs[place].spec
-            # A call must not run with files that were edited after it was made. The open job of an executor is exempt:
-            # the executor's snapshot may be days old, and all further calls would fail.
-            if old.project and new.project and old.project.source != new.project.source and not old.open:
-                continue
-            spec = msgspec.structs.replace(old, project=new.project, image=new.image, data=new.data)
-            jobs[place] = msgspec.structs.replace(jobs[place], spec=spec)
-
-    if projects:  # This reads files and may run uv. As a carried request it does not block an event loop.
-        yield Request("PUT", "/v1/blobs", carry=send_again)
-    return jobs
-
-
-def stored(
-    prepared: PreparedJob, uploaded: Uploaded | None = None, together: SentTogether | None = None
-) -> ApiCall[JobSpec]:
-    """Returns the spec as it is sent, after what is too large for it was uploaded."""
-    if uploaded is None:
-        uploaded = yield from upload_attachments(prepared.pickles)
-    payloads: dict[str, Any] = {}
-    if prepared.spec.after:
-        payloads["after"] = yield from with_ids(prepared.spec.after)
-    if prepared.spec.open and futures_in([prepared.function]):
-        raise ValueError("the function of an open job refers to a future: pass that with each item instead")
-    if prepared.arguments:
-        payloads["sources"] = source_groups(prepared.function, prepared.arguments, together or {})
-        payloads["arguments"] = yield from store(uploaded.arguments(prepared.arguments))
-    if prepared.function:
-        payloads["function_pickle"] = yield from store(uploaded.function(prepared.function))
-    if prepared.stdin:
-        payloads["stdin"] = yield from store(prepared.stdin)
-    if prepared.inputs:
-        from depalma.client.task_archives import upload_inputs  # loads tarfile
-
-        payloads["inputs"] = yield from upload_inputs(prepared.inputs)
-    return msgspec.structs.replace(prepared.spec, **payloads)
-
-
-def add_tasks(
-    job: int, arguments: list[bytes], confirmed: Confirmed | None = None, together: SentTogether | None = None
-) -> ApiCall[int]:
-    """Adds tasks to an open job and returns the index of the first."""
-
-    def upload_all(is_repeat: bool) -> ApiCall[Request]:
-        uploaded = yield from upload_attachments(arguments, None if is_repeat else confirmed)
-        payload = yield from store(uploaded.arguments(arguments))
-        added: dict[str, object] = {"arguments": payload, "count": len(arguments)}
-        sources = source_groups(b"", arguments, together or {})
-        if sources:  # older masters refuse the field
-            added["sources"] = sources
-        return Request("POST", f"/v1/jobs/{job}/tasks", msgspec.msgpack.encode(added), MSGPACK)
-
-    answer = yield from send_with_blobs(upload_all)
-    return int(answer.json()["first"])
-
-
-def close_job(job: int) -> ApiCall[None]:
-    """Closes an open job to further tasks."""
-    yield from send("POST", f"/v1/jobs/{job}/close", None)
-
-
-def end_workers(job: int, hosts: list[str], wait_s: float) -> ApiCall[list[str]]:
-    """Waits until the job's own workers have exited, and returns the problems with that."""
-    answer = yield from send("POST", f"/v1/jobs/{job}/end-workers", {"hosts": hosts}, wait_s=wait_s)
-    return [str(line) for line in answer["lines"]]
 
 
 def cancel(jobs: list[int]) -> ApiCall[list[int]]:
@@ -345,24 +185,6 @@ def output_chunk(
         attempt=int(answer.headers.get("depalma-attempt") or 0),
         note=answer.headers.get("depalma-note", ""),
     )
-
-
-def blob(payload: Payload) -> ApiCall[bytes | bytearray | memoryview]:
-    """Returns the bytes of a payload. Those of a blob are writable, so that arrays can keep them as their memory.
-
-    Errors: Rejected (unknown_blob); DepalmaError if they are not what the digest says.
-    """
-    if not payload.digest:
-        return payload.inline
-    from depalma.client import blobs  # loads the hash library
-
-    return (yield from blobs.download_whole(payload))
-
-
-def results_request(session: str, cursors: Mapping[int, int], follow: bool = True) -> Request:
-    """Returns the request that opens a stream of results."""
-    body = ResultsRequest(session=session, cursors={str(job): cursor for job, cursor in cursors.items()}, follow=follow)
-    return Request("POST", "/v1/results", msgspec.msgpack.encode(body), MSGPACK, accept=BYTES, stream=True)
 
 
 # ---------------------------------------------------------------- cluster

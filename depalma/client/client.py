@@ -19,6 +19,7 @@ from depalma.client import (
     lifetime,
     option_checks,
     specs,
+    submitting,
 )
 from depalma.client.api_call import ApiCall, Caller
 from depalma.client.core import DEADLINE_S, PATIENCE_S, ClientCore, CoreOwner, core_of
@@ -207,7 +208,7 @@ class Client(
     def _start(self, prepared: specs.PreparedJob, *, watch: bool) -> JobHandle:
         self._core.check_futures(prepared.pickles)
         session = self._core.stream.prepare() if watch else ""
-        submitted = self._run(calls.submit(self._core.with_project(prepared), session))
+        submitted = self._run(submitting.submit(self._core.with_project(prepared), session))
         results = None
         if watch:
             results = JobResults(submitted.id)

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
-from depalma.client import api_call, calls, lifetime, result_download, sources
+from depalma.client import api_call, calls, lifetime, result_download, sources, submitting
 from depalma.client.api_call import ApiCall
 from depalma.client.background import ThreadPool, in_background, start_thread
 from depalma.client.cancellations import Cancellations
@@ -140,7 +140,7 @@ class ClientCore:
 
     def fetch(self, payload: Payload) -> Data:
         """Returns the bytes of a payload, from the cluster if they are not inline."""
-        return self.run(calls.blob(payload))
+        return self.run(submitting.blob(payload))
 
     def download(self, job: int, result: TaskResult, timeout_s: float | None = None) -> Downloaded:
         """Returns a result with its bytes, also after `close`: a future that is done has to give its value."""

@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from msgspec import Struct
 from msgspec.structs import replace
 
-from depalma.client import calls, lifetime
+from depalma.client import calls, lifetime, submitting
 from depalma.client.background import start_thread
 from depalma.client.core import ClientCore
 from depalma.client.futures import PendingFutures, TaskFuture
@@ -112,7 +112,7 @@ class ExecutorJob:
             tasks = self._with_own_workers.pop()
             wait_s = tasks.prepared.spec.grace_s + END_SPARE_S
             try:
-                problems = self._core.run(calls.end_workers(tasks.job, sorted(tasks.hosts), wait_s))
+                problems = self._core.run(submitting.end_workers(tasks.job, sorted(tasks.hosts), wait_s))
             except DepalmaError as error:  # Masters before 0.6 lack the route.
                 problems = [str(error)]
             for problem in dict.fromkeys(problems):
@@ -187,7 +187,7 @@ class ExecutorJob:
             self._close_job()
             return False
         try:
-            adding = calls.add_tasks(tasks.job, [call.data for call in batch], tasks.confirmed, together)
+            adding = submitting.add_tasks(tasks.job, [call.data for call in batch], tasks.confirmed, together)
             first = self._core.run(adding)
         except Rejected as error:
             # The cluster closes a job that was idle for a day, as that of a notebook is. Who cancels one means it.
@@ -205,7 +205,7 @@ class ExecutorJob:
         core, empty = self._core, batch[0].job
         prepared = replace(empty, spec=replace(empty.spec, count=len(batch)), arguments=[call.data for call in batch])
         session = core.stream.prepare()
-        submitted = core.run(calls.submit(prepared, session, together=together))
+        submitted = core.run(submitting.submit(prepared, session, together=together))
         self.id = submitted.id
         if self._cancelled:
             core.cancel_soon(self.id)
@@ -221,7 +221,7 @@ class ExecutorJob:
         if tasks is None or self._cancelled:
             return
         try:
-            self._core.run(calls.close_job(tasks.job))
+            self._core.run(submitting.close_job(tasks.job))
         except DepalmaError as error:  # results still come, and the cluster closes an idle job by itself
             log.info("job %d was not closed: %s", tasks.job, error)
 

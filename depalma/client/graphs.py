@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypedDict, Unpack
 
 import msgspec
 
-from depalma.client import calls, functions, specs
+from depalma.client import functions, specs, submitting
 from depalma.client.core import ClientCore, core_of
 from depalma.client.functions import Function
 from depalma.client.job import JobHandle
@@ -91,7 +91,7 @@ class Graph(JobGraph):
         """
         prepared_jobs = with_projects(core_of(self._client), resolved(self._jobs))
         core_of(self._client).check_futures(one for job in prepared_jobs.values() for one in job.pickles)
-        ids = core_of(self._client).run(calls.submit_graph(list(prepared_jobs.values())))
+        ids = core_of(self._client).run(submitting.submit_graph(list(prepared_jobs.values())))
         expect_notices(core_of(self._client), prepared_jobs.values(), ids)
         return {
             name: JobHandle(self._client, job, count=prepared.count, first=prepared.spec.first_index)

@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from depalma.client import calls, specs
+from depalma.client import calls, specs, submitting
 from depalma.client.api_call import ApiCall
 from depalma.client.display import log_warnings
 from depalma.client.freed_blobs import send_with_blobs
@@ -50,7 +50,7 @@ def change(action: str, jobs: list[int], options: Mapping[str, Any], **fields: A
         answer = yield from calls.send("POST", f"/v1/jobs/{action}", for_old_masters(body, error))
     log_warnings(answer)
     if action == "retry":
-        from depalma.client.old_snapshots import notes_on_edits
+        from depalma.client.outdated_projects import notes_on_edits
 
         log_warnings({"warnings": (yield from notes_on_edits(answer["changed"]))})
     return [int(job) for job in answer["changed"]]
@@ -58,7 +58,7 @@ def change(action: str, jobs: list[int], options: Mapping[str, Any], **fields: A
 
 def submit_like(earlier: int | str, options: Mapping[str, Any]) -> ApiCall[int]:
     """Submits a copy of a job or task in which these `JobOptions` are replaced, and returns its id."""
-    from depalma.client.old_snapshots import notes_on_edits
+    from depalma.client.outdated_projects import notes_on_edits
 
     if specs.project_options(options):
         raise TypeError("a copy keeps the project of its job, and its image; for others, submit a new job")
@@ -82,7 +82,7 @@ def submit_like(earlier: int | str, options: Mapping[str, Any]) -> ApiCall[int]:
             from depalma.client.hub.sending import pinned
 
             sent["data"] = yield from pinned(changes["data"], lambda line: None)
-        uploaded = yield from calls.stored(with_files)
+        uploaded = yield from submitting.stored(with_files)
         # An empty value removes the job's files, while `inputs=["job:42"]` uploads nothing and leaves them.
         sent |= {name: getattr(uploaded, name) for name in files if getattr(uploaded, name) or not files[name]}
         body = {"changes": sent} if task is None else {"changes": sent, "task": task}

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from typing import NamedTuple
 
-from depalma.client import calls
+from depalma.client import calls, submitting
 from depalma.client.api_call import ApiCall
 from depalma.client.http.transport import BYTES, Request, Response
 from depalma.errors import JobLost, Rejected
@@ -30,7 +30,7 @@ def download(job: int, result: TaskResult, timeout_s: float | None = None) -> Ap
     deadline = None if timeout_s is None else time.monotonic() + timeout_s
     while result.result is not None:
         try:
-            return Downloaded(result, (yield from calls.blob(result.result)))
+            return Downloaded(result, (yield from submitting.blob(result.result)))
         except Rejected as error:
             if error.code != "unknown_blob" or not result.on_host_only:
                 raise
@@ -44,7 +44,7 @@ def bytes_of(task: str) -> ApiCall[bytes]:
     answer = yield request
     if answer.status == 206 and "depalma-digest" not in answer.headers:  # Older masters do not name the blob.
         return (yield request._replace(headers=())).body
-    return bytes((yield from calls.blob(_payload_in(answer))))
+    return bytes((yield from submitting.blob(_payload_in(answer))))
 
 
 def _request_for_result(task: str) -> Request:

@@ -12,7 +12,7 @@ import threading
 import time
 from functools import partial
 
-from depalma.client import api_call, calls, sources
+from depalma.client import api_call, sources, submitting
 from depalma.client.background import ThreadPool
 from depalma.client.futures import LoneFuture, PendingFutures, TaskFuture
 from depalma.client.http.connections import ConnectionPool
@@ -86,7 +86,7 @@ class SingleCalls:
             session = self._stream.prepare()
             # Beside large data the question costs little, and restores what the masters have lost.
             has_data = any(isinstance(one, Packed) and one.blobs for one in prepared.pickles)
-            submission = calls.submit(prepared, session, None if has_data else self._confirmed_code)
+            submission = submitting.submit(prepared, session, None if has_data else self._confirmed_code)
             try:
                 submitted = api_call.run(submission, self._connections.call)
             except Exception:
@@ -131,7 +131,7 @@ class SingleCalls:
             future.fail(error)
         return error is None
 
-    def watch(self, future: LoneFuture, submitted: calls.Submitted, session: str) -> None:
+    def watch(self, future: LoneFuture, submitted: submitting.Submitted, session: str) -> None:
         """Lets a future wait for its job."""
         future.job_id = submitted.id
         self.pending.add(future)
@@ -180,7 +180,7 @@ class SingleCalls:
         session = self._stream.prepare()
         together: dict[TaskFuture, tuple[int, int]] = {future: (-1 - place, 0) for place, future in enumerate(futures)}
         try:
-            submission = calls.submit_many([prepared for prepared, _ in batch], session, together)
+            submission = submitting.submit_many([prepared for prepared, _ in batch], session, together)
             jobs = api_call.run(submission, self._connections.call)
         except Exception as error:  # any error belongs to the futures of these calls
             self.end_burst()

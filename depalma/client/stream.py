@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import Callable
 from itertools import islice
 
-from depalma.client import api_call, calls, deadlocks
+from depalma.client import api_call, deadlocks, submitting
 from depalma.client.background import start_thread
 from depalma.client.http.connections import FAILURES, ConnectionPool, HttpStream
 from depalma.client.http.transport import new_key
@@ -180,7 +180,7 @@ class ResultStream:
         if len(cursors) > _MAX_JOBS:  # the rest is asked for when it has been silent for long
             self._in_doubt.extend((job, time.monotonic()) for job in islice(cursors, _MAX_JOBS, None))
             cursors = dict(islice(cursors.items(), _MAX_JOBS))
-        request = calls.results_request(session, cursors)
+        request = submitting.results_request(session, cursors)
         self._down_since = self._down_since or time.monotonic()
         stream = self._connections.open_stream(request, deadline_s=self._connections.deadline_s)
         self._down_since = None

@@ -2,12 +2,12 @@
 
 from depalma.consensus.errors import (
     ApplyFailed,
-    CommandTooLarge,
     ConsensusError,
     DirectoryInUse,
     DiskFailed,
     InvariantBroken,
     JournalDamaged,
+    LogCommandTooLarge,
     MembershipRefused,
     NotLeader,
     OperatorError,
@@ -25,12 +25,12 @@ from depalma.consensus.settings import Member, ReplicaSettings, StateMachine
 
 __all__ = [
     "ApplyFailed",
-    "CommandTooLarge",
     "ConsensusError",
     "DirectoryInUse",
     "DiskFailed",
     "InvariantBroken",
     "JournalDamaged",
+    "LogCommandTooLarge",
     "Member",
     "MembershipRefused",
     "NotLeader",

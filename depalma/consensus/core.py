@@ -19,8 +19,8 @@ from depalma.consensus.disk import Disk, disk_errors
 from depalma.consensus.election import ElectionTiming
 from depalma.consensus.engine import Engine
 from depalma.consensus.errors import (
-    CommandTooLarge,
     ConsensusError,
+    LogCommandTooLarge,
     NotLeader,
     OutcomeUnknown,
     Removed,
@@ -213,10 +213,10 @@ class Core:
     def propose(self, command: bytes, callback: Callback) -> None:
         """Replicate the command; a later tick calls back, exactly once.
 
-        Raises CommandTooLarge, and NotLeader if this replica does not lead.
+        Raises LogCommandTooLarge, and NotLeader if this replica does not lead.
         """
         if len(command) > self._settings.max_command_bytes:
-            raise CommandTooLarge(len(command), self._settings.max_command_bytes)
+            raise LogCommandTooLarge(len(command), self._settings.max_command_bytes)
         if not self.engine.leading:
             raise NotLeader(self.engine.leader_id)
         self._queue.append((command, callback))

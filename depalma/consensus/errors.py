@@ -20,7 +20,7 @@ class OutcomeUnknown(ConsensusError):
     """The command may or may not be committed: repeat it with the same request id."""
 
 
-class CommandTooLarge(ConsensusError):
+class LogCommandTooLarge(ConsensusError):
     """The command exceeds the size limit and was not appended."""
 
     def __init__(self, size_bytes: int, limit_bytes: int) -> None:

@@ -130,7 +130,7 @@ class Replica:
         `at_once`: if the log is quiet, do not wait for the other proposals of this turn of the event loop.
 
         Raises NotLeader if it was not appended, OutcomeUnknown if leadership was lost or `timeout_s` has passed,
-        CommandTooLarge, ReplicaStopped.
+        LogCommandTooLarge, ReplicaStopped.
         """
 
         def ask(callback: Callback) -> None:

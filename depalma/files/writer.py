@@ -206,7 +206,7 @@ class DirectoryWriter:
         return self._default_ns, self._default_ns if modified_ns is None else modified_ns
 
 
-def copy_snapshot(tree: str, entries: Iterable[Found], target: str) -> None:
+def copy_project(tree: str, entries: Iterable[Found], target: str) -> None:
     """Copies entries of a host's snapshot into a directory, which is made if need be. Errors: OSError."""
     writer = DirectoryWriter(target, resumes=os.path.isdir(target))
     os.makedirs(target, exist_ok=True)

@@ -15,7 +15,7 @@ import msgspec
 from aiohttp import WSMsgType, web
 
 from depalma.blobs.cached_copies import should_spare_cache
-from depalma.consensus import CommandTooLarge, NotLeader, OutcomeUnknown
+from depalma.consensus import LogCommandTooLarge, NotLeader, OutcomeUnknown
 from depalma.errors import Rejected
 from depalma.joining import is_signed
 from depalma.leader.admission import Admission, receive_hello, stranger
@@ -64,7 +64,7 @@ from depalma.model.protocol import (
 from depalma.model.views import Outage
 from depalma.state.commands import (
     AckCode,
-    AnyCommand,
+    AnyLogCommand,
     AwaitRoom,
     ExtendLeases,
     FailCode,
@@ -543,11 +543,11 @@ class AgentSessions:
         command = FailCode(session.host, session.incarnation, frame.index, reason, wall, frame.exit_code, output)
         await self._propose(session, command)
 
-    async def _propose(self, session: AgentSession, command: AnyCommand) -> object:
+    async def _propose(self, session: AgentSession, command: AnyLogCommand) -> object:
         """Proposes a command for an agent's report; if it fails, the agent has to reconnect and report again."""
         try:
             return (await self._context.execute(command)).value
-        except (NotLeader, OutcomeUnknown, CommandTooLarge) as error:
+        except (NotLeader, OutcomeUnknown, LogCommandTooLarge) as error:
             log.info("what host %s said is not recorded: %s", session.host, error)
             session.close()
         except Rejected as refusal:

@@ -9,7 +9,7 @@ from depalma.blobs.service import BlobService
 from depalma.config import ClusterConfig, Secrets
 from depalma.leader.rates import Rates
 from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import AnyCommand, Applied
+from depalma.state.commands import AnyLogCommand, Applied
 from depalma.state.steps import Steps
 
 T = TypeVar("T")
@@ -56,7 +56,7 @@ class LeaderContext(Protocol):
     async def record_masters(self) -> None:
         """Puts the member list into the log, if it has none. Errors: MembershipRefused, NotLeader, OutcomeUnknown."""
 
-    async def execute(self, command: AnyCommand) -> Applied:
+    async def execute(self, command: AnyLogCommand) -> Applied:
         """Proposes the command and waits until it is applied. Errors: Rejected, NotLeader, OutcomeUnknown."""
 
     async def compute(self, work: Steps[T]) -> T:

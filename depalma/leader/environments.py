@@ -25,7 +25,7 @@ from depalma.model.exit_words import IMAGE_NOT_INSTALLED, NOT_INSTALLED
 from depalma.model.features import Capability
 from depalma.model.images import Image, ImageAnswer, layer_name, packages_layer_name
 from depalma.scheduler.installations import Failure, InstallationPlanner, Installer, queues_with_environments
-from depalma.state.commands import AnyCommand, FailQueuedTasks, NoteEnvironments
+from depalma.state.commands import AnyLogCommand, FailQueuedTasks, NoteEnvironments
 from depalma.state.queue.ready_jobs import JobQueue
 from depalma.state.steps import Steps
 
@@ -91,7 +91,7 @@ class EnvironmentService:
         sessions: Mapping[str, AgentSession],
         data_locations: DataLocations,
         spawn: Callable[[Coroutine[object, object, object]], object],
-        propose: Callable[[AgentSession, AnyCommand], Awaitable[object]],
+        propose: Callable[[AgentSession, AnyLogCommand], Awaitable[object]],
     ) -> None:
         self._context = context
         self._sessions = sessions

@@ -35,7 +35,7 @@ from depalma.state.cluster_state import Changes
 from depalma.state.commands import (
     AddHost,
     AddTasks,
-    AnyCommand,
+    AnyLogCommand,
     AssignTasks,
     CloseJob,
     FinishTasks,
@@ -118,7 +118,7 @@ class LeaderServices:
                 {"message": f"service '{task.get_name()}' failed", "exception": task.exception(), "task": task}
             )
 
-    def first_assignments(self, command: AnyCommand, *, authenticated: bool = False) -> list[AssignTasks]:
+    def first_assignments(self, command: AnyLogCommand, *, authenticated: bool = False) -> list[AssignTasks]:
         """Returns what to propose right after a command that will be the next one to be applied."""
         if self._tasks and isinstance(command, FinishTasks):
             return self._dispatch_loop.next_assignments(command)
@@ -294,7 +294,7 @@ class LeaderServices:
         except (MembershipRefused, NotLeader, OutcomeUnknown) as error:
             log.info("recording the masters: %s", error)
 
-    async def _propose(self, command: AnyCommand) -> None:
+    async def _propose(self, command: AnyLogCommand) -> None:
         try:
             await self._context.execute(command)
         except (Rejected, NotLeader, OutcomeUnknown) as error:

@@ -7,7 +7,7 @@ from collections.abc import Container, Iterable, Iterator
 import msgspec
 
 from depalma.model.identity import HostIdentity
-from depalma.state.commands import AnyCommand, DrainHost, RemoveHost, SetHost, SetHostUser, SetOwner
+from depalma.state.commands import AnyLogCommand, DrainHost, RemoveHost, SetHost, SetHostUser, SetOwner
 from depalma.state.hosts import Host
 
 _ALIVE = ("up", "suspect")
@@ -27,7 +27,7 @@ def _is_replaced(old: Host, new: Host, identity: HostIdentity, listed: Container
     return old.state not in _ALIVE or identity.joined or old.identity.joined
 
 
-def hand_over(old: Host, new: Host, at: float) -> Iterator[AnyCommand]:
+def hand_over(old: Host, new: Host, at: float) -> Iterator[AnyLogCommand]:
     """Yields the commands that give the new name the settings that it lacks, and then remove the old one."""
     yield SetHost(
         "",

@@ -12,7 +12,7 @@ from depalma.errors import Rejected
 from depalma.event_loop import IDLE_PERIOD_S, until_multiple_s
 from depalma.leader.context import LeaderContext
 from depalma.model.cron import BadCron, parse
-from depalma.state.commands import AnyCommand, PassTime, TickSchedule
+from depalma.state.commands import AnyLogCommand, PassTime, TickSchedule
 from depalma.state.schedule import Schedule
 
 log = logging.getLogger(__name__)
@@ -71,7 +71,7 @@ def zone_of(name: str) -> tzinfo:
     return UTC if name in ("", "UTC") else ZoneInfo(name)
 
 
-async def _propose(context: LeaderContext, command: AnyCommand) -> None:
+async def _propose(context: LeaderContext, command: AnyLogCommand) -> None:
     try:
         await context.execute(command)
     except (Rejected, NotLeader, OutcomeUnknown) as error:

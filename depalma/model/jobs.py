@@ -438,8 +438,8 @@ def has_staged_files(spec: JobSpec) -> bool:
     if spec.inputs is not None or spec.checkpoint or spec.data or takes_job_outputs(spec):
         return True
     # Other calls of functions share their worker's copy of the source, so that they stay fast.
-    has_snapshot = spec.project is not None and spec.project.source is not None
-    return has_snapshot and (spec.kind == "command" or bool(spec.outputs))
+    has_project_files = spec.project is not None and spec.project.source is not None
+    return has_project_files and (spec.kind == "command" or bool(spec.outputs))
 
 
 def takes_job_outputs(spec: JobSpec) -> bool:

@@ -27,7 +27,7 @@ HUB_CACHE = f"{OWN_DIRECTORY}/hub"
 class Kind(Enum):
     """What claims a path. The values are the terms of the manual."""
 
-    SNAPSHOT = "snapshot"
+    PROJECT = "snapshot"
     INPUT = "input"
     JOB_FILES = "job's files"
     JOB_CHECKPOINT = "job's checkpoint"  #: of another job, among the files that `--input job:N` brings
@@ -87,11 +87,11 @@ _AT, _INSIDE, _ABOVE = _ANYWHERE = tuple(Position)
 _FROM_JOBS = (Kind.JOB_FILES, Kind.JOB_CHECKPOINT)
 _INPUTS = (Kind.INPUT, *_FROM_JOBS)
 _RESERVED = (Kind.HUB_CACHE, Kind.OWN)
-_FILES = (Kind.SNAPSHOT, *_INPUTS, Kind.STRAY_FILES, *_RESERVED)
+_FILES = (Kind.PROJECT, *_INPUTS, Kind.STRAY_FILES, *_RESERVED)
 
 #: Each pair of kinds has exactly one rule for each position, unless a job cannot have two claims of that kind.
 RULES = (
-    Rule((*_INPUTS, Kind.DATA_SET, *_RESERVED), _ANYWHERE, (Kind.SNAPSHOT,), Meaning.REPLACES),
+    Rule((*_INPUTS, Kind.DATA_SET, *_RESERVED), _ANYWHERE, (Kind.PROJECT,), Meaning.REPLACES),
     Rule((*_INPUTS, Kind.OWN), _ANYWHERE, (*_INPUTS, Kind.OWN), Meaning.JOINED),
     Rule((Kind.HUB_CACHE,), _ANYWHERE, (*_INPUTS, Kind.OWN), Meaning.REPLACES),
     Rule((Kind.STRAY_FILES,), _ANYWHERE, (*_FILES, Kind.DATA_SET), Meaning.YIELDS),
@@ -101,7 +101,7 @@ RULES = (
     Rule((Kind.INPUT,), _ANYWHERE, (Kind.CHECKPOINT,), Meaning.SEEDS),
     Rule((Kind.JOB_FILES, Kind.STRAY_FILES), (_AT, _INSIDE), (Kind.CHECKPOINT,), Meaning.SEEDS),
     Rule((Kind.JOB_FILES, Kind.STRAY_FILES), (_ABOVE,), (Kind.CHECKPOINT,), Meaning.SEEDS_WITH_WARNING),
-    Rule((Kind.SNAPSHOT,), _ANYWHERE, (Kind.CHECKPOINT,), Meaning.SEEDS_WITH_WARNING),
+    Rule((Kind.PROJECT,), _ANYWHERE, (Kind.CHECKPOINT,), Meaning.SEEDS_WITH_WARNING),
     Rule((Kind.JOB_CHECKPOINT,), (_INSIDE, _ABOVE), (Kind.CHECKPOINT,), Meaning.SEEDS_WITH_WARNING),
     Rule((Kind.JOB_CHECKPOINT,), (_AT,), (Kind.CHECKPOINT,), Meaning.SET_ASIDE),
     Rule((Kind.CHECKPOINT,), _ANYWHERE, _RESERVED, Meaning.REFUSED),
@@ -115,7 +115,7 @@ RULES = (
 OPPOSITE = {_AT: _AT, _INSIDE: _ABOVE, _ABOVE: _INSIDE}
 _MEANINGS = {case: rule.meaning for rule in RULES for case in product(rule.first, rule.positions, rule.second)}
 
-SNAPSHOT_CLAIM = Claim(Kind.SNAPSHOT, ".", "the project")
+PROJECT_CLAIM = Claim(Kind.PROJECT, ".", "the project")
 HUB_CACHE_CLAIM = Claim(Kind.HUB_CACHE, HUB_CACHE, "the cache of the hub")
 
 
@@ -143,7 +143,7 @@ def claims_of(spec: JobSpec) -> Iterator[Claim]:
     """
     project, start = spec.project, start_of(spec)
     if project is not None and project.source is not None:
-        yield SNAPSHOT_CLAIM
+        yield PROJECT_CLAIM
         if any(path.startswith(f"{OWN_PACKAGES}/") for path in project.import_paths):
             yield Claim(Kind.OWN, OWN_PACKAGES, "the project's own packages")
     if spec.terminal or spec.argv[: len(SCRIPT_START)] == SCRIPT_START:

@@ -11,7 +11,7 @@ from typing import Any, Final
 import msgspec
 from msgspec import Struct
 
-from depalma.state.commands import AddSchedule, AddTasks, AnyCommand, ChangeMasters, ExecTask, SubmitGraph, SubmitJob
+from depalma.state.commands import AddSchedule, AddTasks, AnyLogCommand, ChangeMasters, ExecTask, SubmitGraph, SubmitJob
 from depalma.state.commands.origin import Origin
 from depalma.state.event_secrets import program_of
 
@@ -45,7 +45,7 @@ class AuditEntry(Struct, frozen=True, array_like=True, gc=False):
     detail: str
 
 
-def entry_of(command: AnyCommand, origin: Origin, answer: Any, version: int) -> AuditEntry:
+def entry_of(command: AnyLogCommand, origin: Origin, answer: Any, version: int) -> AuditEntry:
     """Returns the entry of a command that was applied with this answer."""
     if type(command) is SubmitJob:
         action, target, values = "job.submit", str(answer), _for(command.spec.user, origin)
@@ -69,7 +69,7 @@ def _for(user: str, origin: Origin) -> dict[str, Any]:
     return {} if user == origin.user else {"for": user}
 
 
-def _described(command: AnyCommand, origin: Origin, answer: Any) -> tuple[str, str, dict[str, Any]]:
+def _described(command: AnyLogCommand, origin: Origin, answer: Any) -> tuple[str, str, dict[str, Any]]:
     """Returns action, target and details."""
     action = str(command.__struct_config__.tag)
     if isinstance(command, SubmitGraph):

@@ -1,8 +1,8 @@
 """The replicated state machine: command bytes in, outcome out. [pure]
 
-`apply` never raises for bad input; it answers `CommandRejected` and leaves everything but the version as it was. Only a
-command of a kind that this version does not know stops the replica (`UnknownCommand`): to skip it would make replicas
-differ for ever.
+`apply` never raises for bad input; it answers `LogCommandRejected` and leaves everything but the version as it was.
+Only a log command of a kind that this version does not know stops the replica (`UnknownLogCommand`): to skip it would
+make replicas differ for ever.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from depalma.model.features import Capability
 from depalma.state import commands
 from depalma.state.audit import entry_of
 from depalma.state.cluster_state import Changes, ClusterState
-from depalma.state.commands import AnyCommand, Applied, AssignOutcome, Command, CommandRejected
+from depalma.state.commands import AnyLogCommand, Applied, AssignOutcome, LogCommand, LogCommandRejected
 from depalma.state.commands.origin import Origin, split_origin
 from depalma.state.handlers import (
     assigning,
@@ -62,11 +62,11 @@ from depalma.state.request_dedup import ForgottenAnswer
 from depalma.state.snapshot import codec, new_cluster
 from depalma.state.steps import Steps, at_once
 
-Outcome = Applied | CommandRejected
+Outcome = Applied | LogCommandRejected
 #: A handler whose work grows with the command or with the state returns steps.
 _Handler = Callable[[ClusterState, Any], Outcome | Steps[Outcome]]
 
-_HANDLERS: Final[dict[type[Command], _Handler]] = {
+_HANDLERS: Final[dict[type[LogCommand], _Handler]] = {
     commands.SubmitJob: submissions.submit_job,
     commands.AddTasks: submissions.add_tasks,
     commands.CloseJob: submissions.close_job,
@@ -177,16 +177,16 @@ _encoder = msgspec.msgpack.Encoder()
 _raw = msgspec.msgpack.Decoder()
 #: Far below what the interpreter allows, which depends on who called: replicas must give the same answer.
 _DEPTH_LIMIT: Final = 100
-_TOO_DEEP: Final = commands.CommandRejected("bad_command", "not a command: nested too deeply")
+_TOO_DEEP: Final = commands.LogCommandRejected("bad_command", "not a command: nested too deeply")
 
 
-class UnknownCommand(DepalmaError):
+class UnknownLogCommand(DepalmaError):
     """The log holds a command of a kind that this version does not know: upgrade this master."""
 
 
 def apply(
-    state: ClusterState, command: AnyCommand, index: int, origin: Origin | None = None
-) -> Applied | CommandRejected:
+    state: ClusterState, command: AnyLogCommand, index: int, origin: Origin | None = None
+) -> Applied | LogCommandRejected:
     """Applies a command in place. `index` is its place in the log, for messages only.
 
     The outcome never depends on `origin`, which older releases do not see.
@@ -194,16 +194,16 @@ def apply(
     return at_once(_apply_in_steps(state, command, origin))
 
 
-def _apply_in_steps(state: ClusterState, command: AnyCommand, origin: Origin | None) -> Steps[Outcome]:
+def _apply_in_steps(state: ClusterState, command: AnyLogCommand, origin: Origin | None) -> Steps[Outcome]:
     state.is_in_use = True
     state.origin, first_event = origin, state.events.next_index
     state.dedup.now = state.version = state.version + 1
-    outcome: Applied | CommandRejected
+    outcome: Applied | LogCommandRejected
     try:
         work = common_problem(command.at, getattr(command, "request", "")) or _HANDLERS[type(command)](state, command)
         outcome = work if isinstance(work, Outcome) else (yield from work)
     except ForgottenAnswer as refusal:
-        outcome = CommandRejected(refusal.code, str(refusal))
+        outcome = LogCommandRejected(refusal.code, str(refusal))
     if origin is not None and isinstance(outcome, Applied) and state.dedup.repeated != state.version:
         entry = entry_of(command, origin, outcome.value, state.version)
         state.audit.append(entry)
@@ -242,8 +242,8 @@ class ClusterStateMachine:
         """Returns a hash over all commands and outcomes so far: equal at equal index on all replicas."""
         return self._chain.hex()
 
-    def apply(self, data: bytes, index: int) -> Applied | CommandRejected:
-        """Applies a command of the log. Errors: UnknownCommand, after which this replica must stop."""
+    def apply(self, data: bytes, index: int) -> Applied | LogCommandRejected:
+        """Applies a command of the log. Errors: UnknownLogCommand, after which this replica must stop."""
         return at_once(self.apply_in_steps(data, index))
 
     def apply_in_steps(self, data: bytes, index: int) -> Steps[Outcome]:
@@ -296,15 +296,15 @@ class ClusterStateMachine:
 
 def _without_wording(outcome: Outcome) -> object:
     """Returns what replicas must agree on. A release may improve the sentences of refusals without a new level."""
-    if isinstance(outcome, CommandRejected):
+    if isinstance(outcome, LogCommandRejected):
         return outcome.code
     if isinstance(outcome.value, AssignOutcome):
         return outcome.value.accepted, outcome.value.fence
     return outcome
 
 
-def _malformed(data: bytes, index: int) -> CommandRejected:
-    """Refuses bytes that are no command, in words that depend on nothing but them. Errors: UnknownCommand."""
+def _malformed(data: bytes, index: int) -> LogCommandRejected:
+    """Refuses bytes that are no command, in words that depend on nothing but them. Errors: UnknownLogCommand."""
     try:
         value = _raw.decode(data)
     except RecursionError:
@@ -315,15 +315,17 @@ def _malformed(data: bytes, index: int) -> CommandRejected:
         ValueError,
         TypeError,
     ):  # a map as a key, to msgspec 0.19
-        return CommandRejected("bad_command", "not a command: no valid msgpack")
+        return LogCommandRejected("bad_command", "not a command: no valid msgpack")
     if _is_deeper(value, _DEPTH_LIMIT):
         return _TOO_DEEP
     kind = value[0] if isinstance(value, list) and value else None
     if not isinstance(kind, str):
-        return CommandRejected("bad_command", "not a command: no array that begins with a kind")
+        return LogCommandRejected("bad_command", "not a command: no array that begins with a kind")
     if kind not in _KINDS:
-        raise UnknownCommand(f"entry {index} is a command of kind {kind!a}, which this version does not know: upgrade")
-    return CommandRejected("bad_command", f"malformed value of kind {kind}")
+        raise UnknownLogCommand(
+            f"entry {index} is a command of kind {kind!a}, which this version does not know: upgrade"
+        )
+    return LogCommandRejected("bad_command", f"malformed value of kind {kind}")
 
 
 def _is_deeper(value: object, limit: int) -> bool:

@@ -11,7 +11,7 @@ import pytest
 from depalma.files import task_files, walker
 from depalma.files.tree_packing import TreePacker, scan
 from depalma.files.tree_unpacking import UnpackedTree
-from depalma.files.writer import copy_snapshot
+from depalma.files.writer import copy_project
 from depalma.model.manifests import Manifest, chunk_hash
 from tests.compat.mixed_cluster import MixedCluster, wait_until
 from tests.compat.releases import Release, released, today
@@ -109,7 +109,7 @@ def test_what_0_4_stores_opens_even_as_a_layer_on_a_tree_of_today(old: Release, 
         for number in numbers():
             unpacked.write(manifest[number], chunks[number])
     unpacked.finish()
-    copy_snapshot(str(unpacked.directory), walker.walk(str(unpacked.directory)), f"{tmp_path}/copy")
+    copy_project(str(unpacked.directory), walker.walk(str(unpacked.directory)), f"{tmp_path}/copy")
     assert len(unpacked.tree.layers) == 2
     assert contents_of(tmp_path / "copy") == contents_of(tmp_path / "from archive/d") == contents_of(source)
     assert (tmp_path / "from archive/d/a").stat().st_mtime == 1.5

@@ -10,7 +10,7 @@ import pytest
 from msgspec import msgpack
 
 from depalma.model.features import LEVEL_0_6, Capability, level_of_release
-from depalma.state.commands import AnyCommand
+from depalma.state.commands import AnyLogCommand
 from depalma.state.machine import ClusterStateMachine
 from depalma.state.snapshot import codec
 from tests.compat.answers import differences
@@ -68,7 +68,7 @@ def test_outcomes_and_states_are_those_of_the_release(
             assert list(differences(states[-1], contents(todays_snapshots[-1], level), f"seed {seed}")) == []
 
     # A kind that is missing either claims a release that does not know it, or was not tried.
-    assert kinds == {kind.__struct_config__.tag for kind in get_args(AnyCommand) if kind.since <= level}
+    assert kinds == {kind.__struct_config__.tag for kind in get_args(AnyLogCommand) if kind.since <= level}
 
     # An old follower is given the snapshot of a new leader, and a master that goes back finds its own.
     file.write_bytes(msgpack.encode(todays_snapshots))

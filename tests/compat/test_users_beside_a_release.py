@@ -28,7 +28,7 @@ print(machine.state_hash, len(machine.state.jobs))
 def test_the_first_release_reads_todays_snapshot_and_log(
     tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
-    commands: list[c.AnyCommand] = [
+    commands: list[c.AnyLogCommand] = [
         c.AddHost("", "h1", (), {}, 0, 1, 0, 1.0),
         c.SubmitJob("", SPEC, 1.0),
         c.AddSchedule("", "s", SPEC, "@daily", "UTC", 9.0, 1.0),

@@ -82,7 +82,7 @@ class Cluster:
                     await self.start(name)
             await asyncio.sleep(0.05)
 
-    async def do(self, command: c.AnyCommand) -> object:
+    async def do(self, command: c.AnyLogCommand) -> object:
         """Commits a command; the same request twice is answered once."""
         while True:
             try:

@@ -84,7 +84,7 @@ def _text_fields(kind: inspect.Type, value: Any, path: str) -> Iterator[TextFiel
             yield inner_path, text, lambda new, outer=with_part, inner=with_text: outer(inner(new))
 
 
-def text_fields(command: c.AnyCommand) -> list[TextField]:
+def text_fields(command: c.AnyLogCommand) -> list[TextField]:
     """Returns all text fields that a command of this kind can have, also in parts that this one lacks."""
     return list(_text_fields(_type_info(type(command)), command, type(command).__name__))
 
@@ -102,7 +102,9 @@ def stage_at(level: int) -> Bench:
     return stage
 
 
-def planted_examples(stage: Bench, characters: Sequence[str], rng: random.Random) -> Iterator[tuple[str, c.AnyCommand]]:
+def planted_examples(
+    stage: Bench, characters: Sequence[str], rng: random.Random
+) -> Iterator[tuple[str, c.AnyLogCommand]]:
     """Yields paths and commands: each character in each text field of each kind, both alone and in a valid text."""
     for make in ACCEPTED.values():
         for path, text, with_text in text_fields(make(stage)):
@@ -111,7 +113,7 @@ def planted_examples(stage: Bench, characters: Sequence[str], rng: random.Random
                 yield path, with_text(_with_character(text, character, rng))
 
 
-def planted_history(stage: Bench, characters: Sequence[str], rng: random.Random, length: int) -> list[c.AnyCommand]:
+def planted_history(stage: Bench, characters: Sequence[str], rng: random.Random, length: int) -> list[c.AnyLogCommand]:
     """Returns random commands that follow each other, so that later ones meet the texts that earlier ones stored."""
     bench = stage.replayed()
     fuzzer, history = Fuzzer(bench, rng), []

@@ -47,7 +47,7 @@ def call(python: str, function: str, *arguments: object, source: Path = ROOT) ->
     return msgpack.decode(done.stdout)
 
 
-def apply(python: str, stage: Bench, logs: list[list[c.AnyCommand]], source: Path = ROOT) -> list[dict[str, Any]]:
+def apply(python: str, stage: Bench, logs: list[list[c.AnyLogCommand]], source: Path = ROOT) -> list[dict[str, Any]]:
     origin = Origin("ann\U0001fae8", True, "", "10.0.0.1", login="bob\U0001fae8")  # makes entries in the audit log
     encoded = [[with_origin(c.encode(command), origin) for command in log] for log in logs]
     return call(python, "apply", stage.log, encoded, source=source)

@@ -12,7 +12,7 @@ from depalma.errors import Rejected
 from depalma.master import Master
 from depalma.model import AttemptRef, JobSpec, Report
 from depalma.model.protocol import Assign, Kill, Refused, Reports, ReportsCommitted, Started, Welcome
-from depalma.state.commands import AddHost, AnyCommand, DrainHost, RemoveHost, SetHost, UndrainHost
+from depalma.state.commands import AddHost, AnyLogCommand, DrainHost, RemoveHost, SetHost, UndrainHost
 from tests.support.one_master import (
     FACTS,
     ManualAgent,
@@ -29,7 +29,7 @@ LEASE_S = 3.0
 ON_H1 = JobSpec(kind="command", argv=("true",), on_host="h1")
 
 
-async def do(master: Master, command: AnyCommand) -> object:
+async def do(master: Master, command: AnyLogCommand) -> object:
     return (await master.execute(command)).value
 
 

@@ -34,7 +34,7 @@ from depalma.model.protocol import (
     Welcome,
     decode_from_agent,
 )
-from depalma.state.commands import AddCode, AnyCommand, Applied, CancelJobs, HostLost
+from depalma.state.commands import AddCode, AnyLogCommand, Applied, CancelJobs, HostLost
 from tests.support.one_master import agent, beating_until, eventually, running_master, submit, succeeded
 
 #: Where one is to end: who beats all the time does not lose it although all stand still for a second or two.
@@ -267,7 +267,7 @@ async def test_who_comes_back_while_others_are_recorded_as_lost_is_not_lost(tmp_
         goes_on = asyncio.Event()
         execute = master.execute
 
-        async def slow(command: AnyCommand) -> Applied:
+        async def slow(command: AnyLogCommand) -> Applied:
             if isinstance(command, HostLost):
                 begun.append(command.host)
                 if len(begun) == 1:

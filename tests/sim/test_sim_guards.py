@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from depalma.consensus import ApplyFailed, CommandTooLarge, NotLeader, OutcomeUnknown
+from depalma.consensus import ApplyFailed, LogCommandTooLarge, NotLeader, OutcomeUnknown
 from depalma.consensus.envelope import unpack
 from depalma.consensus.messages import Append, AppendReply, Vote, VoteReply, decode, encode
 from depalma.testing import Ledger, SimCluster, Violation
@@ -222,7 +222,7 @@ def test_a_command_that_is_too_large_is_refused_at_once() -> None:
     cluster, leader, _, _ = started(max_command_bytes=100)
     core = cluster.nodes[leader].core
     assert core is not None
-    with pytest.raises(CommandTooLarge, match="limit of 100"):
+    with pytest.raises(LogCommandTooLarge, match="limit of 100"):
         core.propose(bytes(101), lambda answer, error: None)
 
 

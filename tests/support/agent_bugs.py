@@ -16,7 +16,7 @@ from depalma.leader.leader_services import LeaderServices
 from depalma.leader.leases import Leases
 from depalma.model import HostFacts
 from depalma.model.protocol import Assign, Assignment, HeartbeatAnswer, Hello, JobTemplate
-from depalma.state.commands import AnyCommand, AssignTasks, SubmitJob
+from depalma.state.commands import AnyLogCommand, AssignTasks, SubmitJob
 from depalma.state.handlers import checkpoints
 from depalma.state.hosts import Host
 from tests.support.sim_hosts import SimHosts
@@ -84,7 +84,7 @@ class _GullibleServices(LeaderServices):
 class _HastyServices(LeaderServices):
     """The first tasks of a submission are sent to their agents when they are proposed, not when they are committed."""
 
-    def first_assignments(self, command: AnyCommand, *, authenticated: bool = False) -> list[AssignTasks]:
+    def first_assignments(self, command: AnyLogCommand, *, authenticated: bool = False) -> list[AssignTasks]:
         proposals = super().first_assignments(command, authenticated=authenticated)
         state = self._context.state
         for planned in proposals:

@@ -38,7 +38,7 @@ DEADLINES_S = (0.3, 4.0, 4.0)
 _ARGUMENTS = Payload(inline=items.pack([b"x"] * ADDED), size_bytes=len(items.pack([b"x"] * ADDED)))
 
 #: makes a command from a master's time of day; None for a read
-Make = Callable[[float], c.AnyCommand] | None
+Make = Callable[[float], c.AnyLogCommand] | None
 
 
 class JobLoad:
@@ -315,7 +315,7 @@ class JobClient:
 
 def _output(kind: str, job: KnownJob | None, answer: object) -> tuple[object, int]:
     """The output that the history records for an answer, and the answer's index."""
-    if isinstance(answer, c.CommandRejected):
+    if isinstance(answer, c.LogCommandRejected):
         return (REFUSED, answer.code), -1
     if not isinstance(answer, c.Applied):
         assert isinstance(answer, tuple)

@@ -24,7 +24,7 @@ AT = 4e9
 TERM = 1
 
 #: The words are empty for a command that only prepares another one.
-Commands = Generator[tuple[str, c.AnyCommand], Any, None]
+Commands = Generator[tuple[str, c.AnyLogCommand], Any, None]
 Shape = Callable[[float], Commands]
 
 
@@ -35,7 +35,7 @@ class Post(NamedTuple):
     body: object
 
 
-def post_for(command: c.AnyCommand) -> Post | None:
+def post_for(command: c.AnyLogCommand) -> Post | None:
     """Returns the request that proposes a command about jobs; None for other commands."""
     match command:
         case c.SubmitGraph():

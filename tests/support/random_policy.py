@@ -73,7 +73,7 @@ def some_resources(rng: Random) -> dict[str, int]:
     )
 
 
-def order_command(rng: Random, request: str, now: float) -> c.AnyCommand:
+def order_command(rng: Random, request: str, now: float) -> c.AnyLogCommand:
     """Returns a random command about limits, quotas, shares or ageing."""
     match rng.choice(["limit", "limit", "share", "order", "quota"]):
         case "quota":

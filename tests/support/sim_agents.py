@@ -17,7 +17,7 @@ from depalma import __version__
 from depalma.agent.core import events as ev
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.core.outliving_commands import on_distinct_slots
-from depalma.agent.projects.needs import EnvironmentNeed, SnapshotNeed
+from depalma.agent.projects.needs import EnvironmentNeed, ProjectSnapshotNeed
 from depalma.agent.scratch.needs import StagedFilesNeed
 from depalma.model import AttemptRef, HostFacts, Load, Report, protocol
 from depalma.model.lease import CONFIRM_WITHIN_S
@@ -132,7 +132,7 @@ class SimAgent:
         self._generation += 1
         self._epoch += 1
         self.core = self.hosts.make_core(slots=SLOTS, python="3.11", incarnation=self._incarnation())
-        self.core.need_kinds += (EnvironmentNeed, SnapshotNeed, StagedFilesNeed)
+        self.core.need_kinds += (EnvironmentNeed, ProjectSnapshotNeed, StagedFilesNeed)
         self.core.pending.update(self._journal)
         self._whole, self._unanswered_s = True, None
         if self.processes.outliving:

@@ -108,10 +108,10 @@ class SimMaster:
     async def record_masters(self) -> None:
         """See LeaderContext; the members of these clusters do not change."""
 
-    async def execute(self, command: c.AnyCommand) -> c.Applied:
+    async def execute(self, command: c.AnyLogCommand) -> c.Applied:
         """See LeaderContext."""
         outcome = await self._answer(self.propose(command))
-        if isinstance(outcome, c.CommandRejected):
+        if isinstance(outcome, c.LogCommandRejected):
             raise Rejected(outcome.message, code=outcome.code)
         assert isinstance(outcome, c.Applied)
         if isinstance(command, c.FinishTasks) and isinstance(outcome.value, c.FinishOutcome):
@@ -124,7 +124,7 @@ class SimMaster:
             self._masters.on_attempts_lost(command.incarnation, command.tasks)
         return outcome
 
-    def propose(self, command: c.AnyCommand) -> Answer:
+    def propose(self, command: c.AnyLogCommand) -> Answer:
         """Does what Master does with a command: first assignments follow it in the log."""
         assignments = self.leader_services.first_assignments(command) if self.is_quiet else []
         answer = self._cluster.propose(self.master_id, c.encode(command))
@@ -251,7 +251,7 @@ class SimMasters:
         for master in self._masters.values():
             master.loop.close()
 
-    def propose(self, name: str, command: c.AnyCommand) -> Answer:
+    def propose(self, name: str, command: c.AnyLogCommand) -> Answer:
         """Gives a client's command to a master."""
         master = self._masters.get(name)
         if master is not None and master.accepts:

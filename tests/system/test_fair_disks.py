@@ -18,7 +18,7 @@ import pytest
 
 import depalma
 from depalma import Client, LocalCluster
-from depalma.client import blobs, calls
+from depalma.client import blobs, submitting
 from depalma.errors import DepalmaError, Rejected
 from depalma.model import FINAL_STATES
 from depalma.model.digests import is_chunked, is_digest
@@ -137,7 +137,7 @@ def test_small_uploads_to_different_masters_share_one_quota(cluster: LocalCluste
 
     def upload_to(master: str) -> None:
         with Client([master], token=token) as cyd:  # The first request of a client goes to the master that it names.
-            cyd._run(calls.upload(os.urandom(1000)))
+            cyd._run(submitting.upload(os.urandom(1000)))
 
     upload_to(cluster.masters[0])
     upload_to(cluster.masters[1])

@@ -15,10 +15,10 @@ from depalma.agent.monitor import attempt_packages
 from depalma.agent.monitor.attempt_packages import PIP_DIRECTORY, PIP_PYTHON
 from depalma.agent.projects import activation
 from depalma.agent.projects.directory import EnvironmentDirectory
-from depalma.agent.projects.needs import EnvironmentNeed, SnapshotNeed
+from depalma.agent.projects.needs import EnvironmentNeed, ProjectSnapshotNeed
 from depalma.agent.projects.runtime import ProjectRuntime
 from depalma.agent.workers.messages import CALLER_PYTHON
-from depalma.agent.workers.project_copy import COPY_SUFFIX, SNAPSHOT_DIRECTORY
+from depalma.agent.workers.project_copy import COPY_SUFFIX, SOURCE_TREE
 from depalma.model.environments import digest_of, python_of, user_of
 from depalma.model.jobs import Project
 from depalma.model.nesting import JOB_PROJECT
@@ -32,16 +32,16 @@ _AGENT_PROGRAMS = sysconfig.get_path("scripts")
 class ProjectFeature(Feature):
     """A project's environment and snapshot, and the `pip` with which any task installs for itself alone."""
 
-    def __init__(self, root: Path, check_environment: Preparer, unpack_snapshot: Preparer) -> None:
+    def __init__(self, root: Path, check_environment: Preparer, unpack_project: Preparer) -> None:
         self._root = root
         self._runtime = ProjectRuntime(root)
-        self.preparers = {EnvironmentNeed: check_environment, SnapshotNeed: unpack_snapshot}
+        self.preparers = {EnvironmentNeed: check_environment, ProjectSnapshotNeed: unpack_project}
 
     def add_to(self, plan: LaunchPlan) -> None:
         pip_directory = "" if plan.has_own_root else self._runtime.pip_directory  # An image has its own pip.
         plan.variables.set(Source.TASK, {PIP_DIRECTORY: pip_directory, PIP_PYTHON: ""})
         plan.scratch_suffixes += attempt_packages.SUFFIX, COPY_SUFFIX
-        plan.variables.withhold(JOB_PROJECT, SNAPSHOT_DIRECTORY)  # They may describe the task that submitted the job.
+        plan.variables.withhold(JOB_PROJECT, SOURCE_TREE)  # They may describe the task that submitted the job.
         project = plan.spec.project
         if project is None:
             return
@@ -49,7 +49,7 @@ class ProjectFeature(Feature):
         if not plan.has_own_root and (python := python_of(plan.spec, authenticated=bool(plan.user))):
             self._add_python(plan, project, python)
         if project.source is not None:
-            self._add_snapshot(plan, project, project.source.digest)
+            self._add_project_files(plan, project, project.source.digest)
 
     def _add_python(self, plan: LaunchPlan, project: Project, python: str) -> None:
         """`python` is the path of an interpreter, or the key of an environment."""
@@ -75,9 +75,9 @@ class ProjectFeature(Feature):
         activated["PATH"] = f"{activated.get('PATH', '')}:{prefix}/bin"
         activation.apply(activated, plan.variables)
 
-    def _add_snapshot(self, plan: LaunchPlan, project: Project, digest: str) -> None:
+    def _add_project_files(self, plan: LaunchPlan, project: Project, digest: str) -> None:
         variables, workers_copy = plan.variables, plan.scratch + COPY_SUFFIX
-        variables.set(Source.TASK, {SNAPSHOT_DIRECTORY: f"{self._root}/trees/{plan.user or '-'}/{digest}"})
+        variables.set(Source.TASK, {SOURCE_TREE: f"{self._root}/trees/{plan.user or '-'}/{digest}"})
         variables.withhold(SUBMIT_DIR_ID)  # The snapshot is used even where the original is shared.
         if not plan.cwd:
             own_copy = plan.scratch if plan.has_staged_files else workers_copy

@@ -21,7 +21,7 @@ class EnvironmentNeed(Need, frozen=True):
         return [cls(key)] if key else ()
 
 
-class SnapshotNeed(Need, frozen=True):
+class ProjectSnapshotNeed(Need, frozen=True):
     """A project's snapshot is unpacked, so that workers can copy it. Staged files include the snapshot instead."""
 
     user: str

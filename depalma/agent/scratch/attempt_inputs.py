@@ -20,7 +20,7 @@ from depalma.agent.core.needs import Need
 from depalma.agent.host.host_facts import printable
 from depalma.agent.hub.cache import HubVerifier
 from depalma.agent.hub.prepared_data import confusion_warning
-from depalma.agent.projects.needs import SnapshotNeed
+from depalma.agent.projects.needs import ProjectSnapshotNeed
 from depalma.agent.scratch.fetch_faults import fault_of
 from depalma.agent.scratch.left_file_fetcher import LeftFileFetcher
 from depalma.agent.scratch.needs import StagedFilesNeed
@@ -70,7 +70,7 @@ class AttemptInputs:
         assert need.attempt is not None
         await self._prepare(need, self._core.attempts.get(need.attempt), self._stage)
 
-    async def unpack_snapshot(self, need: SnapshotNeed) -> None:
+    async def unpack_project(self, need: ProjectSnapshotNeed) -> None:
         """Brings the files of a project to this host."""
         attempt = next((each for each in self._core.attempts.values() if need in each.job.needs), None)
         await self._prepare(need, attempt, self._snapshot_of)
@@ -180,7 +180,7 @@ class AttemptInputs:
         return {ref for ref, attempt in self._core.attempts.items() if attempt.job in with_tree}
 
     def _on_tree_removed(self, digest: str, user: str) -> None:
-        self._deliver(ev.Evicted(SnapshotNeed(user, digest)))
+        self._deliver(ev.Evicted(ProjectSnapshotNeed(user, digest)))
 
 
 def with_parts(template: JobTemplate) -> Iterator[JobOutput]:

@@ -19,9 +19,9 @@ from depalma.agent.hub import cache as hub_cache
 from depalma.errors import ArchiveError
 from depalma.files import links, merging, task_files, walker
 from depalma.files.names import left_out_text
-from depalma.files.writer import copy_snapshot
+from depalma.files.writer import copy_project
 from depalma.model import path_claims
-from depalma.model.path_claims import OWN_DIRECTORY, SNAPSHOT_CLAIM, Claim, Kind, Meaning, meaning_of
+from depalma.model.path_claims import OWN_DIRECTORY, PROJECT_CLAIM, Claim, Kind, Meaning, meaning_of
 from depalma.model.protocol import JobOutput
 from depalma.model.task_parts import Part
 
@@ -87,7 +87,7 @@ class ScratchLayout:
         """Returns the warnings for the user, by topic. Errors: ArchiveError, OSError."""
         files = self._files
         if files.source is not None:
-            copy_snapshot(str(files.source), walker.walk(str(files.source)), str(self._top))
+            copy_project(str(files.source), walker.walk(str(files.source)), str(self._top))
         # A claim that replaces another one, or yields to it, has to be added after it.
         self._add_inputs()
         for output in files.job_outputs:
@@ -137,7 +137,7 @@ class ScratchLayout:
         """Where two parts of the same task have a path, leaves only the newer one. That is no clash of claims."""
         for path in list(merging.overlaps(self._spare, self._top)):
             name = str(path.relative_to(self._top))
-            owner = self._owners.get(name, SNAPSHOT_CLAIM)
+            owner = self._owners.get(name, PROJECT_CLAIM)
             if owner.job != claim.job:
                 continue
             if owner.part < claim.part:
@@ -167,7 +167,7 @@ class ScratchLayout:
         """Moves the files of a claim from the spare directory into the scratch directory."""
         for path in list(merging.conflicts(self._spare, self._top)):
             name = str(path.relative_to(self._top))
-            owner = self._owners.get(name, SNAPSHOT_CLAIM)
+            owner = self._owners.get(name, PROJECT_CLAIM)
             meaning = meaning_of(claim, owner)
             if _is_left_without_files(claim, self._spare / name):
                 remove_entry(self._spare / name)
@@ -182,12 +182,12 @@ class ScratchLayout:
             if found.name in self._owners and not found.is_directory:
                 os.unlink(found.path)  # Of equal inputs the first one stays, with its mode and time.
             self._owners.setdefault(found.name, claim)
-        merging.merge(self._spare, self._top, replaces_equal=meaning_of(claim, SNAPSHOT_CLAIM) is Meaning.REPLACES)
+        merging.merge(self._spare, self._top, replaces_equal=meaning_of(claim, PROJECT_CLAIM) is Meaning.REPLACES)
 
     def _add_checkpoint_directory(self) -> None:
         directory = self._checkpoint.path
         if obstacle := _first_non_directory(self._top, directory):
-            owner = self._owners.get(obstacle, SNAPSHOT_CLAIM)
+            owner = self._owners.get(obstacle, PROJECT_CLAIM)
             raise ArchiveError(
                 f"the checkpoint directory {self._shown(directory)!r} cannot be made: {owner.label} is in its way, "
                 f"with the file or link {self._shown(obstacle)!r}"
@@ -201,7 +201,7 @@ class ScratchLayout:
             if found.is_directory or posixpath.basename(found.name) in _PLACEHOLDERS:
                 continue
             name = f"{directory}/{found.name}"
-            owner = self._owners.get(name, SNAPSHOT_CLAIM)
+            owner = self._owners.get(name, PROJECT_CLAIM)
             topic = f"checkpoint and {owner.kind.value}"
             if topic in self._warnings:
                 continue
@@ -218,7 +218,7 @@ class ScratchLayout:
                     "another checkpoint directory"
                 )
             elif meaning_of(owner, self._checkpoint) is Meaning.SEEDS_WITH_WARNING:
-                remedy = "list them in .depalmaignore" if owner is SNAPSHOT_CLAIM else f"use --input {_renamed(owner)}"
+                remedy = "list them in .depalmaignore" if owner is PROJECT_CLAIM else f"use --input {_renamed(owner)}"
                 self._warnings[topic] = (
                     f"the checkpoint directory began with files of {owner.label}, such as {self._shown(name)!r}, and "
                     f"the program may resume from them. To start afresh, {remedy}, or name another checkpoint directory"

@@ -43,11 +43,11 @@ class _Given(NamedTuple):
     """What an attempt has started with, apart from its checkpoint."""
 
     versions: set[_Version]
-    has_snapshot: bool
+    has_project_files: bool
 
     def includes(self, found: Found) -> bool:
         """Returns whether an entry is unchanged, or is what Python has compiled from the snapshot."""
-        return _version(found) in self.versions or (self.has_snapshot and "__pycache__" in found.name.split("/"))
+        return _version(found) in self.versions or (self.has_project_files and "__pycache__" in found.name.split("/"))
 
 
 class _Committed(NamedTuple):
@@ -110,10 +110,10 @@ class StagingDirectory:
 
     def _given(self, ref: AttemptRef) -> _Given:
         try:
-            versions, has_snapshot = json.loads(self._given_file(ref).read_bytes())
+            versions, has_project_files = json.loads(self._given_file(ref).read_bytes())
         except (OSError, ValueError):  # The attempt has no inputs, or an agent of 0.4 has started it.
-            return _Given(set(), has_snapshot=False)
-        return _Given(set(map(tuple, versions)), has_snapshot)
+            return _Given(set(), has_project_files=False)
+        return _Given(set(map(tuple, versions)), has_project_files)
 
     def _given_at_end(self, ref: AttemptRef) -> _Given:
         """Returns what an ended attempt has started with, without the inputs whose contents it has changed."""

@@ -21,7 +21,7 @@ from depalma.agent.workers.environment import PER_TASK_VARIABLES, Entries, Envir
 from depalma.agent.workers.forks import open_files
 from depalma.agent.workers.import_hook import ImportHook
 from depalma.agent.workers.library_globals import LibraryGlobals
-from depalma.agent.workers.object_snapshot import ObjectSnapshot
+from depalma.agent.workers.object_baseline import ObjectBaseline
 from depalma.agent.workers.process_settings import ProcessSettings
 from depalma.agent.workers.random_state import GlobalGenerators
 from depalma.agent.workers.time_budget import TimeBudget
@@ -59,7 +59,7 @@ class Baseline:
         self._on_import = on_import
         self._libraries = libraries
         libraries.accept()
-        self._user_globals = ObjectSnapshot(libraries.of_users)
+        self._user_globals = ObjectBaseline(libraries.of_users)
         self._settings = ProcessSettings()
         self._generators = GlobalGenerators()
         self._threads = _thread._count()
@@ -197,7 +197,7 @@ class Baseline:
             return  # This worker runs no further task.
 
         if user_modules or self._user_globals.changed(complete=True):
-            self._user_globals = ObjectSnapshot(self._libraries.of_users)
+            self._user_globals = ObjectBaseline(self._libraries.of_users)
             self._libraries.accept(without=failed_module)  # The snapshot pickles objects, which may import more.
         self._threads += _thread._count() - before.threads
         self._children |= _children() - before.children

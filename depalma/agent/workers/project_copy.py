@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from depalma.files.walker import Found
 
 #: The variable that names the host's copy of a project's snapshot.
-SNAPSHOT_DIRECTORY = "DEPALMA_SOURCE_TREE"
+SOURCE_TREE = "DEPALMA_SOURCE_TREE"
 #: A worker's copy has the name of its scratch directory, and this.
 COPY_SUFFIX = ".project"
 #: All files are checked only after a call that took this many times as long as the check does.
@@ -41,7 +41,7 @@ class ProjectCopy:
         self.top = scratch + COPY_SUFFIX
         self.start = os.path.normpath(f"{self.top}/{directory}")
         self._scratch = scratch
-        self._tree = variables[SNAPSHOT_DIRECTORY]
+        self._tree = variables[SOURCE_TREE]
         began_s = process_time()
         self._originals = entries_of(self._tree)
         self._copied: dict[str, Version] = {}
@@ -68,12 +68,12 @@ class ProjectCopy:
         self._restore(missing)
 
     def _restore(self, entries: Mapping[str, Found]) -> None:
-        from depalma.files.writer import copy_snapshot
+        from depalma.files.writer import copy_project
 
         if entries:
             # The directories are listed too, so that they get their modes and times back.
             copied = (found for name, found in self._originals.items() if found.is_directory or name in entries)
-            copy_snapshot(self._tree, copied, self.top)
+            copy_project(self._tree, copied, self.top)
             self._copied.update((name, version_of(os.lstat(f"{self.top}/{name}"))) for name in entries)
         os.makedirs(self.start, exist_ok=True)
         os.utime(self.start, ns=(PAST_NS, PAST_NS))

@@ -47,9 +47,9 @@ from depalma.agent.workers.environment import Environment, add_python_path
 from depalma.agent.workers.forks import new_modules, newest_module
 from depalma.agent.workers.library_globals import LibraryGlobals
 from depalma.agent.workers.messages import CALLER_PYTHON, MESSAGE_BYTES, Outcome, WorkerTask
-from depalma.agent.workers.object_snapshot import ObjectSnapshot
+from depalma.agent.workers.object_baseline import ObjectBaseline
 from depalma.agent.workers.output_pipes import WorkerOutput, prepare_streams
-from depalma.agent.workers.project_copy import SNAPSHOT_DIRECTORY, ProjectCopy
+from depalma.agent.workers.project_copy import SOURCE_TREE, ProjectCopy
 from depalma.agent.workers.usage import UsageMeter
 from depalma.model.function_names import find
 from depalma.model.in_task import CHECKPOINT_VARIABLE, OUTPUT_NOT_WRITTEN
@@ -403,7 +403,7 @@ class Worker:
 
     def _enter(self, job: WorkerJob) -> None:
         """Sets up what the tasks of a job share. Errors: OSError, ValueError."""
-        if SNAPSHOT_DIRECTORY in job.environment:  # All jobs of a worker have the same snapshot.
+        if SOURCE_TREE in job.environment:  # All jobs of a worker have the same snapshot.
             self._project = self._project or ProjectCopy(self.scratch, job.environment)
         if job.search_paths not in self._pip_variables:
             self._pip_variables[job.search_paths] = _pip_variables(self._start_variables | job.environment)
@@ -427,7 +427,7 @@ class Worker:
             pass  # This makes Python forget which warnings it has shown to earlier jobs.
         if self._baseline is None and job.is_cleaned_up:
             self._baseline = Baseline(self._environment, self._libraries, self._tell_modules)
-            loaded_functions.watch = lambda function: ObjectSnapshot([function]).changed
+            loaded_functions.watch = lambda function: ObjectBaseline([function]).changed
 
     def _enter_task(self, task: WorkerTask, job: WorkerJob) -> None:
         """Sets the variables and the working directory of a task."""

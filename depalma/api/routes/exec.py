@@ -23,7 +23,7 @@ from depalma.model.exec_protocol import MAX_MESSAGE_BYTES, MAX_SIDE
 from depalma.model.features import Capability
 from depalma.model.protocol import OpenExec, OpenTerminal, OpenTunnel
 from depalma.model.views import ExecGranted
-from depalma.state.commands import CommandRejected, ExecTask
+from depalma.state.commands import ExecTask, LogCommandRejected
 from depalma.state.handlers.exec import exec_target
 from depalma.state.jobs import Job
 
@@ -120,7 +120,7 @@ def _key(request: web.Request) -> str:
 def _target(api: Api, job: Job, task: int | None) -> tuple[AttemptRef, str]:
     """Returns the attempt that is meant and its host, if it can be entered now. Errors: Problem, Rejected."""
     ref = exec_target(job, task)
-    if isinstance(ref, CommandRejected):
+    if isinstance(ref, LogCommandRejected):
         raise Problem(ref.code, ref.message)
     host = job.running[ref[1]].host
     api.services.sessions.exec_sessions.check(host)

@@ -19,7 +19,7 @@ from depalma.event_loop import in_slices
 from depalma.model import JobSpec
 from depalma.model.job_changes import JobChanges
 from depalma.state.commands import (
-    AnyCommand,
+    AnyLogCommand,
     HoldJobs,
     ReleaseJobs,
     ResumeJobs,
@@ -178,7 +178,7 @@ def checked(wanted: T) -> T:
     return wanted
 
 
-async def _done(api: Api, request: web.Request, command: AnyCommand) -> web.StreamResponse:
+async def _done(api: Api, request: web.Request, command: AnyLogCommand) -> web.StreamResponse:
     applied = await api.execute(command)
     assert isinstance(applied.value, tuple | list)
     warnings = (

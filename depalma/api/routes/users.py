@@ -22,7 +22,7 @@ from depalma.security.tokens import personal_token, token_hash
 from depalma.state.commands import (
     AddToken,
     AddUser,
-    CommandRejected,
+    LogCommandRejected,
     NoteTokenUses,
     RemoveUser,
     RevokeTokens,
@@ -181,7 +181,7 @@ def _hosts_by_user(api: Api) -> dict[str, tuple[str, ...]]:
 def known_user(api: Api, name: str, field: str = "name") -> User:
     """Returns the user of a name. Errors: Problem unknown_user, bad_field."""
     user = find_user(api.state, name, field)
-    if isinstance(user, CommandRejected):
+    if isinstance(user, LogCommandRejected):
         raise Problem(user.code, user.message)
     return user
 

@@ -27,7 +27,7 @@ from depalma.model import JobView
 from depalma.model.features import Capability
 from depalma.model.job_views import BulkAction, BulkOutcome, JobsFound
 from depalma.state.commands import (
-    AnyCommand,
+    AnyLogCommand,
     CancelJobs,
     HoldJobs,
     ReleaseJobs,
@@ -47,7 +47,7 @@ _FIELDS = frozenset(
     {"q", "state", "user", "tag", "group", "host", "since", "until", "ended_since", "name", "sort", "archive"}
 )
 _BULK = BodyDecoder(BulkAction)
-_COMMANDS: dict[str, Callable[[str, tuple[int, ...], float, str], AnyCommand]] = {
+_COMMANDS: dict[str, Callable[[str, tuple[int, ...], float, str], AnyLogCommand]] = {
     "cancel": CancelJobs, "hold": HoldJobs, "release": ReleaseJobs, "suspend": SuspendJobs, "resume": ResumeJobs,
 }  # fmt: skip
 

@@ -12,11 +12,12 @@ import msgspec
 from msgspec import Struct
 
 from depalma.client.api_call import ApiCall, api_method
-from depalma.client.calls import SLICE_S, get, listed, send, typed, upload
+from depalma.client.calls import SLICE_S, get, listed, send, typed
 from depalma.client.freed_blobs import send_with_blobs
 from depalma.client.http.transport import JSON, Request, segment
 from depalma.client.job_fields import several
 from depalma.client.login import login_name
+from depalma.client.submitting import upload
 from depalma.errors import Rejected
 from depalma.files import whole_files
 from depalma.model import CodeView, MasterView

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Protocol, Unpack
 
 import msgspec
 
-from depalma.client import calls, display, job_changes, specs
+from depalma.client import calls, display, job_changes, specs, submitting
 from depalma.client.api_call import ApiCall, api_method, file_method
 from depalma.client.http.transport import segment
 from depalma.client.job_fields import bad_option, several, texts
@@ -70,7 +70,7 @@ def add_schedule(
 ) -> ApiCall[ScheduleView]:
     """Adds a schedule for a job that has its project already."""
     fields = {"name": name, "cron": cron, "zone": zone, "catch_up": catch_up, "overlap": overlap, "by": login_name()}
-    answer = yield from calls.post_jobs("/v1/schedules", [prepared], lambda jobs: {**fields, "job": jobs[0]})
+    answer = yield from submitting.post_jobs("/v1/schedules", [prepared], lambda jobs: {**fields, "job": jobs[0]})
     return msgspec.json.decode(answer.body, type=ScheduleView)
 
 
@@ -321,12 +321,12 @@ class JobHandleMethods:
         view = yield from self._latest_view()
         packed = specs.packed_items(view.kind, items)
         self._core.check_futures(packed)
-        return (yield from calls.add_tasks(self.id, packed))
+        return (yield from submitting.add_tasks(self.id, packed))
 
     @api_method
     def close(self) -> ApiCall[None]:
         """Closes an open job to further tasks: it ends when those that it has are over."""
-        yield from calls.close_job(self.id)
+        yield from submitting.close_job(self.id)
         self._view = None
 
     @api_method

@@ -16,8 +16,8 @@ from typing import Any
 import msgspec
 from msgspec import Struct
 
+from depalma.client.project.project_snapshot import ProjectSnapshot, files_of_package, git_references, tracked_files
 from depalma.client.project.request import ProjectError, ProjectRequest, parse_toml
-from depalma.client.project.snapshot import Snapshot, files_of_package, git_references, tracked_files
 from depalma.files.durable import replace_file
 from depalma.model import saved_text
 from depalma.model.environments import ClusterNeeds
@@ -51,7 +51,7 @@ class BuiltSource(Struct, frozen=True):
         """Reads the source. Errors: ConfigError, OSError."""
         files = files_of_package(directory, root)
         if root and Path(root) != directory:
-            files += [found for found in Snapshot(Path(root)).files if found.name.endswith(COMPILED_SUFFIXES)]
+            files += [found for found in ProjectSnapshot(Path(root)).files if found.name.endswith(COMPILED_SUFFIXES)]
         contents = [(one.name, one.status.st_mode, fingerprint(one.path)) for one in files if not one.is_directory]
         tracked = {path for path in tracked_files(directory) if path.endswith(COMPILED_SUFFIXES)}
         elsewhere = [(path, fingerprint(path)) for path in tracked - {one.path for one in files}]

@@ -16,7 +16,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from depalma.client.project.snapshot import Snapshot, files_of_package, left_out_line, repository_of
+from depalma.client.project.project_snapshot import ProjectSnapshot, files_of_package, left_out_line, repository_of
 from depalma.files.package_files import PackageProblem
 
 #: Git and Cargo would write through links to these neighbours. `../build` is linked: bindings find their library there.
@@ -145,7 +145,7 @@ def clean_copy(packages: Iterable[Path], root: str) -> Iterator[CleanCopy]:
         except PackageProblem as problem:
             message = str(problem).replace(str(top), "")
             tops = {Path(root) if root and one.is_relative_to(root) else one for one in directories}
-            if "build" in message and (left_out := left_out_line(map(Snapshot, tops))):
+            if "build" in message and (left_out := left_out_line(map(ProjectSnapshot, tops))):
                 message += f"\nA build gets only the files of the snapshot, and these are {left_out}"
             raise PackageProblem(message) from None
 

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from depalma.client.api_call import ApiCall
-from depalma.client.project.snapshot import Snapshot
+from depalma.client.project.project_snapshot import ProjectSnapshot
 from depalma.client.trees import open_index
 from depalma.files.tree_packing import TreePacker
 from depalma.files.trees import Entry, Kind
@@ -25,7 +25,7 @@ def changed_files(root: Path, digest: str) -> ApiCall[list[str]]:
     Only the snapshot's index is downloaded, and only files whose times have changed are read.
     """
     packer = TreePacker(root, "snapshot")
-    for found in Snapshot(root).files:
+    for found in ProjectSnapshot(root).files:
         packer.add(found)
     tree = yield from open_index(digest)
     then, now = _contents(member.entry for member in tree.members()), _contents(packer.entries())

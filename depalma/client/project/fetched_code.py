@@ -23,14 +23,16 @@ def check_is_sent(directory: Path, root: Path | None) -> None:
     fetched = fetched_around(directory)
     if fetched is None or (root or Path()).resolve().is_relative_to(fetched):
         return
-    if root is None or not _is_in_snapshot(fetched, root.resolve()):
+    if root is None or not _is_sent_with_project(fetched, root.resolve()):
         raise ProjectError(
             f"{fetched} holds the code of an earlier job, and would not be sent with this one. "
             "To run that code, go to that directory and submit from there with --project ."
         )
 
 
-def _is_in_snapshot(directory: Path, root: Path) -> bool:
-    from depalma.client.project.snapshot import Snapshot
+def _is_sent_with_project(directory: Path, root: Path) -> bool:
+    from depalma.client.project.project_snapshot import ProjectSnapshot
 
-    return directory.is_relative_to(root) and any(root / found.name == directory for found in Snapshot(root).files)
+    return directory.is_relative_to(root) and any(
+        root / found.name == directory for found in ProjectSnapshot(root).files
+    )

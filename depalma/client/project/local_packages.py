@@ -22,8 +22,8 @@ from depalma.client.project.clean_copy import clean_copy
 from depalma.client.project.credentials import Credentials, server_of, without_login
 from depalma.client.project.lock import Package
 from depalma.client.project.pip_index import pip_index_variables
+from depalma.client.project.project_snapshot import ProjectSnapshot, files_of_package
 from depalma.client.project.request import ProjectError
-from depalma.client.project.snapshot import Snapshot, files_of_package
 from depalma.files.package_files import PackageProblem, run_tool, uv_program
 from depalma.files.walker import walk
 from depalma.model.projects import BuildSettings
@@ -129,7 +129,7 @@ class LocalPackages:
 
     def _keep_products_of_copy(self, copy: Path, times_before: dict[str, int], directory: Path) -> None:
         """Keeps what an editable installation has written beside the source. Modules count even if they are ignored."""
-        not_ignored = {found.name for found in Snapshot(copy).files}
+        not_ignored = {found.name for found in ProjectSnapshot(copy).files}
         for found in walk(str(copy), lambda name, _: name == "build" or name.startswith(".")):
             is_written = times_before.get(found.name) != found.status.st_mtime_ns and os.path.isfile(found.path)
             if is_written and (found.name in not_ignored or found.name.endswith(_MODULE_SUFFIXES)):

@@ -20,8 +20,8 @@ from depalma.client.project.cache import CacheEntry, Delivery, OwnPackage, Resol
 from depalma.client.project.credentials import holds_password
 from depalma.client.project.fetched_code import check_is_sent
 from depalma.client.project.products import fetched_packages, fetched_products, list_of, products_at
+from depalma.client.project.project_snapshot import ProjectSnapshot, git_facts, left_out_line
 from depalma.client.project.request import ProjectError, ProjectRequest
-from depalma.client.project.snapshot import Snapshot, git_facts, left_out_line
 from depalma.client.transfer_bar import TransferBar
 from depalma.client.trees import upload_tree
 from depalma.errors import ArchiveError, Rejected
@@ -54,7 +54,7 @@ class SentProject:
         self._request = request
         self._cluster = cluster
         self._resolution: Resolution | None = None
-        self._snapshots: dict[Path, Snapshot] = {}
+        self._snapshots: dict[Path, ProjectSnapshot] = {}
         self.project = Project(name=_printable(os.path.basename(request.root)), interpreter=request.interpreter)
         try:
             self._send()
@@ -70,7 +70,7 @@ class SentProject:
         if self._resolution is not None and not self._resolution.is_current():
             return False
         try:
-            return all(_stamps(Snapshot(root)) == _stamps(known) for root, known in self._snapshots.items())
+            return all(_stamps(ProjectSnapshot(root)) == _stamps(known) for root, known in self._snapshots.items())
         except OSError:
             return False
 
@@ -112,7 +112,7 @@ class SentProject:
     # ------------------------------------------------------------ the source
 
     def _files_of(self, directory: Path) -> list[Found]:
-        snapshot = self._snapshots[directory] = Snapshot(directory)
+        snapshot = self._snapshots[directory] = ProjectSnapshot(directory)
         return list(snapshot.files)
 
     def _with_own_packages(self, files: list[Found], resolution: Resolution, entry: CacheEntry) -> list[Found]:
@@ -173,7 +173,7 @@ class SentProject:
                 self._cluster.tell(left_out_text("the snapshot", snapshot.special))
         # A compiled package from elsewhere is in no snapshot, but its build lacked the ignored files too.
         built = [Path(source.directory) for source in self._resolution.built_sources] if self._resolution else []
-        elsewhere = [Snapshot(one) for one in built if not any(map(one.is_relative_to, self._snapshots))]
+        elsewhere = [ProjectSnapshot(one) for one in built if not any(map(one.is_relative_to, self._snapshots))]
         line, told = (
             _printable(left_out_line([*self._snapshots.values(), *elsewhere])),
             entry.directory / "left-out-told",
@@ -259,7 +259,7 @@ def _moved(files: list[Found], place: str) -> list[Found]:
     return [found._replace(name=f"{place}/{found.name}") for found in files]
 
 
-def _stamps(snapshot: Snapshot) -> list[tuple[str, int, int, int]]:
+def _stamps(snapshot: ProjectSnapshot) -> list[tuple[str, int, int, int]]:
     return [(one.name, one.status.st_size, one.status.st_mtime_ns, one.status.st_ctime_ns) for one in snapshot.files]
 
 

@@ -95,7 +95,7 @@ def retry(session: CliSession, /, jobs: tuple[list[str], ...], **options: Any) -
 
     A job with a project runs its old snapshot. To take your edits, use `submit --like JOB --project .`.
     """
-    from depalma.client.old_snapshots import notes_on_edits
+    from depalma.client.outdated_projects import notes_on_edits
 
     fields = {"changes": _changes(session, jobs, options), "cancelled": True}
     why_not = "no task has failed; `submit --like` repeats a job, and with `--checkpoint DIR=job:N` goes on from it"

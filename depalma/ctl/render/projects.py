@@ -77,7 +77,7 @@ def missing_module_notes(session: CliSession, job: Mapping[str, Any]) -> list[st
 
 def _why_not_imported(module: str) -> str:
     """Explains the absence of a module whose top package is in the current directory."""
-    from depalma.client.project.snapshot import Snapshot
+    from depalma.client.project.project_snapshot import ProjectSnapshot
     from depalma.errors import ConfigError
 
     stem = module.replace(".", "/")
@@ -88,7 +88,7 @@ def _why_not_imported(module: str) -> str:
             "add that package to the project's dependencies"
         )
     try:
-        is_sent = any(found.name == path for found in Snapshot(Path.cwd()).files)
+        is_sent = any(found.name == path for found in ProjectSnapshot(Path.cwd()).files)
     except (ConfigError, OSError):
         return f"check that {path} is part of the project"
     if is_sent:

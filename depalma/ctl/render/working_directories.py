@@ -37,10 +37,12 @@ def place(cwd: str, submit_dir: str) -> str:
 
 def place_of(job: Row, directories: Row) -> str:
     """Returns where the tasks of a job run."""
-    return "a snapshot of its project" if _has_snapshot(job) else place(directories["cwd"], directories["submit_dir"])
+    return (
+        "a snapshot of its project" if _has_project_files(job) else place(directories["cwd"], directories["submit_dir"])
+    )
 
 
-def _has_snapshot(job: Row) -> bool:
+def _has_project_files(job: Row) -> bool:
     return "source" in ((job.get("asked") or {}).get("project") or {})
 
 
@@ -98,7 +100,7 @@ def notes(session: CliSession, job: Row, directories: Row | None) -> list[str]:
         lines.append(f"job {job['id']} ran in {SCRATCH} on {listed(hosts, limit=5)}, where {why}")
     is_scratch = hosts or not (directories["cwd"] or directories["submit_dir"])
     if is_scratch and failure and re.search(_MISSING_FILE, f"{failure.get('cause')}\n{failure.get('stderr')}"):
-        lines.append(_NOT_IN_SNAPSHOT if _has_snapshot(session.get(f"/v1/jobs/{job['id']}")) else _NOT_IN_SCRATCH)
+        lines.append(_NOT_IN_SNAPSHOT if _has_project_files(session.get(f"/v1/jobs/{job['id']}")) else _NOT_IN_SCRATCH)
     if directories.get("has_outputs"):  # This field and the next one came with 0.5.
         lines.append(f"get the output files with: depalmactl result {job['id']} --output DIR")
     if directories.get("has_checkpoint"):

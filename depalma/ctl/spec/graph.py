@@ -10,12 +10,12 @@ import msgspec
 from msgspec.structs import replace
 
 from depalma.client import submit_directory
-from depalma.client.calls import stored
 from depalma.client.graphs import GraphError, GraphFile, specs_of
 from depalma.client.job_fields import UPLOADED
 from depalma.client.named_jobs import spare_sources
 from depalma.client.project.client_projects import ClientProjects
 from depalma.client.specs import PreparedJob
+from depalma.client.submitting import stored
 from depalma.ctl.render.output import show_ids, show_value
 from depalma.ctl.render.text_format import clean, count
 from depalma.ctl.session import CliSession

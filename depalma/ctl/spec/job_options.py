@@ -98,8 +98,8 @@ def build_spec(
 
         spec["after"] = session.run(with_ids(spec["after"]))
     has_directory = any(options.get(name) for name in ("cwd", "in_scratch", "inputs", "data", "outputs", "scratch"))
-    has_snapshot = project is not None and project.source is not None
-    runs_here = not (has_directory or has_snapshot) and (script or submit_directory.is_program_here(argv))
+    has_project_files = project is not None and project.source is not None
+    runs_here = not (has_directory or has_project_files) and (script or submit_directory.is_program_here(argv))
     if "checkpoint" in spec and (runs_here or "cwd" in spec):
         click.echo(_RUNS_IN_SCRATCH if runs_here else _NOT_BELOW_CWD, err=True)
     elif runs_here:

@@ -96,7 +96,7 @@ def find_earlier(session: CliSession, like: str) -> Earlier:
 
 def post_copy(session: CliSession, earlier: Earlier, changes: dict[str, Any], command: Command | None) -> int:
     """Submits the copy, says if it lacks the user's edits, and returns its id."""
-    from depalma.client.old_snapshots import notes_on_edits
+    from depalma.client.outdated_projects import notes_on_edits
 
     warn_of_unknown_places(session, [changes])
     job = earlier.job["id"]

@@ -10,7 +10,7 @@ from __future__ import annotations
 import msgspec
 
 from depalma import errors
-from depalma.state.commands.base import Command
+from depalma.state.commands.base import LogCommand
 from depalma.state.commands.code import AckCode, AddCode, AppendCode, FailCode, LagCode
 from depalma.state.commands.data_sets import AddDataSet, RemoveDataSet
 from depalma.state.commands.environments import FailQueuedTasks, NoteEnvironments
@@ -56,7 +56,7 @@ from depalma.state.commands.jobs import (
     SuspendJobs,
 )
 from depalma.state.commands.masters import ChangeMasters, RaiseFeatureLevel
-from depalma.state.commands.outcomes import Applied, AssignOutcome, CommandRejected, FinishOutcome
+from depalma.state.commands.outcomes import Applied, AssignOutcome, FinishOutcome, LogCommandRejected
 from depalma.state.commands.schedules import AddSchedule, RemoveSchedule, TickSchedule
 from depalma.state.commands.scheduling_policy import SetLimit, SetQuota, SetSchedulingPolicy, SetShare
 from depalma.state.commands.storage import AwaitRoom, SetStorageHolds
@@ -108,7 +108,7 @@ __all__ = [
     "AddUser",
     "AddWebhook",
     "AdoptCheckpoints",
-    "AnyCommand",
+    "AnyLogCommand",
     "AppendCode",
     "Applied",
     "AssignGang",
@@ -120,8 +120,6 @@ __all__ = [
     "CancelTasks",
     "ChangeMasters",
     "CloseJob",
-    "Command",
-    "CommandRejected",
     "CommitCheckpoint",
     "DeliverWebhooks",
     "DrainHost",
@@ -140,6 +138,8 @@ __all__ = [
     "InviteHost",
     "JoinHost",
     "LagCode",
+    "LogCommand",
+    "LogCommandRejected",
     "LoseAttempts",
     "NoteCards",
     "NoteCopies",
@@ -192,7 +192,7 @@ __all__ = [
     "encode",
 ]
 
-AnyCommand = (
+AnyLogCommand = (
     SubmitJob
     | SubmitGraph
     | AddTasks
@@ -281,10 +281,10 @@ AnyCommand = (
 )
 
 _encoder = msgspec.msgpack.Encoder()
-_decoder: msgspec.msgpack.Decoder[AnyCommand] = msgspec.msgpack.Decoder(AnyCommand)
+_decoder: msgspec.msgpack.Decoder[AnyLogCommand] = msgspec.msgpack.Decoder(AnyLogCommand)
 
 
-def encode(command: AnyCommand) -> bytes:
+def encode(command: AnyLogCommand) -> bytes:
     """Returns the bytes that go into the log. Errors: errors.Rejected, for a number that it cannot hold."""
     try:
         return _encoder.encode(command)
@@ -302,6 +302,6 @@ def _is_too_large(value: object) -> bool:
     return False
 
 
-def decode(data: bytes) -> AnyCommand:
+def decode(data: bytes) -> AnyLogCommand:
     """Returns the command. Errors: msgspec.ValidationError for an unknown kind or a malformed value."""
     return _decoder.decode(data)

@@ -9,7 +9,7 @@ from msgspec import Struct
 from depalma.model.features import LEVEL_0_1
 
 
-class Command(Struct, frozen=True, array_like=True, gc=False):
+class LogCommand(Struct, frozen=True, array_like=True, gc=False):
     """Base of all commands."""
 
     #: The feature level that introduced this kind of command. A master of a lower level stops when it reads one.

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from depalma.model.features import Capability
-from depalma.state.commands.base import Command
+from depalma.state.commands.base import LogCommand
 
 
-class AddCode(Command, frozen=True, tag="code.add"):
+class AddCode(LogCommand, frozen=True, tag="code.add"):
     """Appends to the code log; the blob is on a majority of masters already. Answers Applied(code index)."""
 
     request: str
@@ -18,7 +18,7 @@ class AddCode(Command, frozen=True, tag="code.add"):
     at: float
 
 
-class AppendCode(Command, frozen=True, tag="code.append"):
+class AppendCode(LogCommand, frozen=True, tag="code.append"):
     """Appends an entry of any kind (see `code_tree.CodeEntry`), or, with `rollback_of`, one that repeats an earlier
     tree. Plain modules and directories go as AddCode, which older masters know. Answers Applied(code index)."""
 
@@ -36,11 +36,11 @@ class AppendCode(Command, frozen=True, tag="code.append"):
     chunked: str = ""
 
     def needed_level(self) -> int:
-        """See `Command`."""
+        """See `LogCommand`."""
         return Capability.CHUNKED_BLOBS if self.chunked else self.since
 
 
-class AckCode(Command, frozen=True, tag="code.ack"):
+class AckCode(LogCommand, frozen=True, tag="code.ack"):
     """A host has the tree of `index` on its disk. `signature`: HMAC over host, index and tree digest."""
 
     host: str
@@ -53,7 +53,7 @@ class AckCode(Command, frozen=True, tag="code.ack"):
     output: str = ""  #: its last lines
 
 
-class FailCode(Command, frozen=True, tag="code.fail"):
+class FailCode(LogCommand, frozen=True, tag="code.fail"):
     """A host could not apply entry `index`, for this reason; it may try again."""
 
     host: str
@@ -65,7 +65,7 @@ class FailCode(Command, frozen=True, tag="code.fail"):
     output: str = ""
 
 
-class LagCode(Command, frozen=True, tag="code.lag"):
+class LagCode(LogCommand, frozen=True, tag="code.lag"):
     """A connected host has stayed at code index `index` for too long: it lags, or is kicked out."""
 
     host: str

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from depalma.model import Payload
 from depalma.model.features import Capability
-from depalma.state.commands.base import Command
+from depalma.state.commands.base import LogCommand
 
 
-class AddDataSet(Command, frozen=True, tag="data.add"):
+class AddDataSet(LogCommand, frozen=True, tag="data.add"):
     """Makes a stored tree the next version of a data set, unless it is the newest already. Answers Applied(version)."""
 
     since = Capability.DATA_SETS
@@ -23,7 +23,7 @@ class AddDataSet(Command, frozen=True, tag="data.add"):
     at: float
 
 
-class RemoveDataSet(Command, frozen=True, tag="data.remove"):
+class RemoveDataSet(LogCommand, frozen=True, tag="data.remove"):
     """Removes a data set. Jobs and schedules keep the versions that they have."""
 
     since = Capability.DATA_SETS

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from depalma.model.features import Capability
-from depalma.state.commands.base import Command
+from depalma.state.commands.base import LogCommand
 
 
-class NoteEnvironments(Command, frozen=True, tag="host.note_environments"):
+class NoteEnvironments(LogCommand, frozen=True, tag="host.note_environments"):
     """All environments that a host has, and that it is installing, by their keys (model/environments.py)."""
 
     since = Capability.PROJECTS
@@ -18,7 +18,7 @@ class NoteEnvironments(Command, frozen=True, tag="host.note_environments"):
     at: float
 
 
-class FailQueuedTasks(Command, frozen=True, tag="task.fail_queued"):
+class FailQueuedTasks(LogCommand, frozen=True, tag="task.fail_queued"):
     """Fails the tasks that these jobs have in the queue, without an attempt or a retry: no host can run them."""
 
     since = Capability.PROJECTS

@@ -10,10 +10,10 @@ from depalma.model import AttemptRef, HostFacts
 from depalma.model.cards import Card
 from depalma.model.characters import has_recent_characters
 from depalma.model.features import Capability
-from depalma.state.commands.base import Command
+from depalma.state.commands.base import LogCommand
 
 
-class AddHost(Command, frozen=True, tag="host.add"):
+class AddHost(LogCommand, frozen=True, tag="host.add"):
     """Makes a host known. `from_file`: the cluster file lists it (before there was this field, all were of it); such a
     one is refused if it was removed since. Refused if the name is taken."""
 
@@ -29,7 +29,7 @@ class AddHost(Command, frozen=True, tag="host.add"):
     resources: dict[str, int] = msgspec.field(default_factory=dict)
 
 
-class HostUp(Command, frozen=True, tag="host.up"):
+class HostUp(LogCommand, frozen=True, tag="host.up"):
     """An agent process (`incarnation`) of the host is connected. Attempts of an earlier one are lost, but for those
     that are `unreported`: they ended, or it has taken them over. `code_index` is what the agent has (its directory may
     have been wiped): it lowers what was acknowledged, never raises it; -1 = not said. Answers Applied(attempts
@@ -43,7 +43,7 @@ class HostUp(Command, frozen=True, tag="host.up"):
     unreported: tuple[AttemptRef, ...] = ()
 
 
-class HostSuspect(Command, frozen=True, tag="host.suspect"):
+class HostSuspect(LogCommand, frozen=True, tag="host.suspect"):
     """The host went silent, or is unhealthy (model/health.py): no new work, its tasks stay."""
 
     host: str
@@ -52,7 +52,7 @@ class HostSuspect(Command, frozen=True, tag="host.suspect"):
     at: float
 
 
-class HostRecovered(Command, frozen=True, tag="host.recovered"):
+class HostRecovered(LogCommand, frozen=True, tag="host.recovered"):
     """A suspect host was heard again in time or is healthy again, with the same incarnation: nothing was lost."""
 
     host: str
@@ -60,7 +60,7 @@ class HostRecovered(Command, frozen=True, tag="host.recovered"):
     at: float
 
 
-class HostLost(Command, frozen=True, tag="host.lost"):
+class HostLost(LogCommand, frozen=True, tag="host.lost"):
     """Lease and margin are over, or its monitor said that everything is dead: its tasks run elsewhere."""
 
     host: str
@@ -69,7 +69,7 @@ class HostLost(Command, frozen=True, tag="host.lost"):
     at: float
 
 
-class ExtendLeases(Command, frozen=True, tag="task.extend_leases"):
+class ExtendLeases(LogCommand, frozen=True, tag="task.extend_leases"):
     """These attempts may go on for so many seconds after their host's last heartbeat."""
 
     since = Capability.ATTEMPT_LEASES
@@ -80,7 +80,7 @@ class ExtendLeases(Command, frozen=True, tag="task.extend_leases"):
     at: float
 
 
-class LoseAttempts(Command, frozen=True, tag="task.lose"):
+class LoseAttempts(LogCommand, frozen=True, tag="task.lose"):
     """These attempts are dead and run elsewhere, while others of their host may still live."""
 
     since = Capability.ATTEMPT_LEASES
@@ -92,7 +92,7 @@ class LoseAttempts(Command, frozen=True, tag="task.lose"):
     at: float
 
 
-class SetHost(Command, frozen=True, tag="host.set"):
+class SetHost(LogCommand, frozen=True, tag="host.set"):
     """Changes what is given of a host; None leaves as it is. `labels` are set, `drop_labels` removed; of `resources`
     those named are set, 0 removes one. What runs there stays."""
 
@@ -108,7 +108,7 @@ class SetHost(Command, frozen=True, tag="host.set"):
     resources: dict[str, int] = msgspec.field(default_factory=dict)
 
 
-class RemoveHost(Command, frozen=True, tag="host.remove"):
+class RemoveHost(LogCommand, frozen=True, tag="host.remove"):
     """Takes a host off the list. Refused while attempts live there; with `force` it gets no more work and is gone as
     soon as none of them can live any more (its agent's word, or HostLost). Answers Applied(attempts it waits for)."""
 
@@ -119,7 +119,7 @@ class RemoveHost(Command, frozen=True, tag="host.remove"):
     by: str = ""
 
 
-class DrainHost(Command, frozen=True, tag="host.drain"):
+class DrainHost(LogCommand, frozen=True, tag="host.drain"):
     """The host gets no new work until UndrainHost. `deadline_at`: then what still runs there is moved; None = never.
     Said again, it changes deadline and reason. Answers Applied(attempts that live there)."""
 
@@ -132,11 +132,11 @@ class DrainHost(Command, frozen=True, tag="host.drain"):
     awaits_copies: bool = False  #: it keeps data that has too few copies elsewhere: the drain lasts until NoteCopies
 
     def needed_level(self) -> int:
-        """See `Command`."""
+        """See `LogCommand`."""
         return Capability.COPIES_ON_HOSTS if self.awaits_copies else self.since
 
 
-class NoteCopies(Command, frozen=True, tag="host.note_copies"):
+class NoteCopies(LogCommand, frozen=True, tag="host.note_copies"):
     """No data depends any more on a host whose drain began at `drain_at`."""
 
     since: ClassVar[int] = Capability.COPIES_ON_HOSTS
@@ -146,7 +146,7 @@ class NoteCopies(Command, frozen=True, tag="host.note_copies"):
     at: float
 
 
-class UndrainHost(Command, frozen=True, tag="host.undrain"):
+class UndrainHost(LogCommand, frozen=True, tag="host.undrain"):
     """The host gets work again."""
 
     request: str
@@ -154,7 +154,7 @@ class UndrainHost(Command, frozen=True, tag="host.undrain"):
     at: float
 
 
-class SetOwner(Command, frozen=True, tag="host.set_owner"):
+class SetOwner(LogCommand, frozen=True, tag="host.set_owner"):
     """Changes what the owner of a host allows: fields of OwnerPolicy by name, the others stay; with `anew` those have
     their defaults. `from_file`: the cluster file says so; refused if anybody has said so before."""
 
@@ -166,11 +166,11 @@ class SetOwner(Command, frozen=True, tag="host.set_owner"):
     from_file: bool = False
 
     def needed_level(self) -> int:
-        """See `Command`. Among the changes, `keep_gpus` names the cards that are kept out."""
+        """See `LogCommand`. Among the changes, `keep_gpus` names the cards that are kept out."""
         return Capability.GPU_CARDS if "keep_gpus" in self.changes else self.since
 
 
-class NoteOwner(Command, frozen=True, tag="host.note_owner"):
+class NoteOwner(LogCommand, frozen=True, tag="host.note_owner"):
     """The owner of a host uses it (`reason`), or does not any more (empty); how far its tasks were evicted."""
 
     host: str
@@ -181,7 +181,7 @@ class NoteOwner(Command, frozen=True, tag="host.note_owner"):
     at: float
 
 
-class NoteCards(Command, frozen=True, tag="host.note_cards"):
+class NoteCards(LogCommand, frozen=True, tag="host.note_cards"):
     """All GPUs that the agent of a host has found."""
 
     since = Capability.GPU_CARDS
@@ -192,7 +192,7 @@ class NoteCards(Command, frozen=True, tag="host.note_cards"):
     at: float
 
     def needed_level(self) -> int:
-        """See `Command`. Whether a master before 0.6 accepts recent characters depends on its Python."""
+        """See `LogCommand`. Whether a master before 0.6 accepts recent characters depends on its Python."""
         if any(card.driver is not None for card in self.cards):
             return Capability.DRIVER_FACTS
         if any(has_recent_characters(card.uuid + card.model) for card in self.cards):
@@ -200,7 +200,7 @@ class NoteCards(Command, frozen=True, tag="host.note_cards"):
         return self.since
 
 
-class InviteHost(Command, frozen=True, tag="host.invite"):
+class InviteHost(LogCommand, frozen=True, tag="host.invite"):
     """Lets a machine that knows the secret join as this host, once, until it expires. The log has the hash only."""
 
     request: str
@@ -211,7 +211,7 @@ class InviteHost(Command, frozen=True, tag="host.invite"):
     by: str = ""
 
 
-class JoinHost(Command, frozen=True, tag="host.join"):
+class JoinHost(LogCommand, frozen=True, tag="host.join"):
     """Uses an invitation; `request` is the joining machine's own, and needed."""
 
     request: str
@@ -220,7 +220,7 @@ class JoinHost(Command, frozen=True, tag="host.join"):
     at: float
 
 
-class RevokeHost(Command, frozen=True, tag="host.revoke"):
+class RevokeHost(LogCommand, frozen=True, tag="host.revoke"):
     """Ends the credentials of a host for good, and removes it by force if it is there. `token_hash`: of the agents'
     common token, if that ends too. Answers Applied(1 if it did)."""
 
@@ -232,7 +232,7 @@ class RevokeHost(Command, frozen=True, tag="host.revoke"):
     at: float
 
 
-class SetGroup(Command, frozen=True, tag="group.set"):
+class SetGroup(LogCommand, frozen=True, tag="group.set"):
     """The group has exactly these hosts from now on."""
 
     request: str
@@ -241,7 +241,7 @@ class SetGroup(Command, frozen=True, tag="group.set"):
     at: float
 
 
-class AddToGroup(Command, frozen=True, tag="group.add"):
+class AddToGroup(LogCommand, frozen=True, tag="group.add"):
     """The group has these hosts, too."""
 
     request: str
@@ -250,7 +250,7 @@ class AddToGroup(Command, frozen=True, tag="group.add"):
     at: float
 
 
-class RemoveGroup(Command, frozen=True, tag="group.remove"):
+class RemoveGroup(LogCommand, frozen=True, tag="group.remove"):
     """Takes hosts out of the group, all of them when none is named. Refused, unless `force`, when it would be left
     without any host while a job with queued tasks names it."""
 

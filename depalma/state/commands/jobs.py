@@ -7,10 +7,10 @@ from depalma.model.features import Capability
 from depalma.model.job_changes import JobChanges
 from depalma.model.jobs import submission_level
 from depalma.model.sources import SourceGroup
-from depalma.state.commands.base import Command
+from depalma.state.commands.base import LogCommand
 
 
-class SubmitJob(Command, frozen=True, tag="job.submit"):
+class SubmitJob(LogCommand, frozen=True, tag="job.submit"):
     """Creates a job. Answers Applied(job id)."""
 
     request: str
@@ -18,11 +18,11 @@ class SubmitJob(Command, frozen=True, tag="job.submit"):
     at: float
 
     def needed_level(self) -> int:
-        """See `Command`."""
+        """See `LogCommand`."""
         return submission_level(self.spec)
 
 
-class SubmitGraph(Command, frozen=True, tag="job.submit_graph"):
+class SubmitGraph(LogCommand, frozen=True, tag="job.submit_graph"):
     """Creates jobs that wait for each other (`after` with a negative number names one of them), all or none.
     Answers Applied(their ids, in order)."""
 
@@ -31,11 +31,11 @@ class SubmitGraph(Command, frozen=True, tag="job.submit_graph"):
     at: float
 
     def needed_level(self) -> int:
-        """See `Command`."""
+        """See `LogCommand`."""
         return max(map(submission_level, self.specs), default=self.since)
 
 
-class AddTasks(Command, frozen=True, tag="job.add_tasks"):
+class AddTasks(LogCommand, frozen=True, tag="job.add_tasks"):
     """Adds `count` tasks with packed `arguments` to an open job. Answers Applied(index of the first one)."""
 
     request: str
@@ -46,11 +46,11 @@ class AddTasks(Command, frozen=True, tag="job.add_tasks"):
     sources: tuple[SourceGroup, ...] = ()
 
     def needed_level(self) -> int:
-        """See `Command`."""
+        """See `LogCommand`."""
         return Capability.RESULTS_AS_INPUTS if self.sources else self.since
 
 
-class CloseJob(Command, frozen=True, tag="job.close"):
+class CloseJob(LogCommand, frozen=True, tag="job.close"):
     """No more tasks will be added; the job ends when its tasks have."""
 
     request: str
@@ -58,7 +58,7 @@ class CloseJob(Command, frozen=True, tag="job.close"):
     at: float
 
 
-class HoldJobs(Command, frozen=True, tag="job.hold"):
+class HoldJobs(LogCommand, frozen=True, tag="job.hold"):
     """No further task of them is handed out until ReleaseJobs; what is on a host goes on. Answers Applied(jobs that
     are held now and were not)."""
 
@@ -68,7 +68,7 @@ class HoldJobs(Command, frozen=True, tag="job.hold"):
     by: str = ""
 
 
-class ReleaseJobs(Command, frozen=True, tag="job.release"):
+class ReleaseJobs(LogCommand, frozen=True, tag="job.release"):
     """Ends HoldJobs, and `hold` of a submission. Answers Applied(jobs that were held)."""
 
     request: str
@@ -77,7 +77,7 @@ class ReleaseJobs(Command, frozen=True, tag="job.release"):
     by: str = ""
 
 
-class SuspendJobs(Command, frozen=True, tag="job.suspend"):
+class SuspendJobs(LogCommand, frozen=True, tag="job.suspend"):
     """Nothing of them begins until ResumeJobs, and what is on a host stands still there. Answers Applied(jobs that are
     suspended now and were not)."""
 
@@ -88,7 +88,7 @@ class SuspendJobs(Command, frozen=True, tag="job.suspend"):
     reason: str = ""
 
 
-class ResumeJobs(Command, frozen=True, tag="job.resume"):
+class ResumeJobs(LogCommand, frozen=True, tag="job.resume"):
     """Ends SuspendJobs: what was stopped goes on. Answers Applied(jobs that were suspended)."""
 
     request: str
@@ -97,7 +97,7 @@ class ResumeJobs(Command, frozen=True, tag="job.resume"):
     by: str = ""
 
 
-class RetryJobs(Command, frozen=True, tag="job.retry"):
+class RetryJobs(LogCommand, frozen=True, tag="job.retry"):
     """Queues the tasks that failed, timed out or were lost again, with all of their retries. A job that had ended is
     live again. Answers Applied(jobs that had such tasks)."""
 
@@ -109,7 +109,7 @@ class RetryJobs(Command, frozen=True, tag="job.retry"):
     cancelled: bool = False  #: a cancelled job runs again too, instead of being refused
 
     def needed_level(self) -> int:
-        """See `Command`."""
+        """See `LogCommand`."""
         if self.changes:
             return self.changes.needed_level()
         return Capability.JOB_CHANGES if self.cancelled else self.since
@@ -122,7 +122,7 @@ class RetryWithDependents(RetryJobs, frozen=True, tag="job.retry_with_dependents
     since = Capability.RETRY_OF_DEPENDENTS
 
 
-class SetJobs(Command, frozen=True, tag="job.set"):
+class SetJobs(LogCommand, frozen=True, tag="job.set"):
     """Changes what is given of jobs that live; None leaves as it is. What is on a host stays there. Answers
     Applied(jobs that live). A change of `keep` alone also applies to jobs that have ended."""
 
@@ -136,11 +136,11 @@ class SetJobs(Command, frozen=True, tag="job.set"):
     changes: JobChanges | None = None
 
     def needed_level(self) -> int:
-        """See `Command`."""
+        """See `LogCommand`."""
         return self.changes.needed_level() if self.changes else self.since
 
 
-class CancelJobs(Command, frozen=True, tag="job.cancel"):
+class CancelJobs(LogCommand, frozen=True, tag="job.cancel"):
     """Queued tasks are cancelled now, those on a host are to be killed there. Answers Applied(jobs that were live)."""
 
     request: str
@@ -149,7 +149,7 @@ class CancelJobs(Command, frozen=True, tag="job.cancel"):
     by: str = ""
 
 
-class CancelTasks(Command, frozen=True, tag="task.cancel"):
+class CancelTasks(LogCommand, frozen=True, tag="task.cancel"):
     """The same for single tasks, each with its gang. Answers Applied(places in `tasks` of those that had ended): the
     answer is kept for an hour, and these are few."""
 
@@ -161,7 +161,7 @@ class CancelTasks(Command, frozen=True, tag="task.cancel"):
     by: str = ""
 
 
-class RemoveJobs(Command, frozen=True, tag="job.remove"):
+class RemoveJobs(LogCommand, frozen=True, tag="job.remove"):
     """Frees the files, results and checkpoints of ended jobs. Answers Applied(those that were not removed before)."""
 
     since = Capability.JOB_REMOVAL
@@ -172,7 +172,7 @@ class RemoveJobs(Command, frozen=True, tag="job.remove"):
     by: str = ""
 
 
-class ForgetJobs(Command, frozen=True, tag="job.forget"):
+class ForgetJobs(LogCommand, frozen=True, tag="job.forget"):
     """Drops finished jobs that the leader has chosen. Never drops a live or a kept one."""
 
     jobs: tuple[int, ...]
@@ -180,11 +180,11 @@ class ForgetJobs(Command, frozen=True, tag="job.forget"):
     reason: str = ""  #: why results go that would have lasted; each job then gets an event
 
     def needed_level(self) -> int:
-        """See `Command`."""
+        """See `LogCommand`."""
         return Capability.LASTING_RESULTS if self.reason else self.since
 
 
-class PassTime(Command, frozen=True, tag="time.pass"):
+class PassTime(LogCommand, frozen=True, tag="time.pass"):
     """It is `at` for the leader: what was to happen until then happens (a back-off or a start deadline is over), at
     most `limit` of it. Answers Applied(how much did)."""
 

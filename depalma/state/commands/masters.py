@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from depalma.model import MasterAddress
 from depalma.model.features import Capability
-from depalma.state.commands.base import Command
+from depalma.state.commands.base import LogCommand
 
 
-class ChangeMasters(Command, frozen=True, tag="master.change"):
+class ChangeMasters(LogCommand, frozen=True, tag="master.change"):
     """These are the masters from now on. Carried by the log entry that makes it so."""
 
     request: str
@@ -16,7 +16,7 @@ class ChangeMasters(Command, frozen=True, tag="master.change"):
     by: str = ""
 
 
-class RaiseFeatureLevel(Command, frozen=True, tag="cluster.raise_level"):
+class RaiseFeatureLevel(LogCommand, frozen=True, tag="cluster.raise_level"):
     """All of `masters` have said that they have this level. Refused if the cluster has another master by now."""
 
     since = Capability.RECORDED_LEVEL

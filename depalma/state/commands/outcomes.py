@@ -14,7 +14,7 @@ class Applied(Struct, frozen=True, gc=False):
     version: int = 0
 
 
-class CommandRejected(Struct, frozen=True, gc=False):
+class LogCommandRejected(Struct, frozen=True, gc=False):
     """The command was refused and changed nothing."""
 
     code: str

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from depalma.model import JobSpec
 from depalma.model.jobs import submission_level
-from depalma.state.commands.base import Command
+from depalma.state.commands.base import LogCommand
 
 
-class AddSchedule(Command, frozen=True, tag="schedule.add"):
+class AddSchedule(LogCommand, frozen=True, tag="schedule.add"):
     """A job of this spec is to be submitted at each tick of `cron` in the time zone `zone`, first at `first_at` (which
     the proposer computes: the state knows no time zones). Refused if the name is taken. See `schedule.Schedule`."""
 
@@ -23,11 +23,11 @@ class AddSchedule(Command, frozen=True, tag="schedule.add"):
     by: str = ""
 
     def needed_level(self) -> int:
-        """See `Command`."""
+        """See `LogCommand`."""
         return submission_level(self.spec)
 
 
-class RemoveSchedule(Command, frozen=True, tag="schedule.remove"):
+class RemoveSchedule(LogCommand, frozen=True, tag="schedule.remove"):
     """No more jobs of it; those that are there stay."""
 
     request: str
@@ -35,7 +35,7 @@ class RemoveSchedule(Command, frozen=True, tag="schedule.remove"):
     at: float
 
 
-class TickSchedule(Command, frozen=True, tag="schedule.tick"):
+class TickSchedule(LogCommand, frozen=True, tag="schedule.tick"):
     """The tick `tick_at` of a schedule has come, and the next one is `next_at`. Refused unless `tick_at` is the one
     that is awaited, so each tick happens once. `run`: whether it makes a job. Answers Applied(job id, or None)."""
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from depalma.model.features import Capability
 from depalma.model.storage import STORAGE
-from depalma.state.commands.base import Command
+from depalma.state.commands.base import LogCommand
 
 
-class SetLimit(Command, frozen=True, tag="order.limit"):
+class SetLimit(LogCommand, frozen=True, tag="order.limit"):
     """At most `limit` tasks of a tag, a user (`*`: each without one) or a group are on hosts at once; None
     removes the limit. What is on hosts stays there."""
 
@@ -18,7 +18,7 @@ class SetLimit(Command, frozen=True, tag="order.limit"):
     at: float
 
 
-class SetQuota(Command, frozen=True, tag="order.quota"):
+class SetQuota(LogCommand, frozen=True, tag="order.quota"):
     """The tasks of a tag, a user (`*`: each without one) or a group take at most so much at once of
     `slots`, `gpus`, `memory_bytes` and resources; None removes the quota. What is on hosts stays there."""
 
@@ -33,7 +33,7 @@ class SetQuota(Command, frozen=True, tag="order.quota"):
         return Capability.STORAGE_QUOTAS if STORAGE in (self.most or ()) else self.since
 
 
-class SetShare(Command, frozen=True, tag="order.share"):
+class SetShare(LogCommand, frozen=True, tag="order.share"):
     """Within a priority, users get slots in proportion to their weights (1 unless it is set)."""
 
     request: str
@@ -42,7 +42,7 @@ class SetShare(Command, frozen=True, tag="order.share"):
     at: float
 
 
-class SetSchedulingPolicy(Command, frozen=True, tag="order.set"):
+class SetSchedulingPolicy(LogCommand, frozen=True, tag="order.set"):
     """How fast usage is forgotten, and after how long a priority that got nothing gets a task (0 = never). None leaves
     as it is."""
 

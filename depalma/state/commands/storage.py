@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from depalma.model import AttemptRef
 from depalma.model.features import Capability
-from depalma.state.commands.base import Command
+from depalma.state.commands.base import LogCommand
 
 
-class AwaitRoom(Command, frozen=True, tag="task.await_room"):
+class AwaitRoom(LogCommand, frozen=True, tag="task.await_room"):
     """These attempts have ended, and wait on their host for room in the store. They take nothing else any more."""
 
     since = Capability.STORAGE_HOLDS
@@ -19,7 +19,7 @@ class AwaitRoom(Command, frozen=True, tag="task.await_room"):
     outcomes: tuple[str, ...] = ()  #: how each of the `tasks` has ended
 
 
-class SetStorageHolds(Command, frozen=True, tag="order.hold_for_storage"):
+class SetStorageHolds(LogCommand, frozen=True, tag="order.hold_for_storage"):
     """Replaces all holds. Each has the fields of a `StorageHold`."""
 
     since = Capability.STORAGE_HOLDS

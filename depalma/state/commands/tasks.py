@@ -8,10 +8,10 @@ from depalma.model import AttemptRef, Report
 from depalma.model.checkpoints import Checkpoint, CommitWarning
 from depalma.model.features import Capability
 from depalma.model.restores import CommitNote
-from depalma.state.commands.base import Command
+from depalma.state.commands.base import LogCommand
 
 
-class AssignTasks(Command, frozen=True, tag="task.assign"):
+class AssignTasks(LogCommand, frozen=True, tag="task.assign"):
     """Gives queued tasks to a host. Answers Applied(AssignOutcome). `term` is the proposing leader's."""
 
     term: int
@@ -26,7 +26,7 @@ class AssignTasks(Command, frozen=True, tag="task.assign"):
     worker: AttemptRef | None = None  #: the kept worker that is to run them; since 0.4
 
 
-class AssignGang(Command, frozen=True, tag="task.assign_gang"):
+class AssignGang(LogCommand, frozen=True, tag="task.assign_gang"):
     """Gives all members of a gang to hosts, or none. `parts`: host, its incarnation, and what it gets. Answers
     Applied(AssignOutcome). `term` is the proposing leader's."""
 
@@ -39,7 +39,7 @@ class AssignGang(Command, frozen=True, tag="task.assign_gang"):
     gpus: dict[str, tuple[tuple[int, ...], ...]] = msgspec.field(default_factory=dict)
 
 
-class AssignNested(Command, frozen=True, tag="task.assign_nested"):
+class AssignNested(LogCommand, frozen=True, tag="task.assign_nested"):
     """An assignment for which limits and quotas of slots do not count the tasks that wait for their own tasks.
     Proposed only while one of these is under a limit or a quota, and all masters know it."""
 
@@ -49,7 +49,7 @@ class AssignNested(Command, frozen=True, tag="task.assign_nested"):
     at: float
 
 
-class StartTasks(Command, frozen=True, tag="task.start"):
+class StartTasks(LogCommand, frozen=True, tag="task.start"):
     """Records that attempts run (proposed only for those that run longer than a moment)."""
 
     host: str
@@ -58,7 +58,7 @@ class StartTasks(Command, frozen=True, tag="task.start"):
     at: float
 
 
-class FinishTasks(Command, frozen=True, tag="task.finish"):
+class FinishTasks(LogCommand, frozen=True, tag="task.finish"):
     """Records outcomes. Answers Applied(FinishOutcome)."""
 
     host: str
@@ -67,7 +67,7 @@ class FinishTasks(Command, frozen=True, tag="task.finish"):
     at: float
 
 
-class ExecTask(Command, frozen=True, tag="task.visit"):
+class ExecTask(LogCommand, frozen=True, tag="task.visit"):
     """A user enters the running task `task` of a job (None: the only one that runs) with a command, or (no words) a
     shell. Nothing of the task changes: this is the record of it. Refused unless the task runs. Answers Applied(its
     attempt)."""
@@ -81,7 +81,7 @@ class ExecTask(Command, frozen=True, tag="task.visit"):
     tty: bool = False
 
 
-class CommitCheckpoint(Command, frozen=True, tag="task.checkpoint"):
+class CommitCheckpoint(LogCommand, frozen=True, tag="task.checkpoint"):
     """Records a checkpoint whose archive a majority has. Refused unless the attempt with this fence lives on the host.
     Repeating it changes only the warnings."""
 
@@ -95,7 +95,7 @@ class CommitCheckpoint(Command, frozen=True, tag="task.checkpoint"):
     warnings: tuple[CommitWarning, ...] = ()  #: about its files; they count from `Capability.CHECKPOINT_WARNINGS` on
 
 
-class AdoptCheckpoints(Command, frozen=True, tag="task.adopt_checkpoints"):
+class AdoptCheckpoints(LogCommand, frozen=True, tag="task.adopt_checkpoints"):
     """Gives a task and its gang the versions that were found after a restore."""
 
     since = Capability.COMMIT_NOTES
@@ -107,7 +107,7 @@ class AdoptCheckpoints(Command, frozen=True, tag="task.adopt_checkpoints"):
     at: float
 
 
-class RecomputeResult(Command, frozen=True, tag="task.recompute"):
+class RecomputeResult(LogCommand, frozen=True, tag="task.recompute"):
     """The result of this attempt was only on its host, and is lost: the task runs again. Repeating it changes
     nothing."""
 
@@ -117,7 +117,7 @@ class RecomputeResult(Command, frozen=True, tag="task.recompute"):
     at: float
 
 
-class RequeueTasks(Command, frozen=True, tag="task.requeue"):
+class RequeueTasks(LogCommand, frozen=True, tag="task.requeue"):
     """These tasks of a job (None: all) are to be ended and queued again if they are on a host, at no cost in retries.
     Answers Applied(how many are)."""
 
@@ -130,7 +130,7 @@ class RequeueTasks(Command, frozen=True, tag="task.requeue"):
     by: str = ""
 
 
-class RetireWorkers(Command, frozen=True, tag="worker.retire"):
+class RetireWorkers(LogCommand, frozen=True, tag="worker.retire"):
     """Those of these kept workers that are idle get no more calls. They keep what they hold until they are released."""
 
     since = Capability.KEPT_WORKERS
@@ -140,7 +140,7 @@ class RetireWorkers(Command, frozen=True, tag="worker.retire"):
     at: float
 
 
-class ReleaseWorkers(Command, frozen=True, tag="worker.release"):
+class ReleaseWorkers(LogCommand, frozen=True, tag="worker.release"):
     """The agent has confirmed that no process of these retired workers is left."""
 
     since = Capability.KEPT_WORKERS

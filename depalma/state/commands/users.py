@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from depalma.model.features import Capability
-from depalma.state.commands.base import Command
+from depalma.state.commands.base import LogCommand
 
 
-class AddUser(Command, frozen=True, tag="user.add"):
+class AddUser(LogCommand, frozen=True, tag="user.add"):
     """Adds a user with a first token. Answers Applied(the token's id, as a number)."""
 
     since = Capability.USERS
@@ -21,7 +21,7 @@ class AddUser(Command, frozen=True, tag="user.add"):
     at: float
 
 
-class SetUser(Command, frozen=True, tag="user.set"):
+class SetUser(LogCommand, frozen=True, tag="user.set"):
     """Changes what is given; None leaves as it is."""
 
     since = Capability.USERS
@@ -33,7 +33,7 @@ class SetUser(Command, frozen=True, tag="user.set"):
     submits_for: tuple[str, ...] | None = None
 
 
-class RemoveUser(Command, frozen=True, tag="user.remove"):
+class RemoveUser(LogCommand, frozen=True, tag="user.remove"):
     """Removes a user with all tokens. Jobs and schedules stay."""
 
     since = Capability.USERS
@@ -43,7 +43,7 @@ class RemoveUser(Command, frozen=True, tag="user.remove"):
     at: float
 
 
-class AddToken(Command, frozen=True, tag="user.token"):
+class AddToken(LogCommand, frozen=True, tag="user.token"):
     """Gives a user a further token. Answers Applied(its id, as a number)."""
 
     since = Capability.USERS
@@ -56,7 +56,7 @@ class AddToken(Command, frozen=True, tag="user.token"):
     at: float
 
 
-class RevokeTokens(Command, frozen=True, tag="user.revoke"):
+class RevokeTokens(LogCommand, frozen=True, tag="user.revoke"):
     """Ends one token of a user, or all. Answers Applied(their ids, as numbers)."""
 
     since = Capability.USERS
@@ -67,7 +67,7 @@ class RevokeTokens(Command, frozen=True, tag="user.revoke"):
     at: float
 
 
-class NoteTokenUses(Command, frozen=True, tag="user.note_uses"):
+class NoteTokenUses(LogCommand, frozen=True, tag="user.note_uses"):
     """When tokens were last used, by id. Unknown ones are skipped."""
 
     since = Capability.USERS
@@ -76,7 +76,7 @@ class NoteTokenUses(Command, frozen=True, tag="user.note_uses"):
     at: float
 
 
-class SetHostUser(Command, frozen=True, tag="host.set_person"):
+class SetHostUser(LogCommand, frozen=True, tag="host.set_person"):
     """Says whose workstation a host is; empty = nobody's."""
 
     since = Capability.USERS
@@ -87,7 +87,7 @@ class SetHostUser(Command, frozen=True, tag="host.set_person"):
     at: float
 
 
-class PauseHost(Command, frozen=True, tag="host.pause"):
+class PauseHost(LogCommand, frozen=True, tag="host.pause"):
     """The host evicts its tasks as if its owner were there, until a time or until UnpauseHost."""
 
     since = Capability.USERS
@@ -99,7 +99,7 @@ class PauseHost(Command, frozen=True, tag="host.pause"):
     by: str = ""
 
 
-class UnpauseHost(Command, frozen=True, tag="host.unpause"):
+class UnpauseHost(LogCommand, frozen=True, tag="host.unpause"):
     """Ends PauseHost."""
 
     since = Capability.USERS

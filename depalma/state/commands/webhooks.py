@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from depalma.model.features import Capability
-from depalma.state.commands.base import Command
+from depalma.state.commands.base import LogCommand
 
 
-class AddWebhook(Command, frozen=True, tag="webhook.add"):
+class AddWebhook(LogCommand, frozen=True, tag="webhook.add"):
     """From now on, events of these `kinds` (`job.finished`, `task.*`, `*`) go to `url`; of jobs, tags and users, where
     some are named, to those only. The latest `keep` of them are kept. `secret` signs what is sent."""
 
@@ -23,7 +23,7 @@ class AddWebhook(Command, frozen=True, tag="webhook.add"):
     by: str = ""
 
 
-class SetWebhook(Command, frozen=True, tag="webhook.set"):
+class SetWebhook(LogCommand, frozen=True, tag="webhook.set"):
     """Changes what is given of a webhook; None leaves as it is. Ids go on, and so does what was not delivered."""
 
     request: str
@@ -39,7 +39,7 @@ class SetWebhook(Command, frozen=True, tag="webhook.set"):
     by: str = ""
 
 
-class RemoveWebhook(Command, frozen=True, tag="webhook.remove"):
+class RemoveWebhook(LogCommand, frozen=True, tag="webhook.remove"):
     """Ends a webhook, with all that it has not delivered."""
 
     request: str
@@ -48,7 +48,7 @@ class RemoveWebhook(Command, frozen=True, tag="webhook.remove"):
     by: str = ""
 
 
-class ReplayWebhook(Command, frozen=True, tag="webhook.replay"):
+class ReplayWebhook(LogCommand, frozen=True, tag="webhook.replay"):
     """What comes next is `from_id`. Refused when that is no longer kept, and when it would leave out what was not
     delivered, unless `skip`. Answers Applied(how many ids are to be delivered)."""
 
@@ -60,7 +60,7 @@ class ReplayWebhook(Command, frozen=True, tag="webhook.replay"):
     by: str = ""
 
 
-class TryWebhook(Command, frozen=True, tag="webhook.test"):
+class TryWebhook(LogCommand, frozen=True, tag="webhook.test"):
     """Makes an event for this webhook only. Answers Applied(its id)."""
 
     request: str
@@ -69,7 +69,7 @@ class TryWebhook(Command, frozen=True, tag="webhook.test"):
     by: str = ""
 
 
-class DeliverWebhooks(Command, frozen=True, tag="webhook.deliver"):
+class DeliverWebhooks(LogCommand, frozen=True, tag="webhook.deliver"):
     """Records how far webhooks are: (name, epoch, last id that was delivered, what is wrong with the next one).
     Those whose epoch is another one (replayed, or made anew, meanwhile) stay as they are. Answers Applied(those that
     were recorded)."""
@@ -78,7 +78,7 @@ class DeliverWebhooks(Command, frozen=True, tag="webhook.deliver"):
     at: float
 
 
-class QueueMail(Command, frozen=True, tag="mail.queue"):
+class QueueMail(LogCommand, frozen=True, tag="mail.queue"):
     """From now on, the mail that jobs ask for is collected; warnings of time limits that are due by `at` are queued."""
 
     since = Capability.MAIL

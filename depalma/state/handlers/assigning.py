@@ -17,8 +17,8 @@ from depalma.state.commands import (
     AssignNested,
     AssignOutcome,
     AssignTasks,
-    CommandRejected,
     FinishOutcome,
+    LogCommandRejected,
     StartTasks,
 )
 from depalma.state.event_log import Detail
@@ -38,7 +38,7 @@ _MAX_REASON = 300
 _NO_REQUEST = ResourceRequest("", "", 0, 0)
 
 
-def assign_tasks(state: ClusterState, command: AssignTasks) -> Applied | CommandRejected:
+def assign_tasks(state: ClusterState, command: AssignTasks) -> Applied | LogCommandRejected:
     """Gives the tasks to the host, each if it is still queued, next in attempts, and allowed there."""
     if command.term < state.term:
         return _stale_term(state, command.term)
@@ -178,7 +178,7 @@ def _task_problem(job: Job, index: int, number: int) -> str:
     return "" if number == (history.last + 1 if history else 1) else "stale_attempt"
 
 
-def assign_gang(state: ClusterState, command: AssignGang) -> Applied | CommandRejected:
+def assign_gang(state: ClusterState, command: AssignGang) -> Applied | LogCommandRejected:
     """Gives each member to its host, if all may go where they are to."""
     if command.term < state.term:
         return _stale_term(state, command.term)
@@ -262,7 +262,7 @@ def _gpus_of_members(job: Job, host: Host, command: AssignGang, members: int) ->
     return chosen
 
 
-def assign_nested(state: ClusterState, command: AssignNested) -> Applied | CommandRejected:
+def assign_nested(state: ClusterState, command: AssignNested) -> Applied | LogCommandRejected:
     """Applies an assignment while the waiting tasks are taken out of what limits and quotas have counted."""
     waiting, inner = state.nested.waiting(state.jobs, state.hosts), replace(command.assignment, at=command.at)
 
@@ -278,11 +278,11 @@ def assign_nested(state: ClusterState, command: AssignNested) -> Applied | Comma
     return outcome
 
 
-def _stale_term(state: ClusterState, term: int) -> CommandRejected:
-    return CommandRejected("stale_term", f"assigned by a leader of term {term}, term {state.term} has begun")
+def _stale_term(state: ClusterState, term: int) -> LogCommandRejected:
+    return LogCommandRejected("stale_term", f"assigned by a leader of term {term}, term {state.term} has begun")
 
 
-def start_tasks(state: ClusterState, command: StartTasks) -> Applied | CommandRejected:
+def start_tasks(state: ClusterState, command: StartTasks) -> Applied | LogCommandRejected:
     """Records that attempts run; those that do not live there any more are stale."""
     host = state.hosts.get(command.host)
     if host is None:

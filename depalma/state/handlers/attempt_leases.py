@@ -6,14 +6,14 @@ from msgspec.structs import replace
 
 from depalma.model.jobs import MAX_SURVIVE_S
 from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import Applied, CommandRejected, ExtendLeases, LoseAttempts
+from depalma.state.commands import Applied, ExtendLeases, LogCommandRejected, LoseAttempts
 from depalma.state.handlers.finishing import lose_attempts
 from depalma.state.handlers.host_lifecycle import refusal_for, unknown_host
 from depalma.state.handlers.validation import bad_field
 from depalma.state.steps import Steps
 
 
-def extend_leases(state: ClusterState, command: ExtendLeases) -> Applied | CommandRejected:
+def extend_leases(state: ClusterState, command: ExtendLeases) -> Applied | LogCommandRejected:
     """Records longer leases. None ever shrinks: the agent may go by any that it was granted."""
     host = state.hosts.get(command.host)
     refusal = refusal_for(host, command.host, command.incarnation, ("up", "suspect"))
@@ -30,7 +30,7 @@ def extend_leases(state: ClusterState, command: ExtendLeases) -> Applied | Comma
     return Applied(None, state.version)
 
 
-def lose_some_attempts(state: ClusterState, command: LoseAttempts) -> Steps[Applied | CommandRejected]:
+def lose_some_attempts(state: ClusterState, command: LoseAttempts) -> Steps[Applied | LogCommandRejected]:
     """Takes dead attempts from a host that keeps others. Answers Applied(attempts lost)."""
     host = state.hosts.get(command.host)
     refusal = refusal_for(host, command.host, command.incarnation, ("up", "suspect"))

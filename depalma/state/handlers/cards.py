@@ -8,13 +8,13 @@ from depalma.model.cards import MAX_CARDS, MAX_NAME, Card
 from depalma.model.characters import is_printable
 from depalma.model.jobs import MAX_MEMORY_BYTES
 from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import Applied, CommandRejected, NoteCards
+from depalma.state.commands import Applied, LogCommandRejected, NoteCards
 from depalma.state.handlers.host_lifecycle import refusal_for, unknown_host
 from depalma.state.handlers.validation import bad_field
 from depalma.state.hosts import Host
 
 
-def note_cards(state: ClusterState, command: NoteCards) -> Applied | CommandRejected:
+def note_cards(state: ClusterState, command: NoteCards) -> Applied | LogCommandRejected:
     """Records the cards that an agent has found. Tasks keep theirs."""
     host = state.hosts.get(command.host)
     refusal = refusal_for(host, command.host, command.incarnation, ("up", "suspect"))
@@ -38,7 +38,7 @@ def _is_valid(card: Card) -> bool:
     return has_names and 0 <= card.memory_bytes <= MAX_MEMORY_BYTES
 
 
-def named_cards(state: ClusterState, host: Host, names: str | float | None) -> tuple[str, ...] | CommandRejected:
+def named_cards(state: ClusterState, host: Host, names: str | float | None) -> tuple[str, ...] | LogCommandRejected:
     """Returns the UUIDs of the cards that an owner has named: `all`, `none`, or numbers and UUIDs with commas."""
     if names in ("", "none"):
         return ()

@@ -8,7 +8,7 @@ from depalma.model import Report
 from depalma.model.checkpoints import MAX_PENDING
 from depalma.model.features import Capability
 from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import Applied, CommandRejected, CommitCheckpoint
+from depalma.state.commands import Applied, CommitCheckpoint, LogCommandRejected
 from depalma.state.handlers.validation import bad_digest, range_problem
 from depalma.state.jobs import Attempt, Job
 from depalma.state.queue.gangs import checkpoint_owner, committing_members, gang_of
@@ -17,22 +17,24 @@ from depalma.state.resumption import MOST_WARNINGS, TaskCheckpoints
 _WARNING_CHARACTERS = 1000
 
 
-def commit_checkpoint(state: ClusterState, command: CommitCheckpoint) -> Applied | CommandRejected:
+def commit_checkpoint(state: ClusterState, command: CommitCheckpoint) -> Applied | LogCommandRejected:
     """Takes a checkpoint of a live attempt. It counts as soon as all members of the task's gang have one."""
     job_id, index, number = command.attempt
     checkpoint = command.checkpoint
     if not is_live(state, command):
-        return CommandRejected("stale_attempt", f"attempt {number} of task {job_id}.{index} is over")
+        return LogCommandRejected("stale_attempt", f"attempt {number} of task {job_id}.{index} is over")
     wrong = bad_digest("digest", checkpoint.digest) or range_problem("size_bytes", checkpoint.size_bytes, 0, 1 << 50)
     if wrong:
         return wrong
     job = state.jobs[job_id]
     if checkpoint_owner(job, index) != index:
-        return CommandRejected("bad_field", "in a job over several hosts, only rank 0 commits checkpoints")
+        return LogCommandRejected("bad_field", "in a job over several hosts, only rank 0 commits checkpoints")
     of_job = job.ensure_resumption().checkpoints
     own = of_job.setdefault(index, TaskCheckpoints())
     if index in job.running and job.running[index].fence < own.fence:
-        return CommandRejected("stale_attempt", "the task starts again from a version that was found after a restore")
+        return LogCommandRejected(
+            "stale_attempt", "the task starts again from a version that was found after a restore"
+        )
     if own.fence != command.fence:
         own.earlier_warnings = own.warnings_before(command.fence)
         own.fence, own.last_taken_ns, own.pending = command.fence, -1, []
@@ -44,7 +46,7 @@ def commit_checkpoint(state: ClusterState, command: CommitCheckpoint) -> Applied
         return Applied(None, state.version)  # a repeat, which may even have been overtaken by a newer checkpoint
     if len(own.pending) >= MAX_PENDING and not checkpoint.at_exit:
         why = f"its last {MAX_PENDING} checkpoints do not count yet: every member of a gang has to commit each of them"
-        return CommandRejected("too_many", why)
+        return LogCommandRejected("too_many", why)
     own.last_taken_ns = checkpoint.taken_ns
     own.pending.append(checkpoint)
     # The members of a gang are assigned by one command, so they have the same fence.

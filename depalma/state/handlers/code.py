@@ -11,7 +11,7 @@ from typing import Final
 
 from depalma.model.code_tree import ARCHIVE_KINDS, COMMAND, CodeEntry, command_digest
 from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import AckCode, AddCode, AppendCode, Applied, CommandRejected, FailCode, LagCode
+from depalma.state.commands import AckCode, AddCode, AppendCode, Applied, FailCode, LagCode, LogCommandRejected
 from depalma.state.event_log import Detail
 from depalma.state.handlers.validation import bad_digest, bad_field, code_name_problem, range_problem
 from depalma.state.hosts import KEEP_ACKNOWLEDGEMENTS, KEEP_RUNS, CodeLag, CodeRun, Host
@@ -23,7 +23,7 @@ _MAX_TIMEOUT_S = 7 * 86_400.0
 MAX_TEXT = 4096
 
 
-def add_code(state: ClusterState, command: AddCode) -> Applied | CommandRejected:
+def add_code(state: ClusterState, command: AddCode) -> Applied | LogCommandRejected:
     """Appends an entry; the same content again is no change and answers the entry that is in force."""
     known = state.dedup.find("add_code", command.request)
     if known:
@@ -40,7 +40,7 @@ def add_code(state: ClusterState, command: AddCode) -> Applied | CommandRejected
     )
 
 
-def append_code(state: ClusterState, command: AppendCode) -> Applied | CommandRejected:
+def append_code(state: ClusterState, command: AppendCode) -> Applied | LogCommandRejected:
     """Appends an entry of any kind; a command and a rollback are always new ones."""
     known = state.dedup.find("add_code", command.request)
     if known:
@@ -51,7 +51,7 @@ def append_code(state: ClusterState, command: AppendCode) -> Applied | CommandRe
     return wrong or _append(state, command)
 
 
-def _archive_problem(command: AppendCode) -> CommandRejected | None:
+def _archive_problem(command: AppendCode) -> LogCommandRejected | None:
     wrong = code_name_problem("name", command.name)
     if not wrong and command.kind not in ARCHIVE_KINDS:
         wrong = bad_field("kind", command.kind, ", ".join((*ARCHIVE_KINDS, COMMAND)))
@@ -62,7 +62,7 @@ def _archive_problem(command: AppendCode) -> CommandRejected | None:
     return wrong or (bad_digest("requirements", command.requirements) if command.requirements else None)
 
 
-def _command_problem(command: AppendCode) -> CommandRejected | None:
+def _command_problem(command: AppendCode) -> LogCommandRejected | None:
     words = command.argv
     if not words or not words[0] or any("\0" in word for word in words):
         return bad_field("argv", list(words), "at least the program's name, no NUL")
@@ -75,11 +75,11 @@ def _command_problem(command: AppendCode) -> CommandRejected | None:
     return code_name_problem("name", command.name) or range_problem("timeout_s", command.timeout_s, 0, _MAX_TIMEOUT_S)
 
 
-def _roll_back(state: ClusterState, command: AppendCode) -> Applied | CommandRejected:
+def _roll_back(state: ClusterState, command: AppendCode) -> Applied | LogCommandRejected:
     """Appends an entry with which the tree is that of an earlier index again."""
     target = command.rollback_of
     if not 1 <= target <= state.code_index:
-        return CommandRejected("unknown_code", f"there is no code index {target}; the newest is {state.code_index}")
+        return LogCommandRejected("unknown_code", f"there is no code index {target}; the newest is {state.code_index}")
     # A command changes no tree: what is gone back to is what was in force beside it.
     while target and state.code[target - 1].kind == COMMAND:
         target -= 1
@@ -128,16 +128,16 @@ def _append(state: ClusterState, command: AppendCode) -> Applied:
 # ---------------------------------------------------------------- what hosts say
 
 
-def ack_code(state: ClusterState, command: AckCode) -> Applied | CommandRejected:
+def ack_code(state: ClusterState, command: AckCode) -> Applied | LogCommandRejected:
     """Raises the host's code index if its tree is ours. Answers Applied(the host's code index)."""
     host = _host(state, command.host, command.incarnation)
-    if isinstance(host, CommandRejected):
+    if isinstance(host, LogCommandRejected):
         return host
     if not 0 <= command.index <= state.code_index:
         return _unknown_index(state, command.index)
     ours = state.tree_digest(command.index)
     if command.tree_digest != ours:
-        return CommandRejected(
+        return LogCommandRejected(
             "wrong_tree",
             f"host {host.name} has another tree at code index {command.index}: "
             f"{command.tree_digest[:12] or 'none'}, not {ours[:12] or 'none'}",
@@ -161,15 +161,15 @@ def ack_code(state: ClusterState, command: AckCode) -> Applied | CommandRejected
     return Applied(host.code_index, state.version)
 
 
-def fail_code(state: ClusterState, command: FailCode) -> Applied | CommandRejected:
+def fail_code(state: ClusterState, command: FailCode) -> Applied | LogCommandRejected:
     """Records why a host cannot apply an entry: it lags from now on."""
     host = _host(state, command.host, command.incarnation)
-    if isinstance(host, CommandRejected):
+    if isinstance(host, LogCommandRejected):
         return host
     if not 1 <= command.index <= state.code_index:
         return _unknown_index(state, command.index)
     if command.index <= host.code_index:
-        return CommandRejected("stale_report", f"host {host.name} has code index {host.code_index} already")
+        return LogCommandRejected("stale_report", f"host {host.name} has code index {host.code_index} already")
     if command.exit_code is not None:
         run = CodeRun(command.exit_code, command.output[-MAX_TEXT:], command.at)
         _keep(host.runs, command.index, run, KEEP_RUNS)
@@ -177,17 +177,17 @@ def fail_code(state: ClusterState, command: FailCode) -> Applied | CommandReject
     return Applied(None, state.version)
 
 
-def lag_code(state: ClusterState, command: LagCode) -> Applied | CommandRejected:
+def lag_code(state: ClusterState, command: LagCode) -> Applied | LogCommandRejected:
     """Marks a host that does not come on as lagging, or kicks it out."""
     host = _host(state, command.host, command.incarnation)
-    if isinstance(host, CommandRejected):
+    if isinstance(host, LogCommandRejected):
         return host
     if host.code_index != command.index:
-        return CommandRejected(
+        return LogCommandRejected(
             "stale_report", f"host {host.name} has code index {host.code_index}, not {command.index}"
         )
     if host.code_index >= state.code_index:
-        return CommandRejected("not_behind", f"host {host.name} has all of the code log")
+        return LogCommandRejected("not_behind", f"host {host.name} has all of the code log")
     _lag(state, host, command.reason[-MAX_TEXT:], command.at, kicked=command.kicked)
     return Applied(None, state.version)
 
@@ -216,16 +216,16 @@ def _keep(kept: dict[int, str] | dict[int, CodeRun], index: int, value: object, 
         del kept[min(kept)]
 
 
-def _host(state: ClusterState, name: str, incarnation: str) -> Host | CommandRejected:
+def _host(state: ClusterState, name: str, incarnation: str) -> Host | LogCommandRejected:
     host = state.hosts.get(name)
     if host is None:
-        return CommandRejected("unknown_host", f"there is no host {name}")
+        return LogCommandRejected("unknown_host", f"there is no host {name}")
     if incarnation in host.over:
-        return CommandRejected("incarnation_over", f"incarnation {incarnation} of host {host.name} is over")
+        return LogCommandRejected("incarnation_over", f"incarnation {incarnation} of host {host.name} is over")
     if incarnation != host.incarnation:
-        return CommandRejected("stale_incarnation", f"host {host.name} has another incarnation now")
+        return LogCommandRejected("stale_incarnation", f"host {host.name} has another incarnation now")
     return host
 
 
-def _unknown_index(state: ClusterState, index: int) -> CommandRejected:
-    return CommandRejected("unknown_index", f"there is no code index {index}; the newest is {state.code_index}")
+def _unknown_index(state: ClusterState, index: int) -> LogCommandRejected:
+    return LogCommandRejected("unknown_index", f"there is no code index {index}; the newest is {state.code_index}")

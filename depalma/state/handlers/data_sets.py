@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from depalma.model.data_sets import DataSet
 from depalma.model.digests import is_chunked
 from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import Applied, CommandRejected
+from depalma.state.commands import Applied, LogCommandRejected
 from depalma.state.commands.data_sets import AddDataSet, RemoveDataSet
 from depalma.state.handlers.validation import bad_field, name_problem, payload_problem, range_problem, text_problem
 
@@ -15,7 +15,7 @@ MAX_DATA_SETS = 10_000
 _MAX_NUMBER = 1 << 50
 
 
-def add_data_set(state: ClusterState, command: AddDataSet) -> Applied | CommandRejected:
+def add_data_set(state: ClusterState, command: AddDataSet) -> Applied | LogCommandRejected:
     """Adds a data set, or its next version."""
     known = state.dedup.find("data.add", command.request)
     if known:
@@ -25,9 +25,9 @@ def add_data_set(state: ClusterState, command: AddDataSet) -> Applied | CommandR
         return wrong
     newest = state.data_sets.get(command.name)
     if newest is None and len(state.data_sets) >= MAX_DATA_SETS:
-        return CommandRejected("too_many", f"a cluster may have at most {MAX_DATA_SETS} data sets")
+        return LogCommandRejected("too_many", f"a cluster may have at most {MAX_DATA_SETS} data sets")
     if newest is not None and newest.user != command.user:
-        return CommandRejected("name_taken", f"another user has just added a data set {command.name}")
+        return LogCommandRejected("name_taken", f"another user has just added a data set {command.name}")
     if newest is None or newest.tree != command.tree:
         newest = state.data_sets[command.name] = DataSet(
             name=command.name,
@@ -44,7 +44,7 @@ def add_data_set(state: ClusterState, command: AddDataSet) -> Applied | CommandR
     return Applied(newest.version, state.version)
 
 
-def data_set_problem(command: AddDataSet) -> CommandRejected | None:
+def data_set_problem(command: AddDataSet) -> LogCommandRejected | None:
     """Refuses what is wrong with a command in any state."""
     if not is_chunked(command.tree.digest):
         return bad_field("tree.digest", command.tree.digest, "the digest of a stored tree")
@@ -68,14 +68,14 @@ def _update_schedules(state: ClusterState, newest: DataSet) -> None:
                 schedule.spec = replace(schedule.spec, data=tuple(data))
 
 
-def remove_data_set(state: ClusterState, command: RemoveDataSet) -> Applied | CommandRejected:
+def remove_data_set(state: ClusterState, command: RemoveDataSet) -> Applied | LogCommandRejected:
     """Takes a data set off the list."""
     known = state.dedup.find("data.remove", command.request)
     if known:
         return Applied(known.value, state.version)
     data_set = state.data_sets.get(command.name)
     if data_set is None or data_set.user != command.user:
-        return CommandRejected("unknown_data", f"there is no data set {command.name[:80]}")
+        return LogCommandRejected("unknown_data", f"there is no data set {command.name[:80]}")
     del state.data_sets[command.name]
     state.events.add("data.removed", command.at, detail={"name": command.name})
     state.dedup.keep("data.remove", command.request, None, command.at)

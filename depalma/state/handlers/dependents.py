@@ -10,7 +10,7 @@ from array import array
 from collections.abc import Iterable
 
 from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import Applied, CommandRejected, RetryWithDependents
+from depalma.state.commands import Applied, LogCommandRejected, RetryWithDependents
 from depalma.state.handlers.job_control import retry_jobs
 from depalma.state.jobs import Job
 from depalma.state.queue import sources as task_sources
@@ -20,7 +20,7 @@ from depalma.state.task_states import CANCELLED
 from depalma.state.unmet_needs import UnmetNeed
 
 
-def retry_with_dependents(state: ClusterState, command: RetryWithDependents) -> Steps[Applied | CommandRejected]:
+def retry_with_dependents(state: ClusterState, command: RetryWithDependents) -> Steps[Applied | LogCommandRejected]:
     """Answers the jobs that were retried, then those that wait again."""
     return retry_jobs(state, command, lambda retried: _bring_back(state, retried, command))
 

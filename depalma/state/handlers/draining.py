@@ -9,7 +9,7 @@ from __future__ import annotations
 from math import isfinite
 
 from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import Applied, CommandRejected, DrainHost, NoteCopies, UndrainHost
+from depalma.state.commands import Applied, DrainHost, LogCommandRejected, NoteCopies, UndrainHost
 from depalma.state.event_log import Detail
 from depalma.state.handlers.host_settings import host_that_stays
 from depalma.state.handlers.validation import bad_field
@@ -19,12 +19,12 @@ _MAX_REASON = 500
 _MAX_BY = 200
 
 
-def drain_host(state: ClusterState, command: DrainHost) -> Applied | CommandRejected:
+def drain_host(state: ClusterState, command: DrainHost) -> Applied | LogCommandRejected:
     """Gives the host nothing more; it is drained when the last attempt has left. Answers Applied(attempts there)."""
     if known := state.dedup.find("drain_host", command.request):
         return Applied(known.value, state.version)
     host = host_that_stays(state, command.host)
-    if isinstance(host, CommandRejected):
+    if isinstance(host, LogCommandRejected):
         return host
     if wrong := _drain_problem(command):
         return wrong
@@ -41,7 +41,7 @@ def drain_host(state: ClusterState, command: DrainHost) -> Applied | CommandReje
     return Applied(live, state.version)
 
 
-def _drain_problem(command: DrainHost) -> CommandRejected | None:
+def _drain_problem(command: DrainHost) -> LogCommandRejected | None:
     deadline_at = command.deadline_at
     if deadline_at is not None and not (isfinite(deadline_at) and deadline_at >= 0):
         return bad_field("deadline_at", deadline_at, "seconds since the epoch")
@@ -50,22 +50,22 @@ def _drain_problem(command: DrainHost) -> CommandRejected | None:
     return bad_field("by", command.by, f"at most {_MAX_BY} characters") if len(command.by) > _MAX_BY else None
 
 
-def note_copies(state: ClusterState, command: NoteCopies) -> Applied | CommandRejected:
+def note_copies(state: ClusterState, command: NoteCopies) -> Applied | LogCommandRejected:
     """Lets a drain end that has waited for copies of the host's data."""
     host = state.hosts.get(command.host)
     if host is None or host.drain is None or host.drain.at != command.drain_at:
-        return CommandRejected("wrong_state", f"that drain of host {command.host} is over")
+        return LogCommandRejected("wrong_state", f"that drain of host {command.host} is over")
     host.drain.awaits_copies = False
     state.settle_host(host, command.at)
     return Applied(None, state.version)
 
 
-def undrain_host(state: ClusterState, command: UndrainHost) -> Applied | CommandRejected:
+def undrain_host(state: ClusterState, command: UndrainHost) -> Applied | LogCommandRejected:
     """Gives the host work again; one that is not drained stays as it is."""
     if known := state.dedup.find("undrain_host", command.request):
         return Applied(known.value, state.version)
     host = host_that_stays(state, command.host)
-    if isinstance(host, CommandRejected):
+    if isinstance(host, LogCommandRejected):
         return host
     if host.drain is not None:
         host.drain = None

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import Applied, CommandRejected
+from depalma.state.commands import Applied, LogCommandRejected
 from depalma.state.commands.environments import FailQueuedTasks, NoteEnvironments
 from depalma.state.handlers.host_lifecycle import refusal_for, unknown_host
 from depalma.state.handlers.validation import bad_field
@@ -12,7 +12,7 @@ from depalma.state.steps import Steps, batches
 from depalma.state.task_states import FAILED, QUEUED
 
 
-def note_environments(state: ClusterState, command: NoteEnvironments) -> Applied | CommandRejected:
+def note_environments(state: ClusterState, command: NoteEnvironments) -> Applied | LogCommandRejected:
     """Records what a host's agent has said of its environments."""
     host = state.hosts.get(command.host)
     refusal = refusal_for(host, command.host, command.incarnation, ("up", "suspect"))
@@ -24,7 +24,7 @@ def note_environments(state: ClusterState, command: NoteEnvironments) -> Applied
     return Applied(None, state.version)
 
 
-def fail_queued_tasks(state: ClusterState, command: FailQueuedTasks) -> Steps[Applied | CommandRejected]:
+def fail_queued_tasks(state: ClusterState, command: FailQueuedTasks) -> Steps[Applied | LogCommandRejected]:
     """Fails the queued tasks of those jobs that still wait for a host."""
     if not 0 < len(command.error) <= MAX_ERROR:
         return bad_field("error", len(command.error), f"1 to {MAX_ERROR} characters")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from depalma.model import AttemptRef
 from depalma.model.exec_protocol import MAX_COMMAND_BYTES
 from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import Applied, CommandRejected, ExecTask
+from depalma.state.commands import Applied, ExecTask, LogCommandRejected
 from depalma.state.event_log import Detail
 from depalma.state.event_secrets import SHELL, program_of
 from depalma.state.handlers.validation import bad_field
@@ -17,17 +17,17 @@ MAX_SHOWN = 1000
 _NAMED = 10
 
 
-def exec_task(state: ClusterState, command: ExecTask) -> Applied | CommandRejected:
+def exec_task(state: ClusterState, command: ExecTask) -> Applied | LogCommandRejected:
     """Records an exec session in a task that runs. Answers the attempt."""
     if known := state.dedup.find("visit", command.request):
         return Applied(known.value, state.version)
     job = state.jobs.get(command.job)
     if job is None:
-        return CommandRejected("unknown_job", f"there is no job {command.job}")
+        return LogCommandRejected("unknown_job", f"there is no job {command.job}")
     if wrong := _words_problem(command):
         return wrong
     ref = exec_target(job, command.task)
-    if isinstance(ref, CommandRejected):
+    if isinstance(ref, LogCommandRejected):
         return ref
     host = job.running[ref[1]].host
     shown = " ".join(command.argv)[:MAX_SHOWN] or SHELL
@@ -39,7 +39,7 @@ def exec_task(state: ClusterState, command: ExecTask) -> Applied | CommandReject
     return Applied(ref, state.version)
 
 
-def _words_problem(command: ExecTask) -> CommandRejected | None:
+def _words_problem(command: ExecTask) -> LogCommandRejected | None:
     if command.argv and not command.argv[0]:
         return bad_field("argv", list(command.argv), "the program's name first, or nothing for a shell")
     if sum(len(word) + 1 for word in command.argv) > MAX_COMMAND_BYTES or any("\0" in word for word in command.argv):
@@ -47,27 +47,31 @@ def _words_problem(command: ExecTask) -> CommandRejected | None:
     return None if len(command.by) <= 200 else bad_field("by", command.by, "at most 200 characters")
 
 
-def exec_target(job: Job, index: int | None) -> AttemptRef | CommandRejected:
+def exec_target(job: Job, index: int | None) -> AttemptRef | LogCommandRejected:
     """Returns the live attempt of the task that is meant: the one that is named, or the only one that runs."""
     if index is None:
         chosen = _only(job)
-        if isinstance(chosen, CommandRejected):
+        if isinstance(chosen, LogCommandRejected):
             return chosen
         index = chosen
     if not job.has(index):
-        return CommandRejected("unknown_task", job.no_such_task(index))
+        return LogCommandRejected("unknown_task", job.no_such_task(index))
     name = f"task {job.id}.{index}"
     attempt = job.running.get(index)
     if attempt is None:
-        return CommandRejected("not_running", f"{name} is {job.state_of(index)}; it can be entered only while it runs")
+        return LogCommandRejected(
+            "not_running", f"{name} is {job.state_of(index)}; it can be entered only while it runs"
+        )
     if job.is_cancelled(index):
-        return CommandRejected("not_running", f"{name} is being cancelled; it can be entered only while it runs")
+        return LogCommandRejected("not_running", f"{name} is being cancelled; it can be entered only while it runs")
     if job.suspension is not None:
-        return CommandRejected("not_running", f"{name} is suspended, and so would be what enters it; resume it first")
+        return LogCommandRejected(
+            "not_running", f"{name} is suspended, and so would be what enters it; resume it first"
+        )
     return job.id, index, attempt.number
 
 
-def _only(job: Job) -> int | CommandRejected:
+def _only(job: Job) -> int | LogCommandRejected:
     """Returns the task that runs, if there is exactly one."""
     on_hosts = sorted(job.running)
     begun = [index for index in on_hosts if job.running[index].started_at is not None]
@@ -77,7 +81,7 @@ def _only(job: Job) -> int | CommandRejected:
     if job.total == 1:
         return job.first  # whatever keeps it from running is told of it
     if not found:
-        return CommandRejected("not_running", f"no task of job {job.id}, which is {job.state()}, runs now")
+        return LogCommandRejected("not_running", f"no task of job {job.id}, which is {job.state()}, runs now")
     named = ", ".join(f"{job.id}.{index}" for index in found[:_NAMED])
     more = f" and {len(found) - _NAMED} more" if len(found) > _NAMED else ""
-    return CommandRejected("which_task", f"{len(found)} tasks of job {job.id} run: name one of {named}{more}")
+    return LogCommandRejected("which_task", f"{len(found)} tasks of job {job.id} run: name one of {named}{more}")

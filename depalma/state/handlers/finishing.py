@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from depalma.model import AttemptRef, Report
 from depalma.model.features import Capability
 from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import Applied, CommandRejected, FinishOutcome, FinishTasks
+from depalma.state.commands import Applied, FinishOutcome, FinishTasks, LogCommandRejected
 from depalma.state.event_log import MOVED, RETURNED
 from depalma.state.handlers import checkpoints, gang_files, lost_results
 from depalma.state.hosts import Host
@@ -83,11 +83,11 @@ class _Endings:
             state.settle_host(host, at)
 
 
-def finish_tasks(state: ClusterState, command: FinishTasks) -> Steps[Applied | CommandRejected]:
+def finish_tasks(state: ClusterState, command: FinishTasks) -> Steps[Applied | LogCommandRejected]:
     """Records how attempts ended; a report of an attempt that does not live there any more is stale."""
     host = state.hosts.get(command.host)
     if host is None:
-        return CommandRejected("unknown_host", f"there is no host {command.host}")
+        return LogCommandRejected("unknown_host", f"there is no host {command.host}")
     live = host.attempts if host.incarnation == command.incarnation else {}
     endings = _Endings()
     touched, ended, words = endings.touched, endings.ended, endings.words

@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import AdoptCheckpoints, Applied, CommandRejected
+from depalma.state.commands import AdoptCheckpoints, Applied, LogCommandRejected
 from depalma.state.handlers.validation import bad_digest, range_problem
 from depalma.state.jobs import Job
 from depalma.state.queue.awaited_ends import end_of
@@ -17,11 +17,11 @@ from depalma.state.task_states import SUCCEEDED
 _LARGEST_NUMBER = 1 << 50
 
 
-def adopt_checkpoints(state: ClusterState, command: AdoptCheckpoints) -> Applied | CommandRejected:
+def adopt_checkpoints(state: ClusterState, command: AdoptCheckpoints) -> Applied | LogCommandRejected:
     """Replaces the versions of a task and its gang. Their attempts are ended, and the next ones get the first."""
     job = state.jobs.get(command.job)
     if job is None:
-        return CommandRejected("unknown_job", f"there is no job {command.job}")
+        return LogCommandRejected("unknown_job", f"there is no job {command.job}")
     if wrong := _problem(job, command):
         return wrong
     resumption, inherited = job.ensure_resumption(), _inheritance(state, job, command.task)
@@ -85,14 +85,14 @@ def _running(job: Job, index: int) -> list[int]:
     return [job.first + position for position in positions_with(job, index) if job.first + position in job.running]
 
 
-def _problem(job: Job, command: AdoptCheckpoints) -> CommandRejected | None:
+def _problem(job: Job, command: AdoptCheckpoints) -> LogCommandRejected | None:
     if not job.has(command.task):
-        return CommandRejected("bad_field", job.no_such_task(command.task))
+        return LogCommandRejected("bad_field", job.no_such_task(command.task))
     if not can_adopt(job, command.task) or job.checkpoint_number(command.task) != command.replaces:
-        return CommandRejected("stale_attempt", f"task {job.id}.{command.task} has gone on meanwhile")
+        return LogCommandRejected("stale_attempt", f"task {job.id}.{command.task} has gone on meanwhile")
     for version in command.versions:
         if [note.task for note in version] != committing_members(job, command.task):
-            return CommandRejected("bad_field", "a version needs one archive of each task that commits to it")
+            return LogCommandRejected("bad_field", "a version needs one archive of each task that commits to it")
         for note in version:
             if wrong := (
                 bad_digest("digest", note.digest)

@@ -8,7 +8,7 @@ import msgspec
 
 from depalma.model import Dependency, JobSpec
 from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import Applied, CommandRejected, SubmitGraph
+from depalma.state.commands import Applied, LogCommandRejected, SubmitGraph
 from depalma.state.handlers.submissions import create
 from depalma.state.handlers.validation import bad_field, spec_problem
 from depalma.state.queue.dependencies import begin, each_problem
@@ -20,7 +20,7 @@ MAX_GRAPH = 10_000
 _NAMED_OF_CYCLE = 20
 
 
-def submit_graph(state: ClusterState, command: SubmitGraph) -> Steps[Applied | CommandRejected]:
+def submit_graph(state: ClusterState, command: SubmitGraph) -> Steps[Applied | LogCommandRejected]:
     """Creates all jobs, in the order in which they are given. Answers Applied(their ids)."""
     if known := state.dedup.find("graph", command.request):
         return Applied(known.value, state.version)
@@ -44,13 +44,13 @@ def submit_graph(state: ClusterState, command: SubmitGraph) -> Steps[Applied | C
     return Applied(answer, state.version)
 
 
-def graph_problem(specs: Sequence[JobSpec]) -> Steps[CommandRejected | None]:
+def graph_problem(specs: Sequence[JobSpec]) -> Steps[LogCommandRejected | None]:
     """Refuses a graph for what is wrong whatever the cluster: a bad spec, or a member that is not there."""
     if not 1 <= len(specs) <= MAX_GRAPH:
         return bad_field("jobs", f"{len(specs)} jobs", f"1 to {MAX_GRAPH}")
     for place, spec in enumerate(specs):
         if wrong := spec_problem(spec):
-            return CommandRejected(wrong.code, f"{_label(specs, place)}: {wrong.message}")
+            return LogCommandRejected(wrong.code, f"{_label(specs, place)}: {wrong.message}")
         missing = next((one.job for one in spec.after if one.job < -len(specs)), None)
         if missing is not None:
             allowed = f"-1 to -{len(specs)} for a job of the graph, or the id of a job that is there"
@@ -59,7 +59,7 @@ def graph_problem(specs: Sequence[JobSpec]) -> Steps[CommandRejected | None]:
     return None
 
 
-def check_acyclic(specs: Sequence[JobSpec]) -> CommandRejected | None:
+def check_acyclic(specs: Sequence[JobSpec]) -> LogCommandRejected | None:
     """Refuses a graph with a cycle, whose jobs would wait for ever. Its specs must be valid.
 
     The leader calls this before it proposes a graph; `submit_graph` must not. Releases before 0.4 missed some cycles,
@@ -72,16 +72,16 @@ def check_acyclic(specs: Sequence[JobSpec]) -> CommandRejected | None:
     if len(labels) > _NAMED_OF_CYCLE:
         labels[_NAMED_OF_CYCLE - 1 : -1] = ["…"]
     allowed = "a graph in which each job can start some time"
-    return CommandRejected("bad_field", f"after: a cycle: {' after '.join(labels)}; allowed: {allowed}")
+    return LogCommandRejected("bad_field", f"after: a cycle: {' after '.join(labels)}; allowed: {allowed}")
 
 
-def _reference_problem(state: ClusterState, specs: Sequence[JobSpec]) -> Steps[CommandRejected | None]:
+def _reference_problem(state: ClusterState, specs: Sequence[JobSpec]) -> Steps[LogCommandRejected | None]:
     earlier: list[JobSpec] = []
     for place, spec in enumerate(specs):
         unknown = next((one.job for one in spec.after if one.job >= 0 and one.job not in state.jobs), None)
         if unknown is not None:
             message = f"{_label(specs, place)}: after: there is no job {unknown} (or it is no longer kept)"
-            return CommandRejected("unknown_job", message)
+            return LogCommandRejected("unknown_job", message)
         wrong = each_problem(spec, lambda job: specs[-1 - job] if job < 0 else state.jobs[job].spec)
         wrong = wrong or (yield from sources_problem(state, spec, spec.sources, spec.count, earlier))
         if wrong:
@@ -111,5 +111,5 @@ def _label(specs: Sequence[JobSpec], place: int) -> str:
     return specs[place].name or f"jobs.{place}"
 
 
-def _within(specs: Sequence[JobSpec], place: int, wrong: CommandRejected) -> CommandRejected:
-    return CommandRejected(wrong.code, f"{_label(specs, place)}: {wrong.message}")
+def _within(specs: Sequence[JobSpec], place: int, wrong: LogCommandRejected) -> LogCommandRejected:
+    return LogCommandRejected(wrong.code, f"{_label(specs, place)}: {wrong.message}")

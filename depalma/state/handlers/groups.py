@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import AddToGroup, Applied, CommandRejected, RemoveGroup, SetGroup
+from depalma.state.commands import AddToGroup, Applied, LogCommandRejected, RemoveGroup, SetGroup
 from depalma.state.handlers.host_lifecycle import groups_problem, unknown_host
 from depalma.state.handlers.validation import bad_field, name_problem
 from depalma.state.hosts import Host
@@ -17,7 +17,7 @@ from depalma.state.hosts import Host
 _NAMED_JOBS = 5
 
 
-def set_group(state: ClusterState, command: SetGroup) -> Applied | CommandRejected:
+def set_group(state: ClusterState, command: SetGroup) -> Applied | LogCommandRejected:
     """Puts these hosts in, and all others out. Answers Applied(hosts that changed)."""
     if known := state.dedup.find("set_group", command.request):
         return Applied(known.value, state.version)
@@ -25,7 +25,7 @@ def set_group(state: ClusterState, command: SetGroup) -> Applied | CommandReject
     return _group_problem(state, command) or _change(state, command, "set_group", lambda host: host.name in wanted)
 
 
-def add_to_group(state: ClusterState, command: AddToGroup) -> Applied | CommandRejected:
+def add_to_group(state: ClusterState, command: AddToGroup) -> Applied | LogCommandRejected:
     """Puts these hosts in. Answers Applied(hosts that changed)."""
     if known := state.dedup.find("add_to_group", command.request):
         return Applied(known.value, state.version)
@@ -33,14 +33,14 @@ def add_to_group(state: ClusterState, command: AddToGroup) -> Applied | CommandR
     return _group_problem(state, command) or _change(state, command, "add_to_group", lambda host: host.name in wanted)
 
 
-def remove_group(state: ClusterState, command: RemoveGroup) -> Applied | CommandRejected:
+def remove_group(state: ClusterState, command: RemoveGroup) -> Applied | LogCommandRejected:
     """Takes these hosts out, or all. Answers Applied(hosts that changed)."""
     if known := state.dedup.find("remove_group", command.request):
         return Applied(known.value, state.version)
     group = command.group
     there = set(members(state, group))
     if not there:
-        return CommandRejected("unknown_group", f"there is no group {group}: no host is in it")
+        return LogCommandRejected("unknown_group", f"there is no group {group}: no host is in it")
     if strangers := [name for name in command.hosts if name not in there]:
         return unknown_host(strangers[0]) if strangers[0] not in state.hosts else _not_in(strangers[0], group)
     left = there - set(command.hosts) if command.hosts else set()
@@ -48,7 +48,7 @@ def remove_group(state: ClusterState, command: RemoveGroup) -> Applied | Command
     if jobs:
         more = f" and {len(jobs) - _NAMED_JOBS} more" if len(jobs) > _NAMED_JOBS else ""
         named = ", ".join(map(str, jobs[:_NAMED_JOBS])) + more
-        return CommandRejected(
+        return LogCommandRejected(
             "group_in_use", f"no host would be left in group {group}, which queued jobs name: {named}"
         )
     return _change(state, command, "remove_group", lambda host: host.name in left)
@@ -59,7 +59,7 @@ def members(state: ClusterState, group: str) -> list[str]:
     return [host.name for host in state.hosts.values() if group in host.groups]
 
 
-def _group_problem(state: ClusterState, command: SetGroup | AddToGroup) -> CommandRejected | None:
+def _group_problem(state: ClusterState, command: SetGroup | AddToGroup) -> LogCommandRejected | None:
     if wrong := name_problem("group", command.group):
         return wrong
     if not command.hosts:
@@ -104,5 +104,5 @@ def _waiting_for(state: ClusterState, group: str) -> list[int]:
     ]
 
 
-def _not_in(host: str, group: str) -> CommandRejected:
-    return CommandRejected("not_in_group", f"host {host} is not in group {group}")
+def _not_in(host: str, group: str) -> LogCommandRejected:
+    return LogCommandRejected("not_in_group", f"host {host} is not in group {group}")

@@ -10,7 +10,7 @@ from depalma.model.cards import MAX_GPUS
 from depalma.model.features import Capability
 from depalma.model.restores import Restore
 from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import AddHost, Applied, CommandRejected, HostLost, HostRecovered, HostSuspect, HostUp
+from depalma.state.commands import AddHost, Applied, HostLost, HostRecovered, HostSuspect, HostUp, LogCommandRejected
 from depalma.state.event_log import Detail
 from depalma.state.handlers.finishing import lose_attempts
 from depalma.state.handlers.validation import bad_field, name_problem, range_problem, resources_problem
@@ -22,7 +22,7 @@ _MAX_GROUPS = 100
 _MAX_PRIORITY = 1_000_000
 
 
-def add_host(state: ClusterState, command: AddHost) -> Applied | CommandRejected:
+def add_host(state: ClusterState, command: AddHost) -> Applied | LogCommandRejected:
     """Makes a host known; it is `down` until its agent connects."""
     if known := state.dedup.find("add_host", command.request):
         return Applied(known.value, state.version)
@@ -31,9 +31,9 @@ def add_host(state: ClusterState, command: AddHost) -> Applied | CommandRejected
         return wrong
     if taken := state.hosts.get(command.name):
         going = ", which is being removed" if taken.removing else ""
-        return CommandRejected("name_taken", f"there is a host {command.name} already{going}")
+        return LogCommandRejected("name_taken", f"there is a host {command.name} already{going}")
     if command.from_file and command.name in state.removed:
-        return CommandRejected(
+        return LogCommandRejected(
             "host_removed", f"host {command.name} of the cluster file was removed; host add brings it back"
         )
     state.note_founding(command.at)
@@ -49,13 +49,13 @@ def add_host(state: ClusterState, command: AddHost) -> Applied | CommandRejected
     return Applied(None, state.version)
 
 
-def _host_problem(command: AddHost) -> CommandRejected | None:
+def _host_problem(command: AddHost) -> LogCommandRejected | None:
     wrong = name_problem("name", command.name) or groups_problem(command.groups)
     wrong = wrong or numbers_problem(command.slots, command.gpus, command.priority)
     return wrong or labels_problem(command.labels) or resources_problem(command.resources)
 
 
-def groups_problem(groups: tuple[str, ...]) -> CommandRejected | None:
+def groups_problem(groups: tuple[str, ...]) -> LogCommandRejected | None:
     """Refuses a list of groups of which one is no name, or is there twice."""
     for group in groups:
         if wrong := name_problem("groups", group):
@@ -65,13 +65,13 @@ def groups_problem(groups: tuple[str, ...]) -> CommandRejected | None:
     return None
 
 
-def numbers_problem(slots: int | None, gpus: int | None, priority: int | None) -> CommandRejected | None:
+def numbers_problem(slots: int | None, gpus: int | None, priority: int | None) -> LogCommandRejected | None:
     """Refuses numbers of a host that are out of range; None is fine."""
     wrong = range_problem("slots", slots or 0, 0, _MAX_SLOTS) or range_problem("gpus", gpus or 0, 0, MAX_GPUS)
     return wrong or range_problem("priority", priority or 0, -_MAX_PRIORITY, _MAX_PRIORITY)
 
 
-def labels_problem(labels: dict[str, str]) -> CommandRejected | None:
+def labels_problem(labels: dict[str, str]) -> LogCommandRejected | None:
     """Refuses labels that are too many or too long."""
     if len(labels) > 100 or any(len(key) + len(value) > 1000 for key, value in labels.items()):
         return bad_field("labels", sorted(labels), "at most 100 of at most 1000 characters")
@@ -83,7 +83,7 @@ def awaits_first_agent(state: ClusterState) -> bool:
     return not state.term and all(host.facts is None for host in state.hosts.values())
 
 
-def host_up(state: ClusterState, command: HostUp) -> Steps[Applied | CommandRejected]:
+def host_up(state: ClusterState, command: HostUp) -> Steps[Applied | LogCommandRejected]:
     """Takes an agent process as the host's; what an earlier one had is lost. Answers Applied(attempts lost)."""
     host = state.hosts.get(command.host)
     if host is None:
@@ -95,7 +95,7 @@ def host_up(state: ClusterState, command: HostUp) -> Steps[Applied | CommandReje
     if command.incarnation in host.over:
         return _over(host, command.incarnation)
     if host.removing:
-        return CommandRejected("host_removed", f"host {host.name} is being removed: {host.removing}")
+        return LogCommandRejected("host_removed", f"host {host.name} is being removed: {host.removing}")
     lost = 0
     if command.incarnation != host.incarnation:
         lost = yield from lose_attempts(
@@ -127,7 +127,7 @@ def host_up(state: ClusterState, command: HostUp) -> Steps[Applied | CommandReje
     return Applied(lost, state.version)
 
 
-def host_suspect(state: ClusterState, command: HostSuspect) -> Applied | CommandRejected:
+def host_suspect(state: ClusterState, command: HostSuspect) -> Applied | LogCommandRejected:
     """Stops giving it work; its tasks stay."""
     host = state.hosts.get(command.host)
     refusal = refusal_for(host, command.host, command.incarnation, ("up",))
@@ -139,7 +139,7 @@ def host_suspect(state: ClusterState, command: HostSuspect) -> Applied | Command
     return Applied(None, state.version)
 
 
-def host_recovered(state: ClusterState, command: HostRecovered) -> Applied | CommandRejected:
+def host_recovered(state: ClusterState, command: HostRecovered) -> Applied | LogCommandRejected:
     """Gives it work again: it was heard in time."""
     host = state.hosts.get(command.host)
     refusal = refusal_for(host, command.host, command.incarnation, ("suspect",))
@@ -151,7 +151,7 @@ def host_recovered(state: ClusterState, command: HostRecovered) -> Applied | Com
     return Applied(None, state.version)
 
 
-def host_lost(state: ClusterState, command: HostLost) -> Steps[Applied | CommandRejected]:
+def host_lost(state: ClusterState, command: HostLost) -> Steps[Applied | LogCommandRejected]:
     """Ends the incarnation; its tasks run elsewhere. Answers Applied(attempts lost)."""
     host = state.hosts.get(command.host)
     refusal = refusal_for(host, command.host, command.incarnation, ("up", "suspect"))
@@ -165,25 +165,25 @@ def host_lost(state: ClusterState, command: HostLost) -> Steps[Applied | Command
     return Applied(lost, state.version)
 
 
-def refusal_for(host: Host | None, name: str, incarnation: str, states: tuple[str, ...]) -> CommandRejected | None:
+def refusal_for(host: Host | None, name: str, incarnation: str, states: tuple[str, ...]) -> LogCommandRejected | None:
     """Returns why a command about this life of the host's agent does not hold."""
     if host is None:
         return unknown_host(name)
     if incarnation in host.over:
         return _over(host, incarnation)
     if incarnation != host.incarnation:
-        return CommandRejected("stale_incarnation", f"host {name} has another incarnation now")
+        return LogCommandRejected("stale_incarnation", f"host {name} has another incarnation now")
     if host.state not in states:
-        return CommandRejected("wrong_state", f"host {name} is {host.state}, not {' or '.join(states)}")
+        return LogCommandRejected("wrong_state", f"host {name} is {host.state}, not {' or '.join(states)}")
     return None
 
 
-def _over(host: Host, incarnation: str) -> CommandRejected:
-    return CommandRejected(
+def _over(host: Host, incarnation: str) -> LogCommandRejected:
+    return LogCommandRejected(
         "incarnation_over", f"incarnation {incarnation} of host {host.name} is over; come back as a new one"
     )
 
 
-def unknown_host(name: str) -> CommandRejected:
+def unknown_host(name: str) -> LogCommandRejected:
     """Returns the refusal of a command about a host that there is not."""
-    return CommandRejected("unknown_host", f"there is no host {name}")
+    return LogCommandRejected("unknown_host", f"there is no host {name}")

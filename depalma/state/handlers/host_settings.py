@@ -7,7 +7,7 @@ lost host.
 from __future__ import annotations
 
 from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import Applied, CommandRejected, RemoveHost, SetHost
+from depalma.state.commands import Applied, LogCommandRejected, RemoveHost, SetHost
 from depalma.state.handlers.host_lifecycle import groups_problem, labels_problem, numbers_problem, unknown_host
 from depalma.state.handlers.validation import bad_field, resources_problem
 from depalma.state.hosts import Host
@@ -15,12 +15,12 @@ from depalma.state.hosts import Host
 _MAX_BY = 200
 
 
-def set_host(state: ClusterState, command: SetHost) -> Applied | CommandRejected:
+def set_host(state: ClusterState, command: SetHost) -> Applied | LogCommandRejected:
     """Changes groups, labels, priority level, slots or GPUs; effective with the next placement."""
     if known := state.dedup.find("set_host", command.request):
         return Applied(known.value, state.version)
     host = host_that_stays(state, command.host)
-    if isinstance(host, CommandRejected):
+    if isinstance(host, LogCommandRejected):
         return host
     labels = {key: value for key, value in host.labels.items() if key not in command.drop_labels} | command.labels
     wrong = groups_problem(command.groups or ()) or labels_problem(labels)
@@ -53,7 +53,7 @@ def _change(host: Host, command: SetHost, labels: dict[str, str], resources: dic
     return changed
 
 
-def remove_host(state: ClusterState, command: RemoveHost) -> Applied | CommandRejected:
+def remove_host(state: ClusterState, command: RemoveHost) -> Applied | LogCommandRejected:
     """Removes a host now, or with `force` once nothing of it can live. Answers Applied(attempts it waits for)."""
     if known := state.dedup.find("remove_host", command.request):
         return Applied(known.value, state.version)
@@ -65,7 +65,7 @@ def remove_host(state: ClusterState, command: RemoveHost) -> Applied | CommandRe
     live = len(host.attempts)
     if live and not command.force:
         tasks = f"{live} task{'s' if live > 1 else ''}"
-        return CommandRejected(
+        return LogCommandRejected(
             "host_busy", f"host {host.name} has {tasks}; drain it first, or force: then they run elsewhere"
         )
     if not host.removing:
@@ -77,11 +77,11 @@ def remove_host(state: ClusterState, command: RemoveHost) -> Applied | CommandRe
     return Applied(live, state.version)
 
 
-def host_that_stays(state: ClusterState, name: str) -> Host | CommandRejected:
+def host_that_stays(state: ClusterState, name: str) -> Host | LogCommandRejected:
     """Returns a host that may be changed, or the refusal: there is none of this name, or it is being removed."""
     host = state.hosts.get(name)
     if host is None:
         return unknown_host(name)
     if host.removing:
-        return CommandRejected("host_removed", f"host {host.name} is being removed: {host.removing}")
+        return LogCommandRejected("host_removed", f"host {host.name} is being removed: {host.removing}")
     return host

@@ -10,7 +10,7 @@ from depalma.model.features import Capability, release_of_level
 from depalma.model.job_changes import MAX_EARLIER_REQUESTS, changed_spec, requests_of
 from depalma.model.jobs import spec_level
 from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import CommandRejected
+from depalma.state.commands import LogCommandRejected
 from depalma.state.handlers.validation import spec_problem
 from depalma.state.jobs import NOTHING_ADDED, Job
 from depalma.state.queue.gangs import failed_members, members
@@ -20,30 +20,30 @@ from depalma.state.task_states import CANCELLED, FAILED, FAILURES, FINAL_CODES, 
 _IS_UNSUCCESSFUL = bytes(code != SUCCEEDED for code in range(256))
 
 
-def change_problem(state: ClusterState, job: Job, changes: dict[str, Any], at: float) -> CommandRejected | None:
+def change_problem(state: ClusterState, job: Job, changes: dict[str, Any], at: float) -> LogCommandRejected | None:
     """Refuses changes that the job cannot take."""
     spec = changed_spec(job.spec, changes)
     wrong = spec_problem(spec)
     if wrong is not None:
         return wrong
     if spec.start_at > max(at, job.spec.start_at):
-        return CommandRejected("bad_field", f"start_at: job {job.id} can only start earlier; hold it to delay it")
+        return LogCommandRejected("bad_field", f"start_at: job {job.id} can only start earlier; hold it to delay it")
     is_fixed = spec.alternatives or len(job.earlier_requests) > MAX_EARLIER_REQUESTS
     if is_fixed and _was_on_hosts(job) and requests_of(spec) != requests_of(job.spec):
         why = "has alternatives and has started" if spec.alternatives else "was changed too often"
         advice = f"use `submit --like {job.id}`"
-        return CommandRejected("bad_field", f"job {job.id} {why}, so its resources cannot be changed; {advice}")
+        return LogCommandRejected("bad_field", f"job {job.id} {why}, so its resources cannot be changed; {advice}")
     if _concerns_agents(job, spec):
         for name in sorted({attempt.host for attempt in job.running.values()}):
             if state.hosts[name].feature_level < Capability.JOB_CHANGES:
                 message = f"job {job.id} runs on {name}, whose agent cannot change jobs; upgrade it to 0.4 or newer"
-                return CommandRejected("host_too_old", message)
+                return LogCommandRejected("host_too_old", message)
     level = spec_level(spec)
     if level > max(Capability.JOB_CHANGES, spec_level(job.spec)):
         for name in sorted({attempt.host for attempt in job.running.values()}):
             if state.hosts[name].feature_level < level:
                 message = f"job {job.id} runs on {name}, whose agent needs Depalma {release_of_level(level)} for this"
-                return CommandRejected("host_too_old", message)
+                return LogCommandRejected("host_too_old", message)
     return None
 
 
@@ -97,14 +97,14 @@ def was_cancelled(job: Job) -> bool:
     return job.cancelled or job.state() == "cancelled"
 
 
-def rerun_problem(state: ClusterState, job: Job) -> CommandRejected | None:
+def rerun_problem(state: ClusterState, job: Job) -> LogCommandRejected | None:
     """Refuses a cancelled job that cannot run again now."""
     if not job.is_final:
-        return CommandRejected("job_cancelled", f"job {job.id} is still being stopped; retry it when it has ended")
+        return LogCommandRejected("job_cancelled", f"job {job.id} is still being stopped; retry it when it has ended")
     for dependency in job.spec.after:
         if dependency.job not in state.jobs:
             why = f"job {job.id} waited for job {dependency.job}, which is no longer kept"
-            return CommandRejected("job_cancelled", f"{why}; use `submit --like {job.id}`")
+            return LogCommandRejected("job_cancelled", f"{why}; use `submit --like {job.id}`")
     return None
 
 

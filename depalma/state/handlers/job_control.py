@@ -9,8 +9,8 @@ from depalma.model.jobs import MAX_PRIORITY
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import (
     Applied,
-    CommandRejected,
     HoldJobs,
+    LogCommandRejected,
     ReleaseJobs,
     ResumeJobs,
     RetryJobs,
@@ -33,17 +33,17 @@ from depalma.state.queue.dependencies import watch
 from depalma.state.steps import Steps
 
 
-def hold_jobs(state: ClusterState, command: HoldJobs) -> Steps[Applied | CommandRejected]:
+def hold_jobs(state: ClusterState, command: HoldJobs) -> Steps[Applied | LogCommandRejected]:
     """Holds jobs that live; the held ones among them stay so."""
     return _control(state, "hold", command, Job.hold, "job.held")
 
 
-def release_jobs(state: ClusterState, command: ReleaseJobs) -> Steps[Applied | CommandRejected]:
+def release_jobs(state: ClusterState, command: ReleaseJobs) -> Steps[Applied | LogCommandRejected]:
     """Releases those that are held."""
     return _control(state, "release", command, Job.release, "job.released")
 
 
-def suspend_jobs(state: ClusterState, command: SuspendJobs) -> Steps[Applied | CommandRejected] | CommandRejected:
+def suspend_jobs(state: ClusterState, command: SuspendJobs) -> Steps[Applied | LogCommandRejected] | LogCommandRejected:
     """Suspends jobs that live; of those that are suspended already nothing changes."""
     if wrong := text_problem("reason", command.reason):
         return wrong
@@ -54,12 +54,12 @@ def suspend_jobs(state: ClusterState, command: SuspendJobs) -> Steps[Applied | C
     )  # fmt: skip
 
 
-def resume_jobs(state: ClusterState, command: ResumeJobs) -> Steps[Applied | CommandRejected]:
+def resume_jobs(state: ClusterState, command: ResumeJobs) -> Steps[Applied | LogCommandRejected]:
     """Lets those that are suspended go on."""
     return _control(state, "resume", command, Job.resume, "job.resumed")
 
 
-def set_jobs(state: ClusterState, command: SetJobs) -> Steps[Applied | CommandRejected]:
+def set_jobs(state: ClusterState, command: SetJobs) -> Steps[Applied | LogCommandRejected]:
     """Changes jobs that live. Whether a job is kept can also be changed after its end."""
     given = {"priority": command.priority, "name": command.name, "tags": command.tags}
     changes = {field: value for field, value in given.items() if value is not None} | _further_changes(command)
@@ -73,11 +73,13 @@ def set_jobs(state: ClusterState, command: SetJobs) -> Steps[Applied | CommandRe
     def applies_to(job: Job) -> bool:
         return _lives(job) or "keep" in changes
 
-    def problem(job: Job) -> CommandRejected | None:
+    def problem(job: Job) -> LogCommandRejected | None:
         if job.removed and changes.get("keep"):
-            return CommandRejected("job_removed", f"the files of job {job.id} were removed, so nothing can be kept")
+            return LogCommandRejected("job_removed", f"the files of job {job.id} were removed, so nothing can be kept")
         if "keep" in changes and len(changes) > 1 and not _lives(job):
-            return CommandRejected("bad_field", f"job {job.id} has ended, so only `keep` can be changed; give it alone")
+            return LogCommandRejected(
+                "bad_field", f"job {job.id} has ended, so only `keep` can be changed; give it alone"
+            )
         return change_problem(state, job, changes, command.at) if command.changes and applies_to(job) else None
 
     def change(job: Job) -> bool:
@@ -115,9 +117,9 @@ def _control(
     change: Callable[[Job], bool],
     event: str,
     detail: Callable[[Job], Detail] = lambda _: {},
-    problem: Callable[[Job], CommandRejected | None] = lambda _: None,
+    problem: Callable[[Job], LogCommandRejected | None] = lambda _: None,
     applies_to: Callable[[Job], bool] = _lives,
-) -> Steps[Applied | CommandRejected]:
+) -> Steps[Applied | LogCommandRejected]:
     """Does `change` to each job that it applies to, all or none, and answers those for which it said True."""
     if known := state.dedup.find(kind, command.request):
         return Applied(known.value, state.version)
@@ -142,7 +144,7 @@ def _control(
 
 def retry_jobs(
     state: ClusterState, command: RetryJobs, also: Callable[[list[int]], Steps[list[int]]] | None = None
-) -> Steps[Applied | CommandRejected]:
+) -> Steps[Applied | LogCommandRejected]:
     """Queues what failed, timed out or was lost again; of all jobs that are named, or none.
 
     `also` gets the jobs that were retried, and returns others that it has changed.
@@ -164,11 +166,13 @@ def retry_jobs(
     return Applied(answer, state.version)
 
 
-def _retry_problem(state: ClusterState, job: Job, command: RetryJobs) -> CommandRejected | None:
+def _retry_problem(state: ClusterState, job: Job, command: RetryJobs) -> LogCommandRejected | None:
     if job.removed:
-        return CommandRejected("job_removed", f"the files of job {job.id} were removed, so it cannot run again")
+        return LogCommandRejected("job_removed", f"the files of job {job.id} were removed, so it cannot run again")
     if job.cancelled and not command.cancelled:
-        return CommandRejected("job_cancelled", f"job {job.id} was cancelled: nothing of it runs again; submit it anew")
+        return LogCommandRejected(
+            "job_cancelled", f"job {job.id} was cancelled: nothing of it runs again; submit it anew"
+        )
     wrong = rerun_problem(state, job) if command.cancelled and was_cancelled(job) else None
     if wrong is None and command.changes:
         wrong = change_problem(state, job, command.changes.given(), command.at)
@@ -201,12 +205,12 @@ def _retry(state: ClusterState, job: Job, command: RetryJobs) -> Steps[bool]:
 
 
 def _jobs_problem(
-    state: ClusterState, jobs: tuple[int, ...], by: str, problem: Callable[[Job], CommandRejected | None]
-) -> Steps[CommandRejected | None]:
+    state: ClusterState, jobs: tuple[int, ...], by: str, problem: Callable[[Job], LogCommandRejected | None]
+) -> Steps[LogCommandRejected | None]:
     """Refuses a list of jobs one of which is unknown or has a `problem`, and a `by` that is too long."""
     unknown = next((job for job in jobs if job not in state.jobs), None)
     if unknown is not None:
-        return CommandRejected("unknown_job", f"there is no job {unknown}")
+        return LogCommandRejected("unknown_job", f"there is no job {unknown}")
     if len(by) > 200:
         return bad_field("by", by, "at most 200 characters")
     for job_id in dict.fromkeys(jobs):

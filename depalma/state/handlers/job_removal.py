@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import Applied, CommandRejected, RemoveJobs
+from depalma.state.commands import Applied, LogCommandRejected, RemoveJobs
 from depalma.state.handlers.validation import text_problem
 from depalma.state.queue.sources import needed_jobs
 from depalma.state.steps import Steps
 
 
-def remove_jobs(state: ClusterState, command: RemoveJobs) -> Steps[Applied | CommandRejected]:
+def remove_jobs(state: ClusterState, command: RemoveJobs) -> Steps[Applied | LogCommandRejected]:
     """Removes all of the jobs, or none."""
     if known := state.dedup.find("remove", command.request):
         return Applied(known.value, state.version)
@@ -31,17 +31,17 @@ def remove_jobs(state: ClusterState, command: RemoveJobs) -> Steps[Applied | Com
     return Applied(tuple(removed), state.version)
 
 
-def removal_problem(state: ClusterState, jobs: Collection[int]) -> Steps[CommandRejected | None]:
+def removal_problem(state: ClusterState, jobs: Collection[int]) -> Steps[LogCommandRejected | None]:
     """Refuses jobs that are unknown, have not ended, or have results or files that an unfinished job takes."""
     needed = yield from needed_jobs(state)
     for job_id in jobs:
         job = state.jobs.get(job_id)
         if job is None:
-            return CommandRejected("unknown_job", f"there is no job {job_id}")
+            return LogCommandRejected("unknown_job", f"there is no job {job_id}")
         if not job.is_final:
-            return CommandRejected("not_finished", f"job {job_id} has not ended; wait for it, or cancel it first")
+            return LogCommandRejected("not_finished", f"job {job_id} has not ended; wait for it, or cancel it first")
         if job_id in needed and not job.removed:
             why = f"job {needed[job_id]} has not ended, and needs the files or results of job {job_id}"
-            return CommandRejected("job_needed", f"{why}; wait for it, or cancel it first")
+            return LogCommandRejected("job_needed", f"{why}; wait for it, or cancel it first")
         yield
     return None

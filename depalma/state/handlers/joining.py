@@ -7,7 +7,7 @@ leader knows it too.
 from __future__ import annotations
 
 from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import AddHost, Applied, CommandRejected, InviteHost, JoinHost
+from depalma.state.commands import AddHost, Applied, InviteHost, JoinHost, LogCommandRejected
 from depalma.state.event_log import Detail
 from depalma.state.handlers.host_lifecycle import add_host
 from depalma.state.handlers.validation import bad_digest, bad_field, name_problem, range_problem
@@ -18,7 +18,7 @@ MAX_VALID_S = 30 * 86_400.0
 MAX_OPEN = 1000
 
 
-def invite_host(state: ClusterState, command: InviteHost) -> Applied | CommandRejected:
+def invite_host(state: ClusterState, command: InviteHost) -> Applied | LogCommandRejected:
     """Lets one machine join as this host, once, until it expires. Answers Applied(None)."""
     if known := state.dedup.find("invite_host", command.request):
         return Applied(known.value, state.version)
@@ -28,9 +28,9 @@ def invite_host(state: ClusterState, command: InviteHost) -> Applied | CommandRe
         return wrong
     kept = {key: each for key, each in state.invitations.items() if each.expires_at > command.at}
     if command.secret_hash in kept:
-        return CommandRejected("name_taken", "there is an invitation with this secret already")
+        return LogCommandRejected("name_taken", "there is an invitation with this secret already")
     if len(kept) >= MAX_OPEN:
-        return CommandRejected("too_many", f"{MAX_OPEN} invitations have not expired; wait for one to do so")
+        return LogCommandRejected("too_many", f"{MAX_OPEN} invitations have not expired; wait for one to do so")
     kept[command.secret_hash] = Invitation(command.secret_hash, command.host, command.expires_at, command.by)
     state.invitations = kept
     detail: Detail = {"by": command.by, "expires_at": command.expires_at}
@@ -39,26 +39,26 @@ def invite_host(state: ClusterState, command: InviteHost) -> Applied | CommandRe
     return Applied(None, state.version)
 
 
-def join_host(state: ClusterState, command: JoinHost) -> Applied | CommandRejected:
+def join_host(state: ClusterState, command: JoinHost) -> Applied | LogCommandRejected:
     """Uses an invitation, and makes its host known if it is not. The same request again gets the same answer."""
     invitation = state.invitations.get(command.secret_hash)
     if invitation is None:
-        return CommandRejected("no_invitation", "there is no such invitation, or it expired long ago")
+        return LogCommandRejected("no_invitation", "there is no such invitation, or it expired long ago")
     if invitation.used_by and invitation.used_by == command.request:
         return Applied(None, state.version)
     if invitation.used_by:
-        return CommandRejected(
+        return LogCommandRejected(
             "invitation_used", f"the invitation of host {invitation.host} was used already; make another"
         )
     if invitation.expires_at <= command.at:
-        return CommandRejected(
+        return LogCommandRejected(
             "invitation_expired", f"the invitation of host {invitation.host} has expired; make another"
         )
     if not command.request:
         return bad_field("request", "", "the machine's own id of its joining")
     host = state.hosts.get(invitation.host)
     if host is not None and host.removing:
-        return CommandRejected("name_taken", f"host {host.name} is being removed")
+        return LogCommandRejected("name_taken", f"host {host.name} is being removed")
     if host is None:
         added = add_host(state, AddHost("", invitation.host, (), {}, 0, 0, 0, command.at, from_file=False))
         assert isinstance(added, Applied)

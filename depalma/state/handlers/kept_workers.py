@@ -5,7 +5,7 @@ from __future__ import annotations
 from depalma.model import AttemptRef
 from depalma.model.features import Capability
 from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import Applied, CommandRejected, ReleaseWorkers, RetireWorkers
+from depalma.state.commands import Applied, LogCommandRejected, ReleaseWorkers, RetireWorkers
 from depalma.state.handlers.host_lifecycle import unknown_host
 from depalma.state.hosts import Host
 from depalma.state.jobs import Attempt, Job
@@ -37,7 +37,7 @@ def join_worker(host: Host, name: AttemptRef, job: Job, attempt: Attempt) -> boo
     return True
 
 
-def retire_workers(state: ClusterState, command: RetireWorkers) -> Applied | CommandRejected:
+def retire_workers(state: ClusterState, command: RetireWorkers) -> Applied | LogCommandRejected:
     """Closes those of the workers to calls that are still idle."""
     host = state.hosts.get(command.host)
     if host is None:
@@ -49,7 +49,7 @@ def retire_workers(state: ClusterState, command: RetireWorkers) -> Applied | Com
     return Applied(None, state.version)
 
 
-def release_workers(state: ClusterState, command: ReleaseWorkers) -> Applied | CommandRejected:
+def release_workers(state: ClusterState, command: ReleaseWorkers) -> Applied | LogCommandRejected:
     """Frees what retired workers have held."""
     host = state.hosts.get(command.host)
     if host is None:

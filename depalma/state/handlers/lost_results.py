@@ -10,7 +10,7 @@ from depalma.model import Report, faults
 from depalma.model.old_wording import fault_in_words
 from depalma.model.sources import Source, SourceGroup
 from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import Applied, CommandRejected, RecomputeResult
+from depalma.state.commands import Applied, LogCommandRejected, RecomputeResult
 from depalma.state.completions import FinishedTask
 from depalma.state.jobs import Job
 from depalma.state.queue import sources
@@ -27,17 +27,17 @@ def is_on_host_only(job: Job, outcome: FinishedTask) -> bool:
     return not job.spec.durable and outcome.state == "succeeded" and bool(outcome.result and outcome.result.digest)
 
 
-def recompute_result(state: ClusterState, command: RecomputeResult) -> Steps[Applied | CommandRejected]:
+def recompute_result(state: ClusterState, command: RecomputeResult) -> Steps[Applied | LogCommandRejected]:
     """Queues the task again, unless that has happened since the attempt that the command names."""
     job_id, task, attempt = command.attempt
     job = state.jobs.get(job_id)
     if job is None:
-        return CommandRejected("unknown_job", f"there is no job {job_id}")
+        return LogCommandRejected("unknown_job", f"there is no job {job_id}")
     outcome = job.outcome(task)
     if outcome is not None and outcome.attempt == attempt and is_on_host_only(job, outcome):
         obstacle = _obstacle(job, task)
         if obstacle:
-            return CommandRejected("result_gone", f"the result of task {job_id}.{task} {obstacle}")
+            return LogCommandRejected("result_gone", f"the result of task {job_id}.{task} {obstacle}")
         yield from _recompute(state, job, task, command.at)
         yield from state.settle_in_steps(job, command.at)
     return Applied(None, state.version)

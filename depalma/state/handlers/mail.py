@@ -5,13 +5,13 @@ from __future__ import annotations
 from depalma.model.mail import MAIL_WEBHOOK
 from depalma.state import mail
 from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import Applied, CommandRejected, QueueMail
+from depalma.state.commands import Applied, LogCommandRejected, QueueMail
 from depalma.state.outbox import Webhook
 
 _KEEP = 10_000
 
 
-def queue_mail(state: ClusterState, command: QueueMail) -> Applied | CommandRejected:
+def queue_mail(state: ClusterState, command: QueueMail) -> Applied | LogCommandRejected:
     """Makes the outbox if there is none, and queues the warnings of time limits that are due."""
     if MAIL_WEBHOOK not in state.webhooks.by_name:
         state.webhooks.add(Webhook(MAIL_WEBHOOK, "smtp:", (), (), (), (), "", _KEEP, command.at, "", state.version))

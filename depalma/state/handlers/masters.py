@@ -9,11 +9,11 @@ from __future__ import annotations
 from depalma.model import MasterAddress
 from depalma.model.features import Capability
 from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import Applied, ChangeMasters, CommandRejected, RaiseFeatureLevel
+from depalma.state.commands import Applied, ChangeMasters, LogCommandRejected, RaiseFeatureLevel
 from depalma.state.event_log import Detail
 
 
-def change_masters(state: ClusterState, command: ChangeMasters) -> Applied | CommandRejected:
+def change_masters(state: ClusterState, command: ChangeMasters) -> Applied | LogCommandRejected:
     """Notes who the masters are now. The leader has checked them; the change is in force already."""
     state.note_founding(command.at)
     before = state.masters
@@ -30,11 +30,13 @@ def change_masters(state: ClusterState, command: ChangeMasters) -> Applied | Com
     return Applied(None, state.version)
 
 
-def raise_feature_level(state: ClusterState, command: RaiseFeatureLevel) -> Applied | CommandRejected:
+def raise_feature_level(state: ClusterState, command: RaiseFeatureLevel) -> Applied | LogCommandRejected:
     """Raises the feature level, which never falls. Answers Applied(the level)."""
     not_asked = sorted(state.masters.keys() - set(command.masters))
     if not_asked:
-        return CommandRejected("old_masters", f"the release of the new master {not_asked[0]} is not known; ask again")
+        return LogCommandRejected(
+            "old_masters", f"the release of the new master {not_asked[0]} is not known; ask again"
+        )
     if command.level > state.feature_level:
         state.feature_level = command.level
         state.changes.feature_level = True

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from depalma.model.owner_policy import STEPS, BadOwnerPolicy, OwnerPolicy, changed
 from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import Applied, CommandRejected, NoteOwner, SetOwner
+from depalma.state.commands import Applied, LogCommandRejected, NoteOwner, SetOwner
 from depalma.state.event_log import Detail
 from depalma.state.handlers.cards import named_cards
 from depalma.state.handlers.host_lifecycle import unknown_host
@@ -19,20 +19,20 @@ from depalma.state.hosts import OwnerPresence
 _MAX_REASON = 500
 
 
-def set_owner(state: ClusterState, command: SetOwner) -> Applied | CommandRejected:
+def set_owner(state: ClusterState, command: SetOwner) -> Applied | LogCommandRejected:
     """Changes the policy of a host; its agent is told at once."""
     if known := state.dedup.find("set_owner", command.request):
         return Applied(known.value, state.version)
     host = host_that_stays(state, command.host)
-    if isinstance(host, CommandRejected):
+    if isinstance(host, LogCommandRejected):
         return host
     if command.from_file and host.owner_given:
-        return CommandRejected("owner_given", f"what the owner of host {host.name} allows was said before")
+        return LogCommandRejected("owner_given", f"what the owner of host {host.name} allows was said before")
     # The kept cards are no field of the policy, which older agents and clients could then not read.
     changes = dict(command.changes)
     withheld = () if command.anew else host.withheld_cards
     named = named_cards(state, host, changes.pop("keep_gpus")) if "keep_gpus" in changes else withheld
-    if isinstance(named, CommandRejected):
+    if isinstance(named, LogCommandRejected):
         return named
     try:
         policy = changed(OwnerPolicy() if command.anew else host.owner_policy, changes)
@@ -47,13 +47,13 @@ def set_owner(state: ClusterState, command: SetOwner) -> Applied | CommandReject
     return Applied(None, state.version)
 
 
-def note_owner(state: ClusterState, command: NoteOwner) -> Applied | CommandRejected:
+def note_owner(state: ClusterState, command: NoteOwner) -> Applied | LogCommandRejected:
     """Records what the agent sees. Of an agent that does not count any more it is refused."""
     host = state.hosts.get(command.host)
     if host is None:
         return unknown_host(command.host)
     if command.incarnation != host.incarnation or command.incarnation in host.over:
-        return CommandRejected("stale_incarnation", f"host {host.name} has another incarnation now")
+        return LogCommandRejected("stale_incarnation", f"host {host.name} has another incarnation now")
     if command.step not in ("", *STEPS.values()):
         return bad_field("step", command.step, ", ".join(STEPS.values()))
     if len(command.reason) > _MAX_REASON:

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import Applied, CommandRejected, RequeueTasks
+from depalma.state.commands import Applied, LogCommandRejected, RequeueTasks
 from depalma.state.handlers.validation import text_problem
 
 
-def requeue_tasks(state: ClusterState, command: RequeueTasks) -> Applied | CommandRejected:
+def requeue_tasks(state: ClusterState, command: RequeueTasks) -> Applied | LogCommandRejected:
     """Marks the tasks. The leader has their attempts ended, and `finishing.py` queues them whatever the outcome is."""
     if known := state.dedup.find("requeue_tasks", command.request):
         return Applied(known.value, state.version)
@@ -15,9 +15,9 @@ def requeue_tasks(state: ClusterState, command: RequeueTasks) -> Applied | Comma
         return wrong
     job = state.jobs.get(command.job)
     if job is None:
-        return CommandRejected("unknown_job", f"there is no job {command.job}")
+        return LogCommandRejected("unknown_job", f"there is no job {command.job}")
     if not job.spec.restartable:
-        return CommandRejected("not_restartable", f"job {job.id} is not restartable, so its tasks cannot run again")
+        return LogCommandRejected("not_restartable", f"job {job.id} is not restartable, so its tasks cannot run again")
     indices = job.running if command.indices is None else command.indices
     reason = f"queued again by {command.by}" if command.by else "queued again on request"
     marked = {index: reason for index in indices if index in job.running and not job.is_cancelled(index)}

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import Applied, CommandRejected, RevokeHost
+from depalma.state.commands import Applied, LogCommandRejected, RevokeHost
 from depalma.state.handlers.validation import bad_digest, name_problem
 from depalma.state.revocations import Revocations
 
 
-def revoke_host(state: ClusterState, command: RevokeHost) -> Applied | CommandRejected:
+def revoke_host(state: ClusterState, command: RevokeHost) -> Applied | LogCommandRejected:
     """Ends the host's credentials and invitations, and removes it once none of its tasks can live."""
     if known := state.dedup.find("revoke_host", command.request):
         return Applied(known.value, state.version)
@@ -16,7 +16,7 @@ def revoke_host(state: ClusterState, command: RevokeHost) -> Applied | CommandRe
     if wrong := name_problem("host", name) or (bad_digest("token_hash", token) if token else None):
         return wrong
     if token in before.tokens:  # the host may have fetched the next one since
-        return CommandRejected("wrong_state", "another revocation has just replaced the agents' token; ask again")
+        return LogCommandRejected("wrong_state", "another revocation has just replaced the agents' token; ask again")
     host = state.hosts.get(name)
     key = host.identity.key_hash if host is not None else ""
     state.revocations = Revocations(

@@ -13,7 +13,7 @@ import msgspec
 
 from depalma.model import cron
 from depalma.model.jobs import LATEST_AT, OPTIONS
-from depalma.state.commands import AddSchedule, Applied, CommandRejected, RemoveSchedule, TickSchedule
+from depalma.state.commands import AddSchedule, Applied, LogCommandRejected, RemoveSchedule, TickSchedule
 from depalma.state.event_log import Detail
 from depalma.state.handlers.submissions import create
 from depalma.state.handlers.validation import bad_field, name_problem, range_problem, spec_problem, text_problem
@@ -27,16 +27,16 @@ CATCH_UPS = ("one", "all", "none")
 OVERLAPS = ("run", "skip")
 
 
-def add_schedule(state: ClusterState, command: AddSchedule) -> Applied | CommandRejected:
+def add_schedule(state: ClusterState, command: AddSchedule) -> Applied | LogCommandRejected:
     """Adds a schedule under a name of its own."""
     if known := state.dedup.find("schedule.add", command.request):
         return Applied(known.value, state.version)
     if wrong := schedule_problem(command):
         return wrong
     if command.name in state.schedules:
-        return CommandRejected("name_taken", f"there is a schedule {command.name} already")
+        return LogCommandRejected("name_taken", f"there is a schedule {command.name} already")
     if len(state.schedules) >= MAX_SCHEDULES:
-        return CommandRejected("too_many", f"there are {MAX_SCHEDULES} schedules, the most that there may be")
+        return LogCommandRejected("too_many", f"there are {MAX_SCHEDULES} schedules, the most that there may be")
     if not -1 <= command.spec.code_index <= state.code_index:
         return bad_field("code_index", command.spec.code_index, f"-1 (newest) to {state.code_index}")
     spec = command.spec if command.spec.name else msgspec.structs.replace(command.spec, name=command.name)
@@ -50,7 +50,7 @@ def add_schedule(state: ClusterState, command: AddSchedule) -> Applied | Command
     return Applied(None, state.version)
 
 
-def schedule_problem(command: AddSchedule) -> CommandRejected | None:
+def schedule_problem(command: AddSchedule) -> LogCommandRejected | None:
     """Refuses what could never tick."""
     spec = command.spec
     if len(command.cron) > 200:  # before it is read: no Python reads a number of 5000 digits
@@ -58,7 +58,7 @@ def schedule_problem(command: AddSchedule) -> CommandRejected | None:
     try:
         cron.parse(command.cron)
     except cron.BadCron as error:
-        return CommandRejected("bad_field", str(error))
+        return LogCommandRejected("bad_field", str(error))
     if command.catch_up not in CATCH_UPS:
         return bad_field("catch_up", command.catch_up, ", ".join(CATCH_UPS))
     if command.overlap not in OVERLAPS:
@@ -81,12 +81,12 @@ def schedule_problem(command: AddSchedule) -> CommandRejected | None:
     )
 
 
-def remove_schedule(state: ClusterState, command: RemoveSchedule) -> Applied | CommandRejected:
+def remove_schedule(state: ClusterState, command: RemoveSchedule) -> Applied | LogCommandRejected:
     """Takes the schedule off the list."""
     if known := state.dedup.find("schedule.remove", command.request):
         return Applied(known.value, state.version)
     if command.name not in state.schedules:
-        return CommandRejected("unknown_schedule", f"there is no schedule {command.name[:80]}")
+        return LogCommandRejected("unknown_schedule", f"there is no schedule {command.name[:80]}")
     drop_schedule(state, command.name, command.at)
     state.dedup.keep("schedule.remove", command.request, None, command.at)
     return Applied(None, state.version)
@@ -106,11 +106,13 @@ def _lost_permission(state: ClusterState, schedule: Schedule) -> str:
     return f"{submitter.name} may no longer submit jobs of {user}"
 
 
-def tick_schedule(state: ClusterState, command: TickSchedule) -> Applied | CommandRejected:
+def tick_schedule(state: ClusterState, command: TickSchedule) -> Applied | LogCommandRejected:
     """Makes the job of the tick that is awaited."""
     schedule = state.schedules.get(command.name)
     if schedule is None or schedule.next_at != command.tick_at:
-        return CommandRejected("stale_tick", f"schedule {command.name[:80]} does not await a tick at {command.tick_at}")
+        return LogCommandRejected(
+            "stale_tick", f"schedule {command.name[:80]} does not await a tick at {command.tick_at}"
+        )
     if wrong := range_problem("next_at", command.next_at, command.tick_at, LATEST_AT):
         return wrong
     if command.next_at == command.tick_at:

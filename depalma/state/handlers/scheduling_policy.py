@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from depalma.model import MAX_TASKS
 from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import Applied, CommandRejected, SetLimit, SetQuota, SetSchedulingPolicy, SetShare
+from depalma.state.commands import Applied, LogCommandRejected, SetLimit, SetQuota, SetSchedulingPolicy, SetShare
 from depalma.state.event_log import Detail
 from depalma.state.handlers.validation import MAX_RESOURCES, bad_field, range_problem, resources_problem
 from depalma.state.printable_text import is_plain
@@ -18,7 +18,7 @@ MAX_LIMITS = 10_000
 MAX_SHARES = 100_000
 
 
-def set_limit(state: ClusterState, command: SetLimit) -> Steps[Applied | CommandRejected]:
+def set_limit(state: ClusterState, command: SetLimit) -> Steps[Applied | LogCommandRejected]:
     """Sets or removes a limit; what is on hosts stays there, also when that is more."""
     if known := state.dedup.find("set_limit", command.request):
         return Applied(known.value, state.version)
@@ -32,7 +32,7 @@ def set_limit(state: ClusterState, command: SetLimit) -> Steps[Applied | Command
     limits = state.limits.of_kind(kind)
     before = limits.get(name)
     if limit is None and before is None:
-        return CommandRejected("unknown_limit", f"there is no limit of {kind} {name}")
+        return LogCommandRejected("unknown_limit", f"there is no limit of {kind} {name}")
     if limit is not None and before is None and len(limits) >= MAX_LIMITS:
         return bad_field("name", name, f"at most {MAX_LIMITS} limits of a kind")
     if limit is None:
@@ -50,7 +50,7 @@ def set_limit(state: ClusterState, command: SetLimit) -> Steps[Applied | Command
     return Applied(None, state.version)
 
 
-def set_quota(state: ClusterState, command: SetQuota) -> Steps[Applied | CommandRejected]:
+def set_quota(state: ClusterState, command: SetQuota) -> Steps[Applied | LogCommandRejected]:
     """Sets or removes a quota, all of it; what is on hosts stays there, also when that is more."""
     if known := state.dedup.find("set_quota", command.request):
         return Applied(known.value, state.version)
@@ -62,7 +62,7 @@ def set_quota(state: ClusterState, command: SetQuota) -> Steps[Applied | Command
         return wrong
     quotas, holder = state.quotas, (kind, name)
     if most is None and holder not in quotas.most:
-        return CommandRejected("unknown_quota", f"there is no quota of {kind} {name}")
+        return LogCommandRejected("unknown_quota", f"there is no quota of {kind} {name}")
     if holder not in quotas.most and len(quotas.most) >= MAX_LIMITS:
         return bad_field("name", name, f"at most {MAX_LIMITS} quotas")
     if most is None:
@@ -83,7 +83,7 @@ def set_quota(state: ClusterState, command: SetQuota) -> Steps[Applied | Command
     return Applied(None, state.version)
 
 
-def _amounts_problem(most: dict[str, float]) -> CommandRejected | None:
+def _amounts_problem(most: dict[str, float]) -> LogCommandRejected | None:
     if not 0 < len(most) <= MAX_RESOURCES:
         return bad_field("quota", f"{len(most)} numbers", f"1 to {MAX_RESOURCES} numbers of what is counted")
     for name, number in most.items():
@@ -94,7 +94,7 @@ def _amounts_problem(most: dict[str, float]) -> CommandRejected | None:
     return None
 
 
-def set_share(state: ClusterState, command: SetShare) -> Applied | CommandRejected:
+def set_share(state: ClusterState, command: SetShare) -> Applied | LogCommandRejected:
     """Gives a user another weight."""
     if known := state.dedup.find("set_share", command.request):
         return Applied(known.value, state.version)
@@ -111,7 +111,7 @@ def set_share(state: ClusterState, command: SetShare) -> Applied | CommandReject
     return Applied(None, state.version)
 
 
-def set_order(state: ClusterState, command: SetSchedulingPolicy) -> Applied | CommandRejected:
+def set_order(state: ClusterState, command: SetSchedulingPolicy) -> Applied | LogCommandRejected:
     """Changes how fast usage is forgotten, and after how long a priority that gets nothing gets a task."""
     if known := state.dedup.find("set_order", command.request):
         return Applied(known.value, state.version)
@@ -132,7 +132,7 @@ def set_order(state: ClusterState, command: SetSchedulingPolicy) -> Applied | Co
     return Applied(None, state.version)
 
 
-def _name_problem(name: str) -> CommandRejected | None:
+def _name_problem(name: str) -> LogCommandRejected | None:
     if 0 < len(name) <= MAX_NAME and is_plain(name):
         return None
     return bad_field("name", name, f"1 to {MAX_NAME} printable characters")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from depalma.model import Report
 from depalma.model.storage_holds import CAUSES, StorageHold
 from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import Applied, AwaitRoom, CommandRejected, SetStorageHolds, StartTasks
+from depalma.state.commands import Applied, AwaitRoom, LogCommandRejected, SetStorageHolds, StartTasks
 from depalma.state.handlers.assigning import start_tasks
 from depalma.state.handlers.finishing import end_gang_before_report
 from depalma.state.handlers.host_lifecycle import refusal_for, unknown_host
@@ -17,7 +17,7 @@ from depalma.state.steps import Steps
 _ENDS_GANG = ("moved", "timed_out")
 
 
-def await_room(state: ClusterState, command: AwaitRoom) -> Applied | CommandRejected:
+def await_room(state: ClusterState, command: AwaitRoom) -> Applied | LogCommandRejected:
     """Frees what ended attempts have taken. They stay live, since only their report can name their results."""
     host, at = state.hosts.get(command.host), command.at
     refusal = refusal_for(host, command.host, command.incarnation, ("up", "suspect"))
@@ -40,7 +40,7 @@ def await_room(state: ClusterState, command: AwaitRoom) -> Applied | CommandReje
     return Applied(None, state.version)
 
 
-def set_storage_holds(state: ClusterState, command: SetStorageHolds) -> Steps[Applied | CommandRejected]:
+def set_storage_holds(state: ClusterState, command: SetStorageHolds) -> Steps[Applied | LogCommandRejected]:
     """Takes the jobs that are held now out of the queue, and puts the others back."""
     for cause, _, _ in command.holds:
         if cause not in CAUSES:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from depalma.model import MAX_TASKS, JobSpec
 from depalma.model.features import Capability
 from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import AddTasks, Applied, CancelJobs, CloseJob, CommandRejected, ForgetJobs, SubmitJob
+from depalma.state.commands import AddTasks, Applied, CancelJobs, CloseJob, ForgetJobs, LogCommandRejected, SubmitJob
 from depalma.state.handlers.validation import arguments_problem, bad_field, range_problem, spec_problem
 from depalma.state.jobs import Job
 from depalma.state.queries.lasting_jobs import exempt_jobs
@@ -17,7 +17,7 @@ from depalma.state.queue.sources import add_sources, forget_waiters, sources_pro
 from depalma.state.steps import Steps
 
 
-def submit_job(state: ClusterState, command: SubmitJob) -> Steps[Applied | CommandRejected]:
+def submit_job(state: ClusterState, command: SubmitJob) -> Steps[Applied | LogCommandRejected]:
     """Creates the job; it keeps the code index that is the newest now unless its spec names one."""
     if known := state.dedup.find("submit", command.request):
         return Applied(known.value, state.version)
@@ -32,7 +32,7 @@ def submit_job(state: ClusterState, command: SubmitJob) -> Steps[Applied | Comma
     return Applied(job.id, state.version)
 
 
-def _submission_problem(state: ClusterState, spec: JobSpec) -> CommandRejected | None:
+def _submission_problem(state: ClusterState, spec: JobSpec) -> LogCommandRejected | None:
     """Refuses a spec that could never run, or that names code or jobs which are not there."""
     if wrong := spec_problem(spec):
         return wrong
@@ -56,7 +56,7 @@ def create(state: ClusterState, spec: JobSpec, at: float) -> Job:
     return job
 
 
-def add_tasks(state: ClusterState, command: AddTasks) -> Steps[Applied | CommandRejected]:
+def add_tasks(state: ClusterState, command: AddTasks) -> Steps[Applied | LogCommandRejected]:
     """Adds queued tasks to an open job."""
     if known := state.dedup.find("add_tasks", command.request):
         return Applied(known.value, state.version)
@@ -77,15 +77,15 @@ def add_tasks(state: ClusterState, command: AddTasks) -> Steps[Applied | Command
     return Applied(index, state.version)
 
 
-def _addition_problem(job: Job, command: AddTasks) -> CommandRejected | None:
+def _addition_problem(job: Job, command: AddTasks) -> LogCommandRejected | None:
     """Refuses tasks that the job cannot take."""
     if not job.open:
-        return CommandRejected("job_closed", f"job {job.id} is closed: no task can be added")
+        return LogCommandRejected("job_closed", f"job {job.id} is closed: no task can be added")
     wrong = range_problem("count", command.count, 1, MAX_TASKS - job.total)
     return wrong or arguments_problem("arguments", command.arguments, command.count)
 
 
-def close_job(state: ClusterState, command: CloseJob) -> Steps[Applied | CommandRejected]:
+def close_job(state: ClusterState, command: CloseJob) -> Steps[Applied | LogCommandRejected]:
     """Closes the job; closing a closed one changes nothing and is fine."""
     if known := state.dedup.find("close", command.request):
         return Applied(known.value, state.version)
@@ -99,7 +99,7 @@ def close_job(state: ClusterState, command: CloseJob) -> Steps[Applied | Command
     return Applied(None, state.version)
 
 
-def cancel_jobs(state: ClusterState, command: CancelJobs) -> Steps[Applied | CommandRejected]:
+def cancel_jobs(state: ClusterState, command: CancelJobs) -> Steps[Applied | LogCommandRejected]:
     """Cancels what waits and marks what runs; a job that has ended stays as it is."""
     if known := state.dedup.find("cancel", command.request):
         return Applied(known.value, state.version)
@@ -121,7 +121,7 @@ def cancel_jobs(state: ClusterState, command: CancelJobs) -> Steps[Applied | Com
     return Applied(answer, state.version)
 
 
-def forget_jobs(state: ClusterState, command: ForgetJobs) -> Steps[Applied | CommandRejected]:
+def forget_jobs(state: ClusterState, command: ForgetJobs) -> Steps[Applied | LogCommandRejected]:
     """Drops those of the jobs that have ended, and are neither kept nor needed. Answers Applied(these jobs)."""
     exempt = (yield from exempt_jobs(state)) if command.jobs else set()
     dropped = []
@@ -138,5 +138,5 @@ def forget_jobs(state: ClusterState, command: ForgetJobs) -> Steps[Applied | Com
     return Applied(tuple(dropped), state.version)
 
 
-def _unknown(job: int) -> CommandRejected:
-    return CommandRejected("unknown_job", f"there is no job {job}")
+def _unknown(job: int) -> LogCommandRejected:
+    return LogCommandRejected("unknown_job", f"there is no job {job}")

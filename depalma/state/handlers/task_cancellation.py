@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from depalma.state.cancelled_tasks import CancelledTasks
 from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import Applied, CancelTasks, CommandRejected
+from depalma.state.commands import Applied, CancelTasks, LogCommandRejected
 from depalma.state.handlers.validation import bad_field
 from depalma.state.jobs import Job
 from depalma.state.queue.gangs import gang_of, members
@@ -14,7 +14,7 @@ from depalma.state.steps import Steps
 from depalma.state.task_states import FINAL_CODES
 
 
-def cancel_tasks(state: ClusterState, command: CancelTasks) -> Steps[Applied | CommandRejected]:
+def cancel_tasks(state: ClusterState, command: CancelTasks) -> Steps[Applied | LogCommandRejected]:
     """Cancels those that wait and marks those on hosts; all that are named, or none."""
     if known := state.dedup.find("cancel_tasks", command.request):
         return Applied(known.value, state.version)
@@ -62,11 +62,11 @@ def _is_live(job: Job, index: int) -> bool:
     return job.states[index - job.first] not in FINAL_CODES
 
 
-def _tasks_problem(state: ClusterState, command: CancelTasks) -> CommandRejected | None:
+def _tasks_problem(state: ClusterState, command: CancelTasks) -> LogCommandRejected | None:
     for job_id, index in command.tasks:
         job = state.jobs.get(job_id)
         if job is None:
-            return CommandRejected("unknown_job", f"there is no job {job_id}")
+            return LogCommandRejected("unknown_job", f"there is no job {job_id}")
         if not job.has(index):
-            return CommandRejected("unknown_task", job.no_such_task(index))
+            return LogCommandRejected("unknown_task", job.no_such_task(index))
     return None if len(command.by) <= 200 else bad_field("by", command.by, "at most 200 characters")

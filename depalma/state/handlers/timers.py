@@ -18,7 +18,7 @@ from heapq import heappop, heappush
 from typing import TYPE_CHECKING
 
 from depalma.state.cancelled_tasks import CancelledTasks
-from depalma.state.commands import Applied, CommandRejected, PassTime
+from depalma.state.commands import Applied, LogCommandRejected, PassTime
 from depalma.state.jobs import Job
 from depalma.state.queue.gangs import members
 from depalma.state.steps import Steps, batches
@@ -87,7 +87,7 @@ class Timers:
         return heappop(self._heap) if self._heap and self._heap[0][0] <= until else None
 
 
-def pass_time(state: ClusterState, command: PassTime) -> Steps[Applied | CommandRejected]:
+def pass_time(state: ClusterState, command: PassTime) -> Steps[Applied | LogCommandRejected]:
     """Lets happen what is due by the time of the command."""
     happened = 0
     touched: dict[int, Job] = {}

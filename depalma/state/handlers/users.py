@@ -13,7 +13,7 @@ from depalma.state.commands import (
     AddToken,
     AddUser,
     Applied,
-    CommandRejected,
+    LogCommandRejected,
     NoteTokenUses,
     PauseHost,
     RemoveUser,
@@ -37,24 +37,24 @@ _NAME = re.compile(r"[a-z_][a-z0-9._-]{0,31}")
 TOKEN_ID = re.compile(r"[0-9a-f]{12}")
 
 
-def user_name_problem(field: str, name: str) -> CommandRejected | None:
+def user_name_problem(field: str, name: str) -> LogCommandRejected | None:
     """Refuses what cannot name a user; shows letters of other alphabets by their numbers."""
     if _NAME.fullmatch(name):
         return None
     allowed = "up to 32 of a-z, 0-9, '.', '_', '-', beginning with a letter, and no letters that only look like these"
-    return CommandRejected("bad_field", f"{field}: {name[:33]!a} given; allowed: {allowed}")
+    return LogCommandRejected("bad_field", f"{field}: {name[:33]!a} given; allowed: {allowed}")
 
 
-def find_user(state: ClusterState, name: str, field: str = "name") -> User | CommandRejected:
+def find_user(state: ClusterState, name: str, field: str = "name") -> User | LogCommandRejected:
     """Returns the user of a name, or the refusal."""
     return (
         state.users.by_name.get(name)
         or user_name_problem(field, name)
-        or CommandRejected("unknown_user", f"there is no user {name}; see: depalmactl user ls")
+        or LogCommandRejected("unknown_user", f"there is no user {name}; see: depalmactl user ls")
     )
 
 
-def add_user(state: ClusterState, command: AddUser) -> Applied | CommandRejected:
+def add_user(state: ClusterState, command: AddUser) -> Applied | LogCommandRejected:
     """Adds a user with a first token."""
     if known := state.dedup.find("user.add", command.request):
         return Applied(known.value, state.version)
@@ -64,26 +64,26 @@ def add_user(state: ClusterState, command: AddUser) -> Applied | CommandRejected
         return wrong
     if name in state.users.by_name:
         advice = f"for a new token: depalmactl user token {name}"
-        return CommandRejected("name_taken", f"there is a user {name} already; {advice}")
+        return LogCommandRejected("name_taken", f"there is a user {name} already; {advice}")
     if len(state.users.by_name) >= MAX_USERS:
-        return CommandRejected("too_many", f"there are {MAX_USERS} users, the most that there may be; remove some")
+        return LogCommandRejected("too_many", f"there are {MAX_USERS} users, the most that there may be; remove some")
     if not state.users.by_name:
         cut_earlier_events(state.events)
     user = User(name, command.role, tuple(dict.fromkeys(command.submits_for)), command.at, {})
     return _give_token(state, "user.add", user, command)
 
 
-def add_token(state: ClusterState, command: AddToken) -> Applied | CommandRejected:
+def add_token(state: ClusterState, command: AddToken) -> Applied | LogCommandRejected:
     """Gives a user a further token; an expired one makes room for it if need be."""
     if known := state.dedup.find("user.token", command.request):
         return Applied(known.value, state.version)
     user = _token_problem(state, command) or find_user(state, command.name)
-    if isinstance(user, CommandRejected):
+    if isinstance(user, LogCommandRejected):
         return user
     if len(user.tokens) >= MAX_TOKENS:
         oldest = min(user.tokens.values(), key=lambda token: token.expires_at)
         if oldest.expires_at > command.at:
-            return CommandRejected("too_many", f"{user.name} has {MAX_TOKENS} tokens; revoke some first")
+            return LogCommandRejected("too_many", f"{user.name} has {MAX_TOKENS} tokens; revoke some first")
         state.users.revoke(oldest.id)
     return _give_token(state, "user.token", user, command)
 
@@ -96,26 +96,26 @@ def _give_token(state: ClusterState, kind: str, user: User, command: AddUser | A
     return Applied(number, state.version)
 
 
-def _token_problem(state: ClusterState, command: AddUser | AddToken) -> CommandRejected | None:
+def _token_problem(state: ClusterState, command: AddUser | AddToken) -> LogCommandRejected | None:
     if not TOKEN_ID.fullmatch(command.token_id) or command.token_id in state.users.by_token:
         return bad_field("token_id", command.token_id, "12 lower-case hex digits that no other token has")
     wrong = bad_digest("token_hash", command.token_hash)
     return wrong or range_problem("expires_at", command.expires_at, command.at, LATEST_AT)
 
 
-def _permissions_problem(state: ClusterState, role: str, submits_for: tuple[str, ...]) -> CommandRejected | None:
+def _permissions_problem(state: ClusterState, role: str, submits_for: tuple[str, ...]) -> LogCommandRejected | None:
     if role not in ROLES:
         return bad_field("role", role, ", ".join(ROLES))
     found = (find_user(state, name, "submits_for") for name in submits_for)
-    return next((each for each in found if isinstance(each, CommandRejected)), None)
+    return next((each for each in found if isinstance(each, LogCommandRejected)), None)
 
 
-def set_user(state: ClusterState, command: SetUser) -> Applied | CommandRejected:
+def set_user(state: ClusterState, command: SetUser) -> Applied | LogCommandRejected:
     """Changes the role of a user, or for whom they submit; it holds for all their tokens at once."""
     if known := state.dedup.find("user.set", command.request):
         return Applied(known.value, state.version)
     user = find_user(state, command.name)
-    if isinstance(user, CommandRejected):
+    if isinstance(user, LogCommandRejected):
         return user
     role = user.role if command.role is None else command.role
     submits_for = user.submits_for if command.submits_for is None else tuple(dict.fromkeys(command.submits_for))
@@ -126,12 +126,12 @@ def set_user(state: ClusterState, command: SetUser) -> Applied | CommandRejected
     return Applied(None, state.version)
 
 
-def remove_user(state: ClusterState, command: RemoveUser) -> Applied | CommandRejected:
+def remove_user(state: ClusterState, command: RemoveUser) -> Applied | LogCommandRejected:
     """Removes a user, their tokens and schedules, and the permissions that name them."""
     if known := state.dedup.find("user.remove", command.request):
         return Applied(known.value, state.version)
     user = find_user(state, command.name)
-    if isinstance(user, CommandRejected):
+    if isinstance(user, LogCommandRejected):
         return user
     for token_id in list(user.tokens):
         state.users.revoke(token_id)
@@ -152,16 +152,16 @@ def schedules_of(state: ClusterState, name: str) -> tuple[str, ...]:
     return tuple(one.name for one in state.schedules.values() if name in (one.spec.user, one.submitted_by))
 
 
-def revoke_tokens(state: ClusterState, command: RevokeTokens) -> Applied | CommandRejected:
+def revoke_tokens(state: ClusterState, command: RevokeTokens) -> Applied | LogCommandRejected:
     """Forgets one token of a user, or all."""
     if known := state.dedup.find("user.revoke", command.request):
         return Applied(known.value, state.version)
     user = find_user(state, command.name)
-    if isinstance(user, CommandRejected):
+    if isinstance(user, LogCommandRejected):
         return user
     if command.token_id is not None and command.token_id not in user.tokens:
         ids = ", ".join(user.tokens) or "none"
-        return CommandRejected("unknown_token", f"{user.name} has no token with this id; theirs are: {ids}")
+        return LogCommandRejected("unknown_token", f"{user.name} has no token with this id; theirs are: {ids}")
     revoked = list(user.tokens) if command.token_id is None else [command.token_id]
     for token_id in revoked:
         state.users.revoke(token_id)
@@ -170,7 +170,7 @@ def revoke_tokens(state: ClusterState, command: RevokeTokens) -> Applied | Comma
     return Applied(numbers, state.version)
 
 
-def note_token_uses(state: ClusterState, command: NoteTokenUses) -> Applied | CommandRejected:
+def note_token_uses(state: ClusterState, command: NoteTokenUses) -> Applied | LogCommandRejected:
     """Moves the last use of tokens forward."""
     for token_id, used_at in command.uses.items():
         user = state.users.by_token.get(token_id)
@@ -182,13 +182,13 @@ def note_token_uses(state: ClusterState, command: NoteTokenUses) -> Applied | Co
 # ---------------------------------------------------------------- their workstations
 
 
-def set_host_user(state: ClusterState, command: SetHostUser) -> Applied | CommandRejected:
+def set_host_user(state: ClusterState, command: SetHostUser) -> Applied | LogCommandRejected:
     """Says whose workstation a host is."""
     user = find_user(state, command.person, "person") if command.person else None
-    return _set_of_host(state, command, "person", user if isinstance(user, CommandRejected) else command.person)
+    return _set_of_host(state, command, "person", user if isinstance(user, LogCommandRejected) else command.person)
 
 
-def pause_host(state: ClusterState, command: PauseHost) -> Applied | CommandRejected:
+def pause_host(state: ClusterState, command: PauseHost) -> Applied | LogCommandRejected:
     """Pauses a host; its agent is told at once, and ends the pause on time by itself."""
     wrong = None if command.until is None else range_problem("until", command.until, command.at, LATEST_AT)
     if len(command.by) > _MAX_BY:
@@ -196,20 +196,20 @@ def pause_host(state: ClusterState, command: PauseHost) -> Applied | CommandReje
     return _set_of_host(state, command, "pause", wrong or HostPause(command.at, command.until, command.by))
 
 
-def unpause_host(state: ClusterState, command: UnpauseHost) -> Applied | CommandRejected:
+def unpause_host(state: ClusterState, command: UnpauseHost) -> Applied | LogCommandRejected:
     """Ends the pause of a host, if it has one."""
     return _set_of_host(state, command, "pause", None)
 
 
 def _set_of_host(
     state: ClusterState, command: SetHostUser | PauseHost | UnpauseHost, field: str, value: object
-) -> Applied | CommandRejected:
+) -> Applied | LogCommandRejected:
     """Sets a field of the command's host, unless `value` is a refusal."""
     kind = str(command.__struct_config__.tag)
     if known := state.dedup.find(kind, command.request):
         return Applied(known.value, state.version)
-    host = value if isinstance(value, CommandRejected) else host_that_stays(state, command.host)
-    if isinstance(host, CommandRejected):
+    host = value if isinstance(value, LogCommandRejected) else host_that_stays(state, command.host)
+    if isinstance(host, LogCommandRejected):
         return host
     _change_host(state, host, field, value, command.at)
     state.dedup.keep(kind, command.request, None, command.at)

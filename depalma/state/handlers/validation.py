@@ -26,7 +26,7 @@ from depalma.model.images import IMAGE_COMMAND, image_problem
 from depalma.model.jobs import LATEST_AT, MAX_ALTERNATIVES, MAX_SURVIVE_S, OPTIONS, Alternative, DataVersion, wants_gpus
 from depalma.model.ports import MAX_GUESTS, unmet_rule
 from depalma.model.signals import WARNING_SIGNALS, is_warning_signal
-from depalma.state.commands import CommandRejected
+from depalma.state.commands import LogCommandRejected
 from depalma.state.printable_text import is_plain, shown
 from depalma.state.queue.label_constraints import ALLOWED, rule_of
 from depalma.state.queue.resource_requests import GPUS, MEMORY, gang_size
@@ -65,39 +65,39 @@ _last_good: list[JobSpec] = []
 MAX_INHERITING_TASKS = 10_000
 
 
-def bad_field(field: str, given: object, allowed: str) -> CommandRejected:
+def bad_field(field: str, given: object, allowed: str) -> LogCommandRejected:
     """Returns the refusal of a field's value."""
     text = shown(given)
-    return CommandRejected(
+    return LogCommandRejected(
         "bad_field", f"{field}: {text if len(text) <= 80 else text[:77] + '...'} given; allowed: {allowed}"
     )
 
 
-def name_problem(field: str, name: str) -> CommandRejected | None:
+def name_problem(field: str, name: str) -> LogCommandRejected | None:
     """Refuses what cannot name a host, a group or code."""
     if _NAME.fullmatch(name):
         return None
     return bad_field(field, name, "letters, digits, '.', '_', '-', at most 63, no leading sign")
 
 
-def code_name_problem(field: str, name: str) -> CommandRejected | None:
+def code_name_problem(field: str, name: str) -> LogCommandRejected | None:
     """Refuses what cannot be the name of a file or directory of code."""
     if _CODE_NAME.fullmatch(name):
         return None
     return bad_field(field, name, "letters, digits, '.', '_', '-', at most 100, no leading '.' or '-'")
 
 
-def bad_digest(field: str, digest: str) -> CommandRejected | None:
+def bad_digest(field: str, digest: str) -> LogCommandRejected | None:
     """Refuses what is no SHA-256 in lower-case hex."""
     return None if _DIGEST.fullmatch(digest) else bad_field(field, digest, "64 lower-case hex digits")
 
 
-def range_problem(field: str, value: float, low: float, high: float) -> CommandRejected | None:
+def range_problem(field: str, value: float, low: float, high: float) -> LogCommandRejected | None:
     """Refuses a number outside low..high (both allowed), and what is no number."""
     return None if low <= value <= high else bad_field(field, value, f"{low} to {high}")
 
 
-def resources_problem(resources: Mapping[str, int]) -> CommandRejected | None:
+def resources_problem(resources: Mapping[str, int]) -> LogCommandRejected | None:
     """Refuses counted resources whose name or number is none."""
     for name, number in resources.items():
         if name in _RESERVED:
@@ -109,14 +109,14 @@ def resources_problem(resources: Mapping[str, int]) -> CommandRejected | None:
     return None
 
 
-def common_problem(at: float, request: str) -> CommandRejected | None:
+def common_problem(at: float, request: str) -> LogCommandRejected | None:
     """Refuses a command whose time is none, or whose request id is too long to be kept."""
     if not 0 <= at <= LATEST_AT:
         return bad_field("at", at, "seconds since the epoch, before the year 10000")
     return None if len(request) <= MAX_REQUEST else bad_field("request", request, f"at most {MAX_REQUEST} characters")
 
 
-def payload_problem(field: str, payload: Payload) -> CommandRejected | None:
+def payload_problem(field: str, payload: Payload) -> LogCommandRejected | None:
     """Refuses bytes that are in two places, too large for the log, or named by no digest."""
     if payload.digest and payload.inline:
         return bad_field(field, "inline bytes and a digest", "one of them")
@@ -129,7 +129,7 @@ def payload_problem(field: str, payload: Payload) -> CommandRejected | None:
     return None
 
 
-def arguments_problem(field: str, arguments: Payload, count: int) -> CommandRejected | None:
+def arguments_problem(field: str, arguments: Payload, count: int) -> LogCommandRejected | None:
     """Refuses packed arguments that are not `count` items (of a blob only its reference can be looked at)."""
     wrong = payload_problem(field, arguments)
     if wrong or arguments.digest:
@@ -145,7 +145,7 @@ def arguments_problem(field: str, arguments: Payload, count: int) -> CommandReje
     return bad_field(field, f"{number} items", f"one a task, so {count}")
 
 
-def spec_problem(spec: JobSpec) -> CommandRejected | None:
+def spec_problem(spec: JobSpec) -> LogCommandRejected | None:
     """Refuses a spec that could never run, by the first field that is wrong."""
     options = replace(spec, function_pickle=None, arguments=None, sources=())
     if options in _last_good:
@@ -160,7 +160,7 @@ def spec_problem(spec: JobSpec) -> CommandRejected | None:
     return wrong
 
 
-def _alternatives_problem(spec: JobSpec) -> CommandRejected | None:
+def _alternatives_problem(spec: JobSpec) -> LogCommandRejected | None:
     """Refuses alternatives of which one could never be, by its place and field."""
     count = len(spec.alternatives)
     if count > MAX_ALTERNATIVES:
@@ -171,17 +171,17 @@ def _alternatives_problem(spec: JobSpec) -> CommandRejected | None:
         wrong = _cpus_problem(one.cpus) or _ranges_problem(one, ["memory_bytes"])
         wrong = wrong or _gpus_problem(one) or resources_problem(one.resources or {})
         if wrong:
-            return CommandRejected(wrong.code, f"alternatives.{place}.{wrong.message}")
+            return LogCommandRejected(wrong.code, f"alternatives.{place}.{wrong.message}")
     return None
 
 
-def _terminal_problem(spec: JobSpec) -> CommandRejected | None:
+def _terminal_problem(spec: JobSpec) -> LogCommandRejected | None:
     if spec.terminal and (spec.kind != "command" or spec.stdin is not None):
         return bad_field("terminal", spec.terminal, "only for a command, and not together with stdin")
     return None
 
 
-def _ports_problem(spec: JobSpec) -> CommandRejected | None:
+def _ports_problem(spec: JobSpec) -> LogCommandRejected | None:
     if spec.share and not spec.ports:
         return bad_field("share", ", ".join(spec.share), "only in a job that was submitted with --port")
     if len(spec.share) > MAX_GUESTS or not all(0 < len(name) <= 200 and is_plain(name) for name in spec.share):
@@ -190,7 +190,7 @@ def _ports_problem(spec: JobSpec) -> CommandRejected | None:
     return bad_field("ports", ", ".join(spec.ports), rule) if rule else None
 
 
-def _resumption_problem(spec: JobSpec) -> CommandRejected | None:
+def _resumption_problem(spec: JobSpec) -> LogCommandRejected | None:
     """Refuses options of checkpoints, warnings and memory that could have no effect, or a wrong one."""
     for part in spec.checkpoint.split("/") if spec.checkpoint else ():
         if part in ("", ".", "..", ".depalma") or not is_plain(part) or len(spec.checkpoint.encode()) > 255:
@@ -222,7 +222,7 @@ def _resumption_problem(spec: JobSpec) -> CommandRejected | None:
     return None
 
 
-def _indices_problem(spec: JobSpec) -> CommandRejected | None:
+def _indices_problem(spec: JobSpec) -> LogCommandRejected | None:
     """Refuses an array with gaps whose indices do not match its tasks one by one."""
     if not spec.indices:
         return None
@@ -234,16 +234,18 @@ def _indices_problem(spec: JobSpec) -> CommandRejected | None:
     return None
 
 
-def _image_problem(spec: JobSpec) -> CommandRejected | None:
+def _image_problem(spec: JobSpec) -> LogCommandRejected | None:
     image = spec.image
     if spec.entrypoint and (image is None or spec.kind != "command"):
         return bad_field("entrypoint", spec.entrypoint, "an entry point only for a command that runs in an image")
     if spec.entrypoint == "" and spec.argv == (IMAGE_COMMAND,):
-        return CommandRejected("bad_field", "entrypoint: an empty one also drops the image's command; give a command")
+        return LogCommandRejected(
+            "bad_field", "entrypoint: an empty one also drops the image's command; give a command"
+        )
     if image is None:
         return None
     if problem := image_problem(image):
-        return CommandRejected("bad_field", f"image: {problem}")
+        return LogCommandRejected("bad_field", f"image: {problem}")
     if spec.project is not None and spec.project.environment is not None:
         return bad_field("image", image.reference, "no image beside a project's own packages; send the project again")
     for layer in image.layers:
@@ -252,7 +254,7 @@ def _image_problem(spec: JobSpec) -> CommandRejected | None:
     return None
 
 
-def _project_problem(spec: JobSpec) -> CommandRejected | None:
+def _project_problem(spec: JobSpec) -> LogCommandRejected | None:
     """Refuses a project whose paths lead out of its snapshot, or whose parts are not stored."""
     project = spec.project
     if project is None:
@@ -277,11 +279,11 @@ def _project_problem(spec: JobSpec) -> CommandRejected | None:
     return range_problem("project.import_paths", len(project.import_paths), 0, 1000)
 
 
-def _cpus_problem(cpus: float) -> CommandRejected | None:
+def _cpus_problem(cpus: float) -> LogCommandRejected | None:
     return None if 0 < cpus <= 4096 else bad_field("cpus", cpus, "above 0, at most 4096")
 
 
-def _work_problem(spec: JobSpec) -> CommandRejected | None:
+def _work_problem(spec: JobSpec) -> LogCommandRejected | None:
     if spec.kind == "command":
         if not spec.argv or not spec.argv[0]:
             return bad_field("argv", list(spec.argv), "at least the program's name")
@@ -299,7 +301,7 @@ def _work_problem(spec: JobSpec) -> CommandRejected | None:
     return payload_problem("function_pickle", spec.function_pickle) if spec.function_pickle else None
 
 
-def _texts_problem(spec: JobSpec) -> CommandRejected | None:
+def _texts_problem(spec: JobSpec) -> LogCommandRejected | None:
     for field in ("name", "user", "group", "on_host", "cwd", "function", "stdout", "stderr", "entrypoint"):
         if (text := getattr(spec, field)) and (wrong := text_problem(field, text)):
             return wrong
@@ -320,21 +322,21 @@ def _texts_problem(spec: JobSpec) -> CommandRejected | None:
     return None
 
 
-def tags_problem(tags: tuple[str, ...]) -> CommandRejected | None:
+def tags_problem(tags: tuple[str, ...]) -> LogCommandRejected | None:
     """Refuses tags that are empty, too long or too many."""
     if len(tags) > 100 or any(not tag or len(tag) > 200 for tag in tags):
         return bad_field("tags", list(tags), "at most 100 tags of 1 to 200 characters")
     return None
 
 
-def text_problem(field: str, text: str) -> CommandRejected | None:
+def text_problem(field: str, text: str) -> LogCommandRejected | None:
     """Refuses a text that is too long for what it says, or holds a NUL."""
     if len(text) > 4096 or "\0" in text:
         return bad_field(field, text, "at most 4096 characters, no NUL")
     return None
 
 
-def _ranges_problem(spec: JobSpec | Alternative, fields: Iterable[str]) -> CommandRejected | None:
+def _ranges_problem(spec: JobSpec | Alternative, fields: Iterable[str]) -> LogCommandRejected | None:
     """Refuses the first of these fields that is neither at its default nor in the range of its option."""
     for field in fields:
         value, (default, low, high) = getattr(spec, field), _RANGES[field]
@@ -343,7 +345,7 @@ def _ranges_problem(spec: JobSpec | Alternative, fields: Iterable[str]) -> Comma
     return None
 
 
-def _numbers_problem(spec: JobSpec) -> CommandRejected | None:
+def _numbers_problem(spec: JobSpec) -> LogCommandRejected | None:
     if wrong := _cpus_problem(spec.cpus) or _ranges_problem(spec, _RELEASED_ORDER):
         return wrong
     if _ranges_problem(spec, ["survive_s"]):
@@ -356,7 +358,7 @@ def _numbers_problem(spec: JobSpec) -> CommandRejected | None:
     return None
 
 
-def _files_problem(spec: JobSpec) -> CommandRejected | None:
+def _files_problem(spec: JobSpec) -> LogCommandRejected | None:
     if not spec.outputs and spec.inputs is None and spec.stdin is None:
         return None
     if len(spec.outputs) > MAX_GLOBS or any(not glob or len(glob) > 1000 for glob in spec.outputs):
@@ -372,7 +374,7 @@ def _files_problem(spec: JobSpec) -> CommandRejected | None:
     return None
 
 
-def _data_problem(spec: JobSpec) -> CommandRejected | None:
+def _data_problem(spec: JobSpec) -> LogCommandRejected | None:
     """Refuses data sets and output files of other jobs that could not be put into a scratch directory."""
     names = [data.name for data in spec.data]
     if len(names) > MAX_DATA_SETS_OF_JOB or len({(data.name, data.path) for data in spec.data}) < len(names):
@@ -401,7 +403,7 @@ def _data_problem(spec: JobSpec) -> CommandRejected | None:
     return None
 
 
-def _hub_problem(data: DataVersion) -> CommandRejected | None:
+def _hub_problem(data: DataVersion) -> LogCommandRejected | None:
     try:
         if data.hub is None:
             readings_of(data.name)
@@ -411,18 +413,18 @@ def _hub_problem(data: DataVersion) -> CommandRejected | None:
         return bad_field("data", data.name, ADDRESS_FORMS)
     if data.hub is None or data.tree is None:
         advice = "submit the job with depalmactl or from Python (0.5 or newer), or copy a job that has it"
-        return CommandRejected("bad_field", f"data: {data.name} has to be fetched by your machine; {advice}")
+        return LogCommandRejected("bad_field", f"data: {data.name} has to be fetched by your machine; {advice}")
     return None if data.hub.is_valid else bad_field("data.hub", data.hub, "a full commit, and the SHA-256 of a listing")
 
 
-def _parts_problem(spec: JobSpec) -> CommandRejected | None:
+def _parts_problem(spec: JobSpec) -> LogCommandRejected | None:
     """Refuses a part of a branch beside another commit of that branch, since tasks would find only one of them."""
     pinned = [(data, data.repository, data.hub.commit) for data in spec.data if data.hub]
     for part, repository, commit in pinned:
         for other, other_repository, other_commit in pinned if part.pattern else ():
             if repository == other_repository and commit != other_commit:
                 cause = f"{part.name} and {other.name} have different commits, because the revision has moved"
-                return CommandRejected("bad_field", f"data: {cause}; name the same commit in both with @COMMIT")
+                return LogCommandRejected("bad_field", f"data: {cause}; name the same commit in both with @COMMIT")
     return None
 
 
@@ -430,7 +432,7 @@ def _is_subdirectory(path: str) -> bool:
     return {"", ".", ".."}.isdisjoint(path.split("/")) and is_plain(path) and len(path) <= 200
 
 
-def _placement_problem(spec: JobSpec) -> CommandRejected | None:
+def _placement_problem(spec: JobSpec) -> LogCommandRejected | None:
     for field, rules in (("labels", spec.labels), ("prefer", spec.prefer)):
         if len(rules) > MAX_RULES:
             return bad_field(field, f"{len(rules)} rules", f"at most {MAX_RULES}")
@@ -454,7 +456,7 @@ def _placement_problem(spec: JobSpec) -> CommandRejected | None:
     return wrong or resources_problem(spec.resources or {})
 
 
-def _gpus_problem(asked: JobSpec | Alternative) -> CommandRejected | None:
+def _gpus_problem(asked: JobSpec | Alternative) -> LogCommandRejected | None:
     try:
         parts_of(asked.gpus)
     except ValueError as error:
@@ -467,7 +469,7 @@ def _gpus_problem(asked: JobSpec | Alternative) -> CommandRejected | None:
     return _ranges_problem(asked, ["gpu_memory_bytes"])
 
 
-def _hosts_problem(spec: JobSpec) -> CommandRejected | None:
+def _hosts_problem(spec: JobSpec) -> LogCommandRejected | None:
     if not 1 <= spec.hosts <= MAX_HOSTS:
         return bad_field("hosts", spec.hosts, f"1 to {MAX_HOSTS}")
     if spec.gang != spec.hosts:
@@ -479,7 +481,7 @@ def _hosts_problem(spec: JobSpec) -> CommandRejected | None:
     return None
 
 
-def _gang_problem(spec: JobSpec) -> CommandRejected | None:
+def _gang_problem(spec: JobSpec) -> LogCommandRejected | None:
     """Refuses gangs that could never start, or of which a member could start without the others."""
     if spec.hosts and (wrong := _hosts_problem(spec)):
         return wrong
@@ -505,7 +507,7 @@ def _gang_problem(spec: JobSpec) -> CommandRejected | None:
     return None
 
 
-def _inheritance_problem(spec: JobSpec) -> CommandRejected | None:
+def _inheritance_problem(spec: JobSpec) -> LogCommandRejected | None:
     origins = [one for one in spec.after if one.checkpoint or one.checkpoint_task is not None]
     if not origins:
         return None
@@ -517,7 +519,7 @@ def _inheritance_problem(spec: JobSpec) -> CommandRejected | None:
     return range_problem("after.checkpoint_task", origins[0].checkpoint_task or 0, 0, 1 << 50)
 
 
-def _dependency_problem(one: Dependency) -> CommandRejected | None:
+def _dependency_problem(one: Dependency) -> LogCommandRejected | None:
     if _too_long([one.job_name]):
         return bad_field("after.job_name", one.job_name, "the name of a job")
     if one.task is None:
@@ -527,7 +529,7 @@ def _dependency_problem(one: Dependency) -> CommandRejected | None:
     return range_problem("after.task", one.task, 0, 1 << 50)
 
 
-def _after_problem(spec: JobSpec) -> CommandRejected | None:
+def _after_problem(spec: JobSpec) -> LogCommandRejected | None:
     """Refuses dependencies that no cluster could keep; whether the jobs are there is not looked at."""
     after = spec.after
     if not after:
@@ -548,7 +550,7 @@ def _after_problem(spec: JobSpec) -> CommandRejected | None:
     return None
 
 
-def _tasks_problem(spec: JobSpec) -> CommandRejected | None:
+def _tasks_problem(spec: JobSpec) -> LogCommandRejected | None:
     if spec.arguments is None:
         return None
     if not spec.count:

@@ -14,8 +14,8 @@ from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import (
     AddWebhook,
     Applied,
-    CommandRejected,
     DeliverWebhooks,
+    LogCommandRejected,
     RemoveWebhook,
     ReplayWebhook,
     SetWebhook,
@@ -40,7 +40,7 @@ _SECRET = re.compile(r"[!-~]{16,200}")
 _KIND = re.compile(r"\*|[a-z_]+\.(?:\*|[a-z_]+)")
 
 
-def add_webhook(state: ClusterState, command: AddWebhook) -> Applied | CommandRejected:
+def add_webhook(state: ClusterState, command: AddWebhook) -> Applied | LogCommandRejected:
     """Makes a target; its ids begin at 1."""
     if state.dedup.find("add_webhook", command.request):
         return Applied(None, state.version)
@@ -48,9 +48,9 @@ def add_webhook(state: ClusterState, command: AddWebhook) -> Applied | CommandRe
     if wrong := name_problem("name", name) or _by_problem(command.by):
         return wrong
     if name in webhooks.by_name:
-        return CommandRejected("name_taken", f"there is a webhook {name} already")
+        return LogCommandRejected("name_taken", f"there is a webhook {name} already")
     if len(webhooks.by_name) >= MAX_WEBHOOKS:
-        return CommandRejected("too_many_webhooks", f"there are {MAX_WEBHOOKS} webhooks, which is the limit")
+        return LogCommandRejected("too_many_webhooks", f"there are {MAX_WEBHOOKS} webhooks, which is the limit")
     webhook = Webhook(
         name, command.url, command.kinds, command.jobs, command.tags, command.users, command.secret, command.keep,
         command.at, command.by, state.version,
@@ -67,7 +67,7 @@ def add_webhook(state: ClusterState, command: AddWebhook) -> Applied | CommandRe
     return Applied(None, state.version)
 
 
-def set_webhook(state: ClusterState, command: SetWebhook) -> Applied | CommandRejected:
+def set_webhook(state: ClusterState, command: SetWebhook) -> Applied | LogCommandRejected:
     """Changes a target. What is on its way to another place, or signed otherwise, is sent again."""
     if state.dedup.find("set_webhook", command.request):
         return Applied(None, state.version)
@@ -95,7 +95,7 @@ def set_webhook(state: ClusterState, command: SetWebhook) -> Applied | CommandRe
     return Applied(None, state.version)
 
 
-def remove_webhook(state: ClusterState, command: RemoveWebhook) -> Applied | CommandRejected:
+def remove_webhook(state: ClusterState, command: RemoveWebhook) -> Applied | LogCommandRejected:
     """Ends a target."""
     if state.dedup.find("remove_webhook", command.request):
         return Applied(None, state.version)
@@ -115,7 +115,7 @@ def remove_webhook(state: ClusterState, command: RemoveWebhook) -> Applied | Com
     return Applied(None, state.version)
 
 
-def replay_webhook(state: ClusterState, command: ReplayWebhook) -> Applied | CommandRejected:
+def replay_webhook(state: ClusterState, command: ReplayWebhook) -> Applied | LogCommandRejected:
     """Moves a target's cursor."""
     if known := state.dedup.find("replay_webhook", command.request):
         return Applied(known.value, state.version)
@@ -128,7 +128,7 @@ def replay_webhook(state: ClusterState, command: ReplayWebhook) -> Applied | Com
     oldest, newest = state.webhooks.oldest(name), webhook.last + 1
     last = newest if command.skip else webhook.delivered + 1
     if oldest > last:
-        return CommandRejected(
+        return LogCommandRejected(
             "no_longer_kept", f"webhook {name}: nothing is kept up to {last}; the oldest id is {oldest}"
         )
     if not oldest <= command.from_id <= last:
@@ -146,7 +146,7 @@ def replay_webhook(state: ClusterState, command: ReplayWebhook) -> Applied | Com
     return Applied(waiting, state.version)
 
 
-def try_webhook(state: ClusterState, command: TryWebhook) -> Applied | CommandRejected:
+def try_webhook(state: ClusterState, command: TryWebhook) -> Applied | LogCommandRejected:
     """Makes an event for one target, whatever its filter."""
     if known := state.dedup.find("test_webhook", command.request):
         return Applied(known.value, state.version)
@@ -162,7 +162,7 @@ def try_webhook(state: ClusterState, command: TryWebhook) -> Applied | CommandRe
     return Applied(webhook.last, state.version)
 
 
-def deliver_webhooks(state: ClusterState, command: DeliverWebhooks) -> Applied | CommandRejected:
+def deliver_webhooks(state: ClusterState, command: DeliverWebhooks) -> Applied | LogCommandRejected:
     """Records how far targets are; each item is accepted or left out on its own."""
     recorded = 0
     for name, epoch, delivered, error in command.targets:
@@ -191,7 +191,7 @@ def _note_health(state: ClusterState, webhook: Webhook, error: str, at: float) -
         state.events.add("webhook.recovered", at, detail=detail)
 
 
-def _webhook_problem(webhook: Webhook) -> CommandRejected | None:
+def _webhook_problem(webhook: Webhook) -> LogCommandRejected | None:
     return (
         url_problem("url", webhook.url)
         or _list_problem("kinds", webhook.kinds, _KIND, "kinds of events, like job.finished, task.* or *")
@@ -204,7 +204,7 @@ def _webhook_problem(webhook: Webhook) -> CommandRejected | None:
     )
 
 
-def url_problem(field: str, url: str) -> CommandRejected | None:
+def url_problem(field: str, url: str) -> LogCommandRejected | None:
     """Refuses what is no http or https URL, or carries a user and a password."""
     match = _URL.fullmatch(url) if len(url) <= MAX_URL else None
     if match is None or "#" in url or not 0 < ascii_int(match["port"] or "1") <= 65_535:
@@ -213,13 +213,15 @@ def url_problem(field: str, url: str) -> CommandRejected | None:
     return None
 
 
-def _jobs_problem(jobs: tuple[int, ...]) -> CommandRejected | None:
+def _jobs_problem(jobs: tuple[int, ...]) -> LogCommandRejected | None:
     if len(jobs) > MAX_FILTERS or any(job < 1 for job in jobs):
         return bad_field("jobs", list(jobs), f"at most {MAX_FILTERS} numbers of jobs")
     return None
 
 
-def _list_problem(field: str, values: Iterable[str], pattern: re.Pattern[str], allowed: str) -> CommandRejected | None:
+def _list_problem(
+    field: str, values: Iterable[str], pattern: re.Pattern[str], allowed: str
+) -> LogCommandRejected | None:
     values = list(values)
     if len(values) > MAX_FILTERS:
         return bad_field(field, f"{len(values)} entries", f"at most {MAX_FILTERS}")
@@ -229,7 +231,7 @@ def _list_problem(field: str, values: Iterable[str], pattern: re.Pattern[str], a
     return None
 
 
-def _by_problem(by: str) -> CommandRejected | None:
+def _by_problem(by: str) -> LogCommandRejected | None:
     return bad_field("by", by, f"at most {MAX_BY} characters") if len(by) > MAX_BY else None
 
 
@@ -238,5 +240,5 @@ def _shown_url(state: ClusterState, url: str) -> str:
     return without_paths(url) if state.users.by_name else url.partition("?")[0]
 
 
-def _unknown(name: str) -> CommandRejected:
-    return CommandRejected("unknown_webhook", f"there is no webhook {name}")
+def _unknown(name: str) -> LogCommandRejected:
+    return LogCommandRejected("unknown_webhook", f"there is no webhook {name}")

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 from depalma.model import Dependency, JobSpec
 from depalma.model.features import Capability
 from depalma.state.cancelled_tasks import CancelledTasks
-from depalma.state.commands import CommandRejected
+from depalma.state.commands import LogCommandRejected
 from depalma.state.completions import OWN_INDEX
 from depalma.state.handlers.validation import bad_field
 from depalma.state.queue.awaited_ends import ABSENT, advice_on_parts, end_of
@@ -102,15 +102,15 @@ def _remove_waiter(index: dict[int, dict[int, Dependency]], awaited: int, waiter
         del index[awaited]
 
 
-def jobs_after_problem(state: ClusterState, spec: JobSpec) -> CommandRejected | None:
+def jobs_after_problem(state: ClusterState, spec: JobSpec) -> LogCommandRejected | None:
     """Refuses dependencies on jobs that are not there."""
     unknown = next((one.job for one in spec.after if one.job not in state.jobs), None)
     if unknown is None:
         return each_problem(spec, lambda job: state.jobs[job].spec)
-    return CommandRejected("unknown_job", f"after: there is no job {unknown} (or it is no longer kept)")
+    return LogCommandRejected("unknown_job", f"after: there is no job {unknown} (or it is no longer kept)")
 
 
-def each_problem(spec: JobSpec, named: Callable[[int], JobSpec]) -> CommandRejected | None:
+def each_problem(spec: JobSpec, named: Callable[[int], JobSpec]) -> LogCommandRejected | None:
     """Refuses to wait for single members of gangs: one that has succeeded may run again."""
     if any(one.each and named(one.job).indices != spec.indices for one in spec.after):
         return bad_field("after.each", True, "for an array with gaps, only if both jobs have the same indices")

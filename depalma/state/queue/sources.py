@@ -26,7 +26,7 @@ from depalma.model.sources import (
     source_jobs,
 )
 from depalma.state.cancelled_tasks import CancelledTasks
-from depalma.state.commands import CommandRejected
+from depalma.state.commands import LogCommandRejected
 from depalma.state.completions import FinishedTask
 from depalma.state.handlers.validation import bad_field
 from depalma.state.job_sources import JobSources
@@ -106,7 +106,7 @@ class ResultWaiters:
 
 def sources_problem(
     state: ClusterState, spec: JobSpec, groups: Sequence[SourceGroup], count: int, earlier: Sequence[JobSpec] = ()
-) -> Steps[CommandRejected | None]:
+) -> Steps[LogCommandRejected | None]:
     """Refuses the sources of `count` new tasks of a job. `earlier` are the jobs before it in its graph.
 
     A source is always older than the task that needs it, so there are no cycles.

@@ -45,7 +45,7 @@ from depalma.model.views import BackupView
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import (
     AddHost,
-    AnyCommand,
+    AnyLogCommand,
     Applied,
     AssignTasks,
     FinishTasks,
@@ -54,7 +54,7 @@ from depalma.state.commands import (
     SubmitJob,
     encode,
 )
-from depalma.state.commands import CommandRejected as RefusedCommand
+from depalma.state.commands import LogCommandRejected as RefusedCommand
 from depalma.state.commands.origin import Origin, with_origin
 from depalma.state.machine import ClusterStateMachine
 from depalma.state.steps import Steps, at_once
@@ -155,7 +155,7 @@ class OneMaster:
     def refused_requests(self) -> dict[str, int]:
         return {"plain_text": 3}
 
-    async def execute(self, command: AnyCommand, origin: Origin | None = None) -> Applied:
+    async def execute(self, command: AnyLogCommand, origin: Origin | None = None) -> Applied:
         if not self.replica.is_leader:
             raise NotLeader(self.replica.leader_id)
         await asyncio.sleep(0)
@@ -174,7 +174,7 @@ class OneMaster:
             raise NotLeader(self.replica.leader_id)
         self.barriers += 1
 
-    def apply(self, command: AnyCommand, origin: Origin | None = None) -> Applied:
+    def apply(self, command: AnyLogCommand, origin: Origin | None = None) -> Applied:
         self.replica.applied_index += 1
         self.replica.commit_index += 1
         outcome = self.machine.apply(with_origin(encode(command), origin), self.replica.applied_index)

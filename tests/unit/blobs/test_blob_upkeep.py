@@ -58,7 +58,7 @@ class Keeping:
     async def put(self, data: bytes) -> str:
         return await self.blobs.put_bytes(data)
 
-    def do(self, command: c.AnyCommand) -> object:
+    def do(self, command: c.AnyLogCommand) -> object:
         outcome = self.machine.apply(c.encode(command), self.machine.state.version + 1)
         assert isinstance(outcome, c.Applied), outcome
         return outcome.value

@@ -23,7 +23,7 @@ def test_poison_is_refused_by_every_machine() -> None:
     random = Random(1)
     for _ in range(200):
         outcome = ClusterStateMachine().apply(poison(random.choice(REAL), random), 1)
-        assert isinstance(outcome, c.CommandRejected)
+        assert isinstance(outcome, c.LogCommandRejected)
 
 
 def test_fuzzing_reaches_everything_and_finds_nothing_wrong() -> None:
@@ -36,7 +36,7 @@ def test_fuzzing_reaches_everything_and_finds_nothing_wrong() -> None:
 class Raising(ClusterStateMachine):
     """Raises for bytes that are no command."""
 
-    def apply(self, data: bytes, index: int) -> c.Applied | c.CommandRejected:
+    def apply(self, data: bytes, index: int) -> c.Applied | c.LogCommandRejected:
         if not data:
             raise ValueError("empty")
         return super().apply(data, index)
@@ -45,9 +45,11 @@ class Raising(ClusterStateMachine):
 class Guessing(ClusterStateMachine):
     """Answers by what only this process knows."""
 
-    def apply(self, data: bytes, index: int) -> c.Applied | c.CommandRejected:
+    def apply(self, data: bytes, index: int) -> c.Applied | c.LogCommandRejected:
         outcome = super().apply(data, index)
-        return c.CommandRejected("bad_command", str(id(self))) if isinstance(outcome, c.CommandRejected) else outcome
+        return (
+            c.LogCommandRejected("bad_command", str(id(self))) if isinstance(outcome, c.LogCommandRejected) else outcome
+        )
 
 
 @pytest.mark.parametrize("kind", [Raising, Guessing])

@@ -12,7 +12,7 @@ import pytest
 from depalma.history.cluster_history import ClusterHistory, RowsRequest
 from depalma.history.database import DAY_S, HistoryDatabase
 from depalma.model import JobSpec
-from depalma.state.commands import AddHost, AnyCommand, HostLost, HostUp, SubmitJob, encode
+from depalma.state.commands import AddHost, AnyLogCommand, HostLost, HostUp, SubmitJob, encode
 from depalma.state.event_log import KEEP_EVENTS
 from depalma.state.machine import ClusterStateMachine
 from tests.unit.api.conftest import FACTS, LoneReplica
@@ -34,7 +34,7 @@ class Recording:
         since, now = msgspec.msgpack.decode(body, type=RowsRequest).since, self.peer.now
         return msgspec.msgpack.encode(await self.peer.history.read(lambda database: database.rows_after(since, now)))
 
-    def apply(self, command: AnyCommand) -> None:
+    def apply(self, command: AnyLogCommand) -> None:
         self.machine.apply(encode(command), 1)
         self.history.changed(self.machine.drain_changes().jobs)
 

@@ -69,7 +69,7 @@ class Masters:
         finally:
             await archive.close()
 
-    def apply(self, command: c.AnyCommand) -> None:
+    def apply(self, command: c.AnyLogCommand) -> None:
         for name, machine in self.machines.items():
             outcome = machine.apply(c.encode(command), machine.state.version + 1)
             assert isinstance(outcome, c.Applied), outcome

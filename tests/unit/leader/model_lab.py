@@ -144,10 +144,10 @@ class Lab(StubLeader):
     async def barrier(self) -> None:
         await asyncio.sleep(0)
 
-    async def execute(self, command: c.AnyCommand) -> c.Applied:
+    async def execute(self, command: c.AnyLogCommand) -> c.Applied:
         outcome = self.machine.apply(c.encode(command), 1)
         await asyncio.sleep(0.002)
-        if isinstance(outcome, c.CommandRejected):
+        if isinstance(outcome, c.LogCommandRejected):
             raise Rejected(outcome.code, outcome.message)
         self.leader_services._dispatch_loop.wake()
         return outcome

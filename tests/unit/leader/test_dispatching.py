@@ -54,7 +54,7 @@ class StubLeader:
     async def compute(self, work: Steps[object]) -> object:
         return at_once(work)
 
-    async def execute(self, command: c.AnyCommand) -> c.Applied:
+    async def execute(self, command: c.AnyLogCommand) -> c.Applied:
         await asyncio.sleep(0)
         outcome = self.machine.apply(c.encode(command), 1)
         assert isinstance(outcome, c.Applied), outcome

@@ -21,7 +21,7 @@ class Lab:
             self.do(c.AddHost("", name, (), {}, 0, 2, 0, 1.0))
             self.do(c.HostUp(name, f"{name}-1", FACTS, 1.0))
 
-    def do(self, command: c.AnyCommand) -> object:
+    def do(self, command: c.AnyLogCommand) -> object:
         outcome = self.machine.apply(c.encode(command), 1)
         assert isinstance(outcome, c.Applied), outcome
         return outcome.value

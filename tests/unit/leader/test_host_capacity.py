@@ -41,7 +41,7 @@ class StubLeader:
     def connected(self) -> list[AgentSession]:
         return self.sessions
 
-    def do(self, *commands: c.AnyCommand) -> None:
+    def do(self, *commands: c.AnyLogCommand) -> None:
         for command in commands:
             assert isinstance(self.machine.apply(c.encode(command), 1), c.Applied)
 

@@ -6,11 +6,11 @@ from depalma.items import pack
 from depalma.leader.idle_jobs import IdleJobs
 from depalma.model import JobSpec, Payload
 from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import AddTasks, AnyCommand, Applied, CancelJobs, SubmitJob
+from depalma.state.commands import AddTasks, AnyLogCommand, Applied, CancelJobs, SubmitJob
 from depalma.state.machine import apply
 
 
-def do(state: ClusterState, command: AnyCommand) -> None:
+def do(state: ClusterState, command: AnyLogCommand) -> None:
     outcome = apply(state, command, state.version + 1)
     assert isinstance(outcome, Applied), outcome
 

@@ -34,7 +34,7 @@ async def test_a_cancelled_job_is_looked_through_once() -> None:
 
     leader_services._kill_cancelled = look  # type: ignore[assignment, method-assign]
 
-    async def do(*commands: c.AnyCommand) -> None:
+    async def do(*commands: c.AnyLogCommand) -> None:
         for command in commands:
             await context.execute(command)
         leader_services.changed(context.machine.drain_changes())

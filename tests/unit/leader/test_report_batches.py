@@ -10,7 +10,7 @@ from aiohttp import web
 
 from depalma.agent.workers.worker import describe
 from depalma.config import ClusterConfig
-from depalma.consensus import CommandTooLarge, ReplicaSettings
+from depalma.consensus import LogCommandTooLarge, ReplicaSettings
 from depalma.leader.agent_session import AgentSession
 from depalma.leader.agent_sessions import AgentSessions
 from depalma.leader.leases import Leases
@@ -29,9 +29,9 @@ from tests.unit.leader.test_dispatching import FACTS, StubLeader
 class Bounded(StubLeader):
     """A master whose log takes what the real one does."""
 
-    async def execute(self, command: c.AnyCommand) -> c.Applied:
+    async def execute(self, command: c.AnyLogCommand) -> c.Applied:
         if (size := len(c.encode(command))) > MOST_BYTES:
-            raise CommandTooLarge(size, MOST_BYTES)
+            raise LogCommandTooLarge(size, MOST_BYTES)
         return await super().execute(command)
 
 

@@ -14,7 +14,7 @@ from depalma.config import ClusterConfig, MasterConfig, Settings
 from depalma.leader.retention import JobRetention
 from depalma.model import JobSpec
 from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import AnyCommand, Applied, CancelJobs, ForgetJobs, RetryJobs, SubmitJob
+from depalma.state.commands import AnyLogCommand, Applied, CancelJobs, ForgetJobs, RetryJobs, SubmitJob
 from depalma.state.machine import apply
 
 NOW = 1_795_000_000.0
@@ -56,7 +56,7 @@ class Leader:
         self.asked += jobs
         return set(jobs) if self.archives is None else set(jobs) & self.archives
 
-    async def execute(self, command: AnyCommand) -> Applied:
+    async def execute(self, command: AnyLogCommand) -> Applied:
         outcome = apply(self.state, command, self.state.version + 1)
         assert isinstance(outcome, Applied)
         if isinstance(command, ForgetJobs):

@@ -41,14 +41,14 @@ class StubLeader:
     def state(self) -> ClusterState:
         return self.machine.state
 
-    def do(self, *commands: c.AnyCommand) -> None:
+    def do(self, *commands: c.AnyLogCommand) -> None:
         for command in commands:
             assert isinstance(self.machine.apply(c.encode(command), 1), c.Applied)
 
     def connect(self, host: str) -> None:
         self.sessions[host] = AgentSession(host, "i1", FACTS, web.WebSocketResponse())
 
-    def follow(self, *commands: c.AnyCommand) -> dict[str, list[tuple[int, ...]]]:
+    def follow(self, *commands: c.AnyLogCommand) -> dict[str, list[tuple[int, ...]]]:
         """Applies commands and follows them up; returns what each agent is told."""
         self.do(*commands)
         for job in self.machine.drain_changes().jobs:

@@ -34,7 +34,7 @@ async def test_a_webhook_of_the_same_name_is_told(turns: int) -> None:
     leader = StubLeader(ClusterStateMachine(), None, ClusterConfig(masters=(), hosts=()), Rates(time.monotonic))  # type: ignore[arg-type]
     messengers = WebhookDeliveries(leader, lambda task: None)  # type: ignore[arg-type]
 
-    def do(*commands: c.AnyCommand) -> None:
+    def do(*commands: c.AnyLogCommand) -> None:
         for command in commands:
             assert isinstance(leader.machine.apply(c.encode(command), 1), c.Applied)
         messengers.changed(["w"])

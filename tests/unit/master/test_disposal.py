@@ -15,7 +15,7 @@ FACTS = HostFacts(4, 4, 8 << 30, 1, "0.1.0", "3.11", "10.0.0.11")
 def ended(machine: ClusterStateMachine, tasks: int) -> int:
     """Runs a job to its end; returns its id."""
 
-    def do(command: c.AnyCommand) -> object:
+    def do(command: c.AnyLogCommand) -> object:
         outcome = machine.apply(c.encode(command), machine.state.version + 1)
         assert isinstance(outcome, c.Applied), outcome
         return outcome.value

@@ -76,7 +76,7 @@ def test_reports_travel_as_arrays():
     assert msgspec.to_builtins(Report(1, 2, 3, "succeeded"))[:4] == [1, 2, 3, "succeeded"]
 
 
-def every_command() -> list[commands.AnyCommand]:
+def every_command() -> list[commands.AnyLogCommand]:
     facts = model.HostFacts(1, 1, 1, 0, "", "", "")
     spec = JobSpec(kind="command", argv=("x",), arguments=Payload(inline=b"x"), env={"A": "b"})
     return [
@@ -175,12 +175,12 @@ def test_every_command_survives_its_encoding():
     made = every_command()
 
     assert [commands.decode(commands.encode(command)) for command in made] == made
-    assert {type(command) for command in made} == set(get_args(commands.AnyCommand))
+    assert {type(command) for command in made} == set(get_args(commands.AnyLogCommand))
 
 
 def test_tags_of_commands_never_change():
     """A log may hold any of them; a tag that changed its meaning would divide old and new masters."""
-    assert sorted(str(kind.__struct_config__.tag) for kind in get_args(commands.AnyCommand)) == [
+    assert sorted(str(kind.__struct_config__.tag) for kind in get_args(commands.AnyLogCommand)) == [
         "cluster.raise_level",
         "code.ack", "code.add", "code.append", "code.fail", "code.lag", "data.add", "data.remove",
         "group.add", "group.remove", "group.set",

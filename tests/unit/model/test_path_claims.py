@@ -12,7 +12,7 @@ from depalma.model.jobs import SCRIPT_START, DataVersion, Dependency, JobSpec, P
 from depalma.model.path_claims import OPPOSITE, RULES, Kind, Meaning, Position, claims_problem
 from depalma.state.handlers.validation import spec_problem
 
-ONCE_IN_A_JOB = (Kind.SNAPSHOT, Kind.HUB_CACHE, Kind.CHECKPOINT)
+ONCE_IN_A_JOB = (Kind.PROJECT, Kind.HUB_CACHE, Kind.CHECKPOINT)
 BLOB = Payload(digest="a" * 64)
 RAW = DataVersion("raw")
 IN_APP = Project(source=BLOB, directory="app", import_paths=(".depalma-packages/metadata",))

@@ -36,7 +36,7 @@ class Lab:
             self.do(c.AddHost("", f"h{number}", ("g",) if number == 1 else (), {}, 0, 2, 0, 1.0, **more))  # type: ignore[arg-type]
             self.do(c.HostUp(f"h{number}", f"h{number}-1", FACTS, 1.0))
 
-    def do(self, command: c.AnyCommand) -> object:
+    def do(self, command: c.AnyLogCommand) -> object:
         outcome = self.machine.apply(c.encode(command), 1)
         assert isinstance(outcome, c.Applied), outcome
         return outcome.value

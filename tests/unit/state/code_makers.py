@@ -26,13 +26,13 @@ class CodeMakers:
     def incarnation(self, host: str) -> str:
         raise NotImplementedError
 
-    def add_code(self) -> c.AnyCommand:
+    def add_code(self) -> c.AnyLogCommand:
         digest = self.rng.choice(["a" * 64, "b" * 64, "c" * 64, "d" * 64, "short"])
         kind = self.rng.choice(["module", "module", "module", "folder", "thing"])
         request, name = self.request(), self.rng.choice(["pkg", "lib", "../x"])
         return c.AddCode(request, name, kind, digest, 10, "ann", self.bench.now)
 
-    def ack_code(self) -> c.AnyCommand:
+    def ack_code(self) -> c.AnyLogCommand:
         host, state = self.host_name(), self.bench.state
         index = self.rng.randint(0, state.code_index + 1)
         right = state.tree_digest(index) if index <= state.code_index else ""
@@ -40,7 +40,7 @@ class CodeMakers:
         code = self.rng.choice([None, None, 0, 3])
         return c.AckCode(host, self.incarnation(host), index, digest, "sig", self.bench.now, code, "said" * (code or 0))
 
-    def append_code(self) -> c.AnyCommand:
+    def append_code(self) -> c.AnyLogCommand:
         rng, state = self.rng, self.bench.state
         request, now = self.request(), self.bench.now
         match rng.choice(["wheel", "needs", "rollback", "rollback", "command", "bad"]):
@@ -58,13 +58,13 @@ class CodeMakers:
         changes = rng.choice([{"argv": ("x",)}, {"requirements": "short"}, {"kind": "thing"}, {"digest": "x"}])
         return msgspec.structs.replace(c.AppendCode(request, "pkg", "folder", "a" * 64, 10, "ann", now), **changes)
 
-    def fail_code(self) -> c.AnyCommand:
+    def fail_code(self) -> c.AnyLogCommand:
         host, state = self.host_name(), self.bench.state
         index, code = self.rng.randint(0, state.code_index + 1), self.rng.choice([None, 2])
         reason = self.rng.choice(["no space", "no blob"])
         return c.FailCode(host, self.incarnation(host), index, reason, self.bench.now, code, "out")
 
-    def lag_code(self) -> c.AnyCommand:
+    def lag_code(self) -> c.AnyLogCommand:
         host = self.host_name()
         known = self.bench.state.hosts.get(host)
         index = known.code_index if known is not None and self.rng.random() < 0.8 else self.rng.randint(0, 5)

@@ -69,19 +69,19 @@ class Bench:
 
     # ------------------------------------------------------------ applying
 
-    def do(self, command: c.AnyCommand) -> c.Applied | c.CommandRejected:
+    def do(self, command: c.AnyLogCommand) -> c.Applied | c.LogCommandRejected:
         """Applies and checks: twins agree, invariants hold, moves are legal, a refusal changes nothing."""
         words, version, event = self._words(), self.state.version, self.state.events.next_index
         data = c.encode(command)
         outcome = self.machine.apply(data, version + 1)
         # The twin is still as both were. Digests are expensive, and only needed after a refusal.
-        before = digest_of(self.twin.state, version=False) if isinstance(outcome, c.CommandRejected) else ""
+        before = digest_of(self.twin.state, version=False) if isinstance(outcome, c.LogCommandRejected) else ""
         self.log.append(data)
         assert self.twin.apply(data, version + 1) == outcome
         assert self.twin.state_hash == self.machine.state_hash
         self.state.check_invariants()
         assert self.state.version == version + 1
-        if isinstance(outcome, c.CommandRejected):
+        if isinstance(outcome, c.LogCommandRejected):
             assert digest_of(self.state, version=False) == before, f"refused, yet changed: {outcome}"
             assert outcome.code
             assert outcome.message
@@ -106,16 +106,16 @@ class Bench:
         assert other.machine.state_hash == self.machine.state_hash
         return other
 
-    def ok(self, command: c.AnyCommand):  # type: ignore[no-untyped-def]
+    def ok(self, command: c.AnyLogCommand):  # type: ignore[no-untyped-def]
         """Applies a command that must be accepted; returns its answer."""
         outcome = self.do(command)
         assert isinstance(outcome, c.Applied), outcome
         return outcome.value
 
-    def refused(self, command: c.AnyCommand) -> c.CommandRejected:
+    def refused(self, command: c.AnyLogCommand) -> c.LogCommandRejected:
         """Applies a command that must be refused."""
         outcome = self.do(command)
-        assert isinstance(outcome, c.CommandRejected), outcome
+        assert isinstance(outcome, c.LogCommandRejected), outcome
         return outcome
 
     def _words(self) -> dict[tuple[int, int], str]:
@@ -134,7 +134,7 @@ class Bench:
                 assert (word, now) in TRANSITIONS, f"task {task} went from {word} to {now}"
                 self.seen.add((word, now))
 
-    def _check_outcomes(self, command: c.AnyCommand, outcome: c.Applied | c.CommandRejected) -> None:
+    def _check_outcomes(self, command: c.AnyLogCommand, outcome: c.Applied | c.LogCommandRejected) -> None:
         """Every accepted attempt has a fence that grows; every attempt is recorded at most once."""
         value = outcome.value if isinstance(outcome, c.Applied) else None
         if isinstance(value, c.AssignOutcome):
@@ -258,17 +258,17 @@ class Fuzzer(JobMakers, CodeMakers, JoinMakers, UsersMakers, WebhookMakers):
         self.rng = rng
         self.serial = 0
 
-    def step(self) -> c.AnyCommand:
+    def step(self) -> c.AnyLogCommand:
         """Returns one command; its time is the bench's. A few are examples of any kind, or have a field gone wild."""
         rng = self.rng
         self.bench.tick(rng.choice([0.0, 0.5, 5.0, 400.0]))
         command = self.example() if rng.random() < 0.03 else self.make()
         return fuzzed(command, rng) if rng.random() < 0.03 else command
 
-    def example(self) -> c.AnyCommand:
+    def example(self) -> c.AnyLogCommand:
         return self.rng.choice([*ACCEPTED.values(), *REFUSED.values()])(self.bench)
 
-    def make(self) -> c.AnyCommand:
+    def make(self) -> c.AnyLogCommand:
         """Returns what one of the makers makes; each stands there as often as it is to come."""
         rng = self.rng
         makers = [
@@ -303,7 +303,7 @@ class Fuzzer(JobMakers, CodeMakers, JoinMakers, UsersMakers, WebhookMakers):
         ids = list(self.bench.state.jobs)
         return self.rng.choice(ids[-4:] if self.rng.random() < 0.9 else [0, 999]) if ids else 1
 
-    def submit(self) -> c.AnyCommand:
+    def submit(self) -> c.AnyLogCommand:
         rng = self.rng
         count = rng.choice([1, 1, 3, 8])
         values: dict[str, object] = {
@@ -332,11 +332,11 @@ class Fuzzer(JobMakers, CodeMakers, JoinMakers, UsersMakers, WebhookMakers):
     def packed(self, count: int) -> Payload:
         return Payload(inline=items.pack([b"x"] * max(0, count)))
 
-    def add_tasks(self) -> c.AnyCommand:
+    def add_tasks(self) -> c.AnyLogCommand:
         count = self.rng.choice([0, 1, 4])
         return c.AddTasks(self.request(), self.job_id(), self.packed(count), count, self.bench.now)
 
-    def assign(self) -> c.AnyCommand:
+    def assign(self) -> c.AnyLogCommand:
         if self.rng.random() < 0.7:
             planned = self.bench.plan(dict.fromkeys(self.bench.state.jobs, 0.01), ahead=self.rng.choice([0, 3]))
             if planned:
@@ -362,12 +362,12 @@ class Fuzzer(JobMakers, CodeMakers, JoinMakers, UsersMakers, WebhookMakers):
         self.rng.shuffle(refs)
         return [*refs[: self.rng.randint(0, 3)], *([self.ref()] if self.rng.random() < 0.3 else [])]
 
-    def start(self) -> c.AnyCommand:
+    def start(self) -> c.AnyLogCommand:
         host = self.host_name()
         tasks = tuple((*ref, self.bench.now) for ref in self.live_refs(host))
         return c.StartTasks(host, self.incarnation(host), tasks, self.bench.now)
 
-    def finish(self) -> c.AnyCommand:
+    def finish(self) -> c.AnyLogCommand:
         host, rng = self.host_name(), self.rng
         reports = tuple(
             Report(
@@ -386,7 +386,7 @@ class Fuzzer(JobMakers, CodeMakers, JoinMakers, UsersMakers, WebhookMakers):
         )
         return c.FinishTasks(host, self.incarnation(host), reports, self.bench.now)
 
-    def add_host(self) -> c.AnyCommand:
+    def add_host(self) -> c.AnyLogCommand:
         groups = self.rng.choice([(), ("g",), ("bad name",)])
         slots = self.rng.choice([0, 2, 3, -1])
         level, file = self.rng.choice([0, 5]), self.rng.random() < 0.5
@@ -395,18 +395,18 @@ class Fuzzer(JobMakers, CodeMakers, JoinMakers, UsersMakers, WebhookMakers):
             self.request(), self.host_name(), groups, {"os": "x"}, level, slots, 2, self.bench.now, file, has
         )
 
-    def host_up(self) -> c.AnyCommand:
+    def host_up(self) -> c.AnyLogCommand:
         host, code = self.host_name(), self.rng.choice([-1, -1, 0, 1])
         unreported = tuple(self.live_refs(host)) if self.rng.random() < 0.3 else ()
         return c.HostUp(host, self.incarnation(host), facts(2), self.bench.now, code, unreported)
 
-    def cards(self) -> c.AnyCommand:
+    def cards(self) -> c.AnyLogCommand:
         host = self.host_name()
         if self.rng.random() < 0.2:
             return c.SetOwner(self.request(), host, {"keep_gpus": self.rng.choice(["0", "none", "9"])}, self.bench.now)
         return c.NoteCards(host, self.incarnation(host), some_cards(self.rng), self.bench.now)
 
-    def host_change(self) -> c.AnyCommand:
+    def host_change(self) -> c.AnyLogCommand:
         host = self.host_name()
         kind = self.rng.choice(
             ["suspect", "recovered", "recovered", "lost", "extend", "lose some", "environment", "storage"]
@@ -433,7 +433,7 @@ class Fuzzer(JobMakers, CodeMakers, JoinMakers, UsersMakers, WebhookMakers):
             return c.HostRecovered(host, incarnation, self.bench.now)
         return (c.HostSuspect if kind == "suspect" else c.HostLost)(host, incarnation, "quiet", self.bench.now)
 
-    def host_list(self) -> c.AnyCommand:
+    def host_list(self) -> c.AnyLogCommand:
         rng, host, request, now = self.rng, self.host_name(), self.request(), self.bench.now
         kind = rng.choice(["set", "remove", "drain", "drain", "copies", "undrain", "undrain", "undrain"])
         if kind == "set":
@@ -450,10 +450,10 @@ class Fuzzer(JobMakers, CodeMakers, JoinMakers, UsersMakers, WebhookMakers):
             return c.NoteCopies(*rng.choice([*drains, (host, now)]), now)
         return c.UndrainHost(request, host, now)
 
-    def order(self) -> c.AnyCommand:
+    def order(self) -> c.AnyLogCommand:
         return order_command(self.rng, self.request(), self.bench.now)
 
-    def group(self) -> c.AnyCommand:
+    def group(self) -> c.AnyLogCommand:
         rng, request, now = self.rng, self.request(), self.bench.now
         hosts = tuple(sorted({self.host_name() for _ in range(rng.randint(0, 2))}))
         group = rng.choice(["g", "g", "fast", "bad name"])
@@ -461,7 +461,7 @@ class Fuzzer(JobMakers, CodeMakers, JoinMakers, UsersMakers, WebhookMakers):
             return c.RemoveGroup(request, group, hosts, rng.random() < 0.5, now)
         return rng.choice([c.SetGroup, c.AddToGroup])(request, group, hosts, now)
 
-    def resumption(self) -> c.AnyCommand:
+    def resumption(self) -> c.AnyLogCommand:
         """Commits or adopts a checkpoint of an attempt, queues it again, or kills it for memory."""
         rng, now = self.rng, self.bench.now
         live = [each for host in self.bench.state.hosts.values() for each in host.attempts.items()]
@@ -477,14 +477,14 @@ class Fuzzer(JobMakers, CodeMakers, JoinMakers, UsersMakers, WebhookMakers):
             return c.AdoptCheckpoints(*ref[:2], 0, ((note,),), now)
         return c.CommitCheckpoint(attempt.host, ref, attempt.fence - (rng.random() < 0.1), checkpoint, now)
 
-    def change_masters(self) -> c.AnyCommand:
+    def change_masters(self) -> c.AnyLogCommand:
         names = self.rng.sample(["m1", "m2", "m3"], self.rng.randint(1, 3))
         if self.rng.random() < 0.3:
             return c.RaiseFeatureLevel(4, tuple(names), self.bench.now)
         masters = tuple(MasterAddress(name, self.rng.choice(["a", "b"]), 1, 2) for name in names)
         return c.ChangeMasters(self.request(), masters, self.bench.now, "fuzz")
 
-    def owner(self) -> c.AnyCommand:
+    def owner(self) -> c.AnyLogCommand:
         host, rng, now = self.host_name(), self.rng, self.bench.now
         if rng.random() < 0.4:
             values = rng.choice([{"idle_s": 60.0, "hours": "sat"}, {"hours": "sat 8"}, {"suspend_s": None}, {"x": 1}])

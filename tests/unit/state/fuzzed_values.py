@@ -15,7 +15,7 @@ _FLOATS: tuple[Any, ...] = (math.nan, math.inf, -math.inf, -1.0, 0.0, 5e-324, 1e
 _TEXTS = ("", "h1", "*", " ", "\0", "\n", "x" * 100_000, "\u202e", "-", "..", "a/b", "ü", "1" * 64, "\x7f", "nan")
 
 
-def fuzzed(command: c.AnyCommand, rng: random.Random) -> c.AnyCommand:
+def fuzzed(command: c.AnyLogCommand, rng: random.Random) -> c.AnyLogCommand:
     """Returns the command with something wild in one to three of its fields; what comes out can be encoded."""
     fields = [field.name for field in msgspec.structs.fields(type(command))]
     for name in rng.sample(fields, min(len(fields), rng.choice([1, 1, 2, 3]))):

@@ -26,16 +26,16 @@ class JobMakers:
     def job_id(self) -> int:
         raise NotImplementedError
 
-    def close(self) -> c.AnyCommand:
+    def close(self) -> c.AnyLogCommand:
         return c.CloseJob(self.request(), self.job_id(), self.bench.now)
 
-    def cancel(self) -> c.AnyCommand:
+    def cancel(self) -> c.AnyLogCommand:
         jobs = tuple(self.job_id() for _ in range(self.rng.randint(0, 2)))
         if len(jobs) == 2:
             return c.CancelTasks(self.request(), tuple(zip(jobs, (0, 1), strict=True)), self.bench.now, "ann")
         return c.CancelJobs(self.request(), jobs, self.bench.now, "ann")
 
-    def forget(self) -> c.AnyCommand:
+    def forget(self) -> c.AnyLogCommand:
         jobs = tuple(self.job_id() for _ in range(self.rng.randint(0, 2)))
         if self.rng.random() < 0.3:
             return c.RemoveJobs(self.request(), jobs, self.bench.now)
@@ -63,13 +63,13 @@ class JobMakers:
             "task_start_within_s": rng.choice([0.0, 0.0, 0.0, 30.0]),
         }
 
-    def step_of_gangs(self: Any) -> c.AnyCommand:
+    def step_of_gangs(self: Any) -> c.AnyLogCommand:
         """The same, of a cluster that has nothing but gangs to run."""
         self.bench.tick(self.rng.choice([0.0, 0.5, 5.0]))
         makers = [self.gang, self.assign_gang, self.assign_gang, self.start, self.finish, self.finish, self.host_up]
         return self.rng.choice([*makers, self.add_host, self.host_change, self.steer, self.retry, self.pass_time])()
 
-    def gang(self) -> c.AnyCommand:
+    def gang(self) -> c.AnyLogCommand:
         """A job of gangs that can start, as far as one can know; it may be tried again."""
         rng = self.rng
         spec = JobSpec(
@@ -87,7 +87,7 @@ class JobMakers:
             spec = msgspec.structs.replace(spec, hosts=2)
         return c.SubmitJob(self.request(), spec, self.bench.now)
 
-    def assign_gang(self) -> c.AnyCommand:
+    def assign_gang(self) -> c.AnyLogCommand:
         """As it is planned, or with something that is wrong."""
         planned = [command for command in self.bench.plan() if isinstance(command, c.AssignGang)]
         if not planned:
@@ -108,17 +108,17 @@ class JobMakers:
         )
         return c.AssignGang(self.rng.choice([1, 1, 1, 0]), wrong, command.at, "fuzz")
 
-    def exec_session(self) -> c.AnyCommand:
+    def exec_session(self) -> c.AnyLogCommand:
         rng = self.rng
         live = [(job.id, index) for job in self.bench.state.jobs.values() for index in job.running]
         job, index = rng.choice(live) if live and rng.random() < 0.7 else (self.job_id(), rng.randint(0, 2))
         argv = rng.choice([(), ("ls", "-l"), ("",), ("x" * 70_000,)])
         return c.ExecTask(self.request(), job, rng.choice([index, None]), argv, self.bench.now, "ann")
 
-    def pass_time(self) -> c.AnyCommand:
+    def pass_time(self) -> c.AnyLogCommand:
         return c.PassTime(self.bench.now + self.rng.choice([-5.0, 0.0, 0.0, 9.0]), self.rng.choice([1, 1000]))
 
-    def schedule(self) -> c.AnyCommand:
+    def schedule(self) -> c.AnyLogCommand:
         rng, now, state = self.rng, self.bench.now, self.bench.state
         name = rng.choice([*state.schedules, "nightly", "poll", "bad name"])
         kind = rng.choice(["add", "tick", "tick", "tick", "remove"])
@@ -133,7 +133,7 @@ class JobMakers:
         tick = known.next_at if known is not None and rng.random() < 0.8 else now
         return c.TickSchedule(name, tick, tick + rng.choice([60.0, 60.0, 0.0]), rng.random() < 0.8, now)
 
-    def data_set(self) -> c.AnyCommand:
+    def data_set(self) -> c.AnyLogCommand:
         rng, now = self.rng, self.bench.now
         name, user = rng.choice(["images", "images", "bad name"]), rng.choice(["ann", "ann", "ann", ""])
         if rng.random() < 0.4:
@@ -142,7 +142,7 @@ class JobMakers:
             self.request(), name, user, Manifest.of([(bytes(32), rng.randint(1, 3))]).payload, 1, 2, now
         )
 
-    def graph(self) -> c.AnyCommand:
+    def graph(self) -> c.AnyLogCommand:
         """Mostly without a cycle, sometimes with one, or with a member or a job that is not there."""
         rng, size = self.rng, self.rng.randint(0, 4)
         specs = []
@@ -156,7 +156,7 @@ class JobMakers:
             )
         return c.SubmitGraph(self.request(), tuple(specs), self.bench.now)
 
-    def steer(self) -> c.AnyCommand:
+    def steer(self) -> c.AnyLogCommand:
         rng, request, now = self.rng, self.request(), self.bench.now
         jobs = tuple(self.job_id() for _ in range(rng.randint(0, 2)))
         by = rng.choice(["ann", "ann", "ann", "a" * 300])
@@ -186,7 +186,7 @@ class JobMakers:
         )
         return c.SetJobs(request, jobs, now, by, **changes)
 
-    def stand(self) -> c.AnyCommand:
+    def stand(self) -> c.AnyLogCommand:
         """Mostly of jobs that have something on a host, which may not have begun."""
         rng, request, now = self.rng, self.request(), self.bench.now
         jobs = tuple(self.job_id() for _ in range(rng.randint(0, 1)))
@@ -202,7 +202,7 @@ class JobMakers:
         jobs = (*jobs, rng.choice(live).id) if live else jobs
         return c.SuspendJobs(request, jobs, now, by, rng.choice(["", "why", "a" * 5000]))
 
-    def retry(self) -> c.AnyCommand:
+    def retry(self) -> c.AnyLogCommand:
         """Mostly of a job with something to retry, which is held now and then."""
         rng, live = self.rng, self.bench.state.jobs.values()
         bad = [job for job in live if not job.cancelled and (job.counts().failed or job.counts().lost)]

@@ -20,7 +20,7 @@ class JoinMakers:
     def host_name(self) -> str:
         raise NotImplementedError
 
-    def join(self) -> c.AnyCommand:
+    def join(self) -> c.AnyLogCommand:
         """Invites and joins with few secrets, so that they meet."""
         rng, now, secret = self.rng, self.bench.now, self.rng.choice(["1", "2", "3", "x"]) * 64
         if (chance := rng.random()) < 0.1:

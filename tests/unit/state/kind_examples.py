@@ -28,7 +28,7 @@ TREE = Manifest.of([(bytes(32), 9)]).payload
 FACTS = HostFacts(slots=2, cpus=2, memory_bytes=8 << 30, gpus=0, version="0.1.0", python="3.11", address="10.0.0.11")
 SPEC = JobSpec(kind="command", argv=("true",), count=2)
 
-Maker = Callable[[Any], c.AnyCommand]  #: of a bench on which `set_stage` ran
+Maker = Callable[[Any], c.AnyLogCommand]  #: of a bench on which `set_stage` ran
 
 
 def set_stage(bench: Any) -> None:

@@ -16,7 +16,7 @@ def large(number: int) -> Payload:
     return Payload(digest=f"{number:064x}", size_bytes=1 << 24)
 
 
-def step_of_pipelines(fuzzer: Any) -> c.AnyCommand:
+def step_of_pipelines(fuzzer: Any) -> c.AnyLogCommand:
     """Returns the next command."""
     rng = fuzzer.rng
     fuzzer.bench.tick(rng.choice([0.0, 0.5, 5.0]))
@@ -54,21 +54,21 @@ def _spec(fuzzer: Any, *other_jobs: int) -> JobSpec:
     return JobSpec(**CALL, count=count, open=rng.random() < 0.3, durable=rng.random() < 0.2, sources=sources, **more)
 
 
-def _submit(fuzzer: Any) -> c.AnyCommand:
+def _submit(fuzzer: Any) -> c.AnyLogCommand:
     if fuzzer.rng.random() < 0.7:
         return c.SubmitJob(fuzzer.request(), _spec(fuzzer), fuzzer.bench.now)
     return c.SubmitGraph(fuzzer.request(), (_spec(fuzzer), _spec(fuzzer, -1)), fuzzer.bench.now)
 
 
-def _add_tasks(fuzzer: Any) -> c.AnyCommand:
+def _add_tasks(fuzzer: Any) -> c.AnyLogCommand:
     return c.AddTasks(fuzzer.request(), fuzzer.job_id(), fuzzer.packed(3), 3, fuzzer.bench.now, _groups(fuzzer, 3))
 
 
-def recompute(fuzzer: Any) -> c.AnyCommand:
+def recompute(fuzzer: Any) -> c.AnyLogCommand:
     return c.RecomputeResult((fuzzer.job_id(), fuzzer.rng.randint(0, 1), fuzzer.rng.randint(1, 2)), fuzzer.bench.now)
 
 
-def _run(fuzzer: Any) -> c.AnyCommand:
+def _run(fuzzer: Any) -> c.AnyLogCommand:
     """Ends what is on the host, or gives it new tasks."""
     bench = fuzzer.bench
     endings: list[dict[str, Any]] = [

@@ -43,7 +43,7 @@ def test_the_level_of_this_release_follows_its_number():
 
 @pytest.mark.parametrize(("level", "released"), [(LEVEL_0_1, KINDS_OF_0_1), (LEVEL_0_2, KINDS_OF_0_2)], ids=["1", "2"])
 def test_no_command_claims_a_release_that_does_not_know_it(level, released):
-    claiming = {kind.__struct_config__.tag for kind in get_args(c.AnyCommand) if kind.since == level}
+    claiming = {kind.__struct_config__.tag for kind in get_args(c.AnyLogCommand) if kind.since == level}
     assert claiming == set(released.split()), "a new command needs `since = LEVEL_...`"
 
 
@@ -90,7 +90,7 @@ def test_a_first_agent_that_comes_while_the_level_rises_still_hides_gpus(bench):
 def test_from_level_5_on_a_refusal_can_be_reworded(bench, monkeypatch, level, code, is_same):
     bench.ok(c.RaiseFeatureLevel(level, (), bench.tick()))
     bench.refused(c.HostUp("nobody", "life", facts("0.5.0"), bench.tick()))
-    monkeypatch.setattr(host_lifecycle, "unknown_host", lambda _: c.CommandRejected(code, "better words"))
+    monkeypatch.setattr(host_lifecycle, "unknown_host", lambda _: c.LogCommandRejected(code, "better words"))
     later_release = ClusterStateMachine()
     for index, command in enumerate(bench.log, 1):
         later_release.apply(command, index)

@@ -34,7 +34,7 @@ class Cluster:
     def state(self) -> ClusterState:
         return self.machine.state
 
-    def do(self, *commands: c.AnyCommand) -> None:
+    def do(self, *commands: c.AnyLogCommand) -> None:
         for command in commands:
             outcome = self.machine.apply(c.encode(command), 1)
             assert isinstance(outcome, c.Applied), outcome

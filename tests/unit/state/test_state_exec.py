@@ -17,7 +17,7 @@ def refused(bench, job, task=None, argv=(), by="ann"):
     bench.tick()
     before = digest_of(bench.state, version=False)
     outcome = open_session(bench, job, task, argv, by=by)
-    assert isinstance(outcome, c.CommandRejected), outcome
+    assert isinstance(outcome, c.LogCommandRejected), outcome
     assert digest_of(bench.state, version=False) == before
     return outcome.code, outcome.message
 

@@ -13,7 +13,7 @@ import msgspec
 import pytest
 
 from depalma.state import commands, jobs
-from depalma.state.machine import ClusterStateMachine, UnknownCommand, digest_of
+from depalma.state.machine import ClusterStateMachine, UnknownLogCommand, digest_of
 from depalma.state.snapshot.new_cluster import blobs_of_job
 from depalma.state.task_states import QUEUED
 from tests.support.seeds import SEED
@@ -37,7 +37,7 @@ def test_random_commands(seed, make_bench, make_fuzzer):
             bench.check_snapshot()
 
     assert outcomes["Applied"] > 100, "the fuzzer is too wild to reach anything"
-    assert outcomes["CommandRejected"] > 20, "the fuzzer is too tame"
+    assert outcomes["LogCommandRejected"] > 20, "the fuzzer is too tame"
 
 
 @pytest.mark.parametrize("seed", range(SEED + 900, SEED + 904))
@@ -92,13 +92,13 @@ def test_damaged_bytes_are_refused_alike(make_bench, make_fuzzer):
         data = bytes(data[: rng.choice([len(data), len(data), rng.randrange(len(data) + 1)])])
         try:
             outcome = one.apply(data, 1)
-        except UnknownCommand:
-            with pytest.raises(UnknownCommand):
+        except UnknownLogCommand:
+            with pytest.raises(UnknownLogCommand):
                 two.apply(data, 1)
             unknown += 1
             continue
         assert two.apply(data, 1) == outcome
-        refused += isinstance(outcome, commands.CommandRejected) and outcome.code == "bad_command"
+        refused += isinstance(outcome, commands.LogCommandRejected) and outcome.code == "bad_command"
         one.state.check_invariants()
 
     assert one.state_hash == two.state_hash
@@ -117,7 +117,7 @@ def test_bytes_that_are_no_command(data):
 
     outcome = machine.apply(data, 5)
 
-    assert isinstance(outcome, commands.CommandRejected)
+    assert isinstance(outcome, commands.LogCommandRejected)
     assert outcome.code == "bad_command"
     assert machine.state.version == 1
     assert digest_of(machine.state, version=False) == before
@@ -133,14 +133,14 @@ def test_commands_that_are_nested_too_deeply(depth, frames):
     def at_depth(left):
         return at_depth(left - 1) if left else ClusterStateMachine().apply(data, 5)
 
-    assert at_depth(frames) == commands.CommandRejected("bad_command", "not a command: nested too deeply")
+    assert at_depth(frames) == commands.LogCommandRejected("bad_command", "not a command: nested too deeply")
 
 
 def test_a_kind_from_the_future_stops_the_replica():
     """To skip it would make this replica differ for ever."""
     machine = ClusterStateMachine()
 
-    with pytest.raises(UnknownCommand, match=r"entry 9.*job\.dance"):
+    with pytest.raises(UnknownLogCommand, match=r"entry 9.*job\.dance"):
         machine.apply(msgspec.msgpack.encode(["job.dance", 1]), 9)
 
 
@@ -177,6 +177,6 @@ def test_nothing_depends_on_the_hashes_of_a_process():
 
 @pytest.mark.parametrize("data", [b"\x81\x80\x01", b"\x95\xaajob.cancel\xa2r3\x81\x80\x01\xcb?\xf0\0\0\0\0\0\0\xa0"])
 def test_a_map_as_a_key_is_refused_alike_by_every_release_of_msgspec(data: bytes) -> None:
-    assert ClusterStateMachine().apply(data, 1) == commands.CommandRejected(
+    assert ClusterStateMachine().apply(data, 1) == commands.LogCommandRejected(
         "bad_command", "not a command: no valid msgpack"
     )

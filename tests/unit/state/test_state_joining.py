@@ -81,7 +81,7 @@ def test_a_snapshot_knows_what_was_used(bench) -> None:  # type: ignore[no-untyp
 
     assert digest_of(again.state) == digest_of(bench.state)
     refused = again.apply(c.encode(c.JoinHost("machine-2", SECRET, "", bench.tick())), 1)
-    assert isinstance(refused, c.CommandRejected)
+    assert isinstance(refused, c.LogCommandRejected)
     assert refused.code == "invitation_used"
     assert isinstance(again.apply(c.encode(c.JoinHost("machine-2", OTHER, "", bench.tick())), 1), c.Applied)
 

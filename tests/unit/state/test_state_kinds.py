@@ -20,7 +20,7 @@ from tests.unit.state.conftest import Bench
 from tests.unit.state.fuzzed_values import fuzzed
 from tests.unit.state.kind_examples import ACCEPTED, AGAIN, EVENTS, NEVER_REFUSED, REFUSED, set_stage
 
-EVERY: list[Any] = sorted(get_args(c.AnyCommand), key=lambda kind: kind.__struct_config__.tag)
+EVERY: list[Any] = sorted(get_args(c.AnyLogCommand), key=lambda kind: kind.__struct_config__.tag)
 NAMES = {kind: kind.__struct_config__.tag for kind in EVERY}
 
 

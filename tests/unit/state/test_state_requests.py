@@ -33,7 +33,7 @@ class Sender:
         """Returns the job's id, or the code of the refusal."""
         self.at += 1.0
         outcome = self.machine.apply(c.encode(c.SubmitJob(request, SPEC, self.at)), self.machine.state.version + 1)
-        if isinstance(outcome, c.CommandRejected):
+        if isinstance(outcome, c.LogCommandRejected):
             return outcome.code
         assert isinstance(outcome, c.Applied)
         assert isinstance(outcome.value, int)

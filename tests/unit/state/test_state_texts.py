@@ -52,7 +52,7 @@ def test_what_only_some_know_is_judged_alike():
     assert isinstance(machine.apply(c.encode(c.SubmitJob("", spec, 1.0)), 2), c.Applied)
     spec = JobSpec(kind="command", argv=("true",), labels=(f"ram>{ONE}",))
     refused = machine.apply(c.encode(c.SubmitJob("", spec, 1.0)), 3)
-    assert isinstance(refused, c.CommandRejected)
+    assert isinstance(refused, c.LogCommandRejected)
     assert f"'ram>{ONE}'" in refused.message
     with pytest.raises(cron.BadCron, match=r"\\U0001fa77"):
         cron.parse(HEART)

@@ -62,10 +62,10 @@ def bring(bench, word: str, cancelled: bool, **spec: object) -> None:
         bench.lose()
 
 
-def battery() -> dict[str, c.AnyCommand]:
+def battery() -> dict[str, c.AnyLogCommand]:
     """Every command, aimed at task 1.0, with right and wrong attempts."""
     host, life, at = "h1", "h1-1", 5000.0
-    made: dict[str, c.AnyCommand] = {
+    made: dict[str, c.AnyLogCommand] = {
         "submit": c.SubmitJob("", JobSpec(kind="command", argv=("x",)), at),
         "add": c.AddTasks("", 1, Payload(inline=items.pack([b"a"])), 1, at),
         "close": c.CloseJob("", 1, at),

@@ -317,7 +317,7 @@ def test_there_are_not_too_many(bench):
         bench.machine.apply(c.encode(c.AddWebhook("", f"w{number}", URL, ("*",), (), (), (), SECRET, 1, 1.0)), 1)
     bench.twin = bench.machine
     assert bench.machine.apply(c.encode(c.AddWebhook("", "more", URL, ("*",), (), (), (), SECRET, 1, 1.0)), 1) == (
-        c.CommandRejected("too_many_webhooks", "there are 100 webhooks, which is the limit")
+        c.LogCommandRejected("too_many_webhooks", "there are 100 webhooks, which is the limit")
     )
     bench.twin = ClusterStateMachine()
     bench.twin.restore(list(bench.machine.snapshot()))
@@ -331,7 +331,7 @@ def test_there_are_not_too_many(bench):
     ],
 )  # fmt: skip
 def test_an_unknown_name(bench, command):
-    assert bench.refused(command) == c.CommandRejected("unknown_webhook", "there is no webhook no")
+    assert bench.refused(command) == c.LogCommandRejected("unknown_webhook", "there is no webhook no")
 
 
 def test_each_request_counts_once(bench):

@@ -20,12 +20,12 @@ class UsersMakers:
     def host_name(self) -> str:
         raise NotImplementedError
 
-    def person(self) -> c.AnyCommand:
+    def person(self) -> c.AnyLogCommand:
         """With few names and ids, so that they meet."""
         rng, now, request = self.rng, self.bench.now, self.request()
         name, token = rng.choice(["ann", "ann", "bob", "Ann"]), rng.choice("abcdex") * 12
         role, others = rng.choice(["viewer", "user", "admin", "king"]), rng.choice([(), (), ("ann",), ("bob", "bob")])
-        commands: list[c.AnyCommand] = [
+        commands: list[c.AnyLogCommand] = [
             c.AddUser(request, name, role, others, token, "1" * 64, now + 500, now),
             c.SetUser(request, name, now, rng.choice([None, role]), rng.choice([None, others])),
             c.RemoveUser(request, name, now),

@@ -22,7 +22,7 @@ class WebhookMakers:
     def job_id(self) -> int:
         raise NotImplementedError
 
-    def webhook(self) -> c.AnyCommand:
+    def webhook(self) -> c.AnyLogCommand:
         rng, now, request = self.rng, self.bench.now, self.request()
         webhooks = self.bench.state.webhooks.by_name
         name = rng.choice([*webhooks, *webhooks, "w1", "w2", "bad name"])

@@ -9,7 +9,7 @@ from depalma.model.features import LEVEL_0_4
 from depalma.state import commands as c
 
 
-def kept_worker(fuzzer: Any) -> c.AnyCommand:
+def kept_worker(fuzzer: Any) -> c.AnyLogCommand:
     rng, bench = fuzzer.rng, fuzzer.bench
     if rng.random() < 0.2:
         return rng.choice([c.RetireWorkers, c.ReleaseWorkers])(fuzzer.host_name(), (fuzzer.ref(),), bench.now)

@@ -11,7 +11,7 @@ from pathlib import Path
 import numpy
 import pytest
 
-from depalma.agent.workers.object_snapshot import ObjectSnapshot
+from depalma.agent.workers.object_baseline import ObjectBaseline
 
 
 @pytest.mark.parametrize(
@@ -24,7 +24,7 @@ from depalma.agent.workers.object_snapshot import ObjectSnapshot
     ],
 )
 def test_a_change_is_seen(value, change):
-    snapshot = ObjectSnapshot([{"VALUE": value}])
+    snapshot = ObjectBaseline([{"VALUE": value}])
     assert not snapshot.changed()
 
     change(value)
@@ -46,7 +46,7 @@ def test_a_change_is_seen(value, change):
 )
 def test_a_change_of_one_item_among_many_is_seen(make, change):
     value = make()
-    snapshot = ObjectSnapshot([{"VALUE": value}])
+    snapshot = ObjectBaseline([{"VALUE": value}])
     assert not snapshot.changed()
 
     change(value)
@@ -56,7 +56,7 @@ def test_a_change_of_one_item_among_many_is_seen(make, change):
 
 def test_large_globals_take_only_their_share_of_the_time():
     value, now = numpy.zeros(1_000_000), [0.0]
-    snapshot = ObjectSnapshot([{"VALUE": value}], lambda: now[0])
+    snapshot = ObjectBaseline([{"VALUE": value}], lambda: now[0])
     value[7] = 1
 
     assert not all(snapshot.changed() for _ in range(10_000))
@@ -76,7 +76,7 @@ def test_large_globals_take_only_their_share_of_the_time():
     ],
 )
 def test_mere_use_costs_no_worker(value, use):
-    snapshot = ObjectSnapshot([{"VALUE": value}])
+    snapshot = ObjectBaseline([{"VALUE": value}])
 
     use(value)
 

@@ -9,13 +9,13 @@ from pathlib import Path
 
 import pytest
 
+from depalma.client.project.project_snapshot import GitFacts, ProjectSnapshot, git_facts, left_out_line
 from depalma.client.project.request import ProjectError
-from depalma.client.project.snapshot import GitFacts, Snapshot, git_facts, left_out_line
 from tests.support.user_projects import commit_all, git, write
 
 
 def sent(root: Path) -> set[str]:
-    return {found.name for found in Snapshot(root).files if not stat.S_ISDIR(found.status.st_mode)}
+    return {found.name for found in ProjectSnapshot(root).files if not stat.S_ISDIR(found.status.st_mode)}
 
 
 def test_node_modules_that_are_asked_for_come_whole_but_without_secrets(tmp_path):
@@ -49,7 +49,7 @@ def test_secrets_and_environments_stay_at_home(tmp_path):
     write(tmp_path, dict.fromkeys([*secrets, *kept, ".ssh/config", "py12/pyvenv.cfg", "a/__pycache__/b.pyc"], ""))
 
     assert sent(tmp_path) == kept
-    assert set(Snapshot(tmp_path).secrets) == {*secrets, ".ssh"}
+    assert set(ProjectSnapshot(tmp_path).secrets) == {*secrets, ".ssh"}
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "latin-1"])
@@ -71,7 +71,7 @@ def test_a_forgotten_data_set_is_refused_by_name(tmp_path):
     write(tmp_path, {"train.py": "", "images/all.tar": ""})
     os.truncate(tmp_path / "images/all.tar", 40 << 30)
     with pytest.raises(ProjectError, match=r"(?s)too large.*40(\.0)? GiB  images/.*\.depalmaignore.*data add"):
-        Snapshot(tmp_path)
+        ProjectSnapshot(tmp_path)
 
 
 def test_git_tells_the_commit_and_whether_there_are_changes(tmp_path):
@@ -87,16 +87,16 @@ def test_fetched_code_is_no_part_of_the_project_or_the_commit_around_it(tmp_path
 
     assert git_facts(fetched) == GitFacts()
     assert sent(tmp_path) == {"a"}
-    assert "code-7/" in left_out_line([Snapshot(tmp_path)])
+    assert "code-7/" in left_out_line([ProjectSnapshot(tmp_path)])
 
 
 def test_one_line_names_what_is_left_out_apart_from_caches(tmp_path):
     caches = ["venv/pyvenv.cfg", "a/__pycache__/b.pyc", ".mypy_cache/a", ".cache/a"]
     write(tmp_path, {".gitignore": "venv\n.cache\n/data/\n.env\n*.log\nlocal.*"} | dict.fromkeys(caches, ""))
-    assert left_out_line([Snapshot(tmp_path)]) == ""
+    assert left_out_line([ProjectSnapshot(tmp_path)]) == ""
 
     missed = ["data/a", ".env", "a.pem", "node_modules/a", "conf/local.yaml", *(f"{n}.log" for n in range(30))]
     write(tmp_path, dict.fromkeys(missed, ""))
 
     named = "*.log, .env, a.pem (as a secret), data/, node_modules/, conf/local.yaml"
-    assert left_out_line([Snapshot(tmp_path)]).startswith(f"left out: {named}. To send one")
+    assert left_out_line([ProjectSnapshot(tmp_path)]).startswith(f"left out: {named}. To send one")

@@ -45,7 +45,7 @@ _NOT_COMPARED = (
 )  # fmt: skip
 
 
-class ObjectSnapshot:
+class ObjectBaseline:
     """The contents of everything that can be reached from `roots`."""
 
     def __init__(self, roots: Iterable[object], clock: Callable[[], float] = time.monotonic) -> None:

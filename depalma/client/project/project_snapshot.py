@@ -56,7 +56,7 @@ class _Rules(NamedTuple):
     before: str = ""  #: text to put in front, if it lies above the project
 
 
-class Snapshot:
+class ProjectSnapshot:
     """The files below a directory that tasks get. Errors: ConfigError, OSError.
 
     `.depalmaignore` decides first, then our own lists, then `.gitignore`. Among files of a kind the nearest decides.
@@ -141,14 +141,14 @@ def files_of_package(directory: Path, root: str) -> list[Found]:
     """Returns what is sent of a package: its part of the snapshot of `root`, or else a snapshot of its own."""
     if root and Path(root) in directory.parents:
         prefix = f"{directory.relative_to(root).as_posix()}/"
-        inside = [found for found in Snapshot(Path(root)).files if found.name.startswith(prefix)]
+        inside = [found for found in ProjectSnapshot(Path(root)).files if found.name.startswith(prefix)]
         files = [found._replace(name=found.name.removeprefix(prefix)) for found in inside]
         if any(found.name in ("pyproject.toml", "setup.py") for found in files):
             return files
-    return Snapshot(directory).files
+    return ProjectSnapshot(directory).files
 
 
-def left_out_line(snapshots: Iterable[Snapshot]) -> str:
+def left_out_line(snapshots: Iterable[ProjectSnapshot]) -> str:
     """Returns a line that names what tasks will not find, and how to send it; empty if there is nothing."""
     names: list[str] = []
     for snapshot in snapshots:
