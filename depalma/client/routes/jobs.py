@@ -1,43 +1,171 @@
-"""The routes that read jobs."""
+"""The routes that read jobs and tasks: one by one, in lists, and with the reasons for their states."""
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Mapping
-from typing import TYPE_CHECKING
+from http import HTTPStatus
+from typing import TYPE_CHECKING, Any
 
-from depalma.client.http.transport import segment
-from depalma.client.routes.plain import get
+from depalma.client.http.transport import Request, segment, with_query
+from depalma.client.routes.plain import ask, get
 
 if TYPE_CHECKING:
     from depalma.client.api_call import ApiCall
-    from depalma.client.routes.json_types import JobListJson, JobViewJson, TaskListJson, TaskViewJson, WhyWaitingJson
+    from depalma.client.routes.json_types import (
+        JobListJson,
+        JobsFoundJson,
+        JobViewJson,
+        LinesJson,
+        QueuePageJson,
+        TaskListJson,
+        TaskViewJson,
+        WhyWaitingJson,
+    )
+
+#: How many jobs or tasks one request asks for.
+PAGE = 1000
 
 
-def job(job_id: int | str) -> ApiCall[JobViewJson]:
-    """Returns one job. Errors: Rejected (unknown_job)."""
-    return get(f"/v1/jobs/{segment(job_id)}")
+def get_unless_refused(path: str, params: Mapping[str, object] = {}) -> ApiCall[Any]:
+    """Returns the decoded answer to `GET path`, or None if the master refuses the request or lacks the route."""
+    answer = yield from ask(path, params, raw=True)
+    return answer.json() if answer.status == HTTPStatus.OK else None
+
+
+def _when_changed(
+    path: str, params: Mapping[str, object], index: str | None, wait_s: float
+) -> ApiCall[tuple[Any, str | None]]:
+    """Makes a long poll, and returns the decoded answer with the `index` for the next one.
+
+    The master answers when its state is newer than `index`, or after `wait_s`. Without an index it answers at once.
+    """
+    answer = yield from ask(path, {**params, "index": index}, wait_s=wait_s if index else 0.0)
+    return answer.json(), answer.headers.get("depalma-index")
+
+
+# ---------------------------------------------------------------- one job
+
+
+def _job_path(job_id: int | str) -> str:
+    return f"/v1/jobs/{segment(job_id)}"
+
+
+def job(job_id: int | str, *, stale: bool = False) -> ApiCall[JobViewJson]:
+    """Returns one job. With `stale`, any master answers, also without a leader. Errors: Rejected (unknown_job)."""
+    return get(_job_path(job_id), {"consistency": "stale" if stale else None})
 
 
 def job_when_over(job_id: int, wait_s: float) -> ApiCall[JobViewJson]:
     """Returns a job as soon as it is over, or as it is after `wait_s` seconds."""
-    return get(f"/v1/jobs/{job_id}", {"until": "final", "wait": "0s"}, wait_s=wait_s)
+    return get(_job_path(job_id), {"until": "final", "wait": "0s"}, wait_s=wait_s)
+
+
+def job_when_changed(job_id: int, index: str | None, wait_s: float) -> ApiCall[tuple[JobViewJson, str | None]]:
+    """Long-polls a job, and returns it with the `index` for the next call. Without an index it does not wait."""
+    return _when_changed(_job_path(job_id), {}, index, wait_s)
+
+
+def why_waiting(job_id: int | str, what_if: Mapping[str, object] = {}) -> ApiCall[WhyWaitingJson]:
+    """Returns why a job waits, or why it would wait if it had the fields of `what_if`, such as `memory_bytes`."""
+    return get(f"{_job_path(job_id)}/why", what_if)
+
+
+def _explanation_path(job_id: int | str, index: int | None) -> str:
+    return f"{_job_path(job_id) if index is None else task_path(f'{job_id}.{index}')}/explain"
+
+
+def explanation(job_id: int | str, index: int | None = None) -> ApiCall[LinesJson]:
+    """Returns sentences on why a job, or its task of this index, waits, ran where it ran, or failed."""
+    return get(_explanation_path(job_id, index))
+
+
+def explanation_unless_refused(job_id: int) -> ApiCall[LinesJson | None]:
+    return get_unless_refused(_explanation_path(job_id, None))
+
+
+# ---------------------------------------------------------------- lists of jobs
+
+_JOBS_PATH = "/v1/jobs"
 
 
 def job_page(filters: Mapping[str, object], *, wait_s: float = 0.0) -> ApiCall[JobListJson]:
     """Returns one page of jobs, newest first. Its `next` is the filter `before` of the following page."""
-    return get("/v1/jobs", filters, wait_s=wait_s)
+    return get(_JOBS_PATH, filters, wait_s=wait_s)
 
 
-def why_waiting(job_id: int | str) -> ApiCall[WhyWaitingJson]:
-    """Returns why a job waits."""
-    return get(f"/v1/jobs/{segment(job_id)}/why")
+def job_page_when_changed(
+    filters: Mapping[str, object], index: str | None, wait_s: float
+) -> ApiCall[tuple[JobListJson, str | None]]:
+    """Long-polls a page of jobs, and returns it with the `index` for the next call. Without one it does not wait."""
+    return _when_changed(_JOBS_PATH, filters, index, wait_s)
+
+
+def job_list(filters: Mapping[str, object], limit: int = sys.maxsize) -> ApiCall[JobListJson]:
+    """Returns up to `limit` jobs, newest first, as if they were one page. Its `next` is set if there may be more."""
+    found: list[JobViewJson] = []
+    while True:
+        page = yield from job_page({**filters, "limit": min(PAGE, limit - len(found))})
+        found += page["jobs"]
+        # The archive is searched in parts, so a page may be empty without being the last.
+        if page.get("next") is None or len(found) >= limit:
+            return {**page, "jobs": found}
+        filters = {**filters, "before": page["next"]}
+
+
+def search_page(query: Mapping[str, object], *, extra_time_s: float = 0.0) -> ApiCall[JobsFoundJson]:
+    """Returns one page of a search for jobs. `extra_time_s` is added to the timeout, for a search that is slow."""
+    answer = yield Request("GET", with_query("/v1/search/jobs", query), wait_s=extra_time_s)
+    found: JobsFoundJson = answer.json()
+    return found
+
+
+def queue_page(offset: int, limit: int) -> ApiCall[QueuePageJson]:
+    """Returns waiting jobs, in the order in which they get hosts."""
+    return get("/v1/queue", {"offset": offset, "limit": limit})
+
+
+# ---------------------------------------------------------------- tasks
+
+
+def task_path(name: str) -> str:
+    """Returns the path of a task that is named like `42.7`."""
+    return f"/v1/tasks/{segment(name)}"
 
 
 def task(name: str) -> ApiCall[TaskViewJson]:
     """Returns one task, named like `42.7`. Errors: Rejected (unknown_job, unknown_task)."""
-    return get(f"/v1/tasks/{segment(name)}")
+    return get(task_path(name))
+
+
+def task_unless_refused(name: str) -> ApiCall[TaskViewJson | None]:
+    return get_unless_refused(task_path(name))
+
+
+def task_when_over(name: str, wait_s: float) -> ApiCall[TaskViewJson]:
+    """Returns a task as soon as it is over, or as it is after `wait_s` seconds."""
+    return get(task_path(name), {"until": "final", "wait": "0s"}, wait_s=wait_s)
+
+
+def task_when_changed(name: str, index: str | None, wait_s: float) -> ApiCall[tuple[TaskViewJson, str | None]]:
+    """Long-polls a task, and returns it with the `index` for the next call. Without an index it does not wait."""
+    return _when_changed(task_path(name), {}, index, wait_s)
+
+
+def _tasks_path(job_id: int | str) -> str:
+    return f"{_job_path(job_id)}/tasks"
 
 
 def task_page(job_id: int | str, filters: Mapping[str, object], *, wait_s: float = 0.0) -> ApiCall[TaskListJson]:
     """Returns one page of a job's tasks, by index. The filter `after` is the last index of the page before."""
-    return get(f"/v1/jobs/{segment(job_id)}/tasks", filters, wait_s=wait_s)
+    return get(_tasks_path(job_id), filters, wait_s=wait_s)
+
+
+def task_page_when_changed(job_id: int, index: str | None, wait_s: float) -> ApiCall[tuple[TaskListJson, str | None]]:
+    """Long-polls a job's first page of tasks, and returns it with the `index` for the next call."""
+    return _when_changed(_tasks_path(job_id), {}, index, wait_s)
+
+
+def next_after(page: TaskListJson) -> int | None:
+    """Returns the filter `after` for the page of tasks that follows this one; None if this one is the last."""
+    return page["tasks"][-1]["index"] if page.get("more") and page["tasks"] else None

@@ -1,0 +1,82 @@
+"""The routes that change submitted jobs and tasks. A request that names an unknown job changes nothing."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING
+
+from depalma.client.login import login_name
+from depalma.client.old_masters import masters_lack, unknown_field
+from depalma.client.routes.plain import send
+from depalma.errors import Rejected
+from depalma.model.features import Capability
+
+if TYPE_CHECKING:
+    from depalma.client.api_call import ApiCall
+    from depalma.client.routes.json_types import (
+        BulkOutcomeJson,
+        JobsCancelledJson,
+        JobsChangedJson,
+        JobsRemovedJson,
+        TasksCancelledJson,
+        TasksReachedJson,
+    )
+
+
+def cancel(jobs: Sequence[int]) -> ApiCall[list[int]]:
+    """Cancels jobs, and returns the ids of those that were not over."""
+    answer: JobsCancelledJson = yield from send("POST", "/v1/jobs/cancel", {"jobs": jobs, "by": login_name()})
+    return answer["cancelled"]
+
+
+def cancel_tasks(tasks: Sequence[str]) -> ApiCall[list[str]]:
+    """Cancels tasks, named like `42.7`, and returns those that were not over. Errors: Rejected (old_masters)."""
+    try:
+        answer: TasksCancelledJson = yield from send("POST", "/v1/tasks/cancel", {"tasks": tasks, "by": login_name()})
+    except Rejected as error:
+        if error.code not in ("not_found", "method_not_allowed"):
+            raise
+        message = "a master is too old to cancel single tasks: upgrade the masters, or cancel the whole job"
+        raise Rejected(message, code="old_masters") from None
+    return answer["cancelled"]
+
+
+def change(action: str, jobs: Sequence[int], fields: Mapping[str, object] = {}) -> ApiCall[JobsChangedJson]:
+    """Applies `hold`, `release`, `suspend`, `resume`, `retry` or `set` to jobs. Fields that are None are left out.
+
+    Masters before 0.4 refuse the fields `changes` and `cancelled` as unknown. A retry is sent again without
+    `cancelled`, and then runs only the failed tasks. Errors: Rejected (old_masters) if they refuse `changes`.
+    """
+    path = f"/v1/jobs/{action}"
+    body = {"jobs": jobs, "by": login_name(), **{name: value for name, value in fields.items() if value is not None}}
+    try:
+        answer: JobsChangedJson = yield from send("POST", path, body)
+    except Rejected as error:
+        if error.code != "bad_field" or not unknown_field(str(error)):
+            raise
+        if "changes" in body:
+            raise masters_lack(Capability.JOB_CHANGES, "this change") from None
+        if body.pop("cancelled", None) is None:
+            raise
+        answer = yield from send("POST", path, body)
+    return answer
+
+
+def change_found(action: str, search: Mapping[str, str], newest: int) -> ApiCall[BulkOutcomeJson]:
+    """Applies an action to all jobs that a search finds, up to the id `newest`, so that later jobs are spared."""
+    return send("POST", "/v1/jobs/bulk", {"action": action, "search": search, "newest": newest, "by": login_name()})
+
+
+def remove(jobs: Sequence[int], *, dry_run: bool = False) -> ApiCall[JobsRemovedJson]:
+    """Frees what ended jobs have stored. With `dry_run` it only says what it would free."""
+    return send("POST", "/v1/jobs/remove", {"jobs": jobs, "by": login_name(), "dry_run": dry_run})
+
+
+def signal(job_id: int, indices: Sequence[int], name: str) -> ApiCall[TasksReachedJson]:
+    """Sends a signal to running tasks of a job. `name` has the form `TARGET:SIGNAL`."""
+    return send("POST", f"/v1/jobs/{job_id}/signal", {"tasks": indices, "signal": name})
+
+
+def requeue(job_id: int, indices: Sequence[int], by: str) -> ApiCall[TasksReachedJson]:
+    """Stops running tasks of a job, and puts them back into the queue. `by` is the user who asks for that."""
+    return send("POST", f"/v1/jobs/{job_id}/requeue", {"tasks": indices, "by": by})

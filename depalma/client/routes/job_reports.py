@@ -1,0 +1,121 @@
+"""The routes that sum up the tasks of a job: failures, usage, files and reported values.
+
+A function that ends in `_unless_refused` returns None where the other one raises Rejected. It is for details that a
+caller can do without if the masters are too old, or if the job is archived or belongs to another user.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING
+
+from depalma.client.http.transport import Request, segment, with_query
+from depalma.client.routes.jobs import PAGE, get_unless_refused, task_path
+from depalma.client.routes.plain import get
+
+if TYPE_CHECKING:
+    from depalma.client.api_call import ApiCall
+    from depalma.client.routes.json_types import (
+        FailuresJson,
+        JobCurvesJson,
+        JobDirectoriesJson,
+        JobFilesJson,
+        JobUsageJson,
+        RankedTasksJson,
+        SweepJson,
+        TaskArgumentJson,
+        TaskFilesJson,
+        TaskMapJson,
+        TaskOutputsJson,
+        TimelineJson,
+    )
+
+_RANKING_PATH = "/v1/ranking"
+
+
+def _path(job_id: int | str, report: str) -> str:
+    return f"/v1/jobs/{segment(job_id)}/{report}"
+
+
+def failures(job_id: int) -> ApiCall[FailuresJson]:
+    """Returns the failed tasks in groups by their error. `pending` counts those that the master has yet to group."""
+    return get(_path(job_id, "failures"))
+
+
+def failures_unless_refused(job_id: int) -> ApiCall[FailuresJson | None]:
+    return get_unless_refused(_path(job_id, "failures"))
+
+
+def usage(job_id: int | str) -> ApiCall[JobUsageJson]:
+    """Returns the time, memory and disk that the job's finished tasks have used, with its limits."""
+    return get(_path(job_id, "usage"))
+
+
+def usage_unless_refused(job_id: int) -> ApiCall[JobUsageJson | None]:
+    return get_unless_refused(_path(job_id, "usage"))
+
+
+def directories(job_id: int) -> ApiCall[JobDirectoriesJson]:
+    """Returns where the job's tasks run, and which files and processes they have left behind."""
+    return get(_path(job_id, "folders"))
+
+
+def directories_unless_refused(job_id: int) -> ApiCall[JobDirectoriesJson | None]:
+    return get_unless_refused(_path(job_id, "folders"))
+
+
+def argument(task: str) -> ApiCall[TaskArgumentJson]:
+    """Returns the argument of a task, shortened."""
+    return get(f"{task_path(task)}/argument")
+
+
+def argument_unless_refused(task: str) -> ApiCall[TaskArgumentJson | None]:
+    return get_unless_refused(f"{task_path(task)}/argument")
+
+
+def task_map(job_id: int | str, cells: int, first: int | None, count: int | None) -> ApiCall[TaskMapJson]:
+    """Divides `count` tasks from the index `first` on into `cells` ranges, and counts the states in each."""
+    return get(_path(job_id, "map"), {"cells": cells, "first": first, "count": count})
+
+
+def timeline(job_id: int | str, bins: int) -> ApiCall[TimelineJson]:
+    """Returns how many tasks waited, ran and ended in each of `bins` periods."""
+    return get(_path(job_id, "timeline"), {"bins": bins})
+
+
+def task_files(task: str) -> ApiCall[TaskFilesJson]:
+    """Returns the names and sizes of a task's output files."""
+    return get(f"{task_path(task)}/files")
+
+
+def packed_outputs(job_id: int) -> ApiCall[list[TaskOutputsJson]]:
+    """Returns every task of a job that has output files, with their packed size."""
+    tasks: list[TaskOutputsJson] = []
+    while True:
+        after = tasks[-1]["index"] if tasks else None
+        page: JobFilesJson = yield from get(_path(job_id, "files"), {"after": after, "limit": PAGE})
+        tasks += page["tasks"]
+        if not page["more"]:
+            return tasks
+
+
+def progress_page(job_id: int, sort: str | None, limit: int, offset: int | None = None) -> ApiCall[SweepJson]:
+    """Returns tasks of one job that have called `depalma.report`, with their last values."""
+    return get(_path(job_id, "progress"), {"sort": sort, "offset": offset, "limit": limit})
+
+
+def curves(job_id: int, indices: tuple[int, ...]) -> ApiCall[JobCurvesJson]:
+    """Returns what tasks have reported and used over time. Without indices, the master chooses the tasks."""
+    return get(_path(job_id, "curves"), {"tasks": ",".join(map(str, indices)) or None})
+
+
+def ranking_page(query: Mapping[str, object], *, extra_time_s: float) -> ApiCall[RankedTasksJson]:
+    """Returns tasks of several jobs with their parameters and values. `extra_time_s` is added to the timeout."""
+    answer = yield Request("GET", with_query(_RANKING_PATH, query), wait_s=extra_time_s)
+    page: RankedTasksJson = answer.json()
+    return page
+
+
+def parameters_unless_refused(job_id: int, offset: int, limit: int) -> ApiCall[RankedTasksJson | None]:
+    """Returns tasks of one job by index, with their parameters, whether or not they have reported values."""
+    return get_unless_refused(_RANKING_PATH, {"jobs": job_id, "all": 1, "offset": offset, "limit": limit})
