@@ -12,10 +12,11 @@ from msgspec import Struct
 from depalma.client import api_call, deadlocks
 from depalma.client.api_call import ApiCall
 from depalma.client.display import log_warnings
-from depalma.client.freed_blobs import send_with_blobs
-from depalma.client.http.transport import BYTES, MSGPACK, Request, Response
+from depalma.client.http.transport import MSGPACK, Request, Response
 from depalma.client.named_jobs import spare_sources, with_ids
-from depalma.client.routes.plain import send
+from depalma.client.routes import blobs as blob_routes
+from depalma.client.routes import submissions
+from depalma.client.routes.blobs import Body, MakeBody
 from depalma.client.sources import SentTogether, futures_in, source_groups
 from depalma.client.specs import PreparedJob
 from depalma.client.uploads import Confirmed, Uploaded, upload_attachments
@@ -40,7 +41,7 @@ class Submitted(Struct, frozen=True):
 def upload(data: bytes) -> ApiCall[str]:
     """Returns the SHA-256 of the data once it is stored on a majority of masters, where any release can read it."""
     digest = hashlib.sha256(data).hexdigest()
-    yield Request("PUT", f"/v1/blobs/{digest}", data, BYTES)
+    yield from blob_routes.put(digest, data)
     return digest
 
 
@@ -57,10 +58,10 @@ def submit(
     prepared: PreparedJob, session: str = "", confirmed: Confirmed | None = None, together: SentTogether | None = None
 ) -> ApiCall[Submitted]:
     """Creates a job; its results go to the stream of `session`, if the same master serves that."""
-    answer = yield from post_jobs("/v1/jobs", [prepared], lambda specs: specs[0], session, confirmed, together)
-    created = answer.json()
+    make_body = jobs_body([prepared], lambda specs: specs[0], session, confirmed, together)
+    created, master = yield from submissions.submit(make_body)
     log_warnings(created)
-    submitted = Submitted(int(created["id"]), answer.master)
+    submitted = Submitted(created["id"], master)
     deadlocks.note(submitted.id, prepared.spec)
     return submitted
 
@@ -74,24 +75,30 @@ def submit_many(
     prepared_jobs: Sequence[PreparedJob], session: str = "", together: SentTogether | None = None
 ) -> ApiCall[list[Submitted]]:
     """Creates jobs, all or none. They name their master only if it has added them to the stream of `session`."""
-    answer = yield from post_jobs("/v1/graphs", prepared_jobs, lambda specs: {"jobs": specs}, session, None, together)
-    log_warnings(answer.json())
-    master = answer.master if "depalma-streamed" in answer.headers else ""
-    return [Submitted(int(job), master) for job in answer.json()["ids"]]
+    make_body = jobs_body(prepared_jobs, lambda specs: {"jobs": specs}, session, None, together)
+    created, master = yield from submissions.submit_graph(make_body)
+    log_warnings(created)
+    return [Submitted(job, master) for job in created["ids"]]
 
 
 def post_jobs(
-    path: str,
+    path: str, prepared_jobs: Sequence[PreparedJob], body_of: Callable[[list[JobSpec]], object]
+) -> ApiCall[Response]:
+    """Posts the body that `jobs_body` makes."""
+    return blob_routes.post_with_blobs(path, jobs_body(prepared_jobs, body_of))
+
+
+def jobs_body(
     prepared_jobs: Sequence[PreparedJob],
     body_of: Callable[[list[JobSpec]], object],
     session: str = "",
     confirmed: Confirmed | None = None,
     together: SentTogether | None = None,
-) -> ApiCall[Response]:
-    """Uploads what the jobs need, again if the cluster has freed some of it, and posts a body with their specs."""
+) -> MakeBody:
+    """Returns the function that uploads what jobs need and makes a body of their specs, for a route that takes jobs."""
     headers = ((SESSION_HEADER, session),) if session else ()
 
-    def upload_all(is_repeat: bool) -> ApiCall[Request]:
+    def upload_all(is_repeat: bool) -> ApiCall[Body]:
         yield from spare_sources(one for prepared in prepared_jobs for one in prepared.spec.after)
         jobs = (yield from _with_projects_sent_again(prepared_jobs)) if is_repeat else prepared_jobs
         pickles = (one for prepared in jobs for one in prepared.pickles)
@@ -99,9 +106,9 @@ def post_jobs(
         specs = []
         for prepared in jobs:
             specs.append((yield from stored(prepared, uploaded, together)))
-        return Request("POST", path, msgspec.msgpack.encode(body_of(specs)), MSGPACK, headers=headers)
+        return Body(msgspec.msgpack.encode(body_of(specs)), MSGPACK, headers)
 
-    return send_with_blobs(upload_all)
+    return upload_all
 
 
 def _with_projects_sent_again(prepared_jobs: Sequence[PreparedJob]) -> ApiCall[list[PreparedJob]]:
@@ -122,7 +129,7 @@ def _with_projects_sent_again(prepared_jobs: Sequence[PreparedJob]) -> ApiCall[l
             jobs[place] = msgspec.structs.replace(jobs[place], spec=spec)
 
     if projects:  # This reads files and may run uv. As a carried request it does not block an event loop.
-        yield Request("PUT", "/v1/blobs", carry=send_again)
+        yield Request("PUT", blob_routes.PATH, carry=send_again)
     return jobs
 
 
@@ -156,28 +163,26 @@ def add_tasks(
 ) -> ApiCall[int]:
     """Adds tasks to an open job and returns the index of the first."""
 
-    def upload_all(is_repeat: bool) -> ApiCall[Request]:
+    def upload_all(is_repeat: bool) -> ApiCall[Body]:
         uploaded = yield from upload_attachments(arguments, None if is_repeat else confirmed)
         payload = yield from store(uploaded.arguments(arguments))
         added: dict[str, object] = {"arguments": payload, "count": len(arguments)}
         sources = source_groups(b"", arguments, together or {})
         if sources:  # older masters refuse the field
             added["sources"] = sources
-        return Request("POST", f"/v1/jobs/{job}/tasks", msgspec.msgpack.encode(added), MSGPACK)
+        return Body(msgspec.msgpack.encode(added), MSGPACK)
 
-    answer = yield from send_with_blobs(upload_all)
-    return int(answer.json()["first"])
+    return submissions.add_tasks(job, upload_all)
 
 
 def close_job(job: int) -> ApiCall[None]:
     """Closes an open job to further tasks."""
-    yield from send("POST", f"/v1/jobs/{job}/close", None)
+    return submissions.close(job)
 
 
 def end_workers(job: int, hosts: list[str], wait_s: float) -> ApiCall[list[str]]:
     """Waits until the job's own workers have exited, and returns the problems with that."""
-    answer = yield from send("POST", f"/v1/jobs/{job}/end-workers", {"hosts": hosts}, wait_s=wait_s)
-    return [str(line) for line in answer["lines"]]
+    return submissions.end_workers(job, hosts, wait_s)
 
 
 def blob(payload: Payload) -> ApiCall[bytes | bytearray | memoryview]:
@@ -195,4 +200,4 @@ def blob(payload: Payload) -> ApiCall[bytes | bytearray | memoryview]:
 def results_request(session: str, cursors: Mapping[int, int], follow: bool = True) -> Request:
     """Returns the request that opens a stream of results."""
     body = ResultsRequest(session=session, cursors={str(job): cursor for job, cursor in cursors.items()}, follow=follow)
-    return Request("POST", "/v1/results", msgspec.msgpack.encode(body), MSGPACK, accept=BYTES, stream=True)
+    return submissions.results_request(msgspec.msgpack.encode(body), stream=True)

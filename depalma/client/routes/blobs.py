@@ -1,0 +1,57 @@
+"""The routes that store blobs, and the way to post a body that names blobs."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, NamedTuple
+
+from depalma.client.api_call import ApiCall
+from depalma.client.freed_blobs import send_with_blobs
+from depalma.client.http.transport import BYTES, Request, Response
+from depalma.client.routes.plain import send
+
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import AttachmentsMissingJson
+
+PATH = "/v1/blobs"
+
+
+class Body(NamedTuple):
+    """The encoded body of a request."""
+
+    data: bytes
+    content_type: str
+    headers: tuple[tuple[str, str], ...] = ()
+
+
+#: Uploads the blobs that a request names, and returns the request's body. The argument is true if the master has
+#: missed one of the blobs, so that no earlier upload can be relied on.
+MakeBody = Callable[[bool], ApiCall[Body]]
+
+
+def post_with_blobs(path: str, make_body: MakeBody) -> ApiCall[Response]:
+    """Posts a body that names blobs, and uploads the blobs again if the cluster has freed them meanwhile."""
+
+    def make_request(is_repeat: bool) -> ApiCall[Request]:
+        body = yield from make_body(is_repeat)
+        return Request("POST", path, body.data, body.content_type, headers=body.headers)
+
+    return send_with_blobs(make_request)
+
+
+def blob_path(digest: str) -> str:
+    """Returns the path of a blob, below which its manifest and its chunks are found."""
+    return f"{PATH}/{digest}"
+
+
+def put(digest: str, data: bytes) -> ApiCall[None]:
+    """Stores a blob in one piece on a majority of masters, where any release can read it. `digest` is its SHA-256."""
+    yield Request("PUT", blob_path(digest), data, BYTES)
+
+
+def missing(digests: Sequence[str] = ()) -> ApiCall[AttachmentsMissingJson]:
+    """Returns which of these blobs the cluster lacks, and which formats of blobs it can read.
+
+    Errors: Rejected (not_found, from masters of 0.1).
+    """
+    return send("POST", "/v1/attachments", {"digests": list(digests)})
