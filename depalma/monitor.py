@@ -44,14 +44,14 @@ __all__ = ["Monitor", "main"]
 
 #: How soon a new agent is noticed.
 _AGENT_LOOK_S = 0.1
-#: After less output than this the pipes are left alone for a moment: a program that prints line by line would keep the
-#: monitor as busy as itself.
+#: After less output than this, the pipes are not polled for a moment. Otherwise a program that prints line by line
+#: would keep the monitor as busy as itself.
 _LITTLE_OUTPUT_BYTES, _OUTPUT_REST_S = 16_384, 0.005
 _PR_SET_DUMPABLE = 4
 
 
 class EventLoop:
-    """Waits for whatever concerns a monitor, and has it handled."""
+    """Polls the agent's channel, child exits, output pipes and the lease timer, and calls the `Monitor` for each."""
 
     def __init__(self, monitor: Monitor) -> None:
         self._monitor = monitor
@@ -61,11 +61,12 @@ class EventLoop:
         self._poller = select.poll()
         for fd in (self._wakeup, self._alarm.fd, monitor.output.fileno()):
             self._poller.register(fd, select.POLLIN)
+        # Python writes to the wakeup descriptor only for signals that have a handler.
         signal.signal(signal.SIGCHLD, lambda number, frame: None)
         signal.set_wakeup_fd(waker, warn_on_full_buffer=False)
 
     def _turn(self, most_s: float = math.inf) -> None:
-        """Waits once, and handles what has happened. Errors: EOFError when the agent is gone."""
+        """Runs one iteration of the event loop, waiting at most `most_s`. Errors: EOFError when the agent is gone."""
         monitor = self._monitor
         self._alarm.set(monitor.due_s)
         wait_s = _OUTPUT_REST_S if self._output_rests else min(most_s, monitor.wait_s())
@@ -90,9 +91,11 @@ class EventLoop:
         waits_for_room = False
         with contextlib.suppress(EOFError):
             while True:
-                # Not a failed write but the end of its messages counts: the agent's last ones matter to the next agent.
+                # A failed write does not end the loop; only EOF does. The dead agent's last messages may still be
+                # unread, and the next agent needs their effect.
                 with contextlib.suppress(ConnectionError):
                     monitor.flush()
+                    # Poll for POLLOUT only while unsent data is left.
                     if channel.flush() == waits_for_room:
                         waits_for_room = not waits_for_room
                         self._poller.modify(channel.sock, select.POLLIN | (select.POLLOUT if waits_for_room else 0))
@@ -113,6 +116,7 @@ class EventLoop:
         return self._is_worth_waiting()
 
     def _is_worth_waiting(self) -> bool:
+        """Returns whether an outliving command is still within its deadline, and the monitor was not told to stop."""
         monitor, now = self._monitor, boottime()
         return not monitor.stopping and any(monitor.deadlines.of(key) > now for key in monitor.all_outliving())
 
@@ -136,7 +140,10 @@ class EventLoop:
         return False
 
     def await_agent_in_sandbox(self) -> bool:
-        """Does the same in a sandbox, where the monitor outside decides how long to wait."""
+        """Reports a sandbox's outliving commands to the outer monitor, and waits for the channel to the next agent.
+
+        There is no timeout, since the outer monitor decides how long to wait. Always returns True.
+        """
         monitor, outside = self._monitor, self._monitor.outside
         assert outside is not None
         outside.queue(("kept", monitor.outliving))
@@ -147,7 +154,10 @@ class EventLoop:
 
 
 def _tell_survivors(identity: dict[str, Any], attempts: list[Any], _: ChildMessages, __: list[int]) -> NoReturn:
-    """Tells the masters that all other attempts are dead. That takes seconds if none answers, so a helper does it."""
+    """Tells the masters that only these attempts have survived the agent.
+
+    The request takes seconds if no master answers, so it runs in a forked helper.
+    """
     from depalma.agent.monitor.death_notice import tell_gone
 
     tell_gone(identity, "its agent has ended; commands wait for the next one", attempts)
@@ -155,7 +165,7 @@ def _tell_survivors(identity: dict[str, Any], attempts: list[Any], _: ChildMessa
 
 
 def _supervise(monitor: Monitor, await_agent: Callable[[EventLoop], bool]) -> str:
-    """Runs until the last agent is gone and all processes are dead. Returns why it is gone."""
+    """Runs the monitor until the last agent is gone and all processes are dead. Returns why the agent is gone."""
 
     def stop_waiting(*_: object) -> None:
         if not monitor.has_agent:
@@ -163,7 +173,7 @@ def _supervise(monitor: Monitor, await_agent: Callable[[EventLoop], bool]) -> st
 
     process_tree.become_subreaper()
     for number in (signal.SIGINT, signal.SIGHUP):
-        signal.signal(number, signal.SIG_IGN)  # it does not end before its agent
+        signal.signal(number, signal.SIG_IGN)  # The monitor must not end before its agent.
     signal.signal(signal.SIGTERM, stop_waiting)
     signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM])
     loop = EventLoop(monitor)
@@ -198,7 +208,9 @@ def main() -> None:
     os.set_inheritable(lock_fd, False)
     monitor = Monitor(MonitorChannel(socket.socket(fileno=channel_fd)), root, limit_bytes, ControlGroups())
     monitor.sandbox_method = sandbox.best_method()
-    with process_tree.branded(root):  # not longer: the next agent must let this process tell the masters
+    # The mark is dropped after this block, or the next agent would kill this process as a stray while it tells the
+    # masters.
+    with process_tree.branded(root):
         why = _supervise(monitor, lambda loop: loop.await_agent(root, lock_fd))
     os.close(lock_fd)  # nothing of this agent lives: a new one may start
     if monitor.identity:

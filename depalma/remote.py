@@ -42,7 +42,7 @@ async def _run(agent: Agent) -> int:
 
 
 def _trust(directory: Path, *, speaks_tls: bool) -> Trust | None:
-    """Returns the CAs to trust. Errors: ConfigError, if masters use TLS and there is no file of them."""
+    """Returns the CAs to trust, or None without TLS. Errors: ConfigError, if the CA file is missing or invalid."""
     file = directory / CA_FILE
     if not (speaks_tls or file.exists()):
         return None
@@ -53,7 +53,7 @@ def _trust(directory: Path, *, speaks_tls: bool) -> Trust | None:
 
 
 def _check_kernel() -> None:
-    """Errors: ConfigError, if processes cannot be watched safely here."""
+    """Checks that `pidfd_open` works, which makes signals safe from the reuse of process ids. Errors: ConfigError."""
     try:
         os.close(process_tree.open_pidfd(os.getpid()))
     except OSError as error:
@@ -92,7 +92,7 @@ def main(argv: list[str] | None = None) -> None:
     logging.basicConfig(
         level=args.log_level.upper(), stream=sys.stderr, format="%(asctime)s %(levelname)s %(name)s: %(message)s"
     )
-    gc.freeze()  # no collection has to go through what was imported
+    gc.freeze()  # Garbage collections skip the objects that imports have created.
     try:
         _check_kernel()
         file, name = (args.config, args.name) if args.join is None else _join(args)

@@ -392,6 +392,7 @@ class Agent:
             self._spawn(loop)
 
     def _identify(self) -> HostCredentials:
+        """Sets up this host's identity and its record of incarnations, and returns its credentials."""
         name, hardware, key = self._host.name, hardware_id(), host_key(self._root, self._host.name)
         self._incarnations = incarnations_of(self._root, self._lock, hardware)
         identity = identity_of(self._root if self._host.dir else self._root.parent, self._file, hardware, key)
@@ -419,8 +420,7 @@ class Agent:
         )
 
     def stop(self) -> None:
-        """Stops in order (SIGTERM): what has not started goes back to the leader, what runs is ended, and nothing is
-        left."""
+        """Stops in order (SIGTERM): unstarted attempts go back to the leader, and running ones are ended."""
         if not self._told_to_stop:
             self._told_to_stop = True
             log.info("told to stop")
@@ -435,6 +435,7 @@ class Agent:
             self._spawn(self._exit_when_handed_over())
 
     async def _exit_when_handed_over(self) -> None:
+        """Exits for a restart once only outliving commands are left and the leader knows, or after a timeout."""
         await self._monitor_ready.wait()
         core = self._core
         farewell = self._session.send_heartbeat() if core.connected else 0
@@ -452,7 +453,7 @@ class Agent:
             await asyncio.sleep(0.02)
 
     async def _exit_when_reported(self) -> None:
-        """Waits up to a second until the leader gives no more work and knows all reports, hands over, and ends."""
+        """Waits up to a second for the leader to confirm the stop and all reports, hands blobs over, and exits."""
         core = self._core
         farewell = self._session.send_heartbeat() if core.connected else 0
         for _ in range(50):
@@ -479,6 +480,7 @@ class Agent:
         self._link.end()
 
     async def _end(self) -> None:
+        """Shuts the agent down. After a hand-over, or a fault with outliving commands, the monitor is left running."""
         self._meter.stop()
         self._host_commands.forget_all()  # what is killed from now on has not failed
         has_outliving = any(attempt.outliving is not None for attempt in self._core.attempts.values())
@@ -495,7 +497,7 @@ class Agent:
         os.close(self._lock)
 
     def _patience_s(self) -> float:
-        """Returns how long to look for a master that notes the end, and can move the work at once."""
+        """Returns how long the monitor should try to tell a master of the agent's end, so that work moves at once."""
         if not self._core.leases.until_s:
             return 0.0  # no master knows of this incarnation
         return TELL_S if self._core.connected or self._core.attempts or self._core.pending else _TELL_IDLE_S
@@ -517,6 +519,7 @@ class Agent:
         self._tell_identity()
 
     def _take_over(self, inheritance: Inheritance) -> None:
+        """Continues with the monitor and the running commands of an earlier agent."""
         log.info("taking over %d commands from an earlier agent", len(inheritance.commands))
         self._link.take_over(self._root, self._lock, self._settings.output_limit_bytes, inheritance)
         self._outdated_monitor.version = inheritance.notes.monitor_version
@@ -560,7 +563,7 @@ class Agent:
         log.info("limits of tasks: %s", self._facts.limits)
 
     def _tell_identity(self) -> None:
-        """Tells the monitor what it needs to tell the masters if this process dies."""
+        """Gives the monitor the names, token and addresses with which it notifies the masters if this process dies."""
         who = {"host": self._host.name, "incarnation": self._core.incarnation, "token": self._token}
         if self._trust is not None:
             who["authority"] = self._trust.pem
@@ -570,6 +573,7 @@ class Agent:
         self._link.flush()
 
     def _spawn(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
+        """Starts a background task that is cancelled at the agent's end. An error in it ends the agent."""
         task = asyncio.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._task_done)
@@ -661,6 +665,7 @@ class Agent:
             self._session.report(action.reports)
 
     def _tell_unwritten(self, records: list[bytes]) -> None:
+        """Gives the monitor the reports that the disk has refused, so that it can send them if this process dies."""
         self._link.send(msg.Identity({"unwritten": records}))
 
     def _tell_health(self) -> None:
@@ -668,6 +673,7 @@ class Agent:
             self._session.send_heartbeat()
 
     async def _make_room(self, is_short: Callable[[], bool]) -> None:
+        """Frees disk space while `is_short` says so: first cached data, then old output."""
         self._task_data.evict(is_short)
         await asyncio.to_thread(empty_directory, self._root / "trash")  # Evicted directories take space until then.
         await asyncio.to_thread(self._output_retention.free_disk, is_short)
@@ -704,6 +710,7 @@ class Agent:
     # ------------------------------------------------------------ the end of an incarnation
 
     def _cut_off(self, action: ev.KillAll) -> None:
+        """Ends the incarnation: has all processes killed and drops their state, and then rejoins or exits."""
         rejoin = action.must_rejoin or self._settings.on_cut_off == "rejoin"
         then = "rejoins as a new incarnation" if rejoin else "exits"
         log.error("cut off: %s: everything is killed, the agent %s", action.reason, then)
@@ -727,6 +734,7 @@ class Agent:
         self._spawn(self._rejoin())
 
     async def _rejoin(self) -> None:
+        """Waits until all processes of the old incarnation are dead, and connects again as a new one."""
         await self._all_dead.wait()
         await asyncio.to_thread(empty_directory, self._root / "blobs" / "out")
         self.deliver(ev.Rejoined(self._incarnations.begin(secrets.token_hex(8))))
@@ -735,6 +743,7 @@ class Agent:
         log.info("nothing is left; going on as incarnation %s", self._core.incarnation)
 
     def _monitor_died(self) -> None:
+        """Kills the orphans of a dead monitor, starts a new one, and ends the incarnation."""
         if self._exit.is_set():
             return
         log.error("the monitor is dead: its processes are killed, a new one is started")
@@ -775,6 +784,7 @@ class Agent:
     # ------------------------------------------------------------ the leader
 
     def _receive(self, url: str, frame: ToAgent) -> None:
+        """Routes a frame of the leader to the part that handles it. The core gets all that no other part takes."""
         if isinstance(frame, AskCurves):
             self._session.send_bulk(self._progress.answer(frame))
         elif isinstance(frame, AskProcesses):

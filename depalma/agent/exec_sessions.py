@@ -1,5 +1,10 @@
 """Exec sessions: what users run inside running tasks, and its standard streams.
 
+The user can be slow, leave, or send anything, and none of that may cost the agent its memory or disturb the task. So
+flow control is by credits between the two ends, and the masters pass the bytes on unread. A port on each host for
+direct connections was rejected, since every workstation would need another certificate and firewall rule
+(docs/adr/0017).
+
 The monitor starts and ends the processes; the other ends of their pipes or terminals are here. No more is read from
 them than the user has room for, so a process that prints without end waits, as it would for a slow pipe.
 """
@@ -160,6 +165,7 @@ class ExecSession:
             asyncio.get_running_loop().add_reader(fd, self._readable, fd)
 
     def _readable(self, fd: int) -> None:
+        """Sends the user as much of the process's output as the flow-control window allows; pauses if that is full."""
         room = min(self.sizes.chunk_bytes, self._out.room_bytes)
         if not room:
             for each in self.streams.reading:
@@ -181,13 +187,13 @@ class ExecSession:
             self._finish()
 
     def show(self, data: bytes) -> None:
-        """Adds to the output, unless the user has no room for it."""
+        """Adds a text of the agent to the session's stderr. It is dropped if the flow-control window is full."""
         if len(data) <= self._out.room_bytes:
             self._out.add(len(data))
             self._tell(talk.Data(STDERR, data))
 
     def exited(self, message: Exited) -> None:
-        """Notes that all of it is dead. What it has written is still sent, and this message last."""
+        """Notes that all processes of the session are dead. Their remaining output is sent before `message`."""
         self._exited = message
         self.streams.close_writing()
         for fd in list(self.streams.reading):
@@ -196,6 +202,7 @@ class ExecSession:
         self._finish()
 
     def _finish(self) -> None:
+        """Sends the exit and closes the session, once the process is dead and all its output has been sent."""
         if self._exited is not None and not self.streams.reading and not self.closed:
             self._tell(self._exited)
             self._send(ExecEnded(self.number))
@@ -262,6 +269,7 @@ class ExecSession:
                 self._end_input()
 
     def _end_input(self) -> None:
+        """Signals the end of input: by closing the pipe, or by Ctrl-D on a terminal, which stays usable."""
         if not self.streams.terminal:
             self.streams.close_writing()
         else:
@@ -330,6 +338,7 @@ class ExecSessions:
             del self._streams[number]
 
     def _send_frame(self, frame: FromExecSession) -> None:
+        """Sends a frame over the session's stream if it has one, and otherwise through the leader."""
         if isinstance(frame, ExecEnded):
             self._by_number.pop(frame.session, None)
         stream = self._streams.get(frame.session)
@@ -345,7 +354,10 @@ class ExecSessions:
         self._send_frame(ExecEnded(number))
 
     def _open(self, frame: OpenExec) -> None:
-        """Errors: ProtocolViolation, OSError, ValueError, RuntimeError; their words are for the user."""
+        """Starts a session's process inside its task.
+
+        Errors: ProtocolViolation, OSError, ValueError, RuntimeError; their words are for the user.
+        """
         ref = (frame.job, frame.task, frame.attempt)
         name = f"task {frame.job}.{frame.task}"
         has_stream = frame.session in self._streams
@@ -379,8 +391,10 @@ class ExecSessions:
         self._by_key[session.key] = self._by_number[session.number] = session
 
     def _process_of(self, ref: AttemptRef) -> tuple[int, str, str] | None:
-        """Returns the monitor's key for the process of an attempt, the name of its slot, and the marker file of its
-        worker; None if it has no process now."""
+        """Returns the monitor's key for an attempt's process, its slot's name and its worker's marker file, or None.
+
+        For a function it creates the marker, which keeps the worker from starting another task.
+        """
         runner = self._runner
         slot = runner.command_slot(ref)
         if slot is not None:
@@ -406,6 +420,7 @@ class ExecSessions:
             self._markers.discard(marker)
 
     def _program(self, frame: OpenExec, attempt: LocalAttempt, plan: LaunchPlan) -> Process:
+        """Returns a session's process: a terminal's viewer, the ssh server, the user's program or a shell."""
         if isinstance(frame, OpenTerminal):
             return viewer(plan)
         if frame.argv == SSH_SERVER:
@@ -456,7 +471,7 @@ class ExecSessions:
         self._link.flush()
 
     def exits(self, ended: list[ProcessExit]) -> None:
-        """Handles the ends of processes; others than its own are ignored."""
+        """Finishes the sessions whose processes have exited. Other exits are ignored."""
         for end in ended:
             session = self._by_key.pop(end.key, None) if end.key >= _FIRST_KEY else None
             if session is not None:
@@ -473,6 +488,7 @@ class ExecSessions:
 
 
 def _exit_message(session: ExecSession, end: ProcessExit) -> Exited:
+    """Returns the exit as the user is told it: a shell's exit code, or why the session was refused or killed."""
     error = printable(end.error)
     if end.error_code == EXEC_REFUSED:
         return Exited(None, f"task {session.ref[0]}.{session.ref[1]}: {error}")

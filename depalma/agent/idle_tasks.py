@@ -63,12 +63,13 @@ class IdleTasks(AttemptListener):
                 self._judge(attempt, now - idleness.since_s)
 
     def take_answer(self, answer: GangIdle) -> None:
-        """Judges a member of a gang."""
+        """Warns or ends a member of a gang, by the leader's word on how long all members have been idle."""
         attempt = self._core.attempts.get(answer.attempt)
         if attempt is not None and attempt.ref in self._idle and not attempt.was_used:
             self._judge(attempt, min(answer.idle_s, attempt.idle_in_gang_s or 0.0))
 
     def _works(self, attempt: ev.LocalAttempt) -> bool:
+        """Returns whether an attempt uses CPU or GPU. One whose CPU use is not known yet counts as working."""
         cpus = self._progress.cpus_of(attempt.ref)
         # Where the driver cannot say whose work it is, all work on a card counts.
         percents = {card.uuid: card.busy_percent for card in self._meter.latest.gpus}
@@ -77,6 +78,7 @@ class IdleTasks(AttemptListener):
         return cpus is None or cpus >= _BUSY_CPUS or uses_gpu
 
     def _judge(self, attempt: ev.LocalAttempt, idle_s: float) -> None:
+        """Warns an attempt that nears its idle limit, ends it after the warning's time, or withdraws the warning."""
         if attempt.is_being_ended:
             return
         idleness, limit_s, now = self._idle[attempt.ref], attempt.job.spec.idle_s, boottime()

@@ -53,13 +53,16 @@ class Inheritance:
     sandboxes: dict[int, int]  #: by the key of each sandbox, the descriptor of the channel to its monitor
 
     def event(self) -> TookOver:
-        """Returns what the core has to know of it."""
+        """Returns the event that gives the core the inherited commands and their deadlines."""
         commands = tuple((each.command, self.deadlines.of(each.key)) for each in self.commands)
         return TookOver(self.notes.welcome, self.deadlines.until_s, commands)
 
 
 def claim_directory(root: Path, wait_s: float) -> tuple[int, Inheritance | None]:
-    """Returns the descriptor that holds the lock, and what there is to take over (blocks). Errors: DirectoryInUse."""
+    """Locks the agent's directory, or gets the lock from a monitor that waits there with commands (blocks).
+
+    Returns the lock's descriptor, and the inheritance if there is one. Errors: DirectoryInUse.
+    """
     end_s = time.monotonic() + wait_s
     while True:
         try:

@@ -11,14 +11,14 @@ NAME = "masters"
 
 
 def read(directory: Path) -> list[str]:
-    """Returns base URLs; none if there is no file."""
+    """Returns the stored base URLs of the masters; none if there is no file."""
     with contextlib.suppress(FileNotFoundError):
         return (directory / NAME).read_text().split()
     return []
 
 
 def write(directory: Path, urls: Iterable[str]) -> None:
-    """Replaces the file. Errors: OSError."""
+    """Stores the base URLs of the masters atomically. Errors: OSError."""
     temporary = directory / f".{NAME}.new"
     temporary.write_text("".join(f"{url}\n" for url in urls))
     os.replace(temporary, directory / NAME)

@@ -133,7 +133,10 @@ class LeaderFinder:
     async def _hunt(
         self, url: str, try_s: float, found: asyncio.Future[tuple[str, Socket]], hunt: Callable[[str, float], None]
     ) -> None:
-        """Asks one master until it accepts."""
+        """Retries one master with back-off until it accepts.
+
+        `hunt` starts another such loop: for a leader that the master names, or with a longer timeout for a slow link.
+        """
         pause_s = _FIRST_PAUSE_S
         for number in itertools.count():
             began_s = time.monotonic()
@@ -170,8 +173,11 @@ class LeaderFinder:
             return None
 
     async def _check_leads(self, url: str) -> None:
-        """Asks without an upgrade, whose refusal would close the connection: a TLS handshake for each question of
-        hundreds of agents leaves the masters no time to elect. Errors: ClientResponseError from a follower."""
+        """Checks by a plain request that a master leads. Errors: ClientResponseError from a follower.
+
+        A refused WebSocket upgrade would close the connection. A TLS handshake for each retry of hundreds of agents
+        would leave the masters no time to elect a leader.
+        """
         async with self._session.get(f"{url}/v1/agent", headers=self._headers, ssl=verifying(self._trust)) as answer:
             await answer.read()
             if answer.status in (421, 503):

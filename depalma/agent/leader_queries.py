@@ -73,7 +73,7 @@ class LeaderQueries:
         self._files_thread = ThreadPoolExecutor(1, "files")
 
     def ask(self, frame: AskLoadHistory | AskInstalled | AskOutput) -> None:
-        """Takes a question."""
+        """Answers a question for the load history, installed modules, or an attempt's output or files."""
         if isinstance(frame, AskLoadHistory):
             self._send(LoadHistoryAnswer(frame.request, self._meter.history(frame.last_s)))
         elif isinstance(frame, AskInstalled):
@@ -99,7 +99,7 @@ class LeaderQueries:
         self._send(Processes(ask.request, tuple(told)))
 
     async def end_private_workers(self, ask: EndPrivateWorkers) -> None:
-        """Answers when they are gone."""
+        """Ends the workers that keep a user's named state, and answers the leader when they are gone."""
         self._send(PrivateWorkersEnded(ask.request, await self._runner.end_private_workers(ask.user, ask.name)))
 
     def _answer_output(self, ask: AskOutput) -> None:
@@ -131,7 +131,10 @@ class LeaderQueries:
             self._send_saved(ask)
 
     def confirm(self, ping: int) -> None:
-        """Takes the answer to a ping: the monitor has told all ends that there were before it."""
+        """Sends an answer that was read from a running command's slot, now that the monitor has answered the ping.
+
+        The monitor reports all earlier exits first. If the command has ended, its saved output is read instead.
+        """
         if ping in self._unsure:
             ask, answer = self._unsure.pop(ping)
             self._send_if(self._runner.command_slot((ask.job, ask.task, ask.attempt)) is not None, ask, answer)
@@ -143,6 +146,7 @@ class LeaderQueries:
             self._send_saved(ask)
 
     def _send_saved(self, ask: AskOutput) -> None:
+        """Answers from the saved output or files of an attempt that does not run."""
         output = self._runner.output
         if ask.stream.startswith(_LIVE):
             self._send_unstored_files(ask)
@@ -155,7 +159,10 @@ class LeaderQueries:
         self._read(ask, output.final_stem((ask.job, ask.task, ask.attempt)), send, running=False)
 
     def _send_unstored_files(self, ask: AskOutput) -> None:
-        """Reads the files of an attempt that waits for room. Once that wait is over, they are cleared away."""
+        """Answers from the files of an ended attempt whose upload waits for room in the store.
+
+        The files are removed when that wait ends, so the answer is sent only if the attempt still waits afterwards.
+        """
         attempt = self._core.attempts.get((ask.job, ask.task, ask.attempt))
         ask_again = Output(ask.request, b"", 0, ended=True, error="the task is just starting or ending; ask again")
         if attempt is None or not attempt.awaits_room:
@@ -171,6 +178,7 @@ class LeaderQueries:
         self._read_files(read, lambda answer: self._send(answer if attempt.awaits_room else ask_again))
 
     def _read(self, ask: AskOutput, stem: Path, then: Callable[[Output], None], *, running: bool) -> None:
+        """Reads the requested output or live files and calls `then` with the answer. Slow reads run in a thread."""
         attempt = self._core.attempts.get((ask.job, ask.task, ask.attempt))
         if ask.stream.startswith(_LIVE):
             if attempt is None:

@@ -75,6 +75,7 @@ class MonitorConnection:
         self.flush()
 
     def _read(self) -> bool:
+        """Passes on the monitor's complete messages, and returns whether there were any."""
         if self._channel is None:
             return False
         try:
@@ -171,7 +172,7 @@ class MonitorLink:
             self.send(deadlines)
 
     def _tell_watchdog(self, deadlines: Deadlines) -> None:
-        """The watchdog acts a little later than the monitor."""
+        """Gives the watchdog the deadlines, with the last one a little later so that the monitor acts first."""
         assert self._watchdog is not None
         last_s = deadlines.last_s + min(_WATCHDOG_S, _WATCHDOG_SHARE * (deadlines.last_s - boottime()))
         self._watchdog.hold(last_s, deadlines.until_s if deadlines.longest_s else 0.0, deadlines.issued_s)
@@ -224,7 +225,10 @@ class MonitorLink:
         return found is not None and found.start == self._monitor[1] and found.state != "Z"
 
     def _kill_inherited_orphans(self) -> None:
-        """The orphans of an inherited monitor do not become children of this process: they are found by their marks."""
+        """Kills the orphans of an inherited monitor.
+
+        They do not become children here, so they are found by their marks.
+        """
         if self._process is None and self._root:
             process_tree.kill_strays(self._root)
 

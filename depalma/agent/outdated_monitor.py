@@ -49,7 +49,7 @@ class OutdatedMonitor(AttemptListener):
             self._runner.emit(ev.WarnUser(attempt.ref, _TOPIC, text))
 
     def ended(self, attempts: dict[ev.LocalAttempt, float]) -> None:
-        """Also warns those that were too short for `started`."""
+        """Adds the warning about the old monitor to ended attempts, which may have been too short for `started`."""
         if not self.version:
             for attempt in attempts:
                 if text := _warning_for(attempt):
@@ -57,6 +57,7 @@ class OutdatedMonitor(AttemptListener):
 
 
 def _warning_for(attempt: ev.LocalAttempt) -> str:
+    """Returns the warning about what a command may lose under a monitor before 0.6; empty if nothing."""
     spec, risks = attempt.job.spec, []
     if spec.image is not None:
         risks.append(

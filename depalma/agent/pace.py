@@ -21,12 +21,12 @@ def until_wakeup_s(every_s: float = 1.0) -> float:
 
 @functools.cache
 def _phase_s() -> float:
-    """Keeps the agents of one machine from waking all at once."""
+    """Returns this process's random offset for timers, so that the agents of one machine do not all wake at once."""
     return random.uniform(0, 60)
 
 
 async def rest(event: asyncio.Event, most_s: float) -> None:
-    """Waits for an event, and sets it after that time: a timeout would cost two exceptions."""
+    """Waits for an event, and sets it itself after `most_s`. `asyncio.timeout` would cost two exceptions."""
     timer = asyncio.get_running_loop().call_later(most_s, event.set)
     try:
         await event.wait()
@@ -56,11 +56,12 @@ class TickPace:
         await asyncio.sleep(_TICK_S)
 
     def look(self) -> None:
-        """Ends the rest if the core has got something to watch; to be called after its events."""
+        """Switches to fast ticks if the core has got something to time. Call it after the core has handled events."""
         if not self._stirred.is_set() and not self._is_calm():
             self._stirred.set()
 
     def _is_calm(self) -> bool:
+        """Returns whether a tick a second is enough: no eviction, near lease expiry, young attempt or time limit."""
         core = self._core
         if core.owner.end or 0 < core.leases.due_s < boottime() + 1 + _TICK_S:
             return False

@@ -257,11 +257,12 @@ class Runner:
         self.link.renew(until_s, max(longer.values(), default=0.0), by_key)
 
     def _job_slot(self, job: LocalJob, slot: int) -> int:
-        """Returns the lowest number that the job has in no other slot; within one, commands run in turn."""
+        """Returns the JOB_SLOT of a command: the number that its job has on this slot, or else the lowest free one."""
         numbers = {command.slot: command.job_slot for ref, command in self.commands.items() if ref[0] == job.id}
         return numbers.get(slot) or min(set(range(1, len(numbers) + 2)) - set(numbers.values()))
 
     def _target(self, wanted: str, attempt: LocalAttempt, ending: str) -> str:
+        """Returns where a command's output stream goes: the agent's file, or `>` and the user's own file."""
         job, task, count = attempt.ref
         if not wanted:
             return f"{self.directories.of(attempt.job.template.proven_user).path}/output/{job}/{task}.{count}{ending}"
@@ -273,6 +274,7 @@ class Runner:
             self.link.send(msg.Kill(self.commands[ref].key, grace_s))
 
     def _command_ended(self, ref: AttemptRef, end: ProcessExit) -> Report:
+        """Collects the files of an ended command, and turns its exit into a report."""
         command = self.commands.pop(ref)
         self.queues[command.slot].refs.pop(ref, None)
         user = command.attempt.job.template.proven_user
@@ -310,6 +312,7 @@ class Runner:
         return f"exit code {code}: {exception}" if exception else f"exit code {code}"
 
     def _fail(self, attempt: LocalAttempt, problem: str) -> None:
+        """Reports an attempt as failed because it could not be started."""
         now, report = time.time(), bare_report(attempt, "failed", printable(problem))
         self.emit(AttemptsEnded((replace(report, started_at=now, finished_at=now, fault=Fault(faults.NOT_STARTED)),)))
 
@@ -473,6 +476,7 @@ class Runner:
             self.link.send((msg.Resume if resume else msg.Suspend)(key, reason))
 
     def _readable(self, handle: WorkerHandle) -> None:
+        """Reads a worker's answers at once, or batches them for a moment if others have just been read."""
         now = time.monotonic()
         if now - self._read_s > 2 * _COALESCE_S or self._awaits_one_answer(handle):
             self._read_s = now
@@ -486,6 +490,7 @@ class Runner:
         self._unread.append(handle)
 
     def _awaits_one_answer(self, handle: WorkerHandle) -> bool:
+        """Returns whether this worker has the only unanswered task, so that batching could gain nothing."""
         return len(handle.sent) == 1 and not any(other.sent for other in self.workers.values() if other is not handle)
 
     def _read_collected(self) -> None:
@@ -505,6 +510,10 @@ class Runner:
             self.emit(AttemptsEnded(tuple(reports)))
 
     def _answers(self, handle: WorkerHandle) -> list[Report]:
+        """Returns the reports that a worker has sent, with their files collected, and passes its imports on.
+
+        A worker that sends an invalid message is killed.
+        """
         reports: list[Report] = []
         try:
             for report in handle.answers():
@@ -531,6 +540,7 @@ class Runner:
         return reports
 
     def _worker_ended(self, handle: WorkerHandle, end: ProcessExit) -> None:
+        """Reads a dead worker's last answers, takes back its unread tasks, and saves the running task's files."""
         if self.workers.pop(handle.number, None) is None:
             return
         self.read_answers(handle)
@@ -574,7 +584,7 @@ class Runner:
     # ------------------------------------------------------------ from the monitor
 
     def recalled(self, executor: int, keys: list[int]) -> None:
-        """Takes the monitor's answer to a recall: it has not started these, and will not."""
+        """Takes the monitor's answer to a recall: the commands with these keys have not started, and will not."""
         refs: list[AttemptRef] = []
         for key in [key for key in keys if key in self._by_key]:  # A cut-off may have cleared the keys.
             ref = self._by_key.pop(key)
@@ -584,7 +594,7 @@ class Runner:
         self.emit(Recalled(executor, tuple(refs)))
 
     def exits(self, ended: list[ProcessExit]) -> None:
-        """Handles the ends of processes; others than its own are ignored."""
+        """Handles the exits of commands, workers and fork servers. Other exits are ignored."""
         reports: list[Report] = []
         for end in ended:
             owner = self._by_key.pop(end.key, None)
@@ -654,6 +664,7 @@ class Runner:
         self.output.cut(running, self.output_limit_bytes)
 
     def _scratch_directories(self) -> ScratchDirectories:
+        """Returns the scratch directory of each running attempt, as the agent reaches it and as the task sees it."""
         heads = [self.commands[next(iter(queue.refs))] for queue in self.queues.values() if queue.refs]
         running = [(one.attempt.ref, one.attempt.job.template.proven_user, str(one.slot)) for one in heads]
         busy = [handle for handle in self.workers.values() if handle.sent]

@@ -73,7 +73,10 @@ class Sampler:
             listener.ended(ended)
 
     async def processes(self) -> dict[AttemptRef, AttemptPids]:
-        """Returns the processes as they are after this call. Errors: TimeoutError if the monitor does not answer."""
+        """Returns the processes of all running attempts, as listed by the monitor after this call began.
+
+        Errors: TimeoutError if the monitor does not answer.
+        """
         loop, runner = asyncio.get_running_loop(), self._runner
         if self._next_question not in self._waiting.values():
             loop.call_soon(self.ask_monitor)  # All who ask in this turn of the loop share one question.
@@ -91,7 +94,7 @@ class Sampler:
         return found
 
     def ask_monitor(self) -> None:
-        """Asks for the processes. A new monitor has to be asked again."""
+        """Asks the monitor to list the processes. Call it again for a new monitor, which knows no open question."""
         self._runner.link.send(msg.ListProcesses(self._next_question))
         self._next_question += 1
         self._runner.link.flush()

@@ -1,4 +1,11 @@
-"""The agent's connection to the leader: one at a time, with its heartbeats and reports."""
+"""The agent's connection to the leader: one at a time, with its heartbeats and reports.
+
+A frozen leader closes no connection, and on a slow link a healthy one looks just as silent. So once an answer is
+overdue, the other masters are asked while the connection stays open, and it is left only when another one is accepted.
+Reconnecting after a plain timeout would restart a large frame for ever, so time in which such a frame moves does not
+count as silence (`slow_links.py`). Heartbeats that wait behind the frame are also sent by a request of their own, which
+keeps the lease.
+"""
 
 from __future__ import annotations
 
@@ -54,12 +61,11 @@ class FrameQueue:
         self._has_work = asyncio.Event()
 
     def put(self, frame: bytes) -> None:
-        """Adds a frame."""
         self._frames.append(frame)
         self.wake()
 
     def put_bulk(self, frame: bytes) -> None:
-        """Adds a frame that gives way: before each of them all others are sent."""
+        """Adds a frame of low priority, which is sent only when no ordinary frame waits."""
         self._bulk.append(frame)
         self.wake()
 
@@ -136,7 +142,7 @@ class LeaderSession:
             self._queue.put(encode(frame))
 
     def send_bulk(self, frame: FromAgent) -> None:
-        """Does the same with a frame that gives way to all others."""
+        """Sends a frame of low priority if a leader is connected; otherwise drops it."""
         if self._core.connected:
             self._queue.put_bulk(encode(frame))
 
@@ -183,6 +189,7 @@ class LeaderSession:
         return frames
 
     def _expect_answer(self, now: float) -> None:
+        """Starts timing the leader's silence, unless an earlier frame is still unanswered."""
         if self._unanswered_s is None:
             self._unanswered_s = now
             self._asked.set()
@@ -239,6 +246,7 @@ class LeaderSession:
             await self._leave(url, socket, tasks)
 
     async def _leave(self, url: str, socket: Socket, tasks: list[asyncio.Task[Any]]) -> None:
+        """Cancels a connection's tasks, closes it and tells the core. Only network errors are swallowed."""
         for task in tasks:
             task.cancel()
         results = await asyncio.gather(*tasks, return_exceptions=True)
@@ -280,7 +288,10 @@ class LeaderSession:
             log.warning("%s refuses: %s", url, reason)
 
     async def _watch(self, url: str, since_s: float) -> tuple[str, Socket]:
-        """Returns the connection of another leader, once this one is silent and another one accepts."""
+        """Looks for another leader while the connected one is silent.
+
+        Returns the first new connection that is accepted.
+        """
         while True:
             if self._core.connected and self._unanswered_s is None:
                 self._asked.clear()
@@ -304,7 +315,7 @@ class LeaderSession:
                 continue
             found = hunt.result()
             if found[0] == url and self._silent_s(since_s) <= _LOOK_S:
-                self._close(found[1])  # it had answered, and this process was paused
+                self._close(found[1])  # The leader had answered; this process was only paused.
                 continue
             log.warning("%s is silent, %s answers", url, found[0])
             return found
@@ -318,7 +329,10 @@ class LeaderSession:
         return self._progress.overdue_s(self._unanswered_s, boottime(), min(3.0, 3 * self._heartbeat_s))
 
     async def send_heartbeats(self) -> None:
-        """Sends heartbeats, for ever; also beside the connection while they wait in it, as behind large frames."""
+        """Sends heartbeats for ever.
+
+        While one is unanswered, as behind large frames, the next also bypass the connection.
+        """
         bypasses: list[asyncio.Task[None]] = []
         async with asyncio.TaskGroup() as group:
             while True:
@@ -331,6 +345,7 @@ class LeaderSession:
                         bypasses.append(group.create_task(self._bypass(number)))
 
     async def _bypass(self, heartbeat: int) -> None:
+        """Renews the lease by an HTTP request of its own, and gives the core the result as the heartbeat's answer."""
         term = await self.finder.renew(self._core.incarnation, self._core.leases.host_s)
         if term is not None:
             self._deliver(HeartbeatAnswer(heartbeat, 0.0, term))  # the core knows when it was sent

@@ -24,7 +24,7 @@ class RoamingConnector(aiohttp.TCPConnector):
     """Its connections fail when nothing that they send arrives any more; slow ones do not."""
 
     async def connect(self, *arguments: Any, **options: Any) -> Connection:
-        """Returns a connection with that limit."""
+        """Returns a connection that fails when sent data stays unacknowledged (TCP_USER_TIMEOUT)."""
         connection = await super().connect(*arguments, **options)
         if connection.transport is not None and (sock := connection.transport.get_extra_info("socket")) is not None:
             with contextlib.suppress(OSError):  # it is closed already, which the request finds out
@@ -48,9 +48,9 @@ class LinkProgress:
         self._before: _Counts | None = None
 
     def overdue_s(self, asked_s: float, now_s: float, grace_s: float) -> float:
-        """Returns the part of the time since `asked_s` that the link does not explain.
+        """Returns for how long the answer to a frame sent at `asked_s` is overdue, allowing for a slow link.
 
-        It explains two long round trips, and everything until `grace_s` after a large frame was seen to move.
+        A distant leader gets two round trips. Whenever a large frame is seen to move, it gets another `grace_s`.
         """
         before, now = self._before, self._count()
         self._before = now
@@ -58,7 +58,7 @@ class LinkProgress:
             round_trip_s = now.round_trip_us / 1e6 if now else 0.0
             self._asked_s = asked_s
             self._due_s = asked_s + (min(grace_s, 2 * round_trip_s) if round_trip_s > _FAR_S else 0.0)
-        # The kernel of a frozen leader acknowledges too, but all at once.
+        # Only partial progress counts, since the kernel of a frozen leader also acknowledges, but all at once.
         elif (
             before
             and now

@@ -109,6 +109,7 @@ class Streams:
     # ------------------------------------------------------------ connections
 
     async def _hold(self, name: tuple[int, str], entry: _OpenStream) -> None:
+        """Keeps a stream until it is over. Its session or tunnel starts at the first connection, and stops here."""
         with contextlib.ExitStack() as started:
             entry.stream.on_connected = lambda: self._start(entry, started)
             await entry.stream.over.wait()
@@ -117,7 +118,10 @@ class Streams:
             entry.connection.cancel()
 
     async def _connect(self, entry: _OpenStream, url: str, patience_s: float) -> None:
-        """Carries the stream, and then waits to be cancelled by the next connection."""
+        """Carries a stream over one connection.
+
+        Afterwards it is abandoned, unless a new connection cancels this in time.
+        """
         is_closed = False
         try:
             async with dial(self._http, url, self._trust, _DIAL_S) as websocket:
@@ -131,6 +135,7 @@ class Streams:
         entry.stream.abandon("its user has not come back")
 
     async def _decline(self, url: str) -> None:
+        """Tells the leader that the stream of a ticket is unknown here or over."""
         with contextlib.suppress(aiohttp.ClientError, OSError):  # the user asks again
             async with asyncio.timeout(_DIAL_S), self._http.delete(url, ssl=verifying(self._trust)):
                 pass
@@ -138,6 +143,7 @@ class Streams:
     # ------------------------------------------------------------ what they carry
 
     def _start(self, entry: _OpenStream, started: contextlib.ExitStack) -> None:
+        """Starts a stream's exec session or tunnel at its first connection, unless the host has too many."""
         if entry.is_started or entry.stream.over.is_set():
             return
         if (attempt := self._running(entry.ref)) is not None:

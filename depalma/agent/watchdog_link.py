@@ -69,7 +69,7 @@ class WatchdogLink:
         self._end()
 
     def _start(self) -> None:
-        """Errors: OSError."""
+        """Starts a watchdog process, in place of a dead one if there was one. Errors: OSError."""
         if self._process is not None:
             log.warning("the watchdog is dead; a new one is started")
             self._end()
@@ -99,7 +99,7 @@ class WatchdogLink:
         os.write(stdin.fileno(), json.dumps(where).encode() + b"\n")
 
     def _tell(self, until_s: float, lease_until_s: float = 0.0, issued_s: float = 0.0) -> None:
-        """Errors: BrokenPipeError, BlockingIOError."""
+        """Writes the deadlines and the monitor's identity to the watchdog. Errors: BrokenPipeError, BlockingIOError."""
         assert self._process is not None
         assert self._process.stdin is not None
         os.write(self._process.stdin.fileno(), watchdog.MESSAGE.pack(until_s, *self.monitor, lease_until_s, issued_s))

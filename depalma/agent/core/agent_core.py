@@ -1,5 +1,10 @@
 """What an agent decides: events and the leader's frames in, actions out. [pure]
 
+The leader's frames, process exits, lease expiry and the owner's return race with each other, and a wrong order must
+never run a task twice. So all decisions are made in one state machine that reads no clock and does no I/O; `driver.py`
+carries out its actions. Deciding in the coroutines that do the I/O would make most orders impossible to test, whereas
+here random ones are tried in milliseconds.
+
 These rules hold in whatever order events come:
 - An attempt is started at most once here. It has one outcome, which is reported again and again until it is committed.
 - A message of an older term than the newest one seen changes nothing.
@@ -151,7 +156,11 @@ class AgentCore:
         }
 
     def handle(self, event: AnyEvent, now: float) -> list[Action]:
-        """Returns what is to be done, in this order. `now`: seconds of CLOCK_BOOTTIME, never earlier than before."""
+        """Handles one event, and returns the actions to carry out in order.
+
+        `now` is in seconds of CLOCK_BOOTTIME, and never decreases. The lease is checked first, so that no event is
+        acted on under an expired one.
+        """
         self._actions = actions = list[Action]()
         if self.leases.due_s and now >= self.leases.due_s:
             self._expire(now)
@@ -178,7 +187,7 @@ class AgentCore:
         )
 
     def is_new(self, ref: AttemptRef) -> bool:
-        """Returns whether an assignment of this attempt would be no repeat."""
+        """Returns whether an attempt is unknown here, so that its assignment is no duplicate."""
         return not (ref in self.attempts or ref in self.pending or ref in self._remembered)
 
     @property
@@ -221,7 +230,7 @@ class AgentCore:
         return f"its owner uses the machine: {self.owner.reason}" if self.owner.reason else ""
 
     def _closed_to(self, job: LocalJob) -> str:
-        """Returns why nothing of a job may start here; empty when it may."""
+        """Returns why no attempt of a job may start here; empty if they may."""
         return self._closed or (JOB_SUSPENDED if job.id in self.suspended_jobs else "")
 
     # ------------------------------------------------------------ leader and lease
@@ -292,10 +301,12 @@ class AgentCore:
         self._actions.append(self.leases.deadlines())
 
     def _give_up_lease(self, ref: AttemptRef) -> None:
+        """Drops an attempt's own longer lease, if it has one, and tells the monitor the new deadlines."""
         if self.leases.granted.pop(ref, 0.0):
             self._tell_deadlines()
 
     def _ask_for_leases(self, now: float) -> None:
+        """Asks the leader for the longer leases that attempts have earned, or need for a hand-over."""
         if self.connected:
             wanted = self.leases.wanted(self.executors.by_id.values(), now, hands_over=self._hands_over)
             if self._hands_over:
@@ -349,13 +360,18 @@ class AgentCore:
         self.leases.clear()
         self.connected = False
         self.incarnation = ""
-        self.term = 0  # A new incarnation needs a commit, which no deposed leader gets. Another cluster may be younger.
+        # Resetting the term is safe, since a new incarnation needs a commit, which no deposed leader gets. It is needed
+        # because another cluster may have a lower term.
+        self.term = 0
 
     def _on_rejoined(self, event: ev.Rejoined, now: float) -> None:
         self.incarnation = event.incarnation
 
     def _is_stale(self, term: int) -> bool:
-        """Returns whether a message is of an older term; otherwise notes the term."""
+        """Returns whether to ignore a frame, because it has an older term or no leader has welcomed this agent.
+
+        Otherwise the term is noted as the newest one.
+        """
         if term < self.term or not self.connected:
             return True
         self.term = term
@@ -387,6 +403,7 @@ class AgentCore:
         self._finish_event(now)
 
     def _learn_job(self, template: JobTemplate) -> None:
+        """Stores or updates a job's template. If too many are stored, the oldest without attempts are evicted."""
         if template.job in self.jobs:
             self.jobs[template.job].follow(template)
             return
@@ -429,7 +446,7 @@ class AgentCore:
         self._finish_event(now)
 
     def _on_suspended(self, frame: Suspended, now: float) -> None:
-        """Gives back what has not started of the jobs that are suspended now; `_finish_event` suspends the rest."""
+        """Gives back the unstarted attempts of newly suspended jobs; `_finish_event` suspends running ones."""
         if self._is_stale(frame.term):
             return
         jobs = frozenset(frame.jobs)
@@ -441,6 +458,7 @@ class AgentCore:
         self._finish_event(now)
 
     def _on_waiting(self, frame: Waiting, now: float) -> None:
+        """Notes which attempts wait for tasks that they have submitted, and so lend their slots."""
         if self._is_stale(frame.term):
             return
         self._lending = frozenset(frame.tasks)
@@ -483,7 +501,7 @@ class AgentCore:
         self._finish_event(now)
 
     def _on_unprepared(self, event: ev.Unprepared, now: float) -> None:
-        """Gives back what cannot be prepared here, and ends what cannot be prepared anywhere."""
+        """Returns the attempts that wait for a failed need to the leader, or fails them if no host could prepare it."""
         for attempt in self.needs.pop(event.need, None) or []:
             if attempt.state == "preparing":
                 attempt.state = "dropped"
@@ -496,6 +514,7 @@ class AgentCore:
             del self.needs[event.need]
 
     def _ready(self, attempt: LocalAttempt) -> None:
+        """Queues an attempt whose needs are prepared, unless the host's code differs or its gang has yet to meet."""
         job = attempt.job
         expected = job.template.tree_digest
         if expected and self._code_digests.get(job.code_index, expected) != expected:
@@ -507,7 +526,8 @@ class AgentCore:
             )
             self._reset_code(text)
             return
-        if job.spec.hosts and attempt.argument.roster is None:  # last, so that no program waits for another's files
+        # The rendezvous comes last, so that no member's program waits while another member fetches files.
+        if job.spec.hosts and attempt.argument.roster is None:
             self._await_need(attempt.rendezvous_need, attempt)
             return
         attempt.state = "waiting"
@@ -551,11 +571,13 @@ class AgentCore:
     # ------------------------------------------------------------ executors
 
     def _recall(self, executor: SlotExecutor) -> None:
+        """Asks an executor to give back its unstarted attempts, unless such a request is under way."""
         if not executor.recalling:
             executor.recalling = True
             self._actions.append(ev.Recall(executor.id))
 
     def _on_recalled(self, event: ev.Recalled, now: float) -> None:
+        """Requeues the attempts that an executor has given back, and stops its running one if that was told to end."""
         executor = self.executors.by_id.get(event.executor)
         if executor is None:
             return
@@ -579,7 +601,10 @@ class AgentCore:
         self._finish_event(now)
 
     def _take_back(self, executor: SlotExecutor, refs: tuple[AttemptRef, ...]) -> None:
-        """Puts attempts that have not started back into the queue; those that were told to end do so here."""
+        """Requeues an executor's unstarted attempts.
+
+        Those that were told to end, or may not start, are reported instead.
+        """
         unstarted = set(refs)
         back = [attempt for attempt in executor.queue if attempt.ref in unstarted]
         self.executors.take_back(executor, back)
@@ -600,6 +625,7 @@ class AgentCore:
             self._start_failures.pop(worker.key, None)
 
     def _on_worker_ended(self, event: ev.WorkerEnded, now: float) -> None:
+        """Requeues a dead worker's unread attempts, reports the started ones, and counts a failure to start."""
         worker = self.executors.by_id.get(event.worker)
         if worker is None:
             return
@@ -644,6 +670,7 @@ class AgentCore:
             self._actions.append(ev.LetSave(attempt.ref))
 
     def _warn(self, attempt: LocalAttempt, notice: ev.Notice) -> None:
+        """Notes how an attempt will be ended, and sends its warning signal at most once."""
         executor, signal = self.executors.by_id[attempt.executor], warnings.signal_of(attempt)
         heard_before = attempt.notice is not None and attempt.notice.heard
         attempt.notice = msgspec.structs.replace(notice, heard=heard_before or bool(signal))
@@ -653,6 +680,7 @@ class AgentCore:
             self._actions.append(ev.Signal(attempt.ref, signal))
 
     def _on_polled(self, event: ev.Polled, now: float) -> None:
+        """Notes that a task calls `should_stop()`, and so has heard any pending warning."""
         attempt = self.attempts.get(event.attempt)
         if attempt is not None and self.is_running(attempt):
             attempt.polls = True
@@ -682,7 +710,7 @@ class AgentCore:
     # ------------------------------------------------------------ ends of attempts
 
     def _end(self, attempt: LocalAttempt, outcome: str, reason: str) -> None:
-        """Ends an attempt as ordered. With the outcome `returned`, one that has started goes on."""
+        """Ends an attempt with an outcome, in whichever state it is. With `returned`, a started attempt goes on."""
         if attempt.state in ("preparing", "waiting"):
             if attempt.state == "waiting":
                 self._dropped.append(attempt)
@@ -697,6 +725,7 @@ class AgentCore:
             self._end_sent(attempt, outcome, reason)
 
     def _end_sent(self, attempt: LocalAttempt, outcome: str, reason: str) -> None:
+        """Ends an attempt that an executor has. If it may not have started, a recall settles that first."""
         executor = self.executors.by_id[attempt.executor]
         if executor.is_worker or executor.queue[0] is not attempt:
             attempt.forced_outcome, attempt.reason = outcome, reason
@@ -743,6 +772,7 @@ class AgentCore:
         self._report_or_upload(attempt, outcomes.of_exit(attempt, report, worker_stops=executor.stopping))
 
     def _on_stopping(self, event: ev.Stopping, now: float) -> None:
+        """Gives back unstarted attempts at the agent's stop. A hand-over also moves those that cannot outlive it."""
         self.stopping = True
         self._hands_over = event.hands_over
         for attempt in list(self.attempts.values()):
@@ -755,7 +785,7 @@ class AgentCore:
         self._finish_event(now)
 
     def _on_ending(self, event: ev.Ending, now: float) -> None:
-        """What dies from now on has not failed: only the agent ends it, and it is to run elsewhere."""
+        """Marks all running attempts as `moved`, so that being killed with the agent does not count as a failure."""
         for attempt in self.attempts.values():
             if attempt.state == "sent" and not attempt.forced_outcome:
                 attempt.forced_outcome, attempt.reason = "moved", "the agent was stopped"
@@ -771,7 +801,7 @@ class AgentCore:
         )
 
     def _let_outlive(self, executor: SlotExecutor) -> None:
-        """Brings up to date what the monitor has of an executor's running command."""
+        """Updates the description of an executor's running command that the monitor keeps for the next agent."""
         if not executor.queue or not self.leases.outlives_agent(executor.queue[0]):
             return
         attempt = executor.queue[0]
@@ -781,18 +811,20 @@ class AgentCore:
             self._actions.append(ev.LetOutlive(command))
 
     def _on_files_stored(self, event: ev.FilesStored, now: float) -> None:
-        """Releases an outliving command, whose upload the next agent would have had to repeat until now."""
+        """Releases an outliving command once its files are uploaded, since no later agent has to repeat the upload."""
         attempt = self.attempts.get(event.attempt)
         if attempt is not None and attempt.outliving is not None:
             attempt.outliving = None
             self._actions.append(ev.Release(attempt.ref))
 
     def _on_took_over(self, event: ev.TookOver, now: float) -> None:
+        """Restores the lease and the running commands of the previous agent."""
         self.term, self.feature_level = event.welcome.term, event.welcome.feature_level
         self.leases.host_s, self.leases.rule = event.welcome.lease_s, event.welcome.survival
         self.leases.due_s = self.leases.until_s = event.lease_until_s
         for command, until_s in event.commands:
-            # A report on disk is not needed: the monitor repeats an end, and any other report is of an earlier return.
+            # A report on disk is dropped. The monitor repeats the exit if there was one, and any other report is about
+            # an earlier assignment that was returned.
             self.pending.pop(command.ref, None)
             self._adopt(command, now)
             if until_s > self.leases.until_s:
@@ -881,6 +913,7 @@ class AgentCore:
                 self._remember(ref)
 
     def _remember(self, ref: AttemptRef) -> None:
+        """Remembers a finished attempt, so that a duplicate of its assignment does not start it again."""
         self._remembered[ref] = None
         while len(self._remembered) > _REMEMBERED:
             self._remembered.popitem(last=False)  # a plain dict would scan past all that were deleted before
@@ -907,6 +940,7 @@ class AgentCore:
     # ------------------------------------------------------------ time
 
     def _on_tick(self, event: ev.Tick, now: float) -> None:
+        """Acts on elapsed time: announces starts, enforces time limits, and takes back attempts that wait too long."""
         self._end_for_owner(now)
         started: list[tuple[int, int, int, float]] = []
         stalled_s = STALLED_AFTER_S / 2 if self.executors.free_slots else STALLED_AFTER_S
@@ -940,6 +974,7 @@ class AgentCore:
         self._finish_event(now)
 
     def _check_time_limit(self, attempt: LocalAttempt, age_s: float, now: float) -> None:
+        """Ends an attempt that has reached its time limit, or warns one that is near it."""
         limit_s = attempt.job.spec.timeout_s
         if attempt.notice is None and not attempt.forced_outcome:
             attempt.undisturbed_until_s = now
@@ -949,6 +984,7 @@ class AgentCore:
             self._warn(attempt, ev.Notice("timed_out", f"stopped at the warning of its limit of {limit_s:g} s"))
 
     def _give_back(self, now: float) -> None:
+        """Returns to the leader the attempts that have waited too long for a slot."""
         for attempt in self.executors.overdue(now - GIVE_BACK_AFTER_S):
             attempt.state = "dropped"
             self._dropped.append(attempt)
@@ -957,7 +993,7 @@ class AgentCore:
     # ------------------------------------------------------------ the end of each event
 
     def _finish_event(self, now: float) -> None:
-        """Removes what was ended from the queue, starts what can start, keeps and sends what is to be reported."""
+        """Ends the handling of an event: cleans the queue, starts what can start, and stores and sends new reports."""
         if self._dropped:
             self.executors.drop_waiting(self._dropped)
             self._dropped.clear()

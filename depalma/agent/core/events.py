@@ -87,7 +87,7 @@ class FilesStored(Event, frozen=True):
 
 
 class Recalled(Event, frozen=True):
-    """These had been handed to an executor and have not started. Of the others there, all but the last have ended."""
+    """An executor has given back these unstarted attempts. Of its other attempts, all but the last have ended."""
 
     executor: int
     attempts: tuple[AttemptRef, ...]
@@ -155,8 +155,7 @@ class CodeRepaired(Event, frozen=True):
 
 
 class WorkersOutdated(Event, frozen=True):
-    """New workers are forked with modules that these would still have to import, which takes long: they are replaced
-    when they are idle."""
+    """These workers lack slow imports that newly forked ones have, and are to be replaced when they are idle."""
 
     workers: frozenset[int]
 
@@ -213,7 +212,6 @@ class OutlivingCommand(Struct, frozen=True):
 
     @property
     def ref(self) -> AttemptRef:
-        """Its attempt."""
         return self.assignment.job, self.assignment.task, self.assignment.attempt
 
 
@@ -313,18 +311,18 @@ class LocalJob:
 
     @property
     def has_attempts(self) -> bool:
-        """Whether attempts of it are here, as any of its alternatives."""
+        """Whether any attempt of this job is on this host, under any of its alternatives."""
         return self.attempt_count > 0 or any(job.attempt_count for job in self.alternatives.values())
 
     def follow(self, template: JobTemplate) -> None:
-        """Takes a template that may be newer. Attempts that are here get its time limit, and keep their resources."""
+        """Adopts a newer revision of the template. Attempts here get its time limit, but keep their resources."""
         if template.revision > self.template.revision:
             self.template = template
             for job in (self, *self.alternatives.values()):
                 job.spec = replace(job.spec, timeout_s=template.spec.timeout_s)
 
     def as_alternative(self, number: int) -> LocalJob:
-        """Returns the job as its tasks see it that run as this alternative; 0 = as it is."""
+        """Returns the job with the resources of one of its alternatives, cached; 0 is the job's own request."""
         if not number and not self.template.earlier_requests:
             return self
         job = self.alternatives.get(number)
@@ -384,32 +382,32 @@ class LocalAttempt:
 
     @property
     def rank(self) -> int:
-        """Its place in its gang; 0 if it is in none."""
+        """The attempt's place in its gang; 0 if it is in none."""
         return (self.ref[1] - self.job.spec.first_index) % (len(self.argument.gang) or 1)
 
     @property
     def keeps_checkpoints(self) -> bool:
-        """Whether its checkpoint directory is committed. In a job over several hosts, rank 0 saves for all."""
+        """Whether the attempt's checkpoints are committed. In a job over several hosts, rank 0 saves for all."""
         return bool(self.job.spec.checkpoint) and not (self.job.spec.hosts and self.rank)
 
     @property
     def rendezvous_need(self) -> RendezvousNeed:
-        """What it waits for until the members of its job have met."""
+        """The need for which the attempt waits until all members of its job have met."""
         return RendezvousNeed(self.ref, self.argument.fence)
 
     @property
     def awaits_room(self) -> bool:
-        """Whether it has ended, and the store has no room for its results or its last checkpoint."""
+        """Whether the attempt has ended, and the store has no room for its results or its last checkpoint."""
         return AWAITS_ROOM in self.warnings
 
     @property
     def is_being_ended(self) -> bool:
-        """Whether the agent has decided its outcome. That it is wanted back if it has not begun decides nothing yet."""
+        """Whether the agent has decided the attempt's outcome. `returned` is none: it applies only if unstarted."""
         return self.forced_outcome not in ("", "returned")
 
     @property
     def should_stop(self) -> bool:
-        """Whether it is about to be ended."""
+        """Whether the attempt has been warned, or is being ended."""
         return self.notice is not None or self.is_being_ended
 
 
@@ -486,7 +484,7 @@ class Suspend(Action, frozen=True):
 
 
 class Resume(Action, frozen=True):
-    """Take a reason back."""
+    """Withdraw one reason for suspending an executor (None: all of them)."""
 
     executor: int | None
     reason: str

@@ -14,7 +14,7 @@ HAND_OVER_LEASE_S = 120.0
 
 
 class AgentLeases:
-    """Times are of the agent's clock."""
+    """The lengths and deadlines of the leases. Times are of the agent's clock."""
 
     def __init__(self) -> None:
         self.host_s = 0.0  #: the length of the host's lease
@@ -38,7 +38,10 @@ class AgentLeases:
         return RenewLease(self.until_s, longer)
 
     def expire(self, now: float) -> set[AttemptRef]:
-        """Goes on to the next deadline after that of the host. Returns the attempts whose lease still lasts."""
+        """Moves `due_s` to the next deadline after the host's lease has expired.
+
+        Returns the attempts whose lease lasts.
+        """
         lasting = {ref: until_s for ref, until_s in self.deadlines().longer.items() if until_s > now}
         self.due_s = min(lasting.values(), default=0.0)
         return set(lasting)
@@ -74,7 +77,7 @@ class AgentLeases:
         return wanted
 
     def wanted_for_results(self, attempts: Iterable[LocalAttempt]) -> list[tuple[AttemptRef, float]]:
-        """Does the same for ended commands that wait for room, and whose upload is left to the next agent."""
+        """Returns the hand-over leases needed by ended commands whose upload waits for room and the next agent."""
         wanted = []
         for attempt in attempts:
             if attempt.awaits_room and attempt.outliving is not None and attempt.asked_lease_s < HAND_OVER_LEASE_S:

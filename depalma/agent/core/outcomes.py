@@ -39,7 +39,10 @@ def note_expiry(attempt: LocalAttempt, error_code: str) -> None:
 
 
 def _has_ended_its_gang(attempt: LocalAttempt, report: Report) -> bool:
-    """When the kernel kills a rank for its memory, the crash of a peer may cancel it before the monitor has noticed."""
+    """Returns whether an attempt that was cancelled with its gang was itself the cause, by exceeding its memory limit.
+
+    When the kernel kills a rank for its memory, the crash of a peer may cancel it before the monitor has noticed.
+    """
     return bool(attempt.job.spec.hosts) and (attempt.forced_outcome, report.error_code) == ("cancelled", "memory_limit")
 
 

@@ -54,16 +54,16 @@ def restore(command: OutlivingCommand, job: LocalJob, executors: SlotExecutors, 
 
 
 def on_distinct_slots(commands: list[OutlivingCommand]) -> list[OutlivingCommand]:
-    """Moves commands to spare slots if a later one has got theirs: they have ended, and only their upload is left."""
+    """Gives a spare slot number to each command whose slot a later one has taken: it has ended, and only uploads."""
     latest = {command.slot: command for command in sorted(commands, key=lambda command: command.since_s)}
     spare = count(max([_SPARE_SLOTS_FROM, *latest]) + 1)
     return [command if latest[command.slot] is command else replace(command, slot=next(spare)) for command in commands]
 
 
 def postpone_time_limit(executor: SlotExecutor, now: float) -> None:
-    """Gives back the time to save to a command whose warning was due while there was no agent.
+    """Moves an inherited command's time limit so that it still gets its full warning after a time without an agent.
 
-    Nor may one that has ended in time be taken for late before its end is told.
+    A short margin also keeps a command that has ended in time from timing out before the monitor reports its exit.
     """
     attempt = executor.queue[0]
     limit_s = attempt.job.spec.timeout_s

@@ -31,7 +31,10 @@ class _ForeignLoad:
         self._low_since_s: float | None = None
 
     def is_high(self, percent: float | None, limit: float, now: float) -> bool:
-        """Returns whether others use more than the limit."""
+        """Returns whether foreign load counts as high.
+
+        It does above the limit, and until it has been low for `QUIET_S`.
+        """
         if not limit:
             self.busy, self._low_since_s = False, None
         elif percent is not None and percent > limit:
@@ -56,7 +59,7 @@ class OwnerRules:
         self._since_s = 0.0
 
     def look(self, policy: OwnerPolicy, reading: OwnerReading, pause: HostPause | None, now: float) -> OwnerChanged:
-        """Returns what holds now."""
+        """Returns why the owner counts as present, if he does, and which steps of the policy are due by now."""
         causes = self._causes_of(policy, reading, pause, now)
         if causes and not self._causes:
             self._since_s = now
@@ -83,6 +86,7 @@ class OwnerRules:
     def _causes_of(
         self, policy: OwnerPolicy, reading: OwnerReading, pause: HostPause | None, now: float
     ) -> dict[str, str]:
+        """Returns the reasons for which the owner counts as present, in words, each under a key that stays the same."""
         causes = {}
         if pause is not None and not pause.is_over(reading.wall):
             causes[f"pause {pause.at}"] = pause.words

@@ -25,7 +25,7 @@ def lower_and_suspend(old: OwnerChanged, new: OwnerChanged, executors: SlotExecu
 
 
 def calls_to_move(executors: SlotExecutors, now: float) -> Iterator[LocalAttempt]:
-    """Yields the calls of kept workers that have just begun. A stopped process would hold the memory of its GPU."""
+    """Yields the young calls of kept workers, which are moved: suspended, they would hold the memory of their GPU."""
     for worker in executors.kept.values():
         for call in worker.queue if now - worker.head_since_s < YOUNG_CALL_S else ():
             if call.job.spec.restartable and not call.job.spec.checkpoint and not call.is_being_ended:

@@ -56,27 +56,27 @@ class SlotExecutor:
         self.outdated = False  #: it has imported old code, or lacks what new workers have: it ends when it is idle
 
     def suspend(self, reason: str, now: float) -> None:
-        """Stops its clock: the time of a task does not run while it is suspended."""
+        """Adds a reason for the suspension, and stops the clock by which time limits are counted."""
         if not self.suspended:
             self.suspended_since_s = now
         self.suspended.add(reason)
 
     def resume(self, reason: str, now: float) -> None:
-        """Takes a reason back; after the last one its clock goes on."""
+        """Removes a reason for the suspension. After the last one, the suspended time is taken off the task's age."""
         if self.suspended:
             self.suspended.discard(reason)
             if not self.suspended:
                 self.head_since_s += now - max(self.suspended_since_s, self.head_since_s)
 
     def takes_ahead(self, prefetch: int) -> bool:
-        """Returns whether it runs a task and may be handed another, up to so many in all."""
+        """Returns whether the executor is busy and may be handed another task, up to `prefetch` in all."""
         if not 0 < len(self.queue) < prefetch or self.stopping or self.recalling or self.suspended:
             return False
         return not self.queue[0].asked_lease_s  # the next task of a worker would run under that lease
 
     @property
     def is_worker(self) -> bool:
-        """Whether it is a process of its own."""
+        """Whether the executor is a worker process, and not the commands of a slot."""
         return self.key is not None
 
 
@@ -98,7 +98,7 @@ class SlotExecutors:
         self._last_call: LocalJob | None = None  #: the job of a single call that has ended last
 
     def resize(self, slots: int) -> None:
-        """Changes the number of slots. What runs goes on, and if there are fewer now its slot goes with it."""
+        """Changes the number of slots. Running attempts go on, and surplus slots disappear as they end."""
         self.slots = slots
         busy = {executor.slot for executor in self.by_id.values() if executor.slot >= 0}
         room = max(0, slots - len(busy))
@@ -134,7 +134,10 @@ class SlotExecutors:
         return executor
 
     def lend_slots(self, waiting: Container[AttemptRef]) -> list[SlotExecutor]:
-        """Has exactly the executors that run these attempts take no slot. Returns those for which that is new."""
+        """Frees the slots of the executors whose attempts are `waiting` for nested tasks, and charges all others again.
+
+        Returns the executors that have just begun to lend their slot.
+        """
         fresh = []
         for executor in self.by_id.values():
             if executor.queue:
@@ -174,7 +177,7 @@ class SlotExecutors:
                 actions.append(ConfirmWorkersEnded((name,)))
 
     def dispatch(self, now: float, actions: list[Action]) -> None:
-        """Starts what can start."""
+        """Gives waiting attempts to free slots, and then hands short ones ahead to busy executors."""
         if not (self.waiting or self._calls):
             return
         given: dict[int, list[LocalAttempt]] = {}
@@ -225,7 +228,7 @@ class SlotExecutors:
         return worker
 
     def _hand_ahead(self, job: LocalJob, given: dict[int, list[LocalAttempt]]) -> bool:
-        """Gives attempts of `job`, the first that waits, to executors that run one. Returns whether it gave any."""
+        """Queues waiting attempts of a short job behind the tasks of busy executors. Returns whether it queued any."""
         # Each call of a `client.submit` loop is a new job, which is taken to be as short as the one before it.
         last = self._last_call
         measured = last if last is not None and _is_single_call(job) and job.spec.name == last.spec.name else job
@@ -260,7 +263,10 @@ class SlotExecutors:
         given.setdefault(executor.id, []).append(attempt)
 
     def _executor_for(self, attempt: LocalAttempt, actions: list[Action]) -> SlotExecutor:
-        """Returns an idle executor or a new one, for which the worker that was idle longest makes room."""
+        """Returns an idle worker with the attempt's key, or a new executor.
+
+        If there are two workers a slot already, the one that has been idle longest is stopped.
+        """
         key = attempt.worker_key
         if key is None:
             return self._new_executor(None)
@@ -346,7 +352,10 @@ def _is_single_call(job: LocalJob) -> bool:
 
 
 def learn_duration(job: LocalJob, duration_s: float) -> None:
-    """Notes how long a task took: one long task is believed at once, short ones only after several."""
+    """Updates a job's average duration, and from it how many tasks are handed ahead.
+
+    One much longer task replaces the average at once; shorter ones lower it only gradually.
+    """
     duration_s = max(duration_s, 1e-6)
     known = job.average_s
     job.average_s = duration_s if known < 0 or duration_s > 4 * known else 0.8 * known + 0.2 * duration_s

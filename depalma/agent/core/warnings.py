@@ -52,7 +52,7 @@ def _may_stop_early(attempt: LocalAttempt) -> bool:
 
 
 def take_back_late_timeout(attempt: LocalAttempt, now: float) -> None:
-    """Forgets a time limit that was reached only while the files of an ended command were leaving its image."""
+    """Withdraws a timeout or its warning that came after the command's exit, while its files left its image."""
     if now - attempt.exited_ago_s >= attempt.undisturbed_until_s:
         return
     if attempt.forced_outcome == "timed_out":
@@ -77,6 +77,7 @@ def commits_at_exit(attempt: LocalAttempt, report: Report) -> bool:
 
 
 def _wants_commit(attempt: LocalAttempt, report: Report) -> bool:
+    """Returns whether the way an attempt has ended calls for committing its checkpoint, if the save is complete."""
     spec = attempt.job.spec
     if not attempt.keeps_checkpoints or report.error_code:
         return False

@@ -43,7 +43,7 @@ class WorkerKey(NamedTuple):
     proven_user: str = ""  #: the user, if a personal token has authenticated the name
     user_code: tuple[str, ...] = ()  #: digests of the code that came with the call
     python: str = ""  #: the key of a project's environment, or the path of an interpreter; empty = the agent's
-    source: tuple[str, ...] = ()  #: the digest of a project's snapshot, and its directories on `sys.path`
+    source: tuple[str, ...] = ()  #: the digest of a project snapshot, and its directories on `sys.path`
     kept: AttemptRef | None = None  #: the name of a kept worker (state/kept_workers.py), which has its own limits
     image: WorkerImage | None = None
 
@@ -78,6 +78,7 @@ def worker_key(spec: JobSpec, code_index: int, user: str = "") -> WorkerKey:
 
 @lru_cache(maxsize=8)
 def _key_of_environment(cpus: float, variables: tuple[tuple[str, str], ...]) -> tuple[tuple[str, str], ...]:
+    """Returns a job's variables with the thread defaults, sorted, without those that do not separate workers."""
     of_job = dict(variables)
     with_threads = thread_variables(cpus, of_job) | of_job
     return tuple(sorted(item for item in with_threads.items() if item[0] not in _NOT_IN_KEY))

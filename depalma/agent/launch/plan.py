@@ -99,6 +99,7 @@ class LaunchPlan:
         return self._wrapped(Process(Role.WORKER, argv, self.variables.for_interpreter()))
 
     def _of_attempt(self, role: Role, attempt: LocalAttempt, argv: Sequence[str], extra: Mapping[str, str]) -> Process:
+        """Returns a process of an attempt, with all its variables and wrappers."""
         variables = {**self.variables.resolve(), **_numbers_of(attempt), **self.variables_of(attempt), **extra}
         return self._wrapped(Process(role, argv, variables, self.cwd, attempt))
 

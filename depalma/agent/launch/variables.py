@@ -55,7 +55,7 @@ class Variables:
         self._by_source[source].update(values)
 
     def withhold(self, *names: str) -> None:
-        """Keeps these variables of the job from its tasks."""
+        """Drops these names from the variables that the user has submitted with the job."""
         self._withheld += names
 
     def prepend(self, source: Source, name: str, *directories: str) -> None:
@@ -85,6 +85,7 @@ class Variables:
         return resolved
 
     def _search_path(self, name: str, resolved: Mapping[str, str]) -> str:
+        """Returns the value of a search path that is about to be extended."""
         if name == "PATH":  # Without it, programs are looked for in the system's directories, which must not get lost.
             return resolved.get(name) or self.inherited.get(name, os.defpath)
         return resolved.get(name, self.inherited.get(name, ""))

@@ -14,20 +14,20 @@ _LATEST_S = 2**31 - 1
 
 
 class Alarm:
-    """`fd` becomes readable at the time, or the moment that the machine wakes after it. Errors: OSError."""
+    """A timerfd whose `fd` becomes readable at the set time, or when the machine wakes after it. Errors: OSError."""
 
     def __init__(self) -> None:
         self.fd = call("timerfd_create", time.CLOCK_BOOTTIME, os.O_NONBLOCK | os.O_CLOEXEC)
         self._at_s = 0.0
 
     def set(self, at_s: float) -> None:
-        """Replaces the time (CLOCK_BOOTTIME); 0 is never."""
+        """Sets the timer to an absolute time of CLOCK_BOOTTIME; 0 disarms it."""
         if at_s != self._at_s:
             self._at_s = at_s
             seconds, part = divmod(min(max(0.0, at_s), _LATEST_S), 1)
             call("timerfd_settime", self.fd, _ABSOLUTE, struct.pack("4l", 0, 0, int(seconds), int(part * 1e9)), None)
 
     def silence(self) -> None:
-        """Makes `fd` unreadable until the next time."""
+        """Acknowledges an expiry, so that `fd` is unreadable until the timer fires again."""
         with contextlib.suppress(BlockingIOError):
             os.read(self.fd, 8)

@@ -25,7 +25,7 @@ _OUR_ENTRIES = (f"{SUFFIX}/bin", f"{SUFFIX}/site", f"/{PIP_DIRECTORY_NAME}/bin",
 
 
 def site_of(scratch: str) -> str:
-    """Returns the directory from which the packages are imported."""
+    """Returns the directory from which a task imports the packages that it has installed itself."""
     return f"{scratch}{SUFFIX}/site"
 
 
@@ -35,7 +35,7 @@ def is_used(scratch: str) -> bool:
 
 
 def renew(scratch: str, trash: str) -> None:
-    """Makes the place, and moves a used one into the directory `trash`."""
+    """Makes an empty package directory beside a scratch directory. A used one is first moved into `trash`."""
     with contextlib.suppress(OSError):  # On a full or failed disk, tasks that install nothing can still run.
         if is_used(scratch):
             os.rename(scratch + SUFFIX, f"{trash}/{os.urandom(8).hex()}{SUFFIX}")
@@ -43,7 +43,7 @@ def renew(scratch: str, trash: str) -> None:
 
 
 def variables(environment: dict[bytes, bytes]) -> dict[bytes, bytes]:
-    """Returns the variables to add to those of a task."""
+    """Returns the variables that make a task use Depalma's `pip` and find what that installs; none if it is off."""
     pip, scratch = environment.get(PIP_DIRECTORY.encode()), environment.get(b"DEPALMA_SCRATCH")
     if not (pip and scratch):
         return {}
@@ -62,5 +62,8 @@ def _variables(pip: bytes, scratch: bytes, path: bytes, python_path: bytes) -> d
 
 
 def _entries(path: bytes) -> list[bytes]:
-    """Splits a search path. A job that a task has submitted with its variables must not see that task's place."""
+    """Splits a search path, without the entries that this module adds.
+
+    A job that a task has submitted with its own variables must not see that task's packages.
+    """
     return [entry for entry in path.split(b":") if not os.fsdecode(entry).endswith(_OUR_ENTRIES)] if path else []

@@ -32,8 +32,7 @@ _V2 = ("memory", "pids")
 
 
 def own_places(process: str = "self") -> dict[str, str]:
-    """Returns the directory of a process, by default the calling one, in each hierarchy: `v2`, and the controllers of
-    v1 by name."""
+    """Returns the control group directory of a process in each hierarchy: `v2`, and the v1 controllers by name."""
     try:
         with open(f"/proc/{process}/cgroup", errors="surrogateescape") as file:
             paths = [line.rstrip("\n").split(":", 2) for line in file]
@@ -59,7 +58,7 @@ def own_places(process: str = "self") -> dict[str, str]:
 
 
 class TaskGroup:
-    """The groups of one task that has limits. `procs`: files that its first process writes itself into."""
+    """The control groups of one task. Its first process joins them by writing to the files in `procs`."""
 
     def __init__(self, directories: dict[str, str]) -> None:
         self.directories = directories  #: by what they are for: memory, pids, cpu
@@ -81,7 +80,7 @@ class TaskGroup:
         return None if used is None else used / 1e6
 
     def out_of_memory(self) -> bool:
-        """Returns whether the kernel killed a process of it because it was out of memory."""
+        """Returns whether the OOM killer has killed a process of the group."""
         directory = self.directories.get("memory", "")
         files = (f"{directory}/memory.events", f"{directory}/memory.oom_control") if directory else ()
         return any(_fields(name).get("oom_kill", 0) for name in files)
@@ -92,11 +91,10 @@ class TaskGroup:
         return bool(directory and _fields(f"{directory}/pids.events").get("max", 0))
 
     def pids(self) -> list[int]:
-        """Returns its processes."""
         return [int(word) for word in _read(self.procs[0]).split()] if self.procs else []
 
     def kill(self) -> None:
-        """Kills all its processes at once, where the kernel can."""
+        """Kills all processes of the group atomically, if the kernel has `cgroup.kill`."""
         for directory in set(self.directories.values()):
             _write(f"{directory}/cgroup.kill", "1")
 
@@ -133,13 +131,15 @@ class ControlGroups:
         }
 
     def shared(self) -> str:
-        """Returns what `borrowed` needs in another process."""
+        """Serializes the paths of the groups, for `borrowed` in another process."""
         return json.dumps([self._v2, sorted(self._controllers), self._v1])
 
     @classmethod
     def borrowed(cls, text: str) -> ControlGroups:
-        """Returns the groups of the monitor, for tasks that a worker or a user's monitor starts; `text` is what the
-        monitor has `shared`. What concerns all groups is left to the monitor."""
+        """Returns the monitor's groups for use in a worker or a user's monitor; `text` comes from `shared`.
+
+        A borrower makes groups for its own tasks. Killing or removing all groups is left to the monitor.
+        """
         own = cls.__new__(cls)
         own._v2, controllers, own._v1 = json.loads(text or '["", [], {}]')
         own._controllers, own._bases, own._unremoved = set(controllers), {}, []
@@ -149,7 +149,7 @@ class ControlGroups:
     # ------------------------------------------------------------ what is available
 
     def facts(self) -> dict[str, str]:
-        """Returns what control groups do here, and which: `cgroup v2` or `cgroup v1`."""
+        """Returns which cgroup version provides each available feature: kill, memory, processes, cpu time."""
         found = {"kill": "cgroup v2"} if self._v2 else {}
         for what, kind in (("memory", "memory"), ("processes", "pids")):
             if kind in self._controllers:
@@ -163,6 +163,7 @@ class ControlGroups:
         return found
 
     def _make_v2(self) -> str:
+        """Makes the monitor's v2 groups and joins `tasks`. Returns their parent; empty without `cgroup.kill`."""
         directory = f"{self._bases['v2']}/{self._name}" if "v2" in self._bases else ""
         if not directory:
             return ""
@@ -180,7 +181,11 @@ class ControlGroups:
         return directory
 
     def _enable(self) -> set[str]:
-        """Enables the controllers for the directories of tasks. Returns those that are enabled."""
+        """Enables the v2 controllers for the groups of tasks, and returns those that are enabled.
+
+        The kernel enables a controller only below a group without processes. So agent and watchdog are moved out of the
+        base group. If it has other processes too, the missing controllers are not used.
+        """
         base = self._bases["v2"]
         wanted = [name for name in _V2 if name in _read(f"{base}/cgroup.controllers").split()]
         missing = [name for name in wanted if name not in _read(f"{base}/cgroup.subtree_control").split()]
@@ -228,6 +233,11 @@ class ControlGroups:
     def _add(
         self, directories: dict[str, str], what: str, kind: str, key: str, settings: list[tuple[str, int]]
     ) -> None:
+        """Makes a task's group for the controller `kind`, and enters it in `directories` under `what`.
+
+        The first setting is the limit itself. If the kernel refuses it, or the controller is not available, nothing is
+        entered.
+        """
         whole = kind in self._controllers or (kind == "cpuacct" and self._v2)
         directory = f"{self._v2 if whole else self._v1.get(kind, '')}/k{self._borrower}{key}"
         if directory.startswith("/k"):
@@ -254,7 +264,7 @@ class ControlGroups:
         return TaskGroup({"leaf": directory})
 
     def discard(self, group: TaskGroup) -> None:
-        """Removes the groups of a task that has ended, now or soon."""
+        """Removes the groups of an ended task. If dying processes still occupy them, that is retried later."""
         if not group.remove():
             self._unremoved.append(group)
 
@@ -280,7 +290,7 @@ class ControlGroups:
                 _write(f"{directory}/cgroup.kill", "1")
 
     def go_on(self) -> None:
-        """Moves the calling process back, so that what it starts is in the groups again."""
+        """Moves the monitor back into `tasks` after `kill_all`, so that new processes start there again."""
         if self._v2 and not self._borrower:
             _write(f"{self._v2}/tasks/cgroup.procs", "0")
             for directory in _directories(self._v2):  # also those that workers and users' monitors had made
@@ -346,7 +356,7 @@ def _read(path: str) -> str:
 
 
 def _write(path: str, text: str) -> bool:
-    """Returns whether the kernel accepted it."""
+    """Writes to a control file. Returns whether the kernel accepted the text."""
     try:
         fd = os.open(path, os.O_WRONLY | os.O_CLOEXEC)
     except OSError:

@@ -22,7 +22,7 @@ _ANCILLARY_BYTES = socket.CMSG_SPACE(4 * 64)
 
 
 class MonitorChannel:
-    """One end. `queue` collects, `flush` writes what the socket takes, `receive` returns whole messages."""
+    """One end of the channel. `queue` buffers, `flush` writes what the socket takes, `receive` reads messages."""
 
     def __init__(self, sock: socket.socket) -> None:
         sock.setblocking(False)
@@ -35,6 +35,7 @@ class MonitorChannel:
         """Adds a message; descriptors given with it (negative: none) are closed here once it is sent."""
         body = marshal.dumps(message)
         fds = tuple(fd for fd in fds if fd >= 0)
+        # Messages without descriptors share a buffer, and so one system call.
         if not fds and self._out and not self._out[-1][1]:
             tail = self._out[-1][0]
             tail += _HEAD.pack(len(body))
@@ -85,6 +86,7 @@ class MonitorChannel:
         return self._split()
 
     def _split(self) -> list[Message]:
+        """Takes the complete length-prefixed messages out of the input buffer, and decodes them."""
         buffer, at, messages = self._in, 0, []
         while len(buffer) - at >= _HEAD.size:
             (size,) = _HEAD.unpack_from(buffer, at)

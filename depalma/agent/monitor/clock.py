@@ -6,5 +6,5 @@ import time
 
 
 def boottime() -> float:
-    """Returns the seconds since the boot. Unlike `time.monotonic` it runs on in sleep, as a lease must."""
+    """Returns the seconds since boot. Unlike `time.monotonic` it counts the machine's sleep, as a lease must."""
     return time.clock_gettime(time.CLOCK_BOOTTIME)

@@ -43,12 +43,12 @@ class Confirmation(NamedTuple):
         return self.next_s if self.issued_s == deadlines.issued_s else deadlines.until_s
 
     def write(self, fd: int) -> None:
-        """Puts it into the file in memory that monitor and watchdog share."""
+        """Writes the confirmation to the in-memory file that monitor and watchdog share."""
         os.pwrite(fd, _CONFIRMATION.pack(*self), 0)
 
     @classmethod
     def read(cls, fd: int) -> Confirmation:
-        """Returns what was written last."""
+        """Returns the monitor's last confirmation from the shared file; an empty one if there is none yet."""
         data = os.pread(fd, _CONFIRMATION.size, 0)
         return cls(*_CONFIRMATION.unpack(data)) if data else cls()
 

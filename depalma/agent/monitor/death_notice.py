@@ -16,17 +16,19 @@ from depalma.security.trust import context_from
 #: A fail-over takes less than a second; whoever stops an agent gives it ten seconds before SIGKILL (LocalCluster does).
 TELL_S = 6.0
 _ONE_TRY_S = 1.0
-#: The newest reports are sent along, up to this size: a command of the replicated log may have 4 MiB.
+#: The newest reports are sent along, up to this size, since a log command may have only 4 MiB.
 _REPORTS_BYTES = 2 * 1024 * 1024
 _HEAD = struct.Struct("<I")
 
 
 def tell_gone(identity: dict[str, Any], reason: str, surviving: Sequence[tuple[int, int, int]] = ()) -> bool:
-    """Tells each master in turn until one accepts it. Returns whether one did, or none needs to know.
+    """Tells the masters that an incarnation is over, trying each in turn.
+
+    Returns whether one accepted the notice, or none needs to know.
 
     `identity` has `host`, `incarnation`, `masters` (base URLs, the leader first), `token`, and `reports`: the file of
-    reports that may not be committed, so that what had ended does not run again. `patience_s` is how long to try; it is
-    0 if no master knows this incarnation. `surviving`: the attempts that wait for the next agent.
+    reports that may not be committed, so that ended tasks do not run again. `patience_s` is how long to try; it is 0 if
+    no master knows this incarnation. `surviving` names the attempts that wait for the next agent.
     """
     patience_s = identity.get("patience_s", TELL_S)
     if not patience_s:
@@ -97,7 +99,7 @@ class _Connection(http.client.HTTPConnection):
 
 
 def _post(url: str, ca: str, body: bytes, headers: dict[str, str]) -> tuple[int, str]:
-    """Returns the status (0 = no answer) and the leader that the answer names."""
+    """Posts the notice to one master. Returns the HTTP status (0 = no answer) and the leader that the answer names."""
     parts = urllib.parse.urlsplit(url)
     connection = _Connection(parts.hostname or "", parts.port or 80, timeout=_ONE_TRY_S)
     if parts.scheme == "https":

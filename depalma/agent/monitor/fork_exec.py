@@ -65,7 +65,10 @@ def not_started(name: bytes, error: OSError) -> SpawnError:
 
 
 def leave_spare(fd: int, name: str) -> None:
-    """Closes a descriptor if it is one of the spare ones. Errors: OSError, as if there were none left."""
+    """Keeps the last descriptors below the limit free, since the monitor needs them to find and kill processes.
+
+    If the new `fd` is one of them, the soft limit is raised, or else `fd` is closed. Errors: OSError (EMFILE).
+    """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if fd < soft - _SPARE_DESCRIPTORS:
         return
@@ -89,7 +92,7 @@ class ChildMessages:
         leave_spare(self._fd, "messages")
 
     def say(self, text: str, exit_code: int = 0) -> None:
-        """Replaces the message; with an exit code it is why the child failed."""
+        """Replaces the message about the child's current step. With an exit code, it says why the child failed."""
         data = b"%d " % exit_code + text.encode(errors="surrogateescape")[:_MESSAGE_BYTES]
         os.ftruncate(self._fd, 1)
         os.pwrite(self._fd, data, 1)
@@ -109,7 +112,7 @@ class ChildMessages:
         return text if code != "0" else ""
 
     def doing(self, pid: int) -> str:
-        """Returns what a process that was not reaped yet does, or did last; empty if it has become its program."""
+        """Returns the last step that an unreaped child has announced; empty once it has executed its program."""
         return self._read().partition(" ")[2] if process_tree.name(pid) == NAME else ""
 
     def _read(self) -> str:
@@ -131,13 +134,15 @@ class ChildMessages:
         return rest
 
     def close(self) -> None:
-        """Frees the memory."""
         os.close(self._fd)
 
 
 def fork(prepare: Callable[[ChildMessages, list[int]], Program], descriptors: list[int]) -> tuple[int, ChildMessages]:
-    """Returns the new process, in a session of its own, and its messages. It calls `prepare` with the new numbers of
-    the descriptors, and becomes the program that this returns. Errors: OSError."""
+    """Forks a child in a new session, and returns its process id and its messages.
+
+    The child calls `prepare` with the new numbers of the descriptors, and executes the program that this returns.
+    Errors: OSError.
+    """
     messages = ChildMessages()
     parent = os.getpid()
     try:
@@ -153,7 +158,7 @@ def fork(prepare: Callable[[ChildMessages, list[int]], Program], descriptors: li
 def _become(
     prepare: Callable[[ChildMessages, list[int]], Program], descriptors: list[int], messages: ChildMessages, parent: int
 ) -> NoReturn:
-    """Runs in the child; never returns."""
+    """Runs in the forked child: resets signals and descriptors and executes the program, or reports why it cannot."""
     code = 126
     try:
         os.setsid()
@@ -184,7 +189,7 @@ def _become(
 
 @contextlib.contextmanager
 def told() -> Iterator[None]:
-    """Turns errors into words for the user. Errors: SpawnError."""
+    """Turns errors of starting a process into a SpawnError with a message for the user."""
     try:
         yield
     except OSError as error:
@@ -197,6 +202,7 @@ def told() -> Iterator[None]:
 
 @contextlib.contextmanager
 def closed(handles: list[int]) -> Iterator[None]:
+    """Closes the descriptors that are in the list when the block ends, including those added within the block."""
     try:
         yield
     finally:
@@ -205,7 +211,7 @@ def closed(handles: list[int]) -> Iterator[None]:
 
 
 def append_to(path: str, opened: list[int]) -> int:
-    """Returns the descriptor of a file to append to; creates it if necessary."""
+    """Opens or creates a file for appending. Returns the descriptor, and adds it to `opened` to be closed later."""
     # Without O_NONBLOCK, opening a FIFO that nobody reads would block.
     flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC | os.O_NOCTTY | os.O_NONBLOCK
     opened.append(os.open(path, flags, 0o644))

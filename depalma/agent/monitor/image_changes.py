@@ -60,6 +60,7 @@ class ImageChanges:
         is_home = kept == self._note(HOME_NOTE)
 
         def stays(name: str) -> bool:
+            """Returns whether a top-level entry is left in the image, as a possible secret or a part of the system."""
             if is_home and name.startswith("."):  # Programs store logins there, as in `.netrc`.
                 return True
             if kept != "/":
@@ -80,13 +81,17 @@ class ImageChanges:
             yield
 
     def _note(self, name: str) -> str:
+        """Returns a note of the image's launcher, which is stored as the target of a link; empty if there is none."""
         try:
             return os.readlink(f"{self._top}/{name}")
         except OSError:
             return ""
 
     def is_plain_directory(self, path: str) -> bool:
-        """The task may have replaced any part of the path by a link, which would mean another place out here."""
+        """Returns whether a path below the slots is a directory, and is reached without a symbolic link.
+
+        The task may have replaced any part of the path by a link, which would lead elsewhere outside of the image.
+        """
         slots = os.path.dirname(self._scratch)
         return os.path.isdir(path) and os.path.realpath(path) == os.path.realpath(slots) + path.removeprefix(slots)
 
@@ -156,7 +161,7 @@ def _prune(top: str) -> Generator[None, None, list[str]]:
 
 
 def _make_relative(link: str, of_image: str, written: str, is_moved: Callable[[str], bool]) -> None:
-    """Lets an absolute link follow its target from a directory of the image. Errors: OSError."""
+    """Makes an absolute link relative if its target moves out of the image with it. Errors: OSError."""
     target = os.readlink(link)
     if not os.path.isabs(target):
         return
@@ -171,11 +176,12 @@ def _make_relative(link: str, of_image: str, written: str, is_moved: Callable[[s
 
 
 def _marks_deletion(entry: os.DirEntry[str]) -> bool:
+    """Returns whether an entry is a whiteout: the character device by which overlayfs marks a deleted file."""
     return not entry.is_file(follow_symlinks=False) and stat.S_ISCHR(os.lstat(entry.path).st_mode)
 
 
 def _listed(directory: str) -> Generator[None, None, list[os.DirEntry[str]]]:
-    """Lists a directory in steps. A listing that is changed while it is read may skip entries."""
+    """Returns all entries of a directory, yielding after each. Callers that change it while reading could skip some."""
     found = []
     for entry in entries_of(directory):
         found.append(entry)
@@ -184,6 +190,6 @@ def _listed(directory: str) -> Generator[None, None, list[os.DirEntry[str]]]:
 
 
 def entries_of(directory: str) -> Iterator[os.DirEntry[str]]:
-    """Yields nothing if the directory does not exist, or if the task has taken its permissions away."""
+    """Yields the entries of a directory; none if it does not exist, or the task has made it unreadable."""
     with contextlib.suppress(OSError), os.scandir(directory) as entries:
         yield from entries

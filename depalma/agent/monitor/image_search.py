@@ -41,7 +41,11 @@ class ImageSearch:
         return self._first_results(["/", OUTSIDE, *filter(os.path.isdir, temporary)])
 
     def lost_files_of_call(self, cwd: str, since_ns: int) -> list[str]:
-        """Does the same inside of a worker, whose root has the files of earlier jobs too, and hides the host's /tmp."""
+        """Returns the first files that a function has written into its image since `since_ns`, and that look like
+        results.
+
+        The time matters because a worker's root has the files of earlier jobs too. The host's /tmp is hidden there.
+        """
         # The `cwd` may be in one of the system's directories, which the search from the root leaves out.
         return self._first_results([cwd or "/", "/"], since_ns)
 
@@ -54,7 +58,10 @@ class ImageSearch:
         return _UNSEARCHED in self._first_results([cwd or "/", "/"], since_ns=sys.maxsize, most=count)
 
     def _first_results(self, directories: Iterable[str], since_ns: int = 0, most: int = MAX_ENTRIES) -> list[str]:
-        """Returns one more file than a warning names, if there are so many; the nearest to the directories first."""
+        """Searches breadth first for files changed since `since_ns`, and gives up after `most` entries.
+
+        It returns at most one file more than a warning names, so that the warning can say "and more".
+        """
         self._searched = {os.path.normpath(self._upper + directory) for directory in directories}
         pending, left = deque(sorted(filter(self._changes.is_plain_directory, self._searched))), most
         found: list[str] = []
@@ -77,7 +84,7 @@ class ImageSearch:
 
 
 def lost_files_warning(files: list[str]) -> str:
-    """Returns the sentence for the task's user."""
+    """Returns the warning that names the files which are thrown away with the image's root."""
     names = ", ".join(files[:_MAX_NAMES]) + (" and more" if len(files) > _MAX_NAMES else "")
     return f"files in the image are not kept: {names}; write results to $DEPALMA_SCRATCH or a shared folder"
 

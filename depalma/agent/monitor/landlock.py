@@ -47,7 +47,11 @@ def restrict(view: dict[str, str]) -> None:
 
 
 def _allow(rules: int, path: str, allowed: int, rights: dict[str, int]) -> None:
-    """Allows something below a path, except below those that have permissions of their own."""
+    """Grants the rights `allowed` below a path, except below the paths that have their own entry in `rights`.
+
+    A Landlock rule covers a whole subtree. So the path gets only the rights that all exceptions below it share, and its
+    other entries get the rest one by one.
+    """
     everywhere = allowed
     for other, its in rights.items():
         if other.startswith(path.rstrip("/") + "/"):

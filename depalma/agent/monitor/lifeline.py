@@ -28,7 +28,10 @@ _PR_SET_PDEATHSIG, _PR_SET_NO_NEW_PRIVS = 1, 38
 
 
 def run(confine: Callable[[], None], argv: list[str], environment: dict[str, str]) -> int:
-    """Runs a program in a child that has called `confine`, as long as it may live. Returns this process's exit code."""
+    """Runs a program in a child that has called `confine`, and kills it when the lifeline closes or runs out.
+
+    Returns the exit code for the calling process.
+    """
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.SIG_IGN)
     wakeup, waker = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
@@ -56,7 +59,7 @@ def run(confine: Callable[[], None], argv: list[str], environment: dict[str, str
 
 
 def _kill(child: int) -> None:
-    """Kills the child. If something below it hangs in the kernel, the agent's monitor inherits it and waits on."""
+    """Kills the child and waits a second for it. What still hangs in the kernel is inherited by the agent's monitor."""
     os.kill(child, signal.SIGKILL)
     end_s = time.monotonic() + _DIES_WITHIN_S
     while not os.waitpid(child, os.WNOHANG)[0] and time.monotonic() < end_s:
@@ -64,8 +67,11 @@ def _kill(child: int) -> None:
 
 
 def _become(confine: Callable[[], None], argv: list[str], environment: dict[str, str]) -> NoReturn:
-    """Runs in the child. Nothing may be imported here, nor a traceback printed: for the root helper, the files that
-    this process sees are the agent's choice."""
+    """Runs in the forked child: confines it and executes the program.
+
+    Nothing may be imported here, nor a traceback printed. In the root helper, the agent chooses which files this
+    process sees.
+    """
     try:
         os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
         os.chdir("/")

@@ -145,17 +145,17 @@ POLLER = "poller="
 
 
 def encode(message: ToMonitor | FromMonitor) -> tuple[Any, ...]:
-    """Returns a message as it is on the wire, where tuples have no classes."""
+    """Turns a message into plain tuples, since `marshal` cannot write named ones."""
     fields = (list(map(tuple, message.ends)),) if isinstance(message, Exits) else message
     return _NAMES[type(message)], *fields
 
 
 def decode_to_monitor(wire: tuple[Any, ...]) -> ToMonitor:
-    """Returns a message of the agent."""
+    """Turns a tuple from the agent into its message class."""
     return _TO_MONITOR[wire[0]](*wire[1:])
 
 
 def decode_from_monitor(wire: tuple[Any, ...]) -> FromMonitor:
-    """Returns a message of a monitor."""
+    """Turns a tuple from a monitor into its message class."""
     kind = _FROM_MONITOR[wire[0]]
     return Exits([ProcessExit(*fields) for fields in wire[1]]) if kind is Exits else kind(*wire[1:])

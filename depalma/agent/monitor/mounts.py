@@ -54,16 +54,18 @@ class Mounts:
         self._read()
 
     def trust(self) -> None:
-        """Turns the checks off: this process may hang."""
+        """Turns the checks off, in a forked child whose hanging does not block the monitor."""
         self._careful = False
 
     def check(self, path: str) -> None:
-        """Errors: MayHang, if calls on the path may hang; for a relative path always."""
+        """Raises MayHang if a system call on the path may hang. A relative path always counts as such."""
         if self._careful and self._hangs(path, program=False):
             raise MayHang(path)
 
     def check_program(self, path: str) -> None:
-        """Errors: MayHang, if the program, or what the kernel loads to run it, is on such a path."""
+        """Raises MayHang if the program, or an interpreter that the kernel loads for it, is on a file system that may
+        hang.
+        """
         if self._careful and self._hangs(path, program=True):
             raise MayHang(path)
 
@@ -73,6 +75,7 @@ class Mounts:
         return path in self._foreign
 
     def _hangs(self, path: str, *, program: bool) -> bool:
+        """Returns whether using a path, or executing it as a `program`, may hang. Results are cached for a moment."""
         self._renew()
         now = time.monotonic()
         known = self._known.get((path, program))
@@ -94,10 +97,14 @@ class Mounts:
         data, at = b"", 0
         while part := os.pread(self._fd, 1 << 20, at):
             data, at = data + part, at + len(part)
-        # One that is hidden under another mount counts too: that costs a fork, but is safe.
+        # A mount that is hidden under another one counts too. That costs a needless fork, but is safe.
         self._foreign = _foreign_mounts(data)
 
     def _leads_away(self, path: str) -> bool:
+        """Returns whether a path leads onto a file system that may hang.
+
+        Links are resolved by hand, name by name, so that no system call touches such a file system.
+        """
         here, links = "/", 0
         if not path.startswith("/") or here in self._foreign:
             return True
@@ -171,6 +178,7 @@ def is_local(real_path: str, mountinfo: bytes) -> bool:
 
 
 def _foreign_mounts(mountinfo: bytes) -> frozenset[str]:
+    """Returns the mount points in a `mountinfo` text whose file system may hang."""
     foreign = set()
     for line in mountinfo.split(b"\n")[:-1]:
         words = line.split(b" ")
@@ -202,6 +210,6 @@ def _interpreter(fd: int) -> str:
 
 
 def _unescaped(path: bytes) -> bytes:
-    r"""Returns a path as it is: the table says `\040` for a space."""
+    """Decodes the octal escapes that `mountinfo` uses in paths, as for a space."""
     first, *rest = path.split(b"\\")
     return first + b"".join(bytes([int(part[:3], 8)]) + part[3:] for part in rest)

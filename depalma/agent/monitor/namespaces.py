@@ -56,7 +56,7 @@ def enter_view(view: dict[str, str], id_map: int = -1) -> None:
     _mount("", "/", "", _RECURSIVE | _SLAVE)  # what is mounted outside later (autofs) appears here, but not the reverse
     _mount("proc", "/proc", "proc", _NO_SUID | _NO_DEVICES | _NO_EXEC)
     _mount("devpts", "/dev/pts", "devpts", _NO_SUID | _NO_EXEC, "newinstance,ptmxmode=666,mode=600")
-    # They are opened before anything covers them.
+    # The paths to show are opened first, because the mounts below may cover them.
     sources = {path: os.open(path, os.O_PATH) for path, access in view.items() if access not in (HIDDEN, FRESH)}
     covers = []
     umask = os.umask(0o022)
@@ -71,7 +71,7 @@ def enter_view(view: dict[str, str], id_map: int = -1) -> None:
         elif os.path.exists(path):
             _mount(os.devnull, path, "", _BIND)
     for path in covers:
-        _make_read_only(path)  # what a task wrote there would be lost without a word
+        _make_read_only(path)  # Otherwise a task could write there, and silently lose the files.
     os.umask(umask)
 
 
@@ -158,6 +158,7 @@ def show(source: int, path: str, access: str, id_map: int = -1) -> None:
 
 
 def _bind_mapped(source: int, path: str, id_map: int) -> None:
+    """Bind-mounts an open path with the owners of its files translated by the user namespace `id_map`."""
     about = f"{path} needs a file system with idmapped mounts (ext4, XFS, Btrfs; Linux 5.15)"
     tree = call("syscall", _OPEN_TREE, source, b"", _TREE_CLONE | _AT_EMPTY_PATH | os.O_CLOEXEC, about=about)
     wanted = struct.pack("4Q", _ATTR_IDMAP | _NO_SUID | _NO_DEVICES, 0, 0, id_map)

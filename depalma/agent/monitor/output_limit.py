@@ -41,7 +41,7 @@ def shorten(path: str, limit_bytes: int, *, running: bool = False) -> None:
 
 
 def punch_hole(fd: int, start: int, stop: int) -> bool:
-    """Frees a part of a file; returns whether its file system can."""
+    """Frees the disk blocks of a byte range without changing the file's size. Returns whether that worked."""
     if stop <= start:
         return True
     libc = ctypes.CDLL(None)
@@ -50,11 +50,14 @@ def punch_hole(fd: int, start: int, stop: int) -> bool:
 
 
 def _move_up(fd: int, size_bytes: int, limit_bytes: int) -> None:
+    """Cuts a file to the limit: its beginning stays, followed by a note of the missing bytes and by its end."""
     start, over_bytes = beginning_bytes(limit_bytes), size_bytes - limit_bytes
-    if earlier := _NOTED.match(os.pread(fd, _LEAST_BYTES, start)):  # without holes this is done again and again
+    # Where holes are not supported, a running task's file is cut repeatedly, and the counts add up.
+    if earlier := _NOTED.match(os.pread(fd, _LEAST_BYTES, start)):
         over_bytes += int(earlier[1]) - len(earlier[0])
     note = b""
-    while note != (longer := _NOTE % (over_bytes + len(note))):  # it takes the place of output itself
+    # The note displaces output too, so the number in it depends on its own length.
+    while note != (longer := _NOTE % (over_bytes + len(note))):
         note = longer
     end_bytes = limit_bytes - start - len(note)
     end = os.pread(fd, end_bytes, size_bytes - end_bytes)

@@ -38,6 +38,7 @@ def before_stderr(stem: str) -> None:
 
 
 def _append_turn(fd: int, stdout_bytes: int, stderr_bytes: int) -> None:
+    """Appends a turn, unless stdout has not grown, the file is full, or a task has put something else in its place."""
     status = os.fstat(fd)
     turns = status.st_size // TURN.size  # This overwrites half a record that a full disk has left.
     if not stat.S_ISREG(status.st_mode) or status.st_nlink != 1 or turns >= MAX_TURNS:
@@ -50,7 +51,7 @@ def _append_turn(fd: int, stdout_bytes: int, stderr_bytes: int) -> None:
 
 
 def move(stem: str, target_stem: str) -> None:
-    """Moves the turns, if there are any, to where their output has gone."""
+    """Renames the file of turns to follow its output files, or removes it if that fails."""
     try:
         os.rename(stem + ENDING, target_stem + ENDING)
     except OSError:

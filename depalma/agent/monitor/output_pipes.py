@@ -31,7 +31,7 @@ _buffer = memoryview(bytearray(_PIPE_BYTES))
 
 
 class OutputPipe:
-    """A pipe, and the file that it is copied to. With the writing end kept open, its end wakes nobody."""
+    """A pipe, and the file that it is copied to. The writing end stays open here, so EOF never wakes the poller."""
 
     __slots__ = ("errno", "file", "is_stderr", "reader", "report_file", "stderr_of", "was_used", "writer")
 
@@ -87,7 +87,7 @@ class OutputCopier:
         self._spare: list[OutputPipe] = []
 
     def fileno(self) -> int:
-        """Returns the descriptor to wait for."""
+        """Returns a descriptor that is readable when any of the pipes is."""
         return self._epoll.fileno()
 
     def add(self, output: OutputPipe) -> OutputPipe:
@@ -138,9 +138,10 @@ class OutputCopier:
         return sum(self._pipes[pipe].copy() for pipe, _ in self._epoll.poll(0))
 
     def finish(self, pipes: list[OutputPipe], *, reusable: bool = False) -> int:
-        """Copies the rest of these pipes. Returns the errno of a write that failed, or 0.
+        """Copies the rest of these pipes and closes their files. Returns the errno of a failed write, or 0.
 
-        `reusable`: no process can have them open any more.
+        `reusable` says that no process can have the pipes open any more, so that unused ones may serve the next
+        command.
         """
         errno = 0
         while pipes:
@@ -186,7 +187,11 @@ def hand_to_relay(streams: list[int], relay_socket: int) -> None:
 
 
 def relay(_: ChildMessages, descriptors: list[int]) -> NoReturn:
-    """Copies the pipes that come through a socket until the monitor closes it. The exit code is that of `finish`."""
+    """Runs a relay process, which copies a command's output to files that may hang.
+
+    Pipes and files arrive through a socket. When the monitor closes that, the relay exits with the errno of a failed
+    write, or 0.
+    """
     call("prctl", _PR_SET_NAME, b"depalma-output", 0, 0, 0)
     signal.signal(signal.SIGTERM, signal.SIG_IGN)  # a task that is told to end may still print
     signal.signal(signal.SIGXFSZ, signal.SIG_IGN)  # the write fails instead, with a reason

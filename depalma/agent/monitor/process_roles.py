@@ -60,15 +60,14 @@ class TaskProcess:
         return isinstance(other, TaskProcess) and (self.pid, self.stat.start) == (other.pid, other.stat.start)
 
     def __hash__(self) -> int:
-        """Returns its id."""
         return self.pid
 
     def send(self, number: int) -> None:
-        """Sends it a signal, unless it is gone."""
+        """Signals the process, unless it is gone or its id has been reused."""
         process_tree.send_same(self.pid, self.stat.start, number)
 
     def wait_status(self, pidfd: int | None) -> int | None:
-        """Returns how it has ended, if it is a zombie or its pidfd tells."""
+        """Returns the wait status of the process if it is a zombie or its pidfd has the status; otherwise None."""
         status = process_tree.wait_status_of_zombie(self.pid, self.stat.start)
         return process_tree.wait_status_of(pidfd) if status is None and pidfd is not None else status
 
@@ -132,7 +131,11 @@ def survey(pids: Iterable[int], number: int, *, ends_scripts: bool = False) -> l
 
 
 def survey_poller(pids: Iterable[int], inner_pid: int) -> list[TaskProcess]:
-    """Returns, with their roles, the program of a script to which a process belongs and the processes above it."""
+    """Returns the roles for a warning that a process learns by polling `should_stop()`, without a signal.
+
+    `inner_pid` is the poller's id in its own namespace. The saver is the program that a script has started and that the
+    poller belongs to. Only that program and the scripts and launchers above it are returned.
+    """
     processes = look_at(pids)
     for poller in processes:
         if process_tree.namespace_pids(poller.pid)[-1:] == [inner_pid]:
@@ -148,6 +151,10 @@ def is_run_by_script(process: TaskProcess) -> bool:
 
 
 def _mark_savers_and_wrappers(processes: list[TaskProcess], reacting: set[TaskProcess]) -> None:
+    """Makes savers of the processes that react to the signal, and scripts and launchers of the wrappers above them.
+
+    Children are visited before parents, so a shell with a trap is a saver only if there is none below it.
+    """
     above_saver: set[TaskProcess] = set()
     for process in reversed(processes):
         if process in above_saver and process.is_shell:

@@ -70,12 +70,12 @@ class ProcessSuspender:
         return bool(self._reasons)
 
     def suspend(self, key: int | None, reason: str) -> None:
-        """Adds a reason to suspend one key, or (None) everything; `look` does it."""
+        """Adds a reason to suspend one process tree, or all if `key` is None. The next `look` sends the signals."""
         (self._reasons if key is None else self._of_keys.setdefault(key, set())).add(reason)
         self.look_soon()
 
     def look_soon(self) -> None:
-        """Makes `look` due: there is a new process."""
+        """Makes `look` due at once, as after a new process has started."""
         self._look_s = 0.0
 
     def resume(self, key: int | None, reason: str, living: Iterable[SpawnedProcess]) -> None:
@@ -108,6 +108,7 @@ class ProcessSuspender:
             self._of_keys.pop(key, None)
 
     def _is_suspended(self, process: SpawnedProcess) -> bool:
+        """Returns whether a process tree should be stopped now. One that is saving or ending must run."""
         if process.is_saving or process.kill_at is not None or process.cause is not None or process.status is not None:
             return False
         # Programs beside the tasks (their keys are negative) and fork servers go on.
@@ -115,14 +116,17 @@ class ProcessSuspender:
         return everything or process.key in self._of_keys or process.exec_task in self._of_keys
 
     def _is_orphan_suspended(self, candidates: Collection[int], suspended: Collection[int]) -> bool:
-        """Returns whether an orphan is to be suspended that may belong to any of the candidates: if all of them are."""
+        """Returns whether to stop an orphan of unknown origin: if all tasks that may own it are suspended."""
         return bool(self._reasons) or (bool(candidates) and all(key in suspended for key in candidates))
 
     # ------------------------------------------------------------ looking
 
     def look(self, living: Collection[SpawnedProcess], unattributed: Mapping[int, Collection[int]], now: float) -> None:
-        """Stops and lowers what is to be and is not yet. Call it when it is `due`, after all orphans were found;
-        `unattributed`: those of unknown origin, with the keys that they may belong to."""
+        """Stops the processes that should be suspended, and lowers those that should have a low priority.
+
+        Call it when it is `due`, after all orphans were found. `unattributed` has the orphans of unknown origin, each
+        with the keys that it may belong to.
+        """
         found_running = False
         self._unattributed = unattributed
         suspended = {process.key for process in living if self._is_suspended(process)}
@@ -141,7 +145,7 @@ class ProcessSuspender:
         self._look_s = now + (_SOON_S if found_running or self._sessions else _SETTLED_S)
 
     def _stop(self, key: int, tops: list[int]) -> bool:
-        """Stops process trees. Returns whether anything of them was running."""
+        """Sends SIGSTOP to the process trees below `tops` until a round finds nothing new. Returns whether any ran."""
         moved = False
         seen: set[int] = set()
         for _ in range(_ROUNDS):
@@ -185,11 +189,16 @@ class ProcessSuspender:
         self._nice.clear()
 
     def _lower_all(self, living: Iterable[SpawnedProcess]) -> bool:
+        """Gives all processes outside of sandboxes the lowest priority, and notes their former niceness.
+
+        Returns whether any priority was set.
+        """
         moved = False
         sandboxes = {process.pid for process in living if process.slot == SANDBOX}
         for pid, _ in process_tree.descendants(os.getpid(), without=sandboxes):
             nice = _nice_of(pid)
-            # What could not be raised again last time is low still, but its session is not.
+            # A process whose priority could not be restored last time still has niceness 19, but its session must be
+            # lowered again.
             found = process_tree.stat(pid) if nice != _LOWEST or pid not in self._nice else None
             if found is not None and found.state != "Z":
                 self._nice[pid] = found.start, nice if nice != _LOWEST else os.getpriority(os.PRIO_PROCESS, 0)
@@ -203,9 +212,10 @@ class ProcessSuspender:
         return _set_priority(pid, nice, io)
 
     def _renice_sessions(self) -> None:
-        """Where the kernel shares the processor by session, niceness counts only within one; this counts between them.
+        """Sets the niceness of the sessions' autogroups, since a process's own niceness counts only within its
+        autogroup.
 
-        Without CAP_SYS_ADMIN the whole machine may change one session in 100 ms: the others wait for the next look.
+        Without CAP_SYS_ADMIN the kernel allows one such change in 100 ms. The other sessions wait for the next `look`.
         """
         for pid, (start, nice) in list(self._sessions.items()):
             found = process_tree.stat(pid)
@@ -229,7 +239,7 @@ def _nice_of(pid: int) -> int:
 
 
 def _set_priority(pid: int, nice: int, io: int) -> bool:
-    """Sets both priorities of every thread. Returns whether the kernel took any."""
+    """Sets the CPU and I/O priority of every thread of a process. Returns whether any niceness was set."""
     done = False
     try:
         threads = os.listdir(f"/proc/{pid}/task")

@@ -58,7 +58,7 @@ def become_subreaper() -> None:
 
 
 def open_pidfd(pid: int) -> int:
-    """Returns a descriptor of a process. Pythons for old C libraries, as conda's, lack the call. Errors: OSError."""
+    """Returns a pidfd by a raw system call, since conda's Python lacks `os.pidfd_open`. Errors: OSError."""
     return call("syscall", _PIDFD_OPEN, pid, 0, about="pidfd_open")
 
 
@@ -189,7 +189,10 @@ def _thread_is_stuck(pid: int, thread: str) -> bool:
 
 
 def would_go_on(pid: int) -> bool:
-    """Returns whether an orphan was not about to end anyway, as after `kill $!`."""
+    """Returns whether an orphan would keep running if left alone.
+
+    It would not if it has a pending signal, as after `kill $!`, is dying, or is a helper that ends with its parent.
+    """
     found = stat(pid)
     if found is None or found.state == "D":  # reading its command line might hang
         return found is not None
@@ -283,12 +286,16 @@ def send_same(pid: int, start: int, number: int) -> bool:
 
 
 def _send_if(is_meant: Callable[[ProcessStat], bool], pid: int, number: int) -> bool:
+    """Signals a process if `is_meant` accepts its state. Returns whether it was signalled.
+
+    The pidfd is opened before the check, so the signal cannot reach a later process with the same id.
+    """
     try:
         handle = open_pidfd(pid)
     except ProcessLookupError:
         return False
     except OSError:
-        handle = -1  # that does not mean that it is gone: the look below has to do
+        handle = -1  # The process may still live, so fall back to `kill` after the check.
     try:
         now = stat(pid)
         if now is None or not is_meant(now):
@@ -311,11 +318,11 @@ def send_to_descendants(pid: int, number: int, without: Iterable[int] = ()) -> i
 
 
 def kill_descendants(on_reaped: set[int] | None = None) -> set[int]:
-    """Kills everything below the calling process, again and again until nothing is left.
+    """Kills all descendants of the calling process, repeating until none is left.
 
-    It returns when the kernel says that there is no child, or after `PATIENCE_S` if all that is left hangs in the
-    kernel (`is_stuck`): then it returns these. The caller is a subreaper, so that orphans of killed processes become
-    its children and are found in the next round.
+    Returns an empty set when the kernel reports no child. If all that remain after `PATIENCE_S` hang in the kernel
+    (`is_stuck`), it returns their ids. The caller must be a subreaper, so that orphans of killed processes become its
+    children and are found in the next round.
     """
     own = os.getpid()
     patient_until_s = time.monotonic() + PATIENCE_S
@@ -353,13 +360,14 @@ def branded(owner: str) -> Iterator[None]:
 
 
 def _brand(owner: str) -> int:
+    """Returns the value of RLIMIT_LOCKS that marks the processes of an agent directory: a hash of its path."""
     name = os.fsencode(owner)
     return 1 << 62 | zlib.crc32(name) << 30 | zlib.adler32(name) >> 2
 
 
 def _is_branded(pid: int, owner: str) -> bool:
     try:
-        os.kill(pid, 0)  # anybody can imitate the mark, and must not be waited for
+        os.kill(pid, 0)  # Anybody can imitate the mark. A process that we cannot kill must not be waited for.
     except OSError:
         return False
     return b" %d " % _brand(owner) in read(f"/proc/{pid}/limits")
@@ -388,7 +396,7 @@ def kill_strays(owner: str) -> int:
 
 
 def _children_by_scan(pid: int) -> list[int]:
-    """Does the same for kernels without `/proc/PID/task/TID/children`."""
+    """Finds the children of a process by scanning /proc, for kernels without `/proc/PID/task/TID/children`."""
     pids = (int(name) for name in os.listdir("/proc") if name.isdigit())
     return [other for other in pids if (now := stat(other)) is not None and now.ppid == pid]
 

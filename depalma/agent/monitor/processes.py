@@ -1,5 +1,11 @@
 """The processes of one monitor, from their start to the report of their end. Standard library only.
 
+A task must be dead before the masters give it to another host, even if its processes fork, change their session or
+clear their environment, and even if the agent is frozen. So the monitor holds the deadlines itself and is a subreaper:
+every orphan becomes its child. A task's exit is reported only when its main process and all orphans attributed to it
+are gone, or hang in the kernel for good. An orphan of unknown origin lives only as long as a task that it may belong
+to. Relying on control groups would be simpler, but many hosts offer none, so they are only an extra.
+
 `depalma/monitor.py` says what a monitor guarantees, and has the loop that drives this.
 """
 
@@ -58,7 +64,8 @@ _KILL_AGAIN_S = 0.05
 _KEEPING_S = 0.05
 #: /proc may list too few children while some of them end, so the list is read again at this interval.
 _SWEEP_S = 1.0
-#: Ends that nobody waits for are collected for so long. With 2 ms, short commands took 50 % more processor time.
+#: Exits that the agent does not wait for are batched for so long. With 2 ms, short commands took 50 % more processor
+#: time.
 COALESCE_S = 0.02
 #: The agent names a forked worker within this time. An older child of a fork server is taken for an orphan.
 _ADOPT_WITHIN_S = 5.0
@@ -146,13 +153,15 @@ class Monitor:
                 self._answer(message)
 
     def tell(self, message: msg.FromMonitor) -> None:
-        """Queues a message for the agent."""
+        """Queues a message for the agent; `flush` sends it."""
         self.channel.queue(msg.encode(message))
 
     def handle_all(self, messages: list[msg.ToMonitor]) -> None:
-        """Handles messages that came together. Hundreds of starts may take longer than what is left of the lease.
+        """Handles a batch of messages, with the lease renewals first.
 
-        So renewals go first. The agent hears of an expiry before a refused start, which it would take for a failure.
+        Hundreds of starts may take longer than what is left of the old lease. No renewal is moved ahead of a `KillAll`,
+        which clears the deadlines. Expiry is checked before each other message, so that the agent hears of it before a
+        refused start, which it would take for a failure.
         """
         end = next((place for place, message in enumerate(messages) if type(message) is msg.KillAll), len(messages))
         for message in sorted(messages[:end], key=lambda message: type(message) is not Deadlines) + messages[end:]:
@@ -161,7 +170,7 @@ class Monitor:
             self.handle(message)
 
     def flush(self) -> None:
-        """Sends what there is to tell; ends are collected for a moment while every slot has its next command.
+        """Sends the queued messages. Exits are batched for a moment as long as every slot has its next command.
 
         Errors: OSError when the agent is gone.
         """
@@ -177,6 +186,7 @@ class Monitor:
         self._tell_now = False
 
     def _tell_exit(self, ended: ProcessExit) -> None:
+        """Adds an exit to the next batch. That of an outliving command is also kept until an agent releases it."""
         if ended.key in self.outliving:
             self._outliving_exits[ended.key] = ended
         if not self._exits:
@@ -199,7 +209,7 @@ class Monitor:
         return _LOOK_S if self.unattributed else 5.0
 
     def tick(self) -> None:
-        """Looks at the deadlines: the lease first, then grace times, limits, and what does not die."""
+        """Does the periodic work: enforces the lease first, then grace times and limits, and looks for orphans."""
         self._expire_if_due()
         now = boottime()
         if self._lifelines_due:
@@ -245,6 +255,7 @@ class Monitor:
     # ------------------------------------------------------------ commands, workers, and what else the agent starts
 
     def _spawn(self, request: SpawnRequest) -> None:
+        """Starts a process, or queues the command if its slot is busy or the host is suspended."""
         slot = request.slot
         if slot in self.running or (slot >= 0 and self.suspender.suspends_all):
             self.queues.setdefault(slot, deque()).append(request)
@@ -254,6 +265,7 @@ class Monitor:
             self._tell_now = True
 
     def _start(self, request: SpawnRequest, fd: int) -> None:
+        """Starts a process and watches it. A failure to start is reported to the agent as an exit."""
         out, err = ("" if path[:1] == ">" else path for path in request.outputs)
         process = SpawnedProcess(request.key, request.slot, (out, err))
         try:
@@ -308,7 +320,10 @@ class Monitor:
             self._tell_now = True
 
     def _adopt(self, key: int, pid: int, start: int) -> None:
-        """Takes a worker that a fork server started: it is a child of the monitor, whose key was not known so far."""
+        """Registers a forked worker under the agent's key. The double fork has made it a child of the monitor.
+
+        If the worker has already ended, its exit is reported at once: with the remembered status, or else as SIGKILL.
+        """
         worker = SpawnedProcess(key, -1, ("", ""))
         worker.started_at = time.time()
         now = process_tree.stat(pid)
@@ -333,7 +348,7 @@ class Monitor:
     # as the task's. It is killed when the task's main process ends, and only then is the end of the task told.
 
     def _exec(self, request: ExecRequest) -> None:
-        """Starts a process inside a task. How it ends, or that it does not start, is told as for tasks."""
+        """Starts an exec process inside a task. Its exit, or its failure to start, is reported as for tasks."""
         fds = [self.channel.received_fds.popleft() for _ in range(3 if request.terminal in ("", SENT_TERMINAL) else 0)]
         process = SpawnedProcess(request.key, -1, ("", ""))
         process.exec_task = request.task
@@ -374,6 +389,7 @@ class Monitor:
     # ------------------------------------------------------------ other messages
 
     def _kill(self, key: int, grace_s: float) -> None:
+        """Ends a process tree: by SIGTERM if there is a grace time, else by SIGKILL; a sandbox by its lifeline."""
         process = self.by_key.get(key)
         if process is None or process.kill_at is not None:
             return
@@ -438,7 +454,8 @@ class Monitor:
     def _answer(self, question: msg.Question) -> None:
         match question:
             case msg.Recall(executor, slot):
-                self._queue_exits()  # The agent takes all other commands of the slot but the last for ended.
+                # The agent assumes that all commands which are not recalled have ended, except the last.
+                self._queue_exits()
                 self.tell(msg.Recalled(executor, [request.key for request in self.queues.pop(slot, ())]))
             case msg.KillAll(number):
                 self._set(Deadlines())
@@ -453,6 +470,7 @@ class Monitor:
                 self.tell(msg.Pong(number))
 
     def _stop(self, reason: str, grace_s: float) -> None:
+        """Begins the orderly stop: sends SIGTERM to all processes, and waits for the grace time or the lease to end."""
         self.stopping = reason
         self.queues.clear()
         if self.by_key or self.unattributed:
@@ -483,7 +501,7 @@ class Monitor:
     # ------------------------------------------------------------ ends
 
     def reap(self) -> None:
-        """Collects every process that has ended, and what each leaves behind."""
+        """Reaps all ended children, except a main process whose task is still in its grace time, and then sweeps."""
         ended = False
         self._unreaped.clear()
         while (pid := process_tree.ended_child(without=self._unreaped)) is not None:
@@ -496,6 +514,10 @@ class Monitor:
             self.sweep()
 
     def _reap_child(self, pid: int) -> None:
+        """Reaps one ended child. For the main process of a task, it also kills the process group and checks the limits.
+
+        The status of an unknown child is remembered, since it may be a forked worker that the agent has yet to name.
+        """
         process = self.by_pid.pop(pid, None)
         if process is None:
             now = process_tree.stat(pid)
@@ -514,7 +536,7 @@ class Monitor:
         if process.slot >= 0:
             self._note_what_is_left(process)
         with contextlib.suppress(ProcessLookupError, PermissionError):  # of another user, by `sudo`
-            os.killpg(pid, signal.SIGKILL)  # the zombie holds the number of its group: this can reach no one else
+            os.killpg(pid, signal.SIGKILL)  # The unreaped zombie reserves the group's id, so this hits no stranger.
         peak_bytes = process.reap()
         if process.limit_watch is not None and process.status is not None:
             self.output.copy()  # The last output counts towards the task's limit too.
@@ -522,7 +544,7 @@ class Monitor:
             process.limit_watch.group.kill()
 
     def _note_what_is_left(self, command: SpawnedProcess) -> None:
-        """Looks at the processes that a command has left when it ended, before they are killed."""
+        """Notes the names of the processes that an ended command has left running, before they are killed."""
         orphans = self._children() - self.by_pid.keys() - self.unkillable.pids - {command.pid}
         if not orphans:
             command.ended_alone = not command.exec_processes
@@ -540,11 +562,11 @@ class Monitor:
         return children
 
     def sweep(self) -> None:
-        """Finds orphans, kills those whose task has ended, and tells the end of tasks of which nothing is left."""
+        """Attributes orphans, kills those whose task has ended, and reports the exit of tasks with no process left."""
         own = os.getpid()
         known = self._attribute_orphans()
         keep_until_s = time.monotonic() + _KEEPING_S
-        # What was started inside a task comes before the task: it was started later.
+        # Newest first, so that exec processes are finished before their task.
         for process in [process for process in reversed(self.by_key.values()) if process.status is not None]:
             process.orphans &= known
             for pid in process.orphans:
@@ -597,13 +619,14 @@ class Monitor:
             process_tree.send(pid, os.getpid(), signal.SIGKILL)
 
     def _finish(self, process: SpawnedProcess) -> None:
+        """Cleans up after a process tree that is gone, reports its exit, and starts the slot's next command."""
         del self.by_key[process.key]
         if process.slot == HELPER:
             return
         if process.key in self.sandbox_links:
             self.sandbox_links.pop(process.key).close()
             if process.status and not self.has_agent:
-                self.stopping = AGENT_DIED  # the process around it was killed: nobody vouches that its tasks are dead
+                self.stopping = AGENT_DIED  # The process around the sandbox was killed, so its tasks may still live.
         self.suspender.forget(process.key)
         image_problem, warning = self.slot_directories.leave_image(process)
         lost_output = self._finish_output(process)
@@ -626,7 +649,7 @@ class Monitor:
             self._tell_now = True
 
     def _finish_output(self, process: SpawnedProcess) -> LimitExceeded | None:
-        """Copies the rest of the output. If some is lost the task fails: its program saw no error."""
+        """Copies the rest of a task's output. Returns an error if some was lost, which the task could not notice."""
         self.output.finish(process.report_pipes, reusable=process.ended_alone)  # lost reports fail nothing
         errno = self.output.finish(process.pipes, reusable=process.ended_alone)
         if process.relay is not None and not errno:
@@ -647,6 +670,7 @@ class Monitor:
     # ------------------------------------------------------------ deadlines
 
     def _expire_if_due(self) -> None:
+        """Enforces the deadlines: kills single tasks at an early one, and everything at the last one."""
         now = boottime()
         if not 0 < self.due_s <= now:
             return
@@ -724,7 +748,9 @@ class Monitor:
     # ------------------------------------------------------------ between two agents
 
     def detach(self) -> None:
-        """Kills what cannot go on without the agent, which is gone."""
+        """Drops the channel to a dead agent, and kills all processes but outliving commands, linked sandboxes and
+        helpers.
+        """
         self.has_agent = False
         self.channel.close()
         self.queues.clear()
@@ -754,7 +780,10 @@ class Monitor:
         return outliving
 
     def attach(self, sock: socket.socket, lock_fd: int = -1) -> None:
-        """Goes on with a new agent. The monitor that has the lock tells it what it inherits (agent/inheritance.py)."""
+        """Continues with a new agent.
+
+        The outer monitor sends it the lock and all that it inherits (agent/inheritance.py).
+        """
         self.has_agent = True
         channel = self.channel = MonitorChannel(sock)
         if lock_fd >= 0:
@@ -785,7 +814,10 @@ def _limits_for_exec(task: SpawnedProcess, *, isolated: bool) -> Callable[[list[
 
 
 def say(text: str) -> None:
-    """Writes one line to the agent's log, unless it would have to wait: then nobody would hold the lease."""
+    """Writes one line to the agent's log.
+
+    The line is dropped if the write would block, since the lease must be enforced.
+    """
     with contextlib.suppress(OSError):
         if select.select((), (2,), (), 0)[1]:
             line = f"{time.strftime('%Y-%m-%dT%H:%M:%S')} WARNING depalma.monitor: {text}\n"

@@ -41,7 +41,7 @@ class ProgramResolver:
         self._resolved: dict[tuple[bytes, bytes], tuple[bytes, float]] = {}
 
     def forget(self) -> None:
-        """Forgets where programs were."""
+        """Clears the cache of program paths."""
         self._resolved.clear()
 
     def resolve(self, request: ProgramRequest, opened: list[int], messages: ChildMessages | None) -> Program:
@@ -75,7 +75,10 @@ class ProgramResolver:
         return Program(path, argv, request.environment, streams)
 
     def _find(self, name: bytes, path: bytes, cwd: str, messages: ChildMessages | None) -> bytes:
-        """Returns the file that a shell would run. Errors: SpawnError, MayHang."""
+        """Returns the file that a shell would run for `name`. Errors: SpawnError, MayHang.
+
+        Results are cached briefly, unless they depend on the working directory or lie among one attempt's packages.
+        """
         if b"/" in name:
             shown = os.fsdecode(name)
             self.mounts.check_program(shown if shown[0] == "/" else os.path.join(cwd or "/", shown))

@@ -36,6 +36,7 @@ def account_name(listing: str, user: str) -> str:
 
 
 def _account_of(user: str, agent_uid: int) -> pwd.struct_passwd:
+    """Returns the account for a user's tasks. It must be listed by root, and not be the system's or the agent's."""
     for path in (os.path.dirname(ACCOUNTS), ACCOUNTS):
         found = os.lstat(path)
         if found.st_uid != 0 or found.st_mode & 0o022:
@@ -53,7 +54,10 @@ def _account_of(user: str, agent_uid: int) -> pwd.struct_passwd:
 
 
 def _id_map(uids: tuple[int, int], gids: tuple[int, int]) -> int:
-    """Returns a user namespace that maps the agent's ids to the user's. Only a process can make one."""
+    """Returns the descriptor of a user namespace that maps the agent's ids to the user's.
+
+    Only a process can create a namespace, so a child does that and is then killed.
+    """
     child = os.fork()
     if child == 0:
         try:
@@ -71,6 +75,7 @@ def _id_map(uids: tuple[int, int], gids: tuple[int, int]) -> int:
 
 
 def _run(user: str, request: str) -> int:
+    """Runs the agent's request under the user's account, in new namespaces. Returns the helper's exit code."""
     agent_uid, agent_gid = int(os.environ["SUDO_UID"]), int(os.environ["SUDO_GID"])
     account = _account_of(user, agent_uid)
     name, uid, gid = account.pw_name, account.pw_uid, account.pw_gid

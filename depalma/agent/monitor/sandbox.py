@@ -62,6 +62,7 @@ def best_method() -> str:
 
 
 def _succeeds(work: Callable[[], None]) -> bool:
+    """Runs `work` in a forked child, so that it cannot change this process. Returns whether it raised nothing."""
     child = os.fork()
     if child == 0:
         try:
@@ -73,8 +74,10 @@ def _succeeds(work: Callable[[], None]) -> bool:
 
 
 def _answering(path: str) -> str:
-    """Returns a path or, if it hangs, the directory above its file system: not even a mount on top of that would
-    end."""
+    """Returns the path to hide: `path` if it answers in time, else the nearest local directory above it.
+
+    Mounting over a path on a dead file server would hang too. A forked child does the probe.
+    """
     reading, writing = os.pipe()
     child = os.fork()
     if child == 0:
@@ -131,7 +134,7 @@ def view_of(paths: list[tuple[str, str]], method: str) -> dict[str, str]:
 
 
 def _behind_hidden_links(paths: list[tuple[str, str]], view: dict[str, str]) -> dict[str, str]:
-    """Returns the paths that are to be seen, but lead through a link that is not: they need a mount of their own."""
+    """Returns the visible paths that lead through a link in a hidden directory. Each needs a mount of its own."""
     found = {}
     for path, access in paths:
         real = os.path.realpath(path)
@@ -151,7 +154,7 @@ def _above(path: str) -> list[str]:
 
 
 def _around(path: str, view: dict[str, str]) -> str:
-    """Returns what the directory of a path is in a view."""
+    """Returns the access that a path inherits from the nearest directory above it in a view."""
     return next((view[directory] for directory in reversed(_above(path)) if directory in view), SHARED)
 
 
@@ -183,6 +186,7 @@ def _confine(method: str, view: dict[str, str]) -> None:
 
 
 def _run(request: SandboxRequest) -> int:
+    """Builds the sandbox's view, and runs the user's monitor in it until the lifeline ends. Returns the exit code."""
     method = ACCOUNTS if request.own_account else os.environ[METHOD]
     paths = [(_answering(path), HIDDEN) if access == HIDDEN_AFAR else (path, access) for path, access in request.paths]
     view, environment = view_of(paths, method), request.environment

@@ -28,7 +28,7 @@ class SandboxLink:
         self.outliving: dict[int, tuple[Any, ...]] | None = None
 
     def read(self) -> None:
-        """Takes what the monitor inside has said."""
+        """Reads the confirmations, and the list of outliving commands, that the sandbox's monitor has sent."""
         with contextlib.suppress(EOFError):  # the end of the sandbox is seen as that of any process
             for name, value in self._channel.receive():
                 if name == "confirmed":
@@ -54,5 +54,4 @@ class SandboxLink:
         return near.detach()
 
     def close(self) -> None:
-        """Closes the channel."""
         self._channel.close()

@@ -1,5 +1,10 @@
 """Follows the processes of a command from a signal to their ends. Standard library only.
 
+So when a signal is sent, the watch notes each process with its role (`process_roles.py`), and afterwards collects the
+exit codes of those that decide whether the checkpoint is complete. The monitor is seldom their parent. It gets a code
+by reaping an orphan, from a pidfd, or from the zombie below a paused script (`script_pauses.py`). Only where all three
+fail does the parent's code stand in.
+
 After a signal, the exit code of the main process does not say whether the command has saved. A script dies of SIGTERM
 while its program saves, and `python train.py | tee log` exits with 0 although the program has crashed.
 """
@@ -65,7 +70,7 @@ class SaveWatch:
         return any(process.is_alive() for process in self._awaited)
 
     def note_reaped(self, pid: int, status: int) -> None:
-        """Takes the wait status of any child of the monitor."""
+        """Records the wait status of a child that the monitor has reaped, if it is a watched process."""
         if pid in self._processes:
             self._reaped.setdefault(pid, status)
 
@@ -81,11 +86,12 @@ class SaveWatch:
         return tuple(dict.fromkeys((one.name, self._code(one)) for one in innermost_first if self._decides(one)))
 
     def close(self) -> None:
-        """Gives the descriptors back."""
+        """Closes the pidfds."""
         while self._pidfds:
             os.close(self._pidfds.popitem()[1])
 
     def _decides(self, process: TaskProcess) -> bool:
+        """Returns whether the exit code of a process counts in judging if the checkpoint is complete."""
         if process.role is Role.READER:
             return self.is_of_ending_command  # Otherwise it has been given no time to finish.
         if process.role is Role.LAUNCHER or self._is_answered_for(process):
@@ -97,7 +103,7 @@ class SaveWatch:
         return process.role is Role.SAVER or self._reaped[self._main_pid] != 0
 
     def _is_answered_for(self, process: TaskProcess) -> bool:
-        """Returns whether a process above has handled the signal, and so speaks for this one by its own exit code."""
+        """Returns whether an ancestor has handled the signal, so that the ancestor's exit code counts instead."""
         is_ended_by_signal = process.role is not Role.SAVER or -self._code(process) in self._signals
         for above in process.ancestors():
             if above.role is Role.SAVER and (is_ended_by_signal or process.pid not in self._reaped):
@@ -109,6 +115,7 @@ class SaveWatch:
         return False
 
     def _was_interrupted(self, shell: TaskProcess) -> bool:
+        """Returns whether a shell died of a signal that was sent, or exited with 128 plus that signal's number."""
         code = self._code(shell)
         return -code in self._signals or code - _SHELL_SIGNAL_BASE in self._signals
 

@@ -96,6 +96,7 @@ class ScriptPauses:
 
 
 def _can_pause(script: TaskProcess, *, with_outer_scripts: bool = False) -> bool:
+    """Returns whether a script can be stopped with SIGSTOP without side effects on the processes around it."""
     # A parent such as `su` stops itself when its child stops.
     has_known_parents = all(above.role in (Role.SCRIPT, Role.LAUNCHER) for above in script.ancestors())
     # `timeout` makes a process group. If the script above such a group dies while a member is stopped, the kernel
@@ -104,6 +105,7 @@ def _can_pause(script: TaskProcess, *, with_outer_scripts: bool = False) -> bool
 
 
 def _awaited_by(script: TaskProcess, processes: list[TaskProcess]) -> list[TaskProcess]:
+    """Returns the processes of the save that must end before a paused script continues."""
     below = [one for one in processes if one.role is not Role.OTHER and script in one.ancestors()]
     # After `exec > >(tee log)`, the reader ends only when the script has ended.
     own_readers = process_roles.readers_of([script], below)

@@ -58,6 +58,7 @@ def find(pid: int, shell: str, number: int) -> Trap:
 
 
 def _bash_has_trap(pid: int, number: int) -> bool:
+    """Looks a signal up in the table of traps in the memory of a running Bash."""
     entry_point = dict(_AUXILIARY_VALUE.iter_unpack(process_tree.read(f"/proc/{pid}/auxv")))[_AT_ENTRY]
     traps = entry_point + _offset_from_entry_point(_read_local(pid, "exe", _MOST_EXECUTABLE_BYTES), _BASH_TRAPS)
     with open(f"/proc/{pid}/mem", "rb", buffering=0) as memory:
@@ -93,6 +94,7 @@ def _script_text(pid: int) -> str:
 
 
 def _names_trap(script: str, number: int) -> bool:
+    """Guesses from the text of a script whether it sets a trap for a signal."""
     name = signal.Signals(number).name.removeprefix("SIG")
     code = re.sub(r"(?m)(^|[ \t])#.*|\\\n", "", script)
     # The action is one word, whose quoted parts may span lines. `-` removes a trap. The bounds keep the search fast.

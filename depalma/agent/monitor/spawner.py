@@ -68,7 +68,7 @@ def marker(key: int) -> str:
 
 
 class _OwnPeak:
-    """The most memory that the monitor has had. The kernel begins to count for a child from there."""
+    """The monitor's own peak memory. A child's `ru_maxrss` starts from that value, so a lower peak means nothing."""
 
     def __init__(self) -> None:
         self._kib = 0
@@ -167,18 +167,18 @@ class SpawnedProcess:
             self.lifeline = -1
 
     def pids(self) -> list[int]:
-        """Returns every process of it, also dead ones that wait to be reaped."""
+        """Returns the ids of all processes of this tree, including orphans and zombies."""
         tops = [self.pid, *self.orphans]
         return [pid for top in tops for pid in (top, *(child for child, _ in process_tree.descendants(top)))]
 
     def settled_pids(self) -> list[int]:
-        """Returns its processes, without children that a worker has just forked: those may be joining a group."""
+        """Returns the process ids, without a worker's new children, which may be joining their own control group."""
         if self.slot >= 0:
             return self.pids()
         return [pid for pid in self.pids() if (now := process_tree.stat(pid)) and process_tree.age_s(now) > _SETTLED_S]
 
     def reap(self) -> int:
-        """Reaps its main process, which has ended. Returns the most memory that that had, in bytes."""
+        """Reaps the main process, which has ended, and notes its usage. Returns its peak memory in bytes."""
         doing = self.messages.doing(self.pid) if self.messages is not None else ""
         _, self.status, usage = os.wait4(self.pid, 0)
         self.ended_at = time.time()
@@ -188,7 +188,10 @@ class SpawnedProcess:
         return usage.ru_maxrss * 1024
 
     def start_failure(self) -> str:
-        """Returns why it did not become its program; empty if it did, or if `spawn` raised that. Call it once."""
+        """Returns why a forked child failed to execute its program; empty if it did not fail or was not forked.
+
+        Call it once, since it closes the child's messages.
+        """
         messages, self.messages = self.messages, None
         if messages is None:
             return ""
@@ -199,7 +202,7 @@ class SpawnedProcess:
             messages.close()
 
     def check_limits(self) -> None:
-        """Kills it if it uses more than it may."""
+        """Kills the process tree if it exceeds one of its limits, and notes the cause."""
         if self.limit_watch is None or self.cause is not None or self.status is not None:
             return
         self.cause = self.limit_watch.look(self.pids)
@@ -265,7 +268,7 @@ class SlotDirectories:
         return pair
 
     def scratch_of(self, slot: int, inputs: str = "") -> str:
-        """Returns the scratch directory of a slot, existing and empty; `inputs`: that directory, which it becomes."""
+        """Returns a slot's scratch directory. It is empty, unless the directory `inputs` is renamed to become it."""
         path = f"{self.scratch}/{slot}"
         if slot not in self._packages_ready:
             attempt_packages.renew(path, self.trash)
@@ -288,9 +291,9 @@ class SlotDirectories:
         return all(time.monotonic() < until_s for _ in process.keeping)
 
     def leave_image(self, process: SpawnedProcess) -> tuple[str, str]:
-        """Keeps or names what a command has written into its image, while its standard error is still open.
+        """Saves the files that a command has written into its image, and warns on its stderr of those that are lost.
 
-        It fails a command that its entry point has not run. Returns an error and a warning, each of which may be empty.
+        It also fails a command that its entry point has not run. Returns an error and a warning; each may be empty.
         """
         if not process.in_image or process.slot < 0:
             return "", ""
@@ -305,7 +308,7 @@ class SlotDirectories:
         return "", warning
 
     def finish(self, process: SpawnedProcess) -> str:
-        """Moves what a task wrote to its place, and prepares the slot for the next one. Returns what went wrong."""
+        """Moves a task's output and files out of its slot, for the next task. Returns an error message, or nothing."""
         try:
             if process.slot >= 0:
                 self._finish(process)
@@ -333,6 +336,7 @@ class SlotDirectories:
                 self._move_away(f"{self.scratch}/{slot}{ROOT_SUFFIX}")
 
     def _keep(self, slot: int, pair: list[int], sizes_bytes: list[int], output_paths: tuple[str, str]) -> None:
+        """Renames a slot's non-empty spools to the task's output files, shortened to the limit, and closes them."""
         try:
             for name, size_bytes, path in zip(("out", "err"), sizes_bytes, output_paths, strict=True):
                 if size_bytes > self.output_limit_bytes:
@@ -355,9 +359,9 @@ class SlotDirectories:
         return fd
 
     def _renew_scratch(self, slot: int, keep: str) -> None:
-        """Makes the scratch directory of a slot a new one; what is in it goes to `keep`, or to the trash."""
+        """Moves a slot's scratch directory to `keep`, or to the trash, unless it is empty and can be reused."""
         if slot in self._scratch_ready:
-            self._scratch_ready.discard(slot)  # whatever fails below: who gets it next looks at it first
+            self._scratch_ready.discard(slot)  # If the move fails, `scratch_of` tries again before the next task.
             if not self._move_away(f"{self.scratch}/{slot}", keep):
                 self._scratch_ready.add(slot)
 
@@ -445,7 +449,10 @@ class Spawner:
         return whole
 
     def _begin(self, process: SpawnedProcess, request: ProgramRequest, opened: list[int], *, pipes: bool) -> None:
-        """Starts the process. With `pipes`, it does not get its output files themselves (`output_pipes.py`)."""
+        """Starts a process by `posix_spawn`, or by a fork if that might hang.
+
+        With `pipes`, the process writes to pipes and not to its output files themselves (`output_pipes.py`).
+        """
         try:
             if submit_directory.SUBMIT_DIR_ID in request.environment:
                 request, process.in_submit_dir = self._with_directory(request, None)
@@ -459,6 +466,10 @@ class Spawner:
             self._fork(process, request, opened, pipes=pipes)
 
     def _fork(self, process: SpawnedProcess, request: ProgramRequest, opened: list[int], *, pipes: bool) -> None:
+        """Starts a process by a fork, which itself touches the paths that may hang.
+
+        Output files on such paths are written by a relay process, so that the monitor never blocks on them.
+        """
         streams = tuple(self._open_if_local(stream, request.cwd, opened) for stream in request.streams)
         request = request._replace(streams=streams)
         if request.limited is not None:  # the monitor itself has to make the control groups and watch the limits
@@ -478,7 +489,10 @@ class Spawner:
         process.pid, process.messages = fork_exec.fork(partial(self._resolve_in_child, request), given)
 
     def _with_directory(self, request: ProgramRequest, messages: ChildMessages | None) -> tuple[ProgramRequest, bool]:
-        """Returns the request with its directory, and whether its job was submitted there. Errors: MayHang."""
+        """Chooses between submit and scratch directory.
+
+        Returns the request, and whether the former won. Errors: MayHang.
+        """
         cwd, environment = submit_directory.choose(request.environment, request.cwd, self.resolver.mounts, messages)
         return request._replace(cwd=cwd, environment=environment), cwd != request.cwd
 
@@ -553,7 +567,7 @@ class Spawner:
 
 
 def fork_helper(work: Callable[[ChildMessages, list[int]], NoReturn], descriptors: list[int]) -> SpawnedProcess:
-    """Forks the monitor for work that may hang. It gets the new numbers of the descriptors. Errors: OSError."""
+    """Forks the monitor for work that may hang. `work` gets the new numbers of the descriptors. Errors: OSError."""
     helper = SpawnedProcess(next(_helper_keys), HELPER, ("", ""))
     helper.pid, messages = fork_exec.fork(work, descriptors)
     messages.close()

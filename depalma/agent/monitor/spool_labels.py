@@ -1,5 +1,8 @@
-"""Notes beside the spools of a slot whose they are: a user's monitor dies together with her tasks, and the agent has
-to keep their output (`agent/sandboxes/leftover_output.py`). Standard library only."""
+"""Labels the spools of each slot with the attempt that writes them. Standard library only.
+
+A user's monitor dies together with her tasks. The agent then needs the labels to keep their output
+(`agent/sandboxes/leftover_output.py`).
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,7 @@ class SpoolLabels:
         self._open: dict[int, int] = {}
 
     def write(self, slot: int, output_path: str) -> None:
-        """Labels a slot for the command whose output will be `…/JOB/TASK.ATTEMPT.out`. That runs without one too."""
+        """Labels a slot for the command whose output will be `…/JOB/TASK.ATTEMPT.out`. A failure is ignored."""
         label = "/".join(output_path.rpartition(".")[0].rsplit("/", 2)[1:])
         with contextlib.suppress(OSError):
             if slot not in self._open:

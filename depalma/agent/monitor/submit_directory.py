@@ -17,7 +17,10 @@ SUBMIT_DIR, SUBMIT_DIR_ID = b"DEPALMA_SUBMIT_DIR", b"DEPALMA_SUBMIT_DIR_ID"
 def choose(
     given: dict[bytes, bytes], scratch: str, mounts: Mounts, messages: ChildMessages | None
 ) -> tuple[str, dict[bytes, bytes]]:
-    """Returns the working directory, and the environment that names it. Errors: MayHang."""
+    """Returns the submit directory if it is shared and writable, else `scratch`, with the environment to match.
+
+    Errors: MayHang.
+    """
     environment = dict(given)
     directory, identity = os.fsdecode(environment.get(SUBMIT_DIR, b"")), environment.pop(SUBMIT_DIR_ID)
     mounts.check(directory)
@@ -31,7 +34,11 @@ def choose(
 
 
 def is_shared(directory: str, identity: bytes) -> bool:
-    """An equal path proves nothing, and disks made from one image have equal inodes: there it is older, though."""
+    """Returns whether a directory is the one that the client saw; `identity` is its `INODE:CTIME` there.
+
+    An equal path proves nothing, and disks cloned from one image have equal inodes too. Such a clone has an older
+    ctime, though.
+    """
     try:
         inode, changed_at = map(int, identity.split(b":"))
         fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)  # unlike `stat`, this asks Landlock and the NFS server

@@ -63,6 +63,10 @@ class TakeoverSocket:
                 os.close(fd)
 
     def _is_open_lock(self, fd: int) -> bool:
+        """Returns whether `fd` is the agent's lock file, open for writing.
+
+        That proves that the sender is no sandboxed task.
+        """
         is_writable = fcntl.fcntl(fd, fcntl.F_GETFL) & os.O_ACCMODE == os.O_RDWR
         return is_writable and os.path.sameopenfile(fd, self._lock_fd)
 

@@ -86,7 +86,7 @@ def shim(limits: TaskLimits, group: TaskGroup, argv: list[bytes]) -> list[bytes]
 
 
 def inside(group: TaskGroup, pairs: list[tuple[int, tuple[int, int]]], argv: list[bytes]) -> list[bytes]:
-    """Returns the same for given rlimits."""
+    """Returns the command line that runs `argv` in the group, with the given rlimits as (number, (soft, hard))."""
     letters = {resource.RLIMIT_NOFILE: ("n", 1), resource.RLIMIT_CPU: ("t", 1), resource.RLIMIT_DATA: ("d", 1024)}
     orders = []
     for number, (soft, hard) in pairs:
@@ -109,7 +109,7 @@ class LimitWatch:
         self._walked_bytes = 0
 
     def look(self, pids: Callable[[], list[int]]) -> LimitExceeded | None:
-        """Returns the limit that is exceeded now, if any; `pids` returns all processes of the task."""
+        """Returns the limit that the task exceeds now, if any; `pids` returns all processes of the task."""
         limits, group = self.limits, self.group
         if limits.output_bytes and self._written() > limits.output_bytes:
             return limits.exceeded("output_limit")
@@ -139,8 +139,10 @@ class LimitWatch:
         return None
 
     def at_end(self, status: int, peak_bytes: int) -> LimitExceeded | None:
-        """Returns the limit that ended it, if any, from how it ended; `peak_bytes`: the most memory that a process
-        had."""
+        """Returns the limit that an ended task has exceeded, if any.
+
+        `peak_bytes` is the peak memory of its main process.
+        """
         limits, group = self.limits, self.group
         number = os.WTERMSIG(status) if os.WIFSIGNALED(status) else 0
         if limits.cpu_s and number == signal.SIGXCPU:
@@ -165,6 +167,10 @@ class LimitWatch:
         return total
 
     def _scratch_look(self) -> LimitExceeded | None:
+        """Checks the scratch limit.
+
+        Each call continues the walk for a few entries, so a large directory delays nothing.
+        """
         if self._walk is None:
             self._walk, self._walked_bytes = _sizes(self._scratch, self._scratch + ROOT_SUFFIX), 0
         for _ in range(_ENTRIES):
@@ -214,7 +220,7 @@ def cpu_time_of(pid: int) -> float:
 
 
 def rlimits_of(pid: int) -> list[tuple[int, tuple[int, int]]]:
-    """Returns those of these rlimits that a process has and the calling one does not. Errors: OSError."""
+    """Returns the rlimits on files, CPU time and data in which `pid` differs from the caller. Errors: OSError."""
     numbers = resource.RLIMIT_NOFILE, resource.RLIMIT_CPU, resource.RLIMIT_DATA
     found = [(number, resource.prlimit(pid, number)) for number in numbers]
     return [(number, pair) for number, pair in found if pair != resource.getrlimit(number)]

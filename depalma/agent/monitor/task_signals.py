@@ -68,6 +68,7 @@ def send(task: SpawnedProcess, named: str) -> str:
 
 
 def _recipients(task: SpawnedProcess, processes: list[TaskProcess], target: str) -> list[TaskProcess]:
+    """Returns the processes that get a signal for the target `main`, `steps` or `all`, or for the default target."""
     if target == "main":
         if _TERMINAL_SERVER in process_tree.read(f"/proc/{task.pid}/cmdline"):
             return [process for process in processes if process.stat.ppid == task.pid]
@@ -87,6 +88,7 @@ def _send_each(processes: list[TaskProcess], number: int) -> None:
 
 
 def _watch_poller(task: SpawnedProcess, inner_pid: int) -> None:
+    """Watches the save of a process that is warned through `should_stop()`, which involves no signal."""
     processes, watch = process_roles.survey_poller(task.pids(), inner_pid), task.save_watch
     if watch is not None and watch.is_of_ending_command:
         processes = [process for process in processes if not watch.has_role(process)]
@@ -95,6 +97,7 @@ def _watch_poller(task: SpawnedProcess, inner_pid: int) -> None:
 
 
 def _watch(task: SpawnedProcess, processes: list[TaskProcess], number: int, awaited: list[TaskProcess]) -> None:
+    """Records a signal in the command's `SaveWatch`, so that the exit codes of its savers can be collected."""
     if task.slot < 0:
         return  # It is no command. A function tells by its answer that it has saved.
     if task.save_watch is None or not task.save_watch.is_of_ending_command:

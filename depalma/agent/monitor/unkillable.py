@@ -35,6 +35,7 @@ class UnkillableProcesses:
         return [process for process in late if self._give_up(process)]
 
     def _give_up(self, process: SpawnedProcess) -> bool:
+        """Counts a task as ended if all its remaining processes hang in the kernel for good. Returns whether it did."""
         pids = {pid for pid in process.pids() if pid != process.pid or process.status is None}
         if not pids or not all(process_tree.is_stuck(pid) for pid in pids):
             return False

@@ -94,7 +94,10 @@ class Watchdog:
         return Confirmation.read(self._confirmations).due_s(Deadlines(self._lease_until_s, issued_s=self._issued_s))
 
     def _kill_monitor_if_late(self) -> None:
-        """Ends all leases if the monitor does not keep one. It dies first, or it would report its tasks as failed."""
+        """Kills the monitor and all tasks if the monitor is late in confirming a deadline.
+
+        The monitor is killed first, or it would report its tasks as failed.
+        """
         from depalma.agent.monitor import process_tree
 
         self._receive(0.0)
@@ -115,8 +118,10 @@ class Watchdog:
                 self._until_s = self._lease_until_s = 0.0
 
     def _is_expired(self) -> bool:
+        """Returns whether the newest lease is over, and no later agent has taken over the directory."""
         self._receive(0.0)
-        if self._until_s == 0.0 or not _boottime() >= self._until_s:  # a NaN is not
+        # Written with `not`, so that NaN (an orderly end) never counts as expired.
+        if self._until_s == 0.0 or not _boottime() >= self._until_s:
             return False
         return self._agent_lives or not self._is_followed()
 
@@ -153,7 +158,7 @@ class Watchdog:
     # ------------------------------------------------------------ the lock that agent and monitor share
 
     def _lock(self) -> int:
-        """Returns the lock of the directory; -1 if another process has it. Without a directory nobody can have it."""
+        """Takes the directory's lock and returns its descriptor; -1 if it is held. A missing file is a success."""
         try:
             handle = os.open(os.path.join(self._root, "lock"), os.O_RDONLY | os.O_CLOEXEC)
         except FileNotFoundError:
@@ -183,7 +188,7 @@ def _boottime() -> float:
 
 
 def _first_line(handle: int) -> bytes:
-    """Returns the first line, and reads nothing beyond it."""
+    """Reads one line byte by byte, so that the binary messages behind it stay in the pipe."""
     line = b""
     while not line.endswith(b"\n"):
         byte = os.read(handle, 1)
@@ -200,7 +205,8 @@ def main() -> None:
     ctypes.CDLL(None).prctl(_PR_SET_NAME, b"task-watchdog", 0, 0, 0)
     where = json.loads(_first_line(0))
     sys.path.insert(0, where["package"])
-    import depalma.agent.monitor.process_tree  # noqa: F401  now: the files of the package may be replaced later
+    # Imported now, since an upgrade may replace the package's files later.
+    import depalma.agent.monitor.process_tree  # noqa: F401
 
     Watchdog(0, where["root"], where["agent"], where["confirmations"], where["patience_s"]).watch()
 

@@ -55,7 +55,7 @@ class Homes:
         return {user: home.other_bytes + sum(each.size_bytes for each in home.caches.values()) for user, home in homes}
 
     async def watch(self) -> None:
-        """Measures again and again, until it is cancelled."""
+        """Measures the homes periodically, until it is cancelled."""
         while True:
             began_s = time.monotonic()
             await self.measure()
@@ -77,6 +77,7 @@ class Homes:
                 yield Derived("", cache.size_bytes, cache.used_at, partial(self._evict, user, name))
 
     def _evict(self, user: str, name: str) -> bool:
+        """Moves one cache of a user to the trash, unless she has work on this host. Returns whether it was moved."""
         if self._is_in_use(user):
             return False
         try:
@@ -90,6 +91,7 @@ class Homes:
 
 
 def _measured(directory: Path) -> _Home:
+    """Walks a home directory, and returns the size and last use of each cache, and the size of the rest."""
     home = _Home()
     with contextlib.suppress(OSError):
         for entry in scratch_walk.files(str(directory), str(directory)):

@@ -49,7 +49,9 @@ class Sandboxes:
         self._file = file.absolute()
 
     def request(self, key: int, user: str) -> SpawnRequest:
-        """Returns what makes the agent's monitor start a user's sandbox."""
+        """Returns the request by which the agent's monitor starts a user's sandbox, with the paths that it shows and
+        hides.
+        """
         settings, own = self._config.settings, self._root / "people" / user
         trees, environments = self._root / "trees" / user, EnvironmentDirectory(self._root, user)
         images = ImageDirectory(self._root)
@@ -91,7 +93,7 @@ class Sandboxes:
         """Returns what stays hidden even inside a shared directory."""
         config = self._config
         found: list[Path | str] = [self._root, secrets_folder(self._file, config), contexts_directory()]
-        # the account's directory there comes with each login
+        # /run/user is hidden as a whole, since the account's directory there appears only at a login.
         found += ["~/.ssh", "~/.local/state/depalma", "/run/user"]
         found += [os.environ.get(name, "") for name in ("DEPALMA_TOKEN_FILE", "SSH_AUTH_SOCK", "XDG_RUNTIME_DIR")]
         found += [master.dir for master in config.masters] + [host.dir for host in config.hosts]
@@ -106,7 +108,7 @@ def is_local_cluster(config: ClusterConfig) -> bool:
 
 
 def _homes() -> list[str]:
-    """Returns the account's home directory: who can write there decides what the account runs next."""
+    """Returns the account's home. It is hidden, since whoever writes there can run code as the account."""
     try:
         return ["~", pwd.getpwuid(os.getuid()).pw_dir]
     except KeyError:

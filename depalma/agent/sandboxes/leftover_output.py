@@ -46,7 +46,10 @@ def _text_of(label: Path) -> str:
 
 
 def _keep(source: Path, between: Path, directory: Path, name: str, *, was_running: bool = False) -> None:
-    """The file is looked at half way, where no task can exchange it for a link any more."""
+    """Moves one output file out of a task's reach into `directory`, if it is a regular file with a valid name.
+
+    It is checked at the path `between`, where no task can swap it for a link after the check.
+    """
     with contextlib.suppress(OSError):
         move(str(source), str(between))
         found = between.lstat()

@@ -57,7 +57,10 @@ class _Sandbox:
 
 
 class _Slot:
-    """The commands of a slot run one after the other, so only one monitor at a time has any."""
+    """The commands of one slot.
+
+    They must run in turn, so those of another user are held back until all sent have ended.
+    """
 
     def __init__(self) -> None:
         self.user = ""
@@ -89,7 +92,10 @@ class MonitorRouter(MonitorLink):
         return any(sandbox.user == user for sandbox in self._by_name.values())
 
     def take_over(self, root: Path, lock_fd: int, output_limit_bytes: int, inheritance: Inheritance) -> None:
-        """Goes on with the sandboxes too. They get no new tasks: what they show is that of another release, maybe."""
+        """Takes over an earlier agent's monitor and its sandboxes.
+
+        Inherited sandboxes get no new tasks, since the paths that they show may be those of another release.
+        """
         super().take_over(root, lock_fd, output_limit_bytes, inheritance)
         self._keys = itertools.count(min(inheritance.sandboxes, default=_FIRST_KEY) - 1, -1)
         for key, sandbox_key, _, command in inheritance.commands:
@@ -132,6 +138,7 @@ class MonitorRouter(MonitorLink):
         self._send_to(self._place(message.key, user), message)
 
     def _ask_all(self, question: msg.Ping | msg.ListProcesses) -> None:
+        """Sends a question to the agent's monitor and to every busy sandbox; `_collect` merges the answers."""
         asked = [None, *(sandbox for sandbox in self._by_name.values() if sandbox.keys)]
         number = next(self._keys)  # The agent numbers the two kinds of questions separately.
         self._answers[number] = question, dict.fromkeys(asked)
@@ -139,6 +146,7 @@ class MonitorRouter(MonitorLink):
             self._send_to(sandbox, question._replace(number=number))
 
     def _tell_sandboxes(self, message: msg.ToMonitor) -> None:
+        """Passes a host-wide message on to the sandboxes, and remembers the settings that a later sandbox will need."""
         sandboxes = list(self._by_name.values())
         match message:
             case msg.Environment(number, _):
@@ -151,7 +159,8 @@ class MonitorRouter(MonitorLink):
             case msg.Lower(False):
                 self._standing.discard(msg.Lower(True))
             case Deadlines():
-                # The last deadline is held outside, where no task reaches. Those before it have to be kept inside.
+                # The outer monitor enforces the last deadline, out of the reach of tasks. A sandbox gets only the
+                # earlier ones.
                 message = message._replace(longest_s=math.inf) if message.longest_s else Deadlines(math.inf)
                 if message == self._lease:
                     return
@@ -178,6 +187,7 @@ class MonitorRouter(MonitorLink):
             sandbox.connection.send(message, *fds)
 
     def _send_held(self, slot: _Slot) -> None:
+        """Sends a slot's held commands, as long as they go to the monitor that has its unfinished ones."""
         while slot.held and (not slot.sent or slot.held[0].user == slot.user):
             message = slot.held.popleft()
             slot.user = message.user
@@ -189,16 +199,18 @@ class MonitorRouter(MonitorLink):
         self._send_to(self._place(message.key, message.user, message.environment), message, *fds)
 
     def _exec(self, request: ExecRequest, fds: tuple[int, ...]) -> None:
-        if request.terminal:  # a sandbox has other terminals
+        """Sends an exec request to the sandbox of its task, with descriptors that are usable inside."""
+        if request.terminal:  # The terminal's path is not valid in a sandbox, which has its own /dev/pts.
             fds = tuple(os.open(request.terminal, os.O_RDWR | os.O_NOCTTY) for _ in range(3))
             request = request._replace(terminal=SENT_TERMINAL)
         else:
             for fd in fds:
-                os.fchmod(fd, 0o666)  # or another account could not open /dev/stdout; a pipe has no other name
+                os.fchmod(fd, 0o666)  # Lets another account reopen /dev/stdout. Nobody else can reach the pipe.
         sandbox = self._place(request.key, self._by_key[request.task].name, request.environment)
         self._send_to(sandbox, request, *fds)
 
     def _recall(self, executor: int, number: int) -> None:
+        """Takes back a slot's held commands, and asks its monitor for those that are queued there."""
         slot = self._slots[number]
         self._recalled.setdefault(executor, []).extend(message.key for message in slot.held)
         slot.held.clear()
@@ -208,7 +220,7 @@ class MonitorRouter(MonitorLink):
         self._send_to(sandbox, msg.Recall(executor, number))
 
     def flush(self) -> None:
-        """Sends what is queued."""
+        """Sends the queued messages of all monitors."""
         super().flush()
         for sandbox in list(self._by_name.values()):
             sandbox.connection.flush()
@@ -216,7 +228,10 @@ class MonitorRouter(MonitorLink):
     # ------------------------------------------------------------ sandboxes
 
     def _place(self, key: int, user: str, environment: int | None = None) -> _Sandbox | None:
-        """Returns the sandbox for a new process, which knows its environment then; None without a user."""
+        """Assigns a new process to its user's sandbox, starting that if necessary. Returns None without a user.
+
+        The sandbox is sent the process's environment if it does not have it yet.
+        """
         if not user:
             return None
         sandbox = self._by_key[key] = self._by_name.get(user) or self._open(user)
@@ -228,6 +243,9 @@ class MonitorRouter(MonitorLink):
         return sandbox
 
     def _open(self, user: str) -> _Sandbox:
+        """Starts a user's sandbox, links its monitor to the outer one, and sends it the lease and the host-wide
+        settings.
+        """
         sandbox = _Sandbox(user, next(self._keys))
         near, far = socket.socketpair()
         self._add(sandbox, near)
@@ -245,8 +263,11 @@ class MonitorRouter(MonitorLink):
         sandbox.connection = MonitorConnection(MonitorChannel(sock), on_messages, on_end)
 
     def _check(self, sandbox: _Sandbox) -> None:
+        """Counts a routine ping, and kills a sandbox whose monitor is silent or that has been idle for long."""
         sandbox.silent_pings += 1
-        if boottime() < self._lease.until_s:  # during an outage it may keep a command whose files wait for their upload
+        # Idle time counts only within the lease. During an outage, the sandbox may keep a command whose files wait for
+        # their upload.
+        if boottime() < self._lease.until_s:
             sandbox.idle_pings += not sandbox.keys
         if sandbox.silent_pings == _SILENT_PINGS:
             log.error("the monitor of %s does not answer: it is killed", sandbox.user)
@@ -261,12 +282,12 @@ class MonitorRouter(MonitorLink):
         super().flush()
 
     def _ended(self, sandbox: _Sandbox, end: ProcessExit) -> None:
-        """Answers for a sandbox that is gone whatever it owes."""
+        """Handles the exit of a sandbox: makes up the exits of its processes, and the answers that its monitor owes."""
         sandbox.connection.drain()
         if self._by_key.pop(sandbox.key, None) is None:
             return
         if sandbox.ready and end.status and sandbox.keys:
-            # Nobody vouches that its tasks are dead, so none is reported: that would let it run again.
+            # The sandbox's tasks may still live. Reporting their end would let them run twice.
             self._deliver([msg.SandboxLost(f"the sandbox of {sandbox.user} was killed")])
             return
         if self._by_name.get(sandbox.name) is sandbox:
@@ -305,6 +326,7 @@ class MonitorRouter(MonitorLink):
     # ------------------------------------------------------------ from the monitors
 
     def _receive(self, sandbox: _Sandbox | None, messages: list[msg.FromMonitor]) -> None:
+        """Handles the messages of one monitor; `sandbox` is None for the agent's own."""
         for message in messages:
             match message:
                 case msg.Exits(ends):
@@ -316,6 +338,7 @@ class MonitorRouter(MonitorLink):
                     self._deliver([msg.Recalled(executor, keys + self._recalled.pop(executor, []))])
                 case msg.Pong(number) | msg.ProcessList(number) if number in self._answers:
                     self._collect(sandbox, number, message.pids_by_key if isinstance(message, msg.ProcessList) else [])
+                # Any other message only shows that the sandbox's monitor is alive.
                 case _ if sandbox is not None:
                     sandbox.ready, sandbox.silent_pings = True, 0
                 case _:
@@ -324,6 +347,7 @@ class MonitorRouter(MonitorLink):
             asyncio.get_running_loop().call_soon(self.flush)
 
     def _exits(self, sandbox: _Sandbox | None, ends: list[ProcessExit]) -> None:
+        """Passes exits on to the agent. A sandbox is believed only about its own processes."""
         if sandbox is not None:
             ends = [_explained(end) for end in ends if end.key in sandbox.keys]
         self._release(sandbox, [end.key for end in ends])
@@ -343,6 +367,7 @@ class MonitorRouter(MonitorLink):
                 self._send_held(slot)
 
     def _collect(self, sandbox: _Sandbox | None, number: int, answer: list[Any]) -> None:
+        """Records one monitor's answer to `_ask_all`. After the last one, the agent gets a single merged answer."""
         asked, answers = self._answers[number]
         answers[sandbox] = answer
         if None in answers.values():
@@ -365,8 +390,9 @@ def _explained(end: ProcessExit) -> ProcessExit:
 
 
 def _outer_pids(sandbox: int) -> dict[int, int]:
-    """Returns the ids of the processes below that of a sandbox, by the ids that they have inside it."""
-    pids = [pid for pid, _ in process_tree.descendants(sandbox)]  # now: the monitor outside may have answered first
+    """Maps the process ids inside a sandbox to those that the agent sees; `sandbox` is the id of its outer process."""
+    # Listed here, since the outer monitor's answer may be older than the sandbox's.
+    pids = [pid for pid, _ in process_tree.descendants(sandbox)]
     level = len(process_tree.namespace_pids(os.getpid()))
     found = {pid: pid for pid in pids}  # without a process namespace they are the same
     for pid in pids:

@@ -51,13 +51,13 @@ class TaskDirectory:
         return f"{self.path}/blobs/cache/{digest}"
 
     def hand_over(self, attempt: LocalAttempt) -> None:
-        """Brings here the input files, code and data of an attempt. Errors: OSError."""
+        """Makes the input files, code and data of an attempt available to its tasks. Errors: OSError."""
 
     def collect(self, ref: AttemptRef, result_digest: str, *, wrote: bool, left_files: bool = False) -> None:
         """Moves the result, output and output files of an ended attempt to their places in the agent's directory."""
 
     def collect_slot(self, slot: str) -> None:
-        """Does the same with the spools and the scratch directory of a worker that is gone."""
+        """Moves the spools and the scratch directory of a dead worker to their places in the agent's directory."""
 
 
 class UserDirectory(TaskDirectory):
@@ -125,7 +125,10 @@ class UserDirectory(TaskDirectory):
         self._move_out(f"{self._parts[part]}/{name}", f"{self._root}/{part}/{name}", is_wanted)
 
     def _move_out(self, source: str, target: str, is_wanted: Callable[[int], bool]) -> None:
-        """Moves a file or directory out. It is looked at half way, where no task can exchange it any more."""
+        """Moves a file or directory out of the tasks' reach to `target`, or to the trash if it has the wrong type.
+
+        The type is checked at an intermediate path, where no task can swap the file for a link after the check.
+        """
         between = f"{self._own}/taken"
         try:
             move(source, between)
@@ -143,7 +146,7 @@ class UserDirectory(TaskDirectory):
             move(path, f"{self._root}/trash/user.{next(_numbers)}")
 
     def sweep(self, live: set[AttemptRef]) -> None:
-        """Hands to the agent's trash what none of these attempts needs, and the blobs that were evicted."""
+        """Moves to the agent's trash the files that no `live` attempt needs, and the links to evicted blobs."""
         for ended in self._jobs - {job for job, _, _ in live}:
             self._jobs.remove(ended)
             with contextlib.suppress(OSError):
@@ -161,7 +164,7 @@ class UserDirectory(TaskDirectory):
                     self._discard(f"{self.given}/blobs/{digest}")
 
     def remove(self) -> bool:
-        """Removes all but their home. Returns whether it could."""
+        """Moves the user's directories to the trash, except the home. Returns whether that worked."""
         self._discard(self.path)
         if os.path.lexists(self.path):
             return False

@@ -1,5 +1,10 @@
 """The state in which every task finds a warm worker: that of a new process that has imported some modules.
 
+Tasks share a process, so one could leave patched modules, variables or threads to the next. A fork for each task would
+prevent that, but costs a hundred times as much as a short task. Intercepting changes by patching the interpreter broke
+with new versions of Python (docs/adr/0040). So the worker compares itself with a baseline: on a time budget within a
+job, and completely before a task of another job.
+
 After a task, whatever can be put back is put back. Any other change makes the worker *tainted*, and it ends. What an
 import does (a variable, a handler, a thread) joins the baseline: the module is not imported again, and relies on it.
 
@@ -72,21 +77,27 @@ class Baseline:
         self._tainted: str | None = None  #: found during an import, while the task still ran
 
     def end_task(self, took_s: float) -> str | None:
-        """Ends what a task has left running, and puts back what its answer depends on."""
+        """Cleans up before a task is answered: restores settings, and kills child processes.
+
+        Returns what has tainted the worker, or None.
+        """
         self._tasks_of_job += 1
         try:
             self._skipped_checks = self._may_skip_checks(took_s)
             setting = None if self._skipped_checks else self._settings.put_back()
             children = self._kill_children()
             faulthandler.cancel_dump_traceback_later()
-            self._user_globals.clear_caches()  # What these two let go of may close its files, or print.
+            self._user_globals.clear_caches()  # Objects that the next two calls free may still flush files or print.
             script_classes.put_back()
             return setting or children or self._tainted or self._threads_left()
         except BaseException as error:  # The task may have broken anything, and its signal handlers may still raise.
             return _broken_by(error)
 
     def restore(self) -> str | None:
-        """Cleans up the rest once the task is answered, as far as the next task of the same job needs it."""
+        """Finishes the clean-up after a task's answer, as far as the next task of the same job needs it.
+
+        Returns what has tainted the worker, or None.
+        """
         try:
             self._generators.renew()
             change = None
@@ -100,7 +111,7 @@ class Baseline:
             return _broken_by(error)
 
     def end_job(self) -> str | None:
-        """Makes up for the checks that were skipped, so that no job sees what another one has changed."""
+        """Runs the checks that were skipped, so that no job sees another's changes. Returns the taint, or None."""
         self._tasks_of_job = 0
         if not (self._skipped_checks or self._user_globals.skipped_large):
             return None
@@ -123,17 +134,20 @@ class Baseline:
         self._settings.accept_since(before)
 
     def _may_skip_checks(self, took_s: float) -> bool:
+        """Returns whether to skip the full checks: after most very short tasks, if a quick look finds no change."""
         is_due = self._tasks_of_job <= _ALWAYS_CHECKED_TASKS or self._tasks_of_job % _SHORT_IN_A_ROW == 0
         if is_due or took_s > _SHORT_S:
             return False
         return self._settings.seem_clean() and self._environment.seems_clean()
 
     def _files_leaked(self) -> str | None:
+        """Detects a leak of file descriptors, by how far the lowest free one has risen."""
         if _free_descriptor() > self._descriptor + _SPARE_DESCRIPTORS:
             return "the number of open files"
         return None
 
     def _check_libraries_if_due(self) -> str | None:
+        """Returns a patched global of a library, if any. After a job's first tasks, this runs on a time budget."""
         if self._tasks_of_job <= _ALWAYS_CHECKED_TASKS:
             return self._libraries.patched()
         if self._budget.has_time():
@@ -143,6 +157,7 @@ class Baseline:
         return None
 
     def _kill_children(self) -> str | None:
+        """Kills all descendants if the set of children has changed. Returns a taint if a module may miss them."""
         if _children() == self._children:
             return None
         process_tree.kill_descendants()
@@ -152,6 +167,7 @@ class Baseline:
         return None
 
     def _threads_left(self) -> str | None:
+        """Waits a moment for the threads that a task has started. Returns a taint if any remains."""
         if _thread._count() != self._threads:
             until_s = time.monotonic() + _THREADS_END_S
             while _thread._count() > self._threads:
@@ -183,6 +199,10 @@ class Baseline:
                     self._on_import()
 
     def _accept_import(self, before: _BeforeImport, variables: set[str], failed_module: str | None) -> None:
+        """Adds the effects of an import to the baseline, or taints the worker if the import depended on the task.
+
+        `variables` are the environment variables that the import has used.
+        """
         user_modules = self._libraries.accept(without=failed_module)
 
         # A module that read the state of this task at import would leak it into the next task.
@@ -198,7 +218,7 @@ class Baseline:
 
         if user_modules or self._user_globals.changed(complete=True):
             self._user_globals = ObjectBaseline(self._libraries.of_users)
-            self._libraries.accept(without=failed_module)  # The snapshot pickles objects, which may import more.
+            self._libraries.accept(without=failed_module)  # The baseline pickles objects, which may import more.
         self._threads += _thread._count() - before.threads
         self._children |= _children() - before.children
         self._environment.accept_since(before.variables)
@@ -207,7 +227,7 @@ class Baseline:
 
     @contextmanager
     def _tainted_on_error(self) -> Iterator[None]:
-        """No import of a task must fail because the worker could not inspect the process."""
+        """Turns an error of the block into a taint, so that a failed inspection never fails a task's import."""
         try:
             yield
         except Exception as error:

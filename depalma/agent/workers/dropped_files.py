@@ -20,7 +20,10 @@ _LONGEST_TICK_MS = 10
 
 
 def _await_tick() -> None:
-    """Returns when new files get later times than those so far, or soon if the clock was set back."""
+    """Waits for the next tick of the file clock, so that new files get later times than all existing ones.
+
+    The wait is bounded, in case the clock was set back.
+    """
     now_ns = time_ns()
     for _ in range(2 * _LONGEST_TICK_MS):
         if clock_gettime_ns(_CLOCK_OF_FILES) > now_ns:
@@ -38,7 +41,7 @@ class DroppedFiles:
         self._has_warned = self._has_warned_job = False
 
     def begin_job(self) -> None:
-        """Takes all files so far for those of earlier jobs."""
+        """Starts a new job. Files written before this call are not blamed on it."""
         if self._has_warned_job:
             _await_tick()
         self._job_began_ns, self._has_warned_job = clock_gettime_ns(_CLOCK_OF_FILES), False

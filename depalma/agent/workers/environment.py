@@ -53,7 +53,10 @@ class Environment:
             self._clean[name] = name + b"=" + value
 
     def replace(self, old: Mapping[str, str], new: Mapping[str, str]) -> None:
-        """Sets variables in the place of those that were set before. Errors: ValueError, OSError."""
+        """Replaces the variables `old` by `new`. Those only in `old` get their inherited value back.
+
+        Errors: ValueError, OSError.
+        """
         for gone in map(os.fsencode, old.keys() - new.keys()):
             self.set(gone, self._inherited.get(gone))
         for name, value in new.items():
@@ -65,7 +68,7 @@ class Environment:
         return [os.fsdecode(name) for name in _differing(entries, self._clean)]
 
     def accept_since(self, before: Entries) -> None:
-        """Takes what has changed since `before` as clean."""
+        """Adds the variables that have changed since `before` to the clean state."""
         now = current_entries()
         for name in _differing(now, before):
             self.set(name, _value(now, name))
@@ -75,7 +78,7 @@ class Environment:
         return not self._was_put_back and len(environb) == len(self._clean)
 
     def put_back(self) -> None:
-        """Undoes what a task has set."""
+        """Restores the clean variables after a task, including those changed through `os.putenv` or native code."""
         if _entry_list() == list(self._clean.values()):
             return
         self._was_put_back = True
@@ -104,7 +107,7 @@ def _value(entries: Entries, name: bytes) -> bytes | None:
 
 
 class _ObservedEnviron(type(environ)):  # type: ignore[misc]
-    """The class of `os.environ` while a module is imported. ADR 0040 says why nothing milder will do."""
+    """The class of `os.environ` during an import, which records the names used. Python has no audit event for that."""
 
     used: set[str]
     listed: dict[str, str]

@@ -36,9 +36,9 @@ def newest_module() -> str:
 
 
 def new_modules(since: str) -> list[tuple[str, str]]:
-    """Returns the modules imported after this one that can be imported by name, each with its file.
+    """Returns the name and file of each module that was imported after the module `since`.
 
-    Older ones are not touched, see `after_fork`.
+    Older modules are not touched, since changing their reference counts would copy pages in a forked process.
     """
     found = []
     for name in list(itertools.takewhile(lambda name: name != since, reversed(sys.modules))):

@@ -70,6 +70,10 @@ class ForkServer:
         self.sock.send(marshal.dumps(message))
 
     def _fork(self, number: int, key: int, fd: int) -> None:
+        """Forks a worker on the socket `fd`, and tells the agent its process id and start time.
+
+        The middle process of a double fork exits at once, so that the worker becomes a child of the monitor.
+        """
         reading, writing = os.pipe()
         # The worker begins once the agent was told: if this process dies before that, another worker takes its place.
         told, tell = os.pipe()
@@ -94,6 +98,7 @@ class ForkServer:
         os.close(tell)
 
     def _become_worker(self, number: int, key: int, fd: int, writing: int, told: int) -> None:
+        """Runs in the new worker: tells the fork server its id, waits until the agent knows it, and serves."""
         try:
             os.setsid()
             # The session exists before anybody knows the process, and its start time is known however soon it dies.
@@ -115,7 +120,7 @@ class ForkServer:
 
 
 def main() -> None:
-    """Entry, see the module."""
+    """Entry: `forkserver.py DIRECTORY CODE_DIR OUTPUT_LIMIT_BYTES RESULT_LIMIT_BYTES`."""
     root, code_dir, output_bytes, result_bytes = sys.argv[1:5]
     prepare(code_dir)
     sock = socket.socket(fileno=3)

@@ -93,6 +93,7 @@ class ForkServerClients:
         self._imports: dict[WorkerKey, _Imports] = {}
 
     def _imports_of(self, key: WorkerKey) -> _Imports:
+        """Returns the record of what workers of a key had to import. Records are kept in an LRU cache."""
         if key.kept is not None:
             return _Imports()  # A kept worker is never forked.
         if key.code_index:
@@ -118,13 +119,14 @@ class ForkServerClients:
         self._repeat(handle)
 
     def _repeat(self, handle: WorkerHandle) -> None:
-        """Tells the monitor, which did not know the worker so far, what it is to do with it."""
+        """Repeats the orders to suspend or kill a worker that were sent before the monitor knew the worker."""
         for reason in sorted(handle.suspended):
             self._link.send(msg.Suspend(handle.key, reason))
         if handle.stopped:
             self._link.send(msg.Kill(handle.key, 0.0))
 
     def _ask(self, server: ForkServerClient, handle: WorkerHandle) -> bool:
+        """Asks a fork server to fork a worker, with a timeout. Returns whether the request could be sent."""
         if server.postponed is not None:
             self._teach(server)
         rights = [(socket.SOL_SOCKET, socket.SCM_RIGHTS, array.array("i", [handle.far.fileno()]))]
@@ -139,6 +141,7 @@ class ForkServerClients:
         return True
 
     def _give_up(self, server: ForkServerClient, number: int) -> None:
+        """Kills a fork server that has not forked the worker in time. `ended` then starts the worker directly."""
         if number in server.asked and self._by_key.get(server.worker_key) is server:
             log.warning("a worker of code index %d could not be forked in time", server.worker_key.code_index)
             self._link.send(msg.Kill(server.key, 0.0))
@@ -161,7 +164,7 @@ class ForkServerClients:
         self._link.send(msg.Kill(server.key, 0.0))
 
     def learn(self, key: WorkerKey, libraries: Iterable[str], own: Iterable[str]) -> None:
-        """Notes what a worker had to import."""
+        """Notes the modules that a worker had to import, so that its fork server imports them for later workers."""
         imports = self._imports_of(key)
         for known, names in ((imports.libraries, libraries), (imports.own.setdefault(key.code_index, {}), own)):
             for name in names:
@@ -172,6 +175,7 @@ class ForkServerClients:
             self._teach_unless_busy(server)
 
     def _teach_unless_busy(self, server: ForkServerClient) -> None:
+        """Has a fork server import the learnt modules, or retries later if that would take CPU time from tasks."""
         server.postponed = None
         if self._are_cores_busy():
             server.postponed = asyncio.get_running_loop().call_later(_BUSY_S, self._teach_unless_busy, server)
@@ -183,6 +187,7 @@ class ForkServerClients:
         return self._imports_of(key.of_fork_server).unforkable
 
     def _teach(self, server: ForkServerClient) -> None:
+        """Sends a fork server the modules that workers have needed and that it has not been told to import yet."""
         imports = self._imports_of(server.worker_key)
         known = [*imports.libraries, *imports.own.get(server.worker_key.code_index, ())]
         names = [name for name in known if name not in server.taught]
@@ -247,7 +252,7 @@ class ForkServerClients:
             imports.own.pop(server.worker_key.code_index, None)
         elif server in self._ending:
             self._ending.remove(server)
-        self._readable(server)  # the workers that it has answered for are there
+        self._readable(server)  # Workers that it forked before its end must not be started again.
         self._close(server)
         owed, server.asked = server.asked, {}
         for handle in owed.values():
@@ -269,7 +274,7 @@ class ForkServerClients:
 
 
 def _message(server: ForkServerClient, data: bytes) -> tuple[Any, ...] | None:
-    """Returns the message of a fork server; None if it is none: a module in it must have written to its socket."""
+    """Decodes a fork server's message. Returns None if it is invalid, as when a module has written to the socket."""
     try:
         message: tuple[Any, ...] = marshal.loads(data)
     except (ValueError, EOFError, TypeError):

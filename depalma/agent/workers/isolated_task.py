@@ -57,7 +57,7 @@ class IsolatedTasks:
     def run(
         self, work: Callable[[], Outcome], numbers: tuple[Any, ...], scratch: str, outputs: tuple[str, ...]
     ) -> Outcome:
-        """Returns what `work` returned in a process of its own, or how that ended."""
+        """Runs `work` in a forked process under the limits `numbers`. Returns its outcome, or how the process died."""
         limits = TaskLimits(*numbers)
         self._count += 1
         files = [(path, 0) for path in outputs]
@@ -82,6 +82,7 @@ class IsolatedTasks:
             signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
     def _attend(self, pid: int, reading: int, watch: LimitWatch) -> Outcome:
+        """Waits for a task's process, reading its answer and enforcing its limits meanwhile. Returns the outcome."""
         handle = process_tree.open_pidfd(pid)
         os.set_blocking(reading, False)
         data = bytearray()
@@ -157,7 +158,7 @@ def _become(work: Callable[[], Outcome], limits: TaskLimits, watch: LimitWatch, 
 
 
 def _drain(fd: int, data: bytearray) -> bool:
-    """Reads what there is. Returns whether more may come."""
+    """Appends what a non-blocking pipe holds to `data`. Returns False at its end of file."""
     with contextlib.suppress(BlockingIOError):
         while len(data) < _RECORD_BYTES:
             part = os.read(fd, 65536)
@@ -168,7 +169,7 @@ def _drain(fd: int, data: bytearray) -> bool:
 
 
 def _decoded(data: bytearray) -> tuple[tuple[Any, ...], list[tuple[str, str]]] | None:
-    """Returns the record and the modules, if they are whole."""
+    """Decodes the outcome and the imported modules that a task's process has sent; None if they are incomplete."""
     if len(data) < _HEAD.size:
         return None
     (size,) = _HEAD.unpack_from(data)

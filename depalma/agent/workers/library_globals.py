@@ -48,7 +48,7 @@ def _is_bound_by_import(namespace: dict[Any, Any], name: Any, before: Any) -> bo
 
 
 def _are_equal(one: object, other: object) -> bool:
-    """Compares containers. That is quick, since only values that were replaced are asked whether they are equal."""
+    """Compares two containers; an error counts as a difference. Identical items are skipped, so this is quick."""
     try:
         return one == other
     except Exception:  # An array refuses to answer, for example.
@@ -66,7 +66,7 @@ class LibraryGlobals:
         self._values: list[object] = []  #: those of all copies, in one list
 
     def accept(self, without: str | None = None) -> list[str]:
-        """Takes everything as it is now as clean, and returns the names of the user's modules that are new.
+        """Makes the current globals of all modules the clean state, and returns the names of new modules of the user.
 
         `without` is a module whose import has failed, and which is about to be removed from `sys.modules`.
         """

@@ -97,7 +97,7 @@ class _Contents:
         self._contents = self._read()
 
     def _visit(self, value: Any) -> Iterable[object]:
-        """Notes how changes of a value are seen, and returns what it holds."""
+        """Registers a value for later comparison, and returns the objects that it refers to."""
         kind = type(value)
         if issubclass(kind, (dict, list, set, deque, tuple)):
             return self._visit_container(value)
@@ -110,6 +110,7 @@ class _Contents:
         return (vars(value),) if kind is _thread._local else self._visit_object(value, kind)
 
     def _visit_object(self, value: Any, kind: type) -> Iterable[object]:
+        """Registers an object that is no container, function or class. Returns the objects to visit next."""
         if kind is _CACHED:
             if _is_users(value):
                 self.caches.append(value)
@@ -128,6 +129,7 @@ class _Contents:
         return ()
 
     def _visit_library_object(self, value: object) -> None:
+        """Registers a library's object by the checksum of its pickle, if it pickles to the same bytes twice."""
         most_bytes = self._left * _BYTES_AN_ITEM
         reader = partial(_pickle_checksum, value, most_bytes)
         size_bytes, checksum = reader()
@@ -138,6 +140,7 @@ class _Contents:
             self._readers.append(reader)
 
     def _visit_container(self, value: Any) -> Iterable[object]:
+        """Registers a container and returns its items. Of one that exceeds the budget, only the length is compared."""
         base: Any = next(base for base in (dict, list, set, deque, tuple) if issubclass(type(value), base))
         length = partial(base.__len__, value)
         if length() > self._left:
@@ -153,6 +156,7 @@ class _Contents:
         return gc.get_referents(value)
 
     def _visit_buffer(self, value: Any) -> None:
+        """Registers an array by a copy or, if it is large, a checksum. One that exceeds the budget is left out."""
         items = getattr(value, "nbytes", sys.getsizeof(value)) // _BYTES_AN_ITEM
         if items <= self._left:
             self._left -= items
@@ -165,7 +169,7 @@ class _Contents:
         return [*gc.get_referents(*self._holders), *map(call, self._readers)]
 
     def changed(self) -> str | None:
-        """Returns in words something that has changed, if anything has."""
+        """Describes one change since the copies were made; None if there is none."""
         try:
             if self._contents != self._read():
                 return "the contents of a global"
@@ -195,7 +199,7 @@ def _checksum(buffer: Any, before: int = 0) -> int:
 
 
 def _pickle_checksum(value: object, most_bytes: int) -> tuple[int, int | None]:
-    """Returns length and checksum of a value's pickle; no checksum if it has none, or a longer one."""
+    """Returns length and checksum of a value's pickle. There is no checksum on an error, or beyond `most_bytes`."""
     size_bytes = checksum = 0
 
     def write(part: bytes) -> None:
@@ -215,6 +219,7 @@ def _pickle_checksum(value: object, most_bytes: int) -> tuple[int, int | None]:
 
 
 def _parts_of_function(function: FunctionType) -> Iterable[object]:
+    """Returns the mutable state of a user's function, including its globals if it was pickled by value."""
     came_by_value = "__spec__" not in function.__globals__
     if not (came_by_value or _is_users(function)):
         return ()
@@ -223,7 +228,7 @@ def _parts_of_function(function: FunctionType) -> Iterable[object]:
 
 
 def _is_users(value: Any) -> bool:
-    """Returns whether a class or function is of a user's module or script. Enums only cache what they look up."""
+    """Returns whether a class or function comes from a user's module or script. Enums are left out: they only cache."""
     name = getattr(value, "__module__", None)
     if not isinstance(name, str) or isinstance(value, EnumType):
         return False

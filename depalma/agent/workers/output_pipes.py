@@ -67,7 +67,7 @@ def _note_loss(loss_pipe: int, error: OSError) -> None:
 
 
 def reopen(pipe: int) -> int:
-    """Returns a descriptor of a pipe with a lock of its own, which never blocks and never reads an end of file."""
+    """Opens a pipe again. The new descriptor has its own `flock`, never blocks, and never reads an end of file."""
     return os.open(f"/proc/self/fd/{pipe}", os.O_RDWR | os.O_NONBLOCK)
 
 
@@ -94,7 +94,7 @@ class _OutputPipe:
         self.connect()
 
     def connect(self) -> None:
-        """Flushes the stream and sets the descriptor anew, which costs less than asking whether a task changed it."""
+        """Flushes the stream and points the descriptor at the pipe again, which is cheaper than checking it."""
         try:  # `suppress` would take longer than the rest of this method.
             self._stream.flush()
         except (OSError, ValueError):

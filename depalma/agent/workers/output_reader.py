@@ -63,7 +63,7 @@ class OutputReader:
             fcntl.flock(self._pipe, fcntl.LOCK_UN)
 
     def close(self) -> None:
-        """Copies what the worker wrote just before it died."""
+        """Copies the worker's last output, and closes the pipes."""
         if self._pause is not None:
             self._pause.cancel()
             self._pause = None
@@ -74,7 +74,10 @@ class OutputReader:
 
 
 def _keep_descriptors_available(newest: int) -> None:
-    """Each worker costs the agent six descriptors, and the usual soft limit of 1024 is too low for a large host."""
+    """Doubles the soft limit of open files once the descriptor `newest` is beyond half of it.
+
+    Each worker costs the agent six descriptors, and the usual limit of 1024 is too low for a large host.
+    """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if newest > soft // 2:
         resource.setrlimit(resource.RLIMIT_NOFILE, (min(2 * soft, hard), hard))

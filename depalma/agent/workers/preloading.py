@@ -20,20 +20,21 @@ _SHAREABLE_FILES = frozenset({"/dev/urandom", "/dev/random"})
 
 
 class _LeftOut(BaseException):
-    """Ends the import of a module that needs an unforkable one. No ImportError: it must not go on without it."""
+    """Aborts an import that needs an unforkable package. It is no ImportError, which the module might catch."""
 
 
 class Preloader:
-    """Imports ahead; meanwhile it is the first finder of modules."""
+    """Imports modules ahead of a fork. Meanwhile it is first on `sys.meta_path`, to block unforkable packages."""
 
     def __init__(self) -> None:
         self._unforkable: Collection[str] = ()
         self._failed: set[str] = set()
 
     def load(self, names: Iterable[str], unforkable: Collection[str]) -> str:
-        """Imports modules, but nothing of the `unforkable` packages.
+        """Imports modules, except those that need one of the `unforkable` packages.
 
-        Returns a package that has turned out to be one too: this process must not fork any more. Empty if none has.
+        Returns the first package that turns out to be unforkable too, after which this process must not fork. Otherwise
+        it returns an empty string.
         """
         self._unforkable = unforkable
         sys.meta_path.insert(0, self)
@@ -49,12 +50,16 @@ class Preloader:
             sys.meta_path.remove(self)
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> None:
-        """Finds nothing, and refuses what is unforkable."""
+        """Aborts the import of an unforkable package, and leaves all others to the next finder."""
         if name in self._unforkable:
             raise _LeftOut
 
     def _import(self, name: str, package: str) -> bool:
-        """Returns whether this process may still fork."""
+        """Imports one module, and returns whether forks of this process would still behave like new processes.
+
+        They would not if the import has started threads or children, opened files, read a task's variables, or drawn
+        random numbers for a user's module.
+        """
         files_before, modules_before = Counter(open_files()), len(sys.modules)
         with randomness_used() as randomness, variables_used() as variables:
             try:

@@ -20,7 +20,7 @@ _COMPANIONS = ("-wal", "-shm")
 
 
 class PreparedFiles:
-    """Those below one directory. It is made before the preparation. Errors: OSError."""
+    """The prepared files below one directory. Make it before the initializer runs. Errors: OSError."""
 
     def __init__(self, top: str) -> None:
         self._top = top
@@ -34,7 +34,9 @@ class PreparedFiles:
         return bool(self._directories)
 
     def note(self, outputs: Sequence[str], checkpoint: str = "") -> None:
-        """Finds what is new. The `outputs` and the `checkpoint` belong to the running call, whoever writes them."""
+        """Records the files that the initializer has written, except `outputs` and `checkpoint`, which leave with the
+        call.
+        """
         for name, version in self._versions().items():
             is_new = name not in self._before or version != self._before[name]
             if not is_new or (checkpoint and PurePath(self._top, name).is_relative_to(checkpoint)):
@@ -62,7 +64,10 @@ class PreparedFiles:
         return sorted(found)
 
     def share_with_first_call(self, target: str) -> bool:
-        """Links the files among those that the call leaves, so that its user hears of them. Returns whether it has."""
+        """Hard-links the prepared files into `target`, so that the user sees them among the first call's files.
+
+        Returns whether any were linked. Later calls do nothing.
+        """
         names, self._unshared = self._unshared, []
         for name in names:
             with suppress(OSError):  # The call has removed or replaced it.
@@ -71,7 +76,7 @@ class PreparedFiles:
         return bool(names) and os.path.isdir(target)
 
     def move_others(self, target: str) -> bool:
-        """Moves all other entries below `target`. Returns whether there were any."""
+        """Moves all entries but the prepared ones below `target`. Returns whether there were any."""
         has_moved = False
         for directory in self._directories:
             path = f"{self._top}/{directory}"
@@ -93,7 +98,10 @@ class PreparedFiles:
                 os.makedirs(f"{self._top}/{name}", exist_ok=True)
 
     def add_inputs(self, inputs: str, directory: str = ".") -> None:
-        """Moves the inputs of a call among the files, and removes their directory. A prepared file wins."""
+        """Moves a call's inputs in among the prepared files, and removes their directory.
+
+        A prepared file is not replaced.
+        """
         for entry in os.scandir(f"{inputs}/{directory}"):
             name = os.path.normpath(f"{directory}/{entry.name}")
             if not os.path.lexists(f"{self._top}/{name}"):

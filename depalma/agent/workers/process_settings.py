@@ -66,9 +66,9 @@ class ProcessSettings:
         return [self._settings[at].name for at, value in enumerate(values) if value != self._clean[at]]
 
     def accept_since(self, before: list[Any]) -> str | None:
-        """Takes what has changed since `before` as clean.
+        """Makes the settings that have changed since `before` part of the clean state.
 
-        Returns a setting that a task had already changed by then, if there is one: its clean value is unknown now.
+        If a task had already changed one of them before, its clean value is unknown, and its name is returned.
         """
         changed_twice = None
         for at, (earlier, value) in enumerate(zip(before, self.read(), strict=False)):
@@ -82,13 +82,16 @@ class ProcessSettings:
         return changed_twice
 
     def seem_clean(self) -> bool:
-        """A quick guess: no task has ever changed a setting, and all but the kernel's, which are slow, are clean."""
+        """Guesses quickly that no setting has changed. The kernel's settings are slow to read, and are skipped.
+
+        Once any task has changed a setting, the answer is always False.
+        """
         if self._were_put_back:
             return False
         return list(map(call, self._readers[self._without_kernel])) == self._clean[self._without_kernel]
 
     def put_back(self) -> str | None:
-        """Returns the name of a setting that cannot be put back, or None if all are clean now."""
+        """Restores the clean settings. Returns the name of one that cannot be restored, or None."""
         values = self.read()
         if values == self._clean:
             return None
@@ -105,7 +108,7 @@ def _of_the_kernel() -> Iterator[Setting]:
     for timer in _TIMERS:
         yield Setting("a timer", partial(signal.getitimer, timer), partial(_stop_timer, timer))
     yield Setting("signal handlers", lambda: tuple(map(_signal.getsignal, _SIGNALS)), _set_handlers)
-    # Not unblocked: a signal may be pending.
+    # This has no `write`, since unblocking could deliver a pending signal.
     yield Setting("blocked signals", partial(_signal.pthread_sigmask, int(signal.SIG_BLOCK), ()))
     yield Setting("the umask", _umask, os.umask)
     yield Setting("the CPU affinity", partial(os.sched_getaffinity, 0), partial(os.sched_setaffinity, 0))
@@ -148,6 +151,7 @@ def _set_handlers(handlers: tuple[Any, ...]) -> None:
 
 
 def _umask() -> int:
+    """Returns the umask, which can only be read by setting it."""
     mask = os.umask(0o022)
     if mask != 0o022:
         os.umask(mask)
@@ -171,6 +175,7 @@ def _set_filters(filters: list[Any]) -> None:
 
 
 def _logging(logging: Any) -> tuple[Any, ...]:
+    """Returns the functions that read the configuration of `logging`, and restore that of its root logger."""
     root, loggers = logging.root, logging.root.manager.loggerDict
 
     def read() -> object:

@@ -1,4 +1,4 @@
-"""In a worker: its copy of a project's snapshot, in which its functions run.
+"""A worker's copy of a project snapshot, in which its functions run.
 
 A copy for each call would cost far more than a short call does. So calls share one, and what a call has written there
 is moved to its scratch directory afterwards, where it is treated like the files of any other task.
@@ -16,7 +16,7 @@ from depalma.model.nesting import JOB_PROJECT
 if TYPE_CHECKING:
     from depalma.files.walker import Found
 
-#: The variable that names the host's copy of a project's snapshot.
+#: The variable that names the host's copy of a project snapshot.
 SOURCE_TREE = "DEPALMA_SOURCE_TREE"
 #: A worker's copy has the name of its scratch directory, and this.
 COPY_SUFFIX = ".project"
@@ -68,6 +68,7 @@ class ProjectCopy:
         self._restore(missing)
 
     def _restore(self, entries: Mapping[str, Found]) -> None:
+        """Copies entries from the project snapshot again, and resets the time by which `clean` notices new files."""
         from depalma.files.writer import copy_project
 
         if entries:

@@ -18,7 +18,10 @@ _unseeded_of_numpy: dict[int, Any] = {}
 
 
 def reseed_after_fork() -> None:
-    """Seeds anew what a fork has copied; the global generator of `random` does that by itself."""
+    """Reseeds the generators that a fork has copied, or all forks would draw the same numbers.
+
+    The global generator of `random` does that by itself.
+    """
     for owner in (sys.modules.get("numpy.random"), sys.modules.get("torch"), *_unseeded.values()):
         if owner is not None and hasattr(owner, "seed"):
             owner.seed()
@@ -31,14 +34,16 @@ def note_numpy_generators(values: Iterable[Any]) -> None:
     kind = getattr(sys.modules.get("numpy.random"), "Generator", None)
     for bits in [value.bit_generator for value in values if type(value) is kind]:
         entropy = getattr(getattr(bits, "_seed_seq", None), "entropy", None)
-        if isinstance(entropy, int) and entropy.bit_length() > 64:  # NumPy draws 128 bits; users's seeds are short
+        if isinstance(entropy, int) and entropy.bit_length() > 64:  # NumPy draws 128 bits; users' seeds are short.
             _unseeded_of_numpy[id(bits)] = bits
 
 
 class GlobalGenerators:
-    """Seeds the global generators anew after a task that has used them.
+    """Reseeds the global random generators after a task that has used them.
 
-    Seeding takes as long as a short task. So each has a twin in the same state: if both draw the same, nobody was here.
+    Reseeding costs as much as a short task, so it is skipped when possible. Each global generator has a private copy
+    with the same seed. After a task, one number is drawn from both. If the numbers differ, the task has used the
+    generator, and both are reseeded.
     """
 
     def __init__(self) -> None:
@@ -46,13 +51,13 @@ class GlobalGenerators:
         self.find()
 
     def find(self) -> None:
-        """Looks for the modules that have been imported."""
+        """Makes a private copy for each global generator whose module has been imported since the last call."""
         for name, (kind, _) in _GLOBAL.items():
             if name not in self._twins and hasattr(sys.modules.get(name), kind):
                 self._twins[name] = sys.modules[name], getattr(sys.modules[name], kind)()
 
     def renew(self) -> None:
-        """Call this after each task."""
+        """Reseeds each global generator that the last task has used, and that so differs from its private copy."""
         for name, (module, twin) in self._twins.items():
             if module.random() != twin.random():
                 entropy = os.urandom(16)

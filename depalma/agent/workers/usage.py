@@ -16,7 +16,7 @@ class UsageMeter:
         self._children_s = 0.0
 
     def since(self, cpu_s: float) -> tuple[float, int] | None:
-        """Returns the seconds since this `process_time`, and the peak of resident bytes since the last call."""
+        """Returns the CPU seconds since the `process_time` given, and the peak resident bytes since the last call."""
         peak = process_tree.read("/proc/self/status").partition(b"VmHWM:")[2].split(maxsplit=1)
         with suppress(OSError), open("/proc/self/clear_refs", "wb", buffering=0) as file:
             file.write(b"5")  # begins the peak anew

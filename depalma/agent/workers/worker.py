@@ -175,7 +175,7 @@ class Worker:
                 return False
 
     def _remember_job(self, shared: tuple[Any, ...] | str, rest: tuple[Any, ...]) -> None:
-        """Takes what `WorkerHandle.job_message` has made."""
+        """Stores a job as `WorkerHandle.job_message` has sent it, and evicts the oldest one if there are too many."""
         job = WorkerJob(marshal.loads(_read(shared)) if isinstance(shared, str) else shared, rest)
         self.jobs.pop(job.key, None)
         self.jobs[job.key] = job
@@ -215,7 +215,7 @@ class Worker:
         return self._baseline.end_job() if self._baseline is not None else None
 
     def _run_here(self, task: WorkerTask, started_at: float) -> bool:
-        """Runs a task in this process. Returns whether that is clean afterwards."""
+        """Runs a task in this process and answers. Returns whether the worker is clean enough for another task."""
         cpu_s = process_time()
         outcome = self._work(task)
         if os.getpid() != self.pid:
@@ -257,10 +257,11 @@ class Worker:
         return self._has_no_packages() and self._preload(isolated, job)
 
     def _has_no_packages(self) -> bool:
-        """A worker whose task has run pip must end, since a module cannot be unloaded."""
+        """Returns whether no task has run pip. Otherwise the worker must end, since modules cannot be unloaded."""
         return self._is_clean("the installed packages" if attempt_packages.is_used(self.scratch) else None)
 
     def _answer(self, task: WorkerTask, outcome: Outcome, usage: tuple[float, int] | None, started_at: float) -> None:
+        """Moves an ended task's output and files to their places, and sends its outcome to the agent."""
         ref = task.job, task.task, task.attempt
         if self._dropped is not None and (warning := self._dropped.after_call()):
             self._warn_of_lost_files(ref, warning)
@@ -286,7 +287,7 @@ class Worker:
             os.write(2, os.fsencode(f"depalma: {warning}\n"))
 
     def _is_clean(self, change: str | None) -> bool:
-        """Takes the result of a check, and tells the agent of a change."""
+        """Returns whether a check has found no `change`. Otherwise the agent is told why this worker is tainted."""
         if change is not None:
             self._say("tainted", change[:200])
         return change is None
@@ -295,7 +296,7 @@ class Worker:
         self.sock.send(marshal.dumps(message))
 
     def _preload(self, isolated: IsolatedTasks, job: WorkerJob) -> bool:
-        """Imports what an isolated task had to. Returns whether this process may still fork."""
+        """Imports the modules that an isolated task needed, for later forks. Returns whether forking is still safe."""
         if not isolated.learnt:
             return True
         package = isolated.preload(job.unforkable)
@@ -306,20 +307,20 @@ class Worker:
         return not package
 
     def _await_exec_sessions(self) -> None:
-        """Waits until what users ran inside the last task is gone, so that the next one starts alone."""
+        """Waits until the exec sessions of the last task are gone, so that the next task starts alone."""
         while os.access(self._exec_marker, os.F_OK, dir_fd=self._output.directory):
             sleep(0.002)  # the agent knows that the task has ended, and kills them
 
     def _drop_late_files(self) -> None:
-        """Removes what was written since the last answer. An exec session may be gone before its marker is seen."""
+        """Discards files that were written since the last answer, as by an exec session of the last task."""
         if self._project is not None:
             self._project.clean(took_s=0.0)
         self._renew_scratch("")
 
     def _tell_modules(self) -> None:
-        """Tells the agent what had to be imported: workers that are forked later have it from the beginning.
+        """Tells the agent which modules were newly imported, so that the fork server imports them for later workers.
 
-        Not only when the task has ended: those that it submits need new workers, and mostly the same modules.
+        This also runs after each import, since the tasks that a task submits need new workers with the same modules.
         """
         if newest_module() == self._newest or os.getpid() != self.pid:
             return
@@ -329,6 +330,7 @@ class Worker:
         self._newest = newest_module()
 
     def _tell(self, found: list[tuple[str, str]]) -> None:
+        """Tells the agent which modules a fork server may import: no shipped, pip-installed or project code."""
         tree = self._code_dir + "/"
         found = [(name, file) for name, file in found if not loading.is_shipped(name)]
         found = [(name, file) for name, file in found if not file.startswith(attempt_packages.site_of(self.scratch))]
@@ -376,7 +378,10 @@ class Worker:
 
     @contextmanager
     def _preparing(self, task: WorkerTask, name: str) -> Iterator[None]:
-        """Surrounds an initializer or `setup`. The agent is told, so that it can name it if this process dies."""
+        """Runs around an initializer or `setup`, and notes the files that it writes, which stay for later calls.
+
+        The agent is told meanwhile, so that its report can name the initializer if this process dies.
+        """
         from depalma.agent.workers.prepared_files import PreparedFiles  # Only workers that need it pay for it.
 
         ref, job = (task.job, task.task, task.attempt), self.jobs[task.job_key]
@@ -403,7 +408,7 @@ class Worker:
 
     def _enter(self, job: WorkerJob) -> None:
         """Sets up what the tasks of a job share. Errors: OSError, ValueError."""
-        if SOURCE_TREE in job.environment:  # All jobs of a worker have the same snapshot.
+        if SOURCE_TREE in job.environment:  # All jobs of a worker have the same project snapshot.
             self._project = self._project or ProjectCopy(self.scratch, job.environment)
         if job.search_paths not in self._pip_variables:
             self._pip_variables[job.search_paths] = _pip_variables(self._start_variables | job.environment)
@@ -476,7 +481,7 @@ class Worker:
             return self._pack(pickle.dumps(RuntimeError(error.rstrip().rsplit("\n", 1)[-1][:900])))
 
     def _renew_scratch(self, keep: str) -> bool:
-        """Gives the next task an empty directory; returns whether this one had to go to `keep`, or to the trash."""
+        """Gives the next task an empty scratch directory. Returns whether files went to `keep` or the trash."""
         if self._prepared:
             os.makedirs(self.scratch, mode=0o700, exist_ok=True)
             return self._prepared.move_others(keep or self._new_trash())
@@ -552,10 +557,10 @@ def read_item(path: str, item: int) -> bytes:
 
 
 def drop_kept_state() -> None:
-    """Lets go of what an initializer or `setup` has made, so that open files are written and closed.
+    """Frees the objects that an initializer or `setup` has made, so that their open files are flushed and closed.
 
-    Python does that for modules when it exits, but the globals of the caller's script are in none. Left to the garbage
-    collector, a file may be closed before its buffer.
+    Python does that for modules when it exits, but the globals of the caller's script belong to no module. Left to the
+    garbage collector, a file may be closed before its buffer.
     """
     loaded_functions.forget_all()
     gc.collect()

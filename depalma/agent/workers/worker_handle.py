@@ -136,7 +136,7 @@ class WorkerHandle:
         return tuple(refs)
 
     def answers(self) -> Iterator[Report | None]:
-        """Yields the reports that have come; None says that the worker is ready. Errors: BadWorkerMessage."""
+        """Yields the reports that the worker has sent, and None once when it is ready. Errors: BadWorkerMessage."""
         while True:
             try:
                 if not self.ready:
@@ -233,7 +233,7 @@ class WorkerHandle:
         )
 
     def let_exit(self) -> None:
-        """Has the worker read the end of the stream."""
+        """Closes the sending side of the socket, so that the worker exits when it next reads."""
         self.near.shutdown(socket.SHUT_WR)
 
     def add_to_stderr(self, line: bytes) -> None:
@@ -254,7 +254,7 @@ class WorkerHandle:
 
 
 def _naming_preparation(outcome: Outcome, attempt: LocalAttempt) -> Outcome:
-    """The process of an isolated task may have died in its initializer."""
+    """Adds to an error that the initializer was running, as when the process of an isolated task has died in it."""
     if not (attempt.preparation and outcome.error):
         return outcome
     return outcome._replace(error=f"{outcome.error}, while {attempt.preparation} was running")
