@@ -1,5 +1,9 @@
 """Suspends and resumes the process trees of tasks, and lowers their priority. Standard library only.
 
+A task may fork while it is being stopped, so one round of signals can miss a child. The tree is therefore walked until
+a round finds nothing that runs, and checked again later. Freezing a control group would be atomic, but most machines
+have none, and where there is one the monitor is in it too.
+
 A process tree is suspended while there is any reason, its own or one of the whole host. So the owner of the machine
 and the user of the job do not undo what the other one wants. What was told to end is resumed, because it has to run for
 that. The lease is not affected: SIGKILL ends suspended processes like all others.
