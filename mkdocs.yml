@@ -107,6 +107,18 @@ nav:
           - operations/backup.md
           - operations/troubleshooting.md
   - Reference:
+      - Jobs:
+          - reference/tasks.md
+          - reference/job-control.md
+          - reference/map.md
+          - reference/files.md
+          - reference/projects.md
+          - reference/images.md
+          - reference/data.md
+          - reference/checkpoints.md
+          - reference/gpus.md
+          - reference/interactive.md
+          - reference/progress.md
       - Command line:
           - cli.md
           - values.md

@@ -47,7 +47,7 @@ def manual_table() -> str:
 
 
 def test_the_manual_has_the_table() -> None:
-    assert f"---|\n{manual_table()}\n" in (Path(__file__).parents[3] / "docs/files.md").read_text()
+    assert f"---|\n{manual_table()}\n" in (Path(__file__).parents[3] / "docs/reference/files.md").read_text()
 
 
 @pytest.mark.parametrize(
