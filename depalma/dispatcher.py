@@ -66,7 +66,7 @@ Assignment = AssignTasks | AssignGang
 
 #: Work that may wait on a host ahead of its slots, in seconds a slot; and the longest mean of a short task.
 AHEAD_S = 0.25
-#: Jobs with known means up to which it pays to look for the last short one.
+#: With more measured jobs than this, `_last_short` would cost more than it saves, and is skipped.
 _MANY = 500
 
 
@@ -92,7 +92,7 @@ def plan_in_steps(
     if not state.ready or limit <= 0:
         return []
     waiting = waiting_tasks(state, hosts)
-    if waiting:  # parents are not queued ahead: all of them would start, each in the slot of the one before
+    if waiting:  # Parents are not queued ahead: all would start, each in the slot that the one before has lent.
         parents = {task.job.id for task in waiting}
         series = {series_of(task.job.spec) for task in waiting} - {None}
         if series:
@@ -119,16 +119,16 @@ plan = without_pauses(plan_in_steps)
 
 
 def parts(command: Assignment) -> list[tuple[str, tuple[AttemptRef, ...]]]:
-    """Returns which host an assignment gives what."""
+    """Returns each host of an assignment with the attempts that the host gets."""
     if isinstance(command, AssignTasks):
         return [(command.host, command.tasks)]
     return [(host, refs) for host, _, refs in command.parts]
 
 
 def _last_short(state: ClusterState, mean_s: Mapping[int, float]) -> float | None:
-    """Returns the lowest priority of a ready job of short tasks, None when there is none.
+    """Returns the lowest priority of a ready job of short tasks, or None if there is no such job.
 
-    Only spares work: hosts with taken slots, and what stands behind that job, need not be looked at.
+    This is only an optimisation: nothing below that priority can be queued ahead, so the round can stop there.
     """
     if len(mean_s) > _MANY:
         return -inf
@@ -137,7 +137,7 @@ def _last_short(state: ClusterState, mean_s: Mapping[int, float]) -> float | Non
 
 
 class _Round:
-    """One planning round."""
+    """One planning round, in two phases: it fills free slots, and then queues short tasks ahead on full hosts."""
 
     def __init__(
         self, state: ClusterState, pool: HostPool, mean_s: Mapping[int, float], now: float, limit: int
@@ -152,21 +152,26 @@ class _Round:
         self.cursors: dict[JobQueue, QueueCursor] = {}
         #: heaps of the candidates of this phase, made when needed
         self.choices: dict[ResourceRequest, list[Choice]] = {}
-        self.closed: set[ResourceRequest] = set()  #: of which nothing more can be placed in this phase
-        self.shut: set[JobClass] = set()  #: of which nothing more can be placed, for that or for another reason
+        self.closed: set[ResourceRequest] = set()  #: requests that find no more room in this phase
+        self.shut: set[JobClass] = set()  #: job classes that are done in this phase, for lack of room or at a limit
         #: heaps of candidates that hold certain data
         self.near: dict[tuple[ResourceRequest, tuple[str, ...]], list[Choice]] = {}
         self.meeting: dict[int, MeetingCalls | None] = {}  #: by job
-        self.waiting_pools: set[str] = set()  #: whose calls have found no room: their workers do not yield
+        self.waiting_pools: set[str] = set()  #: pools whose calls found no room; their workers do not yield
         self.ahead = False
         self.reserves = True  #: what finds no room keeps hosts from the jobs behind it
         self.pauses: Mapping[int, JobPauses] = {}
         self.bytes_per_s = BYTES_PER_S
-        self.passed: list[QueueCursor] = []  #: at jobs that found free slots only on hosts that they are kept from
+        #: Jobs that found free slots only on hosts where they are paused. They may still be queued ahead elsewhere.
+        self.passed: list[QueueCursor] = []
         self.stages: list[list[AttemptRef]] = [[]]  #: all placed tasks, in the order of planning
 
     def serve_waiting(self, waiting: list[WaitingTask], *, uncounted: bool) -> Steps[None]:
-        """Places a child of each stalled task. `uncounted`: limits and quotas may leave out the tasks that wait."""
+        """Starts one child of each stalled parent, so that parents cannot deadlock by filling all slots.
+
+        A parent is stalled if it waits for its children and none of them is on a host. With `uncounted`, waiting
+        parents do not count against limits and quotas.
+        """
         by_tag: dict[str, Counter[float]] = defaultdict(Counter)
         for task in waiting if uncounted else ():
             self._recount(task, -1)
@@ -187,6 +192,7 @@ class _Round:
             self.pool.unlend(task.host, task.slots)
 
     def _recount(self, task: WaitingTask, tasks: int) -> None:
+        """Adds `tasks` (1 or -1) to the limits and quotas of a waiting task. Tags are left to `_place_child`."""
         for holder in holders_of(task.job):
             if holder[0] != "tag":
                 self.fair_share.recount(holder, task.slots, tasks)
@@ -202,7 +208,8 @@ class _Round:
             self.fair_share.recount(holder, slots, -tasks)
         placed, tried = 0, set()
         for job in parent.children.ready.values():
-            # It would take the room that was made by preempting it, again and again.
+            # A parent that can be preempted starts no child while a more urgent job preempts. The child would take the
+            # room that was made for that job, again and again.
             yields = parent.job.spec.restartable and max(parent.job.spec.priority, job.spec.priority) < urgent
             if job.queue in tried or job.request in self.closed or yields:
                 continue
@@ -241,7 +248,7 @@ class _Round:
                     self._place_before_rival(cursor, self.left, inf)
 
     def _serve(self, priority: int, most: int) -> Steps[None]:
-        """Places up to so many tasks of a priority, in order."""
+        """Places up to `most` tasks of one priority, in fair-share order."""
         queue = PriorityQueue(self.state, priority, self.fair_share, self.cursors, self._admits)
         while most > 0 and self.left > 0 and self.pool.open:
             cursor = yield from queue.first()
@@ -250,13 +257,16 @@ class _Round:
             yield
             rival, lone = queue.rival(), queue.is_lone
             most -= self._place_before_rival(cursor, most, rival)
-            # What most clusters have: there is nobody to compare with.
+            # Fast path for the usual case of a single queue, which needs no comparison with other queues.
             while lone and most > 0 and self._goes_on(cursor):
                 most -= self._place_before_rival(cursor, most, rival)
 
     def _admits(self, job_class: JobClass, usage: UserUsage) -> bool:
-        """Returns whether something of a user in a job class may still be placed in this phase. Most job classes of a
-        long queue may not, so this looks at no job and at no single host."""
+        """Returns whether a user's tasks of a job class may still be placed in this phase.
+
+        A class that finds no host with room is closed, and reserves hosts. Most classes of a long queue are not
+        admitted, so this check works on the hosts' bit masks and reads no job.
+        """
         if job_class in self.shut:
             return False
         bits, request = self.state.host_index.of(job_class, self.state.hosts), job_class.request
@@ -272,17 +282,23 @@ class _Round:
         return False
 
     def _goes_on(self, cursor: QueueCursor) -> bool:
-        """Returns whether more of a queue may find a host."""
+        """Returns whether the cursor's queue has more tasks that this round might place."""
         return self.left > 0 and not cursor.is_over and cursor.job_class not in self.shut and self.pool.open > 0
 
     def _place_before_rival(self, cursor: QueueCursor, most: int, rival: float) -> int:
-        """Places what the user may have before another user comes first. Returns how many tasks that were."""
+        """Places up to `most` tasks of the cursor's job, and returns how many.
+
+        `rival` is the fair-share key of the next user. Placing stops when this user's key reaches it.
+        """
         if cursor.job.id in self.pauses:
             return self._place_around(self.pauses[cursor.job.id], cursor, most, rival)
         return self._place_job(cursor, most, rival)
 
     def _place_around(self, pauses: JobPauses, cursor: QueueCursor, most: int, rival: float) -> int:
-        """Does that without the job's paused tasks, and without the hosts that it is kept from."""
+        """Places tasks of a job that has failed recently, and returns how many.
+
+        Paused tasks are skipped, and the hosts on which the job is paused are hidden from the pool during the call.
+        """
         if pauses.positions and not isinstance(cursor.positions, filterfalse):
             cursor.positions = filterfalse(pauses.positions.__contains__, chain((cursor.position,), cursor.positions))
             cursor.position = next(cursor.positions, -1)
@@ -293,7 +309,7 @@ class _Round:
             return 0
         if not hidden:
             return self._place_job(cursor, most, rival)
-        # What this job finds out about room does not hold for the others of its class.
+        # The job sees fewer hosts than the others of its class, so it must not share their caches of room.
         known = self.choices, self.near, self.closed, self.shut
         self.choices, self.near, self.closed, self.shut = {}, {}, set(), set()
         was_open, were_members = pool.open & hidden, pool.members & hidden
@@ -309,6 +325,10 @@ class _Round:
         return placed
 
     def _place_job(self, cursor: QueueCursor, most: int, rival: float) -> int:
+        """Places as many tasks of the cursor's job as `most`, limits and fair share allow, and returns how many.
+
+        The cursor moves on when the job has no more tasks to start. If tasks find no room, their class is closed.
+        """
         job_class, job, usage = cursor.job_class, cursor.job, cursor.usage
         if job_class.request.gang:
             return self._place_gang(cursor)
@@ -338,7 +358,9 @@ class _Round:
         return placed
 
     def _charge(self, request: ResourceRequest, job: Job, usage: UserUsage, tasks: int, mean_s: float) -> None:
-        """Counts the tasks that were just placed. They begin a new stage if they exceed another job's own limit."""
+        """Counts placed tasks against shares and limits. If they exceed another job's own limit they begin a new stage,
+        which is applied later, so that the state does not refuse that job (`scheduler/stages.py`).
+        """
         if tasks > self.fair_share.room_in_stage(job):
             stage = self.stages.pop()
             self.stages += [stage[:-tasks], stage[-tasks:]]
@@ -365,10 +387,10 @@ class _Round:
         return placed
 
     def _place_alternatives(self, cursor: QueueCursor, most: int, rival: float) -> int:
-        """Does the same for tasks with alternatives: each runs as the first alternative that has room somewhere now."""
+        """Places up to `most` tasks, each as the first of the job's alternatives that has room. Returns how many."""
         job_class, job, usage, placed = cursor.job_class, cursor.job, cursor.usage, 0
         mean_s = self.mean_s.get(job.id, UNKNOWN_S)
-        full: list[AlternativeHosts] = []  #: those that would be allowed, had a host room
+        full: list[AlternativeHosts] = []  #: alternatives that limits allow, but for which no host has room
         for number, alternative in enumerate(job_class.alternatives if not self.ahead else ()):
             room = min(most - placed, cursor.left, self.fair_share.room(job_class, usage, alternative.request))
             if room <= 0:
@@ -407,7 +429,7 @@ class _Round:
             self._close(job_class)
             return 0
         if self.left < min(size, self.limit):
-            self.left = 0  # it is the first one of the next round
+            self.left = 0  # The gang exceeds what is left of this round's budget, so it opens the next round.
             return 0
         choices = self._choices(job_class)
         room = 0
@@ -466,10 +488,11 @@ class _Round:
             self._keep_for_gang(request, wanted[0][1])
 
     def _workers_yield(self, wanted: list[tuple[ResourceRequest, int]], tasks: int) -> bool:
-        """Has kept workers make room for the first of these alternatives for which they can."""
+        """Reserves room that kept workers hold, for the first alternative where that helps. Returns whether any did."""
         return any(kept_workers.make_way(self.pool, *each, tasks, self.waiting_pools, self.now) for each in wanted)
 
     def _keep_for_gang(self, request: ResourceRequest, bits: int) -> None:
+        """Reserves hosts for a gang that found no room, so that later jobs do not starve it."""
         pool = self.pool
         if not could_start(request, pool.all_for(request, bits)):
             return  # it waits for more hosts than there are
@@ -542,7 +565,7 @@ class _Round:
         return placed
 
     def _meeting_calls(self, job: Job) -> MeetingCalls | None:
-        """Returns what chooses among the job's calls; None if they go in their order."""
+        """Returns the chooser that groups the job's calls by host, or None if the calls are placed in queue order."""
         # Pauses and holds let only some of the queued calls start, and `serve_waiting` counts on their order.
         if job.id in self.pauses or job.resumes_despite_hold or not self.reserves:
             return None
@@ -563,7 +586,7 @@ class _Round:
         for near in nearer_hosts(self.pool, job, position, request, fitting, best):
             if self._has_room(request, None, near.candidate):
                 return near.candidate
-            # Its queue may be twice as long as others, which in a busy cluster are all full.
+            # Half the mean allows twice the usual queue here, because in a busy cluster all queues are full.
             is_soon = may_queue and self._has_room(request, mean_s / 2, near.candidate)
             if is_soon and (self.ahead or near.is_worth_waiting(mean_s, self.bytes_per_s)):
                 return near.candidate
@@ -578,7 +601,7 @@ class _Round:
         return choices
 
     def _near(self, job: Job, request: ResourceRequest, choices: list[Choice]) -> list[Choice]:
-        """Returns the heap of the candidates that hold a job's workers or data; empty if none of that matters."""
+        """Returns a heap of the hosts that hold a job's workers or large data; empty if the job has neither."""
         if hosts := hosts_with_workers(job):
             return sorted(choice(entry[5], request) for entry in choices if entry[5].host.name in hosts)
         data = data_of(job.spec)
@@ -594,8 +617,10 @@ class _Round:
     def _choose_near(
         self, choices: list[Choice], near: list[Choice], request: ResourceRequest
     ) -> tuple[HostCandidate | None, bool]:
-        """Returns the best candidate with a free slot for a task, and whether its data made it so: preferences and the
-        host's priority level come before that."""
+        """Returns the best host with a free slot for a task, and whether it was chosen for holding the job's data.
+
+        Data locality only decides among hosts with equal preferences and priority level (`Choice[:2]`).
+        """
         best = self._choose(choices, request, None)
         holder = self._choose(near, request, None) if best is not None else None
         if holder is None or holder is best or near[0][:2] != choices[0][:2]:
@@ -603,9 +628,10 @@ class _Round:
         return holder, True
 
     def _choose(self, choices: list[Choice], request: ResourceRequest, mean_s: float | None) -> HostCandidate | None:
-        """Returns the best candidate with room for a task; `mean_s` None: a free slot only.
+        """Returns the best host of the heap that has room for a task. If `mean_s` is None, only a free slot counts.
 
-        Hosts only ever get fuller in a round, so an entry that is out of date stands too early, never too late.
+        Heap entries are updated lazily: full hosts are dropped and stale entries are sorted in again when they reach
+        the top. Hosts only get fuller during a round.
         """
         while choices:
             entry = choices[0]
@@ -629,7 +655,7 @@ class _Round:
         return candidate.reserved is None or candidate.reserved.admits(request, candidate, self.now)
 
     def _ahead(self, candidate: HostCandidate, mean_s: float) -> int:
-        """Returns how many slots' worth of such tasks may wait on the host."""
+        """Returns how many slots' worth of tasks that take `mean_s` may be queued on the host beyond its slots."""
         if self.pool.closed >> candidate.number & 1 or candidate.limit < candidate.slots:
             return 0
         if candidate.short_slots < 0:
@@ -638,7 +664,7 @@ class _Round:
         return candidate.ahead if mean_s * candidate.ahead <= work_s else int(work_s / mean_s)
 
     def _short_slots(self, candidate: HostCandidate) -> float:
-        """Returns how many slots are not held by tasks that are long, or may be."""
+        """Returns how many of the host's slots are not held by tasks that are long or of unknown length."""
         means, jobs = self.mean_s, self.state.jobs
         held = [(job, count) for job, count in candidate.host.by_job.items() if means.get(job, AHEAD_S + 1) > AHEAD_S]
         held = [(job, count - candidate.host.awaiting_room[job]) for job, count in held]
@@ -648,7 +674,7 @@ class _Round:
 
 
 def _without(choices: list[Choice], candidate: HostCandidate) -> list[Choice]:
-    """Returns a new heap, since the host of one gang's member stays open to the next gang."""
+    """Returns a copy of the heap without a host. The original keeps the host, which the next gang may use."""
     others = [entry for entry in choices if entry[5] is not candidate]
     heapify(others)
     return others

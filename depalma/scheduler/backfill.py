@@ -1,5 +1,9 @@
 """Reserves a host for a task that needs much, and says what else may run there until then (backfill). [pure]
 
+If every free slot went to the next task that fits, a host would never have room for a large task. Keeping the host
+empty until that task starts would waste its slots. So one host is reserved, and admits only what cannot delay the
+waiting task. The decision rests on time limits, which are enforced, and not on measured run times.
+
 Without a reservation, small tasks would keep a large one out for ever. When tasks of a job take several slots or
 something that is counted, and find no room, one host that fits is reserved for the next of them. Other tasks may still
 go there if they do not delay it:
@@ -22,7 +26,7 @@ if TYPE_CHECKING:
     from depalma.scheduler.placement import HostCandidate
     from depalma.state.cluster_state import ClusterState
 
-#: From the time limit of a task on: until it was told, killed, reported and recorded.
+#: The time to signal, kill, report and record a task that has reached its time limit.
 SLACK_S = 2.0
 #: How far a host is from having room for a task; the smallest is the nearest.
 Wait = tuple[float, float, float, str]
@@ -35,12 +39,12 @@ class Reservation:
 
     def __init__(self, request: ResourceRequest, start_at: float, gives_back: float, tasks: int = 1) -> None:
         self.request = request
-        self.tasks = tasks  #: so many at once
-        self.gives_back = gives_back  #: slots that get free at least when anything there ends
+        self.tasks = tasks  #: how many tasks with the request must start here at once
+        self.gives_back = gives_back  #: the fewest slots that the end of any attempt on the host frees
         self.start_at = start_at  #: when the task can start at the latest; inf = that is not known
 
     def admits(self, request: ResourceRequest, candidate: HostCandidate, now: float) -> bool:
-        """Returns whether a task of another request, for which there is room now, costs the waiting one nothing."""
+        """Returns whether a task that fits the reserved host now can run there without delaying the waiting task."""
         if request == self.request:
             return True
         if request.ends_within_s and self.start_at < inf and now + request.ends_within_s + SLACK_S <= self.start_at:
@@ -48,7 +52,8 @@ class Reservation:
         kept = dict(self.request.needs)
         slots = self.request.slots * self.tasks
         if not candidate.host.has_room(self.request, candidate.taken):
-            slots -= min(slots, self.gives_back)  # what ends and gives back what is missing gives back this, too
+            # An attempt must end anyway to free resources, and that also frees its slots.
+            slots -= min(slots, self.gives_back)
         if candidate.used + request.slots + slots > candidate.slots:
             return False
         return all(
@@ -59,7 +64,7 @@ class Reservation:
         )
 
     def _leaves_gpus(self, request: ResourceRequest, candidate: HostCandidate) -> bool:
-        """Returns whether a task with the request leaves enough GPUs, or takes only some that are of no use here."""
+        """Returns whether a task leaves enough GPUs for the reservation, or takes only GPUs that it cannot use."""
         host, parts = candidate.host, dict(self.request.needs).get(GPUS, 0)
         gpus = host.choose_gpus(request, candidate.taken) or ()
         if not parts or host.gpu_fit(self.request).parts.keys().isdisjoint(gpus):
@@ -73,8 +78,10 @@ class Reservation:
 def reserve(
     state: ClusterState, wanted: Iterable[tuple[ResourceRequest, HostCandidate]], now: float
 ) -> list[HostCandidate]:
-    """Reserves one of the candidates, which all fit the request beside them and are not reserved yet: where the task
-    can start first, as far as that is known. Returns what is kept now: it, or nothing."""
+    """Reserves the host on which a waiting task can start soonest. Returns that host in a list, or an empty list.
+
+    `wanted` pairs requests with unreserved hosts that fit them.
+    """
     best: Wait | None = None
     chosen: tuple[ResourceRequest, HostCandidate] | None = None
     for request, candidate in wanted:
@@ -92,13 +99,13 @@ def reserve(
 
 
 def wait_of(state: ClusterState, request: ResourceRequest, candidate: HostCandidate, now: float) -> Wait:
-    """Returns by what hosts are compared for a reservation."""
+    """Returns the sort key of a host for a reservation: start time, missing resources, used slots, name."""
     start_at = latest_start(state, request, candidate, now)
     return start_at, _missing(request, candidate), candidate.used - candidate.slots, candidate.host.name
 
 
 def _missing(request: ResourceRequest, candidate: HostCandidate) -> float:
-    """Returns what must still get free there, as a share of what the task needs."""
+    """Returns how much the host lacks for a task: the sum of the missing fractions of its slots and resources."""
     missing = max(0, candidate.used + request.slots - candidate.slots) / request.slots
     for name, number in request.needs:
         if name == GPUS:
@@ -109,7 +116,7 @@ def _missing(request: ResourceRequest, candidate: HostCandidate) -> float:
 
 
 def latest_start(state: ClusterState, request: ResourceRequest, candidate: HostCandidate, now: float) -> float:
-    """Returns when the time limits of what runs there leave room for the request; inf if they do not say."""
+    """Returns by when the time limits of the host's attempts guarantee room for the request; inf if they do not."""
     jobs = state.jobs
     host = candidate.host
     if not any(jobs[job].spec.timeout_s for job in host.by_job):

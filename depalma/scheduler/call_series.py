@@ -38,7 +38,7 @@ class _Series:
         self.jobs: set[int] = set()
         self.ended = 0
         self.mean_s = 0.0
-        self.told_s = 0.0  #: what the dispatcher goes by; 0 = nothing
+        self.told_s = 0.0  #: the mean that was last published to the dispatcher; 0 = none yet
 
 
 class CallSeries:
@@ -50,7 +50,7 @@ class CallSeries:
         self._by_job: dict[int, _Series] = {}
 
     def add(self, job: int, spec: JobSpec) -> None:
-        """Takes an unfinished job that was submitted together with others."""
+        """Adds an unfinished job of a burst to its series, so that it shares the series' mean run time."""
         key = series_of(spec)
         if key is None or job in self._by_job:
             return
@@ -62,7 +62,7 @@ class CallSeries:
             self._mean_s[job] = series.told_s
 
     def note_run_time(self, job: int, seconds: float) -> None:
-        """Takes how long a task of any job has run."""
+        """Updates the moving average of the job's series, if it has one, with the run time of a task."""
         series = self._by_job.get(job)
         if series is None:
             return

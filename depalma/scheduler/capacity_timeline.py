@@ -17,8 +17,11 @@ _EQUAL = 1e-6
 
 
 class CapacityTimeline:
-    """The use of one capacity over time. `own`: what a task of the job that is asked about needs; `takes`: what a task
-    of another job takes; `part`: of that, if it may run elsewhere as well."""
+    """The use of one capacity, such as slots, memory or a limit, over time.
+
+    `own` is what a task of the forecast job needs. `takes` returns what a task of any job takes. `runs` has the job and
+    the expected end of each running task.
+    """
 
     def __init__(self, size: float, own: float, takes: Takes, runs: Iterable[tuple[Job, float]]) -> None:
         self.size = size
@@ -29,7 +32,7 @@ class CapacityTimeline:
         self.work = 0.0  #: seconds times what is taken
 
     def fill(self, work: Iterable[QueuedWork], held: Iterable[LimitedWork], now: float, part: Takes) -> None:
-        """Adds what comes before."""
+        """Adds the queued work that precedes the forecast job. `part` returns the fraction of a job that lands here."""
         for each in work:
             if taken := self.takes(each.job) * part(each.job):
                 self.work += each.tasks * each.seconds * taken
@@ -39,7 +42,10 @@ class CapacityTimeline:
                 self._hold(group, now, taken)
 
     def _hold(self, group: LimitedWork, now: float, taken: float) -> None:
-        """What the group has it keeps to its end, as its next task follows; and it takes what it may have besides."""
+        """Adds jobs that a limit holds back: they occupy as much as the limit allows until their work is done.
+
+        Their running tasks free nothing earlier, because the next task of the group takes the place of each.
+        """
         jobs = {each.job.id: each.job for each in group.work}
         until = group.until(now, [end for end, _, job in self.ends if job in jobs])
         self.ends = [(max(end, until) if job in jobs else end, taken, job) for end, taken, job in self.ends]
@@ -49,7 +55,7 @@ class CapacityTimeline:
 
 
 def level(timeline: CapacityTimeline, now: float) -> float:
-    """Returns when the work before the job is done and there is enough for it; inf if that is not known, or never."""
+    """Returns when the preceding work is done and the capacity has room for the job; inf if unknown or never."""
     ordered = sorted(timeline.ends)
     free, work, at = timeline.size - sum(taken for _, taken, _ in ordered), timeline.work, now
     for end, taken, _ in ordered:

@@ -18,7 +18,7 @@ _RECENT_CALLS = 1000
 
 
 def data_of(spec: JobSpec) -> tuple[str, ...]:
-    """Returns the digests of what a host has to fetch before it runs tasks of the job, if that is much."""
+    """Returns the digests of the large files that a host must fetch to run the job's tasks."""
     data_sets = [data.tree for data in spec.data if data.tree is not None]
     if data_sets:
         # The largest alone decides. Inputs are new with most jobs, so no host would have everything.

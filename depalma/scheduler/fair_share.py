@@ -23,13 +23,13 @@ from depalma.state.queue.storage_holds import resuming_positions
 from depalma.state.queue.user_shares import UserUsage
 from depalma.state.steps import Steps
 
-#: What a task is taken to need that nobody knows anything about.
+#: The run time that is assumed for a task whose job has not been measured.
 UNKNOWN_S = 1.0
 _LEAST_S = 1e-3
 
 
 class FairShare:
-    """What this round has placed, by user and by limit."""
+    """Counts what this round has placed against users' shares, limits and quotas, without changing the state."""
 
     def __init__(self, state: ClusterState, now: float) -> None:
         self._shares = state.shares
@@ -46,7 +46,7 @@ class FairShare:
         self.placed_first: dict[int, int] = {}  #: by job: tasks that were placed before any queue was read
 
     def key(self, usage: UserUsage) -> float:
-        """Returns the user's place now: the smallest comes first."""
+        """Returns the user's fair-share key, including what this round has placed. The smallest key comes first."""
         key = self._keys.get(usage.number)
         if key is None:
             key = self._keys[usage.number] = self._shares.key_at(usage, self._now)
@@ -81,8 +81,7 @@ class FairShare:
         return not self._limits.users or self._limits.room_of_user(usage) > self._by_user.get(usage.number, 0)
 
     def is_shut(self, job_class: JobClass) -> bool:
-        """Returns whether the limits and quotas that all jobs of the job class are under let none of them through
-        now."""
+        """Returns whether a limit or quota of the job class's tags or group is exhausted, whichever user asks."""
         least = job_class.request.gang or 1
         if any(self._limits.room(gate) - self._by_gate.get(gate[:2], 0) < least for gate in job_class.gates):
             return True
@@ -99,7 +98,7 @@ class FairShare:
         return max(1, ceil(min(1e9, (rival - self.key(usage)) / cost)))
 
     def charge(self, request: ResourceRequest, job: Job, usage: UserUsage, tasks: int, mean_s: float) -> None:
-        """Notes that tasks of a job were placed that take what the request says."""
+        """Charges tasks that were just placed to the user's share, and to the job's limits and quotas."""
         number = usage.number
         self._keys[number] = self.key(usage) + tasks * self._cost(request, usage, mean_s)
         self._by_user[number] = self._by_user.get(number, 0) + tasks
@@ -117,7 +116,8 @@ class FairShare:
             self._room_by_tag[tag] = min(room, self._room_by_tag.get(tag, room))
 
     def recount(self, holder: Holder, slots: float, tasks: int) -> None:
-        """Has the limit and the quota of a holder count so many more tasks of so many slots each, or fewer."""
+        """Adjusts a holder's limit and quota for this round by `tasks` tasks, which may be negative, of
+        `slots` each."""
         add(self._by_holder, holder, ResourceRequest("", "", 0, slots), tasks)
         if holder[0] == "user":
             number = self._shares.by_user[holder[1]].number
@@ -126,6 +126,7 @@ class FairShare:
             self._by_gate[holder] = self._by_gate.get(holder, 0) + tasks
 
     def _cost(self, request: ResourceRequest, usage: UserUsage, mean_s: float) -> float:
+        """Returns by how much one task raises its user's fair-share key."""
         return request.slots * max(mean_s, _LEAST_S) * self._unit / usage.weight
 
 
@@ -147,7 +148,7 @@ class QueueCursor:
         self.next_job(state)
 
     def next_job(self, state: ClusterState) -> None:
-        """Goes to the next job, or is over."""
+        """Moves to the next job of the queue, skipping tasks that are placed already. Sets `is_over` at the end."""
         for number in self.ids:
             self.job = job = state.jobs[number]
             self.positions = job.queued_positions()
@@ -200,11 +201,11 @@ class PriorityQueue:
         self._read: dict[int, _UserCursors] = {}
 
     def first(self) -> Steps[QueueCursor | None]:
-        """Returns the queue that comes first; None when there is none left."""
+        """Returns the cursor with the oldest admitted job of the user who comes first; None when none is left."""
         users, order, key_of = self._users, self._order, self._fair_share.key
         queues_by_user, may_have_more = self._level.queues_by_user, self._fair_share.may_have_more
         while True:
-            # Keys only grow in a round, so one that is out of date stands too early, never too late.
+            # Keys only grow during a round, so a stale heap entry can be corrected when it reaches the top.
             while self._at < len(order) and (not users or order[self._at] <= users[0]):
                 number = order[self._at][1]
                 self._at += 1
@@ -228,7 +229,7 @@ class PriorityQueue:
             heappop(users)
 
     def rival(self) -> float:
-        """Returns a key that no user but the first is before; inf if there is no other."""
+        """Returns a lower bound of the fair-share keys of all users but the first; inf if there is no other user."""
         rival = min((key for key, _ in self._users[1:3]), default=inf)
         return min(rival, self._order[self._at][0]) if self._at < len(self._order) else rival
 
@@ -241,7 +242,9 @@ class PriorityQueue:
         return read.at == len(read.heads) and len(read.cursors) == 1
 
     def _cursor_of(self, read: _UserCursors) -> Steps[QueueCursor | None]:
-        """Returns the queue of a user that has their oldest job; None when there is none left."""
+        """Returns the cursor with the user's oldest job that may be placed, opening queues lazily; None if there is
+        none.
+        """
         heads, cursors, admits = read.heads, read.cursors, self._admits
         while True:
             while read.at < len(heads) and (not cursors or heads[read.at][0] < cursors[0][0]):

@@ -26,15 +26,15 @@ from depalma.state.jobs import Job
 from depalma.state.queue.ready_jobs import JobClass
 from depalma.state.queue.resource_requests import ResourceRequest, request_of
 
-#: More tasks are not worth a later answer to their submission.
+#: Planning more tasks would delay the answer to the submission more than it gains.
 MOST_TASKS = 64
 
 
 class FirstTasks:
-    """Plans for one leader."""
+    """Plans the assignments that share a log entry with a submission or a result. Each leader has one."""
 
     def __init__(self) -> None:
-        self._job_class: JobClass | None = None  #: of the last submission: it knows which hosts fit
+        self._job_class: JobClass | None = None  #: of the last request; caches which hosts fit
 
     def plan(
         self,
@@ -44,7 +44,7 @@ class FirstTasks:
         term: int,
         authenticated: bool = False,
     ) -> list[AssignTasks]:
-        """Returns the assignments that may follow the command, if that is the next one to be applied; changes nothing.
+        """Returns the assignments for the tasks of a log command, assuming that it is applied next. Changes nothing.
 
         A spec must be valid. If the command is refused, or repeats an earlier request, the tasks do not exist and the
         state refuses their assignment, as it does beyond a limit or a quota.
@@ -81,7 +81,10 @@ class FirstTasks:
     def plan_next(
         self, state: ClusterState, hosts: Mapping[str, HostOffer], command: FinishTasks, term: int
     ) -> list[AssignTasks]:
-        """Does the same for a single success that releases a single task, and nothing else."""
+        """Returns the assignment of the next task of a chain, to be committed with the report that releases it.
+
+        This saves a commit per link. It applies only if one success releases one task and nothing else is ready.
+        """
         if len(command.reports) != 1 or state.ready or state.nested.waiting(state.jobs, state.hosts):
             return []
         (report,) = command.reports
@@ -141,4 +144,5 @@ def _released_by(state: ClusterState, report: Report) -> tuple[Job, SourceGroup]
 
 
 def _is_plain(spec: JobSpec) -> bool:
+    """Returns whether a job can be placed without the rules for gangs, alternatives, nested jobs and data locality."""
     return not (spec.gang or spec.alternatives or PARENT in spec.env or data_of(spec))

@@ -41,14 +41,14 @@ from depalma.state.queue.quotas import Holder, amount, holders_of, in_units
 #: How far a chain of jobs that wait for each other is followed, and how many of them are looked at in all.
 _MOST_LINKS = 20
 _MOST_SOURCES = 20
-#: Each of them costs a look at the queue, so no further one is followed after so many queued jobs.
+#: Each dependency costs a scan of the queue, so none is followed once so many queued jobs were read.
 _MOST_QUEUED = 5_000
 #: Jobs that are named one by one.
 _NAMED = 3
 
 
 class Forecast(Struct, frozen=True):
-    """When the first task starts, about; None: nobody can say. And why."""
+    """The estimated start of a job's first waiting task (None if unknown), with an explanation for the user."""
 
     at: float | None
     why: str
@@ -57,7 +57,7 @@ class Forecast(Struct, frozen=True):
 def start_lines(
     state: ClusterState, hosts: Mapping[str, HostOffer], mean_s: Mapping[int, float], job: Job, now: float
 ) -> Iterator[str]:
-    """Yields in words when a job starts of which nothing runs yet; nothing for others."""
+    """Yields a line with the estimated start of a queued job that has no running task; nothing for other jobs."""
     if job.running or not job.queued or job.held or job.suspension is not None:
         return
     found = Forecaster(state, hosts, mean_s, now).start(job)
@@ -92,7 +92,7 @@ class Forecaster:
         state.host_index.begin(state.hosts)
 
     def start(self, job: Job) -> Forecast:
-        """Returns when the job's first task that waits starts, about: in the way that has room first."""
+        """Estimates when the job's first waiting task starts. Of several alternatives, the earliest counts."""
         if job.request.alternatives:
             found = [self.start(each) for each in _one_alternative_each(job)]
             return min(found, key=lambda one: inf if one.at is None else one.at)
@@ -113,7 +113,7 @@ class Forecaster:
         return Forecast(at, f"{first}; by how long tasks have taken")
 
     def _unknown(self, job: Job) -> str:
-        """Returns why nobody knows."""
+        """Returns why a job's start cannot be estimated, naming the jobs before it whose run time is unknown."""
         running = {
             each for candidate in self._fitting(job) for each, end in self._runs[candidate.host.name] if end == inf
         }
@@ -130,7 +130,7 @@ class Forecaster:
     # ------------------------------------------------------------ times
 
     def _start(self, job: Job, links: int) -> float:
-        """Returns when its first task that waits starts; inf if nobody knows."""
+        """Returns when the job's first waiting task starts, or inf. Follows dependencies at most `links` deep."""
         at = max(self._now, job.spec.start_at if job.asleep else 0.0)
         for one in job.unmet:
             source = self._state.jobs.get(one.job)
@@ -153,9 +153,9 @@ class Forecaster:
         return room_at
 
     def _end(self, job: Job, links: int, *, first: bool) -> float:
-        """Returns when a job has ended that another one waits for; `first`: when one of its tasks has.
+        """Returns when a job that another one waits for ends; with `first`, when its first task does.
 
-        Each is looked at once: of paths through a graph there are more than anybody can follow.
+        Results are cached, because the number of paths through a dependency graph can be exponential.
         """
         key = job.id, first
         if key not in self._ends:
@@ -166,6 +166,7 @@ class Forecaster:
         return self._ends[key]
 
     def _look_at_end(self, job: Job, links: int, *, first: bool) -> float:
+        """Estimates the end of a job, or of its `first` task, from its running and queued tasks; inf if unknown."""
         if job.is_final or (first and len(job.done)):
             return self._now
         if job.waits_for_storage:
@@ -196,7 +197,11 @@ class Forecaster:
         return max(at, self._gpus_on(job, candidate)) if wants_gpus(job.spec) else at
 
     def _gpus_on(self, job: Job, candidate: HostCandidate) -> float:
-        """Returns when GPUs of the host have room for a task, beside what runs there: sums of parts do not say that."""
+        """Returns when the host's GPUs have room for a task of the job; inf if that is unknown.
+
+        Free fractions of different GPUs do not add up, so the running attempts are ended one by one until the task
+        fits.
+        """
         host, request, taken = candidate.host, job.request, dict(candidate.taken)
         jobs, ends = self._state.jobs, self._durations.end
         live = sorted((ends(jobs[ref[0]], began_at, self._now), ref) for ref, began_at in candidate.live(self._now))
@@ -215,7 +220,7 @@ class Forecaster:
         return self._fits[job]
 
     def _timelines(self, job: Job, fitting: list[HostCandidate]) -> list[CapacityTimeline]:
-        """Returns what the job needs, with what runs and what comes before it."""
+        """Returns a timeline for each capacity that the job needs, filled with running and preceding work."""
         size = job.request.gang or 1
         on_hosts = list(self._of_hosts(job, fitting, size))
         everywhere = list(self._of_limits(job, size))
@@ -228,7 +233,7 @@ class Forecaster:
         return [*on_hosts, *everywhere]
 
     def _of_hosts(self, job: Job, candidates: list[HostCandidate], size: int) -> Iterator[CapacityTimeline]:
-        """Yields what the job needs of hosts, with what runs there."""
+        """Yields timelines of the slots and of each resource that `size` tasks of the job need on these hosts."""
         runs = [run for candidate in candidates for run in self._runs[candidate.host.name]]
         slots = sum(candidate.limit if len(candidates) > 1 else candidate.slots for candidate in candidates)
         yield CapacityTimeline(slots, job.request.slots * size, lambda other: other.request.slots, runs)
@@ -249,7 +254,7 @@ class Forecaster:
                     yield CapacityTimeline(in_units(name, most), need, _of(state, name, holder), runs)
 
     def _before(self, job: Job) -> tuple[list[QueuedWork], list[LimitedWork]]:
-        """Returns what comes before a job; apart what takes no more than a limit of its own lets it."""
+        """Returns the queued work that precedes a job: the unlimited work, and the groups that a limit holds back."""
         known = self._known.get(job.id)
         if known is not None:
             return known
@@ -261,7 +266,9 @@ class Forecaster:
         return known
 
     def _at_own_limit(self, job: Job) -> Iterator[Before]:
-        """Yields jobs of which as many tasks run as may, and more wait: as one ends the next one takes its place."""
+        """Yields the preceding jobs that are at their `max_running`. They are not ready, but refill each slot they
+        free.
+        """
         running = {each.id: each for runs in self._runs.values() for each, _ in runs}
         for each in running.values():
             waits = each.queued > each.blocked and not each.ready and not each.held and not each.suspension
@@ -273,7 +280,7 @@ class Forecaster:
         return sum(1 << numbers[candidate.host.name] for candidate in candidates)
 
     def _overlap(self, other: Job, bits: int) -> float:
-        """Returns which part of the hosts that another job may use these are."""
+        """Returns which fraction of the hosts that fit another job are among `bits`."""
         ready = other.queue is not None
         theirs = (
             self._state.host_index.of(other.queue.job_class, self._state.hosts)
@@ -284,7 +291,7 @@ class Forecaster:
 
 
 def _one_alternative_each(job: Job) -> Iterator[Job]:
-    """Yields the job as if it had but one of its alternatives, for each; not to be changed."""
+    """Yields a shallow, read-only copy of the job for each alternative, with that alternative as its only request."""
     for request in job.request.variants:
         one = copy(job)
         one.request = request._replace(alternatives=())
@@ -292,12 +299,13 @@ def _one_alternative_each(job: Job) -> Iterator[Job]:
 
 
 def _of(state: ClusterState, name: str, holder: Holder | None = None) -> Takes:
-    """Returns what takes so much of something as a task does, if it is under a holder's quota."""
+    """Returns a function that gives a task's amount of the resource `name`, or 0 if it is not under
+    `holder`'s quota."""
     sized = state.quotas.at_most
     return lambda other: amount(sized(other.request), name) if holder is None or holder in holders_of(other) else 0.0
 
 
 def _under(key: tuple[str, str]) -> Takes:
-    """Returns what takes 1 if a task counts under a limit."""
+    """Returns a function that gives 1 for a job whose tasks count against the limit `key`, else 0."""
     kind, name = key
     return lambda other: float(other.spec.user == name if kind == "user" else key in counted(other))

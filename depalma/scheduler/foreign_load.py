@@ -16,7 +16,7 @@ from depalma.model import GpuLoad, Load
 if TYPE_CHECKING:
     from depalma.scheduler.placement import HostOffer
 
-#: A GPU that no task has is in use from this on: what a desktop draws is less.
+#: From this load on, a GPU without a task counts as used by another program. A desktop alone draws less.
 GPU_PERCENT = 25.0
 #: Differences up to this share of the CPUs are noise.
 NOISE = 0.15
@@ -35,12 +35,12 @@ def is_gpu_busy(load: GpuLoad) -> bool:
 
 
 def least(shares: Iterable[float]) -> float:
-    """Returns the share of the least busy host."""
+    """Returns the foreign CPU share of the least busy host, against which the other hosts are measured."""
     return min(shares, default=0.0)
 
 
 def allowed(slots: int, share: float, least_share: float) -> int:
-    """Returns how many of the slots may be used while something else has `share` of the CPUs."""
+    """Returns how many of a host's slots may be used while other programs take `share` of its CPUs; at least one."""
     excess = share - least_share
     if excess <= NOISE or slots <= 1:
         return slots
@@ -48,7 +48,7 @@ def allowed(slots: int, share: float, least_share: float) -> int:
 
 
 def busy_lines(hosts: Mapping[str, HostOffer]) -> Iterator[str]:
-    """Yields in words which hosts get less now, and why."""
+    """Yields a line for each host whose slots or GPUs are reduced because other programs use them."""
     least_share = least(host.foreign for host in hosts.values())
     for name, host in sorted(hosts.items()):
         slots = allowed(host.slots, host.foreign, least_share)

@@ -31,11 +31,12 @@ _NAMED = 8
 
 
 def room_at(request: ResourceRequest, candidate: HostCandidate, now: float, most: int) -> int:
-    """Returns how many tasks with the request may be put there in this round, up to `most`."""
+    """Returns how many members of a gang the host can take in this round, up to `most`."""
     if request.one_per_host:
         most = min(most, 1)
     if candidate.reserved is None:
         return min(most, tasks_beside(request, candidate.host, candidate.limit, candidate.used, candidate.taken))
+    # A reservation judges one task at a time, so members are placed on trial and then taken back.
     used, taken, gpus, count = candidate.used, candidate.taken, candidate.gpus, 0
     candidate.gpus = {}
     while (
@@ -79,8 +80,10 @@ def could_start(request: ResourceRequest, candidates: Iterable[HostCandidate]) -
 
 
 def hold(state: ClusterState, request: ResourceRequest, own: list[HostCandidate], now: float) -> list[HostCandidate]:
-    """Keeps free slots for a gang that does not fit now. `own`: the candidates that it fits, full or not, that are kept
-    for nothing yet and that nothing wants which comes before it. Returns those that are kept."""
+    """Reserves slots for a gang that does not fit now, and returns the reserved hosts.
+
+    `own` are the hosts that fit the gang, full or not, and that no earlier job has reserved or waits for.
+    """
     if not could_start(request, own):
         return []
     start_at, kept = starts(state, request, own, now)
@@ -92,8 +95,10 @@ def hold(state: ClusterState, request: ResourceRequest, own: list[HostCandidate]
 def starts(
     state: ClusterState, request: ResourceRequest, candidates: list[HostCandidate], now: float
 ) -> tuple[float, dict[HostCandidate, int]]:
-    """Returns when a gang can start there by the time limits of what runs, and with how many members at each host;
-    inf if they do not say, with what is missing least."""
+    """Returns by when time limits guarantee room for a gang on these hosts, and how many members each host gets.
+
+    If the time limits guarantee nothing, returns inf and the hosts where the least is missing.
+    """
     counts = {
         candidate: tasks_beside(request, candidate.host, candidate.slots, candidate.used, candidate.taken)
         for candidate in candidates
@@ -126,7 +131,7 @@ def starts(
 
 
 def _cheapest(request: ResourceRequest, candidates: list[HostCandidate]) -> dict[HostCandidate, int]:
-    """Returns for how many members each host is best kept: where least has to get free for one more."""
+    """Returns how many members to reserve on each host, giving each member to the host where it lacks the least."""
     counts = dict.fromkeys(candidates, 0)
     most = {candidate: tasks_beside(request, candidate.host, candidate.slots, 0, {}) for candidate in candidates}
     heap = [
@@ -142,7 +147,7 @@ def _cheapest(request: ResourceRequest, candidates: list[HostCandidate]) -> dict
 
 
 def _missing(request: ResourceRequest, candidate: HostCandidate, members: int) -> float:
-    """Returns what must get free for the last of so many members, as a share of what it needs."""
+    """Returns how much the host lacks for member number `members`, as summed fractions of one member's needs."""
     parts = [(candidate.slots - candidate.used, request.slots)]
     parts += [(candidate.host.free(request, name, candidate.taken), number) for name, number in request.needs]
     return sum(min(1.0, max(0.0, members - free / need)) for free, need in parts)

@@ -18,7 +18,7 @@ from depalma.state.queue.resource_requests import ResourceRequest
 
 
 class GpuRoom:
-    """What is known for one request. Hosts are named by their bits in the `HostIndex`."""
+    """A cache of the hosts that are full for one GPU request. Hosts are named by their bits in the `HostIndex`."""
 
     def __init__(self) -> None:
         self.full = 0  #: the hosts that fit it, but lack room now
@@ -27,7 +27,9 @@ class GpuRoom:
         self._in_order: list[tuple[Wait, int]] = []
 
     def update(self, stamps: Sequence[object], wait_of: Callable[[int], Wait | None]) -> None:
-        """Asks again for the hosts whose `Host.stamp` has changed. `wait_of` returns None unless a host is full."""
+        """Refreshes the cache for the hosts whose `Host.stamp` has changed. `wait_of` returns None unless a host is
+        full.
+        """
         if stamps is self._stamps:
             return
         changed = compress(count(), starmap(is_not, zip_longest(stamps, self._stamps)))
@@ -48,5 +50,5 @@ class GpuRoom:
 
 @lru_cache(maxsize=128)
 def gpu_room(index: HostIndex, request: ResourceRequest) -> GpuRoom:
-    """Returns what earlier rounds have found out about a request in this cluster."""
+    """Returns the request's cache, which lasts from round to round. `index` only keeps clusters apart in the key."""
     return GpuRoom()

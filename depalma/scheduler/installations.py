@@ -44,7 +44,7 @@ class Installer(NamedTuple):
     """A connected, healthy host."""
 
     platform: Platform
-    installing: set[str]  #: what it installs or was told to, until the state says that it has it
+    installing: set[str]  #: environments that were ordered, until the state records them as installed
 
 
 @dataclass
@@ -84,7 +84,10 @@ class InstallationPlanner:
         self._hopeless = {each.platform for each in failures.values() if each.kind == "lock"} - self._proven
 
     def plan(self, *, has_waited: bool) -> InstallationPlan:
-        """`has_waited`: the hosts that have the environment have had their chance to take the tasks."""
+        """Returns which hosts are to install the queue's environment next, or the failure that ends its jobs.
+
+        `has_waited` says that the hosts that have the environment have had their chance to take the tasks.
+        """
         fitting = [host for host in self._hosts if self._fits(host)]
         if not has_waited and any(self._key in host.environments for host in fitting):
             return InstallationPlan()
@@ -95,6 +98,7 @@ class InstallationPlanner:
         return InstallationPlan(self._next_hosts(fitting))
 
     def _next_hosts(self, fitting: list[Host]) -> list[str]:
+        """Chooses enough hosts for the waiting tasks, but only one of each platform that has not succeeded yet."""
         installing = self._installing.intersection(fitting)
         unserved = self._waiting_tasks() - sum(map(self._room, installing))
         on_trial = self._platforms(self._installing) - self._proven
@@ -125,7 +129,8 @@ class InstallationPlanner:
         return not left
 
     def _last_resort(self) -> InstallationPlan:
-        """Lets a host that cannot run the tasks download the files for those that can; else the jobs fail."""
+        """Lets a host that cannot run the tasks download the files for hosts without a network, or else
+        fails the jobs."""
         failures = list(self._failures.values())
         offline = {each.platform for each in failures if each.kind == "network"} - self._proven
         if offline & self._platforms(self._installing):
@@ -136,6 +141,10 @@ class InstallationPlanner:
         return InstallationPlan(failure=next((each for each in failures if each.kind == "lock"), failures[0]))
 
     def _is_barred(self, host: Host) -> bool:
+        """Returns whether a failed installation, on this host or of the lock file on its platform, rules the host out.
+
+        A network failure is forgiven once another host of the platform has the files to pass on.
+        """
         if self._key in host.environments or host in self._installing:
             return False
         failure = self._failures.get(host.name)
@@ -150,6 +159,7 @@ class InstallationPlanner:
         return self._count_own(installing) < MAX_INSTALLATIONS
 
     def _count_own(self, keys: Iterable[str]) -> int:
+        """Returns how many of these environments belong to the user whose environment is being planned."""
         user = user_of(self._key)
         return sum(user_of(key) == user for key in keys)
 
@@ -182,5 +192,6 @@ class InstallationPlanner:
 
 
 def _startable(job: Job) -> int:
+    """Returns how many queued tasks of the job its dependencies and its `max_running` allow to start."""
     queued = job.queued - job.blocked
     return min(queued, job.spec.max_running - len(job.running)) if job.spec.max_running else queued

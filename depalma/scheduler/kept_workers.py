@@ -21,12 +21,13 @@ from depalma.state.kept_workers import KeptWorker
 from depalma.state.queue.eligibility import tasks_beside
 from depalma.state.queue.resource_requests import ResourceRequest, held
 
-#: The list of what a round gives a worker.
+#: The calls that a round gives one worker.
 Calls = list[AttemptRef]
 
 
 def idle_workers(hosts: HostPool, request: ResourceRequest, bits: int, now: float) -> Iterator[Calls]:
-    """Yields each idle worker of a request's pool for which a slot is free, and takes that slot."""
+    """Yields the list of planned calls of each idle worker of the request's pool, and takes a free slot for
+    the worker."""
     for candidate, worker in _workers_of(hosts, request, bits):
         if worker.is_idle and worker.name not in candidate.calls and _has_slots(request, candidate, now):
             candidate.used += request.slots
@@ -37,7 +38,10 @@ def idle_workers(hosts: HostPool, request: ResourceRequest, bits: int, now: floa
 def busy_workers(
     hosts: HostPool, request: ResourceRequest, bits: int, mean_s: Mapping[int, float], depth: int, short_s: float
 ) -> Iterator[Calls]:
-    """Yields the workers that run short calls in turn, each until `depth` calls wait behind the one that it runs."""
+    """Yields the lists of planned calls of warm workers that run short calls, once for each call they can queue.
+
+    The shortest queues are filled first, until `depth` calls wait behind each running one.
+    """
     queues = []
     for candidate, worker in _workers_of(hosts, request, bits):
         planned = candidate.calls.get(worker.name, ())
@@ -52,6 +56,7 @@ def busy_workers(
 
 
 def _workers_of(hosts: HostPool, request: ResourceRequest, bits: int) -> Iterator[tuple[HostCandidate, KeptWorker]]:
+    """Yields the workers of the request's pool on open hosts, except retired ones and those whose GPUs are unusable."""
     for candidate in map(hosts.candidate, numbers_of(bits & hosts.open & hosts.with_workers)):
         host = candidate.host
         workers = [each for each in host.workers.values() if each.pool == request.pool]
@@ -63,6 +68,7 @@ def _workers_of(hosts: HostPool, request: ResourceRequest, bits: int) -> Iterato
 
 
 def _has_slots(request: ResourceRequest, candidate: HostCandidate, now: float) -> bool:
+    """Returns whether an idle worker can get slots on its host without delaying the host's reservation."""
     if candidate.used and candidate.used + request.slots > candidate.limit:
         return False
     reserved = candidate.reserved
@@ -113,9 +119,10 @@ def _places(
     first: Container[str],
     now: float,
 ) -> Iterator[_Place]:
-    """Yields the places that the workers of a host can make, the cheapest first."""
+    """Yields, for one further task after another, which workers of the host must end to make room, cheapest first."""
 
     def is_held(worker: KeptWorker) -> bool:
+        """Returns whether the worker is protected: its job goes on, and its holding time has not run out."""
         job = state.jobs.get(worker.job)
         is_wanted = job is not None and not job.is_final
         return is_wanted and not request.preempts and not (worker.is_warm and now >= worker.since + worker.hold_s)
@@ -137,6 +144,7 @@ def _places(
 
 
 def _room_without(request: ResourceRequest, candidate: HostCandidate, workers: list[KeptWorker]) -> int:
+    """Returns how many tasks with the request would fit the host if these workers ended."""
     used, taken = candidate.used, dict(candidate.taken)
     for worker in workers:
         used -= worker.slots if worker.calls else 0

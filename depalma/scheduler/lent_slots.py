@@ -35,7 +35,7 @@ def slots_by_host(tasks: Iterable[WaitingTask]) -> dict[str, float]:
 
 
 def keeping_slots(stalled: Iterable[WaitingTask], offers: Mapping[str, HostOffer]) -> list[WaitingTask]:
-    """Returns those of the stalled tasks whose slots are not free for other work."""
+    """Returns the stalled tasks that keep their slots, because a host lends at most as many slots as it has."""
     freed: dict[str, float] = {}
     keeping = []
     for task in stalled:

@@ -83,7 +83,9 @@ class MeetingCalls:
         return position
 
     def _split(self) -> list[_Call]:
-        """Takes the end off the largest pile. The cut is between the most distant relatives, and near the middle."""
+        """Steals work for an idle host: takes the end of the largest pile, cut between distant relatives near the
+        middle.
+        """
         host, pile = max(self._piles.items(), key=lambda item: (len(item[1]), item[1][-1].distance))
         if len(pile) == 1:
             return self._piles.pop(host)
@@ -96,6 +98,7 @@ class MeetingCalls:
         return pile[cut:]
 
     def _sort_from(self, first: int) -> None:
+        """Sorts the next `SPAN` queued calls into piles by their best host. Calls without one form new families."""
         job = self._job
         families: dict[tuple[TaskId, int], list[_Call]] = {}
         positions = job.positions_of(QUEUED, start=first, stop=first + SPAN)
@@ -115,7 +118,9 @@ class MeetingCalls:
             pile.sort()
 
     def _home(self, path: list[TaskId], sources: tuple[Source, ...]) -> tuple[str, int]:
-        """Returns where the first call of a path belongs, and its distance. The host is empty in a new family."""
+        """Returns the best host for `path[0]` and its `_Call.distance`. The path continues with the readers of the
+        call's result. The host is empty if no related call has been placed.
+        """
         if arguments := large_results(self._state, sources):
             bytes_by_host = bytes_on_hosts(arguments + partners_of(self._state, path[0]), self._offers)
             return bytes_by_host.most_common(1)[0][0], 0
@@ -125,14 +130,15 @@ class MeetingCalls:
         return "", len(path)
 
     def _meeting_host(self, reader: TaskId, levels: int) -> str:
-        """Returns the first host on which work for a call has begun, up to so many levels before it."""
+        """Returns the first host that has run one of `reader`'s sources, up to `levels` back; empty if
+        there is none."""
         if (reader, levels) not in self._meeting_hosts:
             hosts = (self._host_of(TaskId(one.job, one.task), levels) for one in sources_of(self._state, reader))
             self._meeting_hosts[reader, levels] = next(filter(None, hosts), "")
         return self._meeting_hosts[reader, levels]
 
     def _host_of(self, call: TaskId, levels: int) -> str:
-        """Returns the host of a call, or else that of its first source, with which a pile begins, and so on."""
+        """Returns the host of a call. For an unplaced call, follows first sources up to `levels` back; else empty."""
         job = self._state.jobs.get(call.job)
         if job is None:
             return ""

@@ -36,12 +36,13 @@ class NearHost(NamedTuple):
     saved_bytes: int
 
     def is_worth_waiting(self, mean_s: float, bytes_per_s: float) -> bool:
-        """Returns whether its turn would come there, behind tasks of this length, before its data is elsewhere."""
+        """Returns whether waiting on this host, behind tasks of `mean_s`, is faster than transferring the
+        saved bytes."""
         return self.candidate.used * mean_s < self.saved_bytes / bytes_per_s * self.candidate.limit
 
 
 def large_results(state: ClusterState, sources: tuple[Source, ...]) -> list[FinishedTask]:
-    """Returns the outcomes of those sources whose results are worth going to."""
+    """Returns the outcomes of the sources whose results are large enough to influence placement."""
     outcomes = (outcome_of(state, source) for source in sources[:MOST_SOURCES])
     return [one for one in outcomes if one is not None and size_of(one) >= LEAST_BYTES]
 
@@ -69,7 +70,7 @@ def nearer_hosts(
 
 
 def bytes_on_hosts(results: list[FinishedTask], offers: Mapping[str, HostOffer], *others: str) -> Counter[str]:
-    """Returns how many of these bytes the hosts that made them, and some others, have made or have a copy of."""
+    """Returns, by host, how many bytes of these results it has made or copied. Covers their makers and `others`."""
     found: Counter[str] = Counter()
     for outcome in results:
         found[outcome.host] += size_of(outcome)
@@ -93,7 +94,7 @@ def meeting_hosts(state: ClusterState, host: str) -> set[str]:
 
 
 def partners_of(state: ClusterState, call: TaskId) -> list[FinishedTask]:
-    """Returns the large results that this call's will meet in a later call."""
+    """Returns the large results that a later call takes as arguments together with this call's result."""
     reader = reader_of(state, call)
     return [] if reader is None else large_results(state, sources_of(state, reader))
 

@@ -31,12 +31,12 @@ class Pauses:
             heappush(self._ends, (until_s, job, position, ""))
 
     def keep_away(self, job: int, host: str, until_s: float, why: str) -> None:
-        """Keeps a job from a host."""
+        """Places no task of the job on the host until `until_s`."""
         self.by_job.setdefault(job, JobPauses()).hosts[host] = until_s, why
         heappush(self._ends, (until_s, job, -1, host))
 
     def let_back(self, job: int, host: str) -> None:
-        """Ends that early."""
+        """Ends a job's pause on a host early."""
         if job in self.by_job:
             self.by_job[job].hosts.pop(host, None)
 

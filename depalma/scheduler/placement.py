@@ -55,7 +55,7 @@ class HostCandidate:
 
     def __init__(self, host: Host, offer: HostOffer, least_busy: float, number: int = 0, lent: float = 0) -> None:
         self.host = host
-        self.number = number  #: its bit
+        self.number = number  #: the host's bit in the `HostIndex`
         self.incarnation = offer.incarnation
         self.slots = offer.slots
         self.limit = allowed(offer.slots, offer.foreign, least_busy)  #: slots that may be used now
@@ -73,24 +73,25 @@ class HostCandidate:
             self.taken[GPUS] = host.taken.get(GPUS, 0) + WHOLE * len(self.avoid)
         self.reserved: Reservation | None = None  #: for a task that needs much
         self.short_slots: float = -1  #: slots that short tasks hold; -1 = not counted yet
-        self.gpus: dict[AttemptRef, tuple[int, ...]] = {}  #: what of them goes to what is placed here
-        self.names_gpus = False  #: some of that gets a part of one, or accepts only some
+        self.gpus: dict[AttemptRef, tuple[int, ...]] = {}  #: the GPUs of each attempt that is placed here
+        self.names_gpus = False  #: the assignments must name each task's GPUs; see `named_gpus`
         self.free_refs: list[AttemptRef] = []
         self.gang_refs: list[AttemptRef] = []  #: in free slots, with the rest of their gangs
         self.ahead_refs: list[AttemptRef] = []
         self.calls: dict[AttemptRef, list[AttemptRef]] = {}  #: for kept workers, by their names
         self.retired: list[AttemptRef] = []  #: the kept workers that are to yield
-        #: in free slots, with the reason that was special, and as which alternative
+        #: Attempts in free slots that were placed for a special reason, by that reason and their alternative.
         self.preferred_refs: dict[tuple[str, int], list[AttemptRef]] = {}
         self.alternatives: dict[AttemptRef, int] | None = None  #: as which alternative, where it is one
 
     def takes(self, request: ResourceRequest) -> bool:
-        """Returns whether tasks with a request that fits the host may go here at all: by its slots, and who is
-        there."""
+        """Returns whether the host has enough slots in all for the request, and its connected agent is the recorded
+        one.
+        """
         return self.slots >= request.slots and self.host.incarnation == self.incarnation
 
     def take(self, request: ResourceRequest, ref: AttemptRef) -> None:
-        """Notes what a task for which there is room takes besides slots."""
+        """Books the GPUs, memory and other resources of a task that is placed here. The caller books the slots."""
         gpus = self.host.choose_gpus(request, self.taken)
         if gpus:
             self.gpus[ref] = gpus
@@ -101,12 +102,12 @@ class HostCandidate:
         self.taken = taken
 
     def named_gpus(self, refs: Iterable[AttemptRef]) -> tuple[tuple[int, ...], ...]:
-        """Returns the GPUs of each of these that were placed here; nothing if they would be the same in any order."""
-        # Parts may fit in the order of the plan alone, which is not that of its commands.
+        """Returns the GPUs that were chosen for each attempt, or nothing if the state can choose them in any order."""
+        # Assignments are applied in another order than they were planned, in which GPU fractions may not fit.
         return tuple(self.gpus.get(ref, ()) for ref in refs) if self.names_gpus else ()
 
     def held(self, ref: AttemptRef, request: ResourceRequest) -> Iterable[tuple[str | int, int]]:
-        """Returns what an attempt that runs or was placed here has besides slots."""
+        """Returns the resources, other than slots, that an attempt which runs or was placed here holds."""
         attempt = self.host.attempts.get(ref)
         return self.host.held_with(request, attempt.gpus if attempt is not None else self.gpus.get(ref, ()))
 
@@ -126,8 +127,11 @@ class HostCandidate:
         self.alternatives[ref] = alternative
 
     def refs(self, request: ResourceRequest, *, near: bool = False, alternative: int = 0) -> list[AttemptRef]:
-        """Returns the list to which a task with the request is to be added. `near`: it was chosen for its data;
-        `alternative`: as which alternative it runs."""
+        """Returns the list to which a newly placed task is added. Each list becomes one assignment, with its own
+        reason.
+
+        `near` says that the host was chosen for the task's data. `alternative` is the one that the task runs as.
+        """
         named = [f"as alternative {alternative}"] * bool(alternative)
         if near:
             return self.preferred_refs.setdefault(("; ".join(["its data is there already", *named]), alternative), [])
@@ -139,7 +143,7 @@ class HostCandidate:
         return self.preferred_refs.setdefault(("; ".join(reasons), alternative), [])
 
     def commands(self, hosts: int, now: float, term: int) -> Iterator[AssignTasks]:
-        """Yields what was placed here, with the reason."""
+        """Yields the assignments for this host, each with the reason that users see. `hosts` is how many had room."""
         name, level = self.host.name, self.host.priority
         full = f"least full of {hosts} host{'s' * (hosts > 1)} with room, priority level {level}"
         free = max(0, self.limit - self.was)
@@ -168,7 +172,8 @@ class HostCandidate:
             yield from refs
 
     def live(self, now: float) -> Iterator[tuple[AttemptRef, float]]:
-        """Yields what runs or was placed here, and since when."""
+        """Yields each attempt that holds resources on the host or was placed there in this round, with its
+        start time."""
         for ref, attempt in self.host.holders().items():
             yield ref, attempt.assigned_at if attempt.started_at is None else attempt.started_at
         for ref in self.placed():
@@ -176,7 +181,7 @@ class HostCandidate:
 
 
 def candidates_of(state: ClusterState, offers: Mapping[str, HostOffer]) -> list[HostCandidate]:
-    """Returns all connected hosts, for whoever looks at each: a round of the dispatcher makes only what it needs."""
+    """Returns a candidate for every connected host. The dispatcher uses `HostPool`, which makes them on demand."""
     least_busy = least(offer.foreign for offer in offers.values())
     return [
         HostCandidate(state.hosts[name], offer, least_busy) for name, offer in offers.items() if name in state.hosts
@@ -203,10 +208,10 @@ class HostPool:
         self.reserved = 0
         self.closed = 0  #: nothing more is queued ahead there
         self.gangs: list[tuple[list[AttemptRef], list[HostCandidate]]] = []  #: that were placed, one host a member
-        self._wanted = 0  #: what a job waits for that did not find a free slot
+        self._wanted = 0  #: hosts that a job without a free slot waits for
         self._wanted_wide: list[
             tuple[ResourceRequest, int]
-        ] = []  #: the same of wide tasks, hosts with too few slots among them
+        ] = []  #: requests of several slots that wait, with hosts that may be too small
         self._connected = -1  #: hosts with slots, full ones among them; -1 = not looked at
         self.partly_used = 0  #: where only a part of a slot is taken
         self.least_busy = least([offer.foreign for offer in hosts.values()])
@@ -219,7 +224,8 @@ class HostPool:
         self.open = self.members
 
     def _look(self, ahead: bool) -> None:
-        """Finds the hosts with room."""
+        """Computes the bit masks of the hosts with free slots and, with `ahead`, of those on which tasks
+        can be queued."""
         known, numbers, least_busy = self.state.hosts, self.state.host_index.numbers, self.least_busy
         free, waiting, partly_used = [], [], []
         lent = self.lent
@@ -248,7 +254,7 @@ class HostPool:
 
     @property
     def with_room(self) -> int:
-        """Returns the bits of the hosts that had room of any kind, and are not closed."""
+        """Returns the bits of the hosts that had a free slot or room to queue ahead, and are not closed."""
         return (self.members | self._ahead) & ~self.closed
 
     @property
@@ -261,7 +267,7 @@ class HostPool:
         self.members = self.open = self._ahead
 
     def candidate(self, number: int) -> HostCandidate:
-        """Returns the host of a bit."""
+        """Returns the candidate for the host with this bit number, creating it on first use."""
         candidate = self.made.get(number)
         if candidate is None:
             host = self.state.host_index.host(number, self.state.hosts)
@@ -270,7 +276,7 @@ class HostPool:
         return candidate
 
     def choices(self, request: ResourceRequest, bits: int) -> list[Choice]:
-        """Returns a heap of the open candidates of these bits that tasks with the request may use."""
+        """Returns a heap, best first, of the hosts among `bits` that are still open and can take the request."""
         if (room := self._gpu_room(request)) is not None:
             bits &= ~room.full
         candidates = [self.candidate(number) for number in numbers_of(bits & self.open)]
@@ -283,7 +289,7 @@ class HostPool:
         return self.state.host_index.stamps(self.state.hosts)
 
     def _gpu_room(self, request: ResourceRequest) -> GpuRoom | None:
-        """Returns where a request lacked room when the round began; None if it needs no GPU."""
+        """Returns the updated cache of the hosts that were full for a GPU request when the round began; else None."""
         if not request.needs or GPUS not in dict(request.needs):
             return None
         state, taking = self.state, ResourceRequest("", "", 0, request.slots, request.needs, cards=request.cards)
@@ -299,7 +305,9 @@ class HostPool:
         return room
 
     def _worth_keeping(self, request: ResourceRequest, bits: int) -> list[HostCandidate]:
-        """Returns the candidates of these bits among which one is to be reserved for the request."""
+        """Returns the hosts among `bits` to compare for a reservation. Of those with full GPUs, only the most
+        promising.
+        """
 
         def usable(numbers: Iterable[int]) -> Iterator[HostCandidate]:
             return (candidate for candidate in map(self.candidate, numbers) if candidate.takes(request))
@@ -310,8 +318,7 @@ class HostPool:
         return [*usable(numbers_of(bits & ~room.full)), *islice(usable(room.soonest(bits)), _SHORTLIST)]
 
     def all_for(self, request: ResourceRequest, bits: int) -> Iterator[HostCandidate]:
-        """Yields the candidates of these bits that tasks with the request may use, the full ones among them: only gangs
-        have to know."""
+        """Yields the connected hosts among `bits` that can take the request, including those that are full now."""
         if self._connected < 0:
             known = self.state.host_index.numbers
             found = [known[name] for name, offer in self.offers.items() if offer.slots > 0 and name in known]
@@ -323,41 +330,41 @@ class HostPool:
         )
 
     def keep(self, candidates: Iterable[HostCandidate]) -> None:
-        """Notes that these are kept for what waits."""
+        """Marks these hosts as reserved for a waiting job."""
         for candidate in candidates:
             self.reserved |= 1 << candidate.number
 
     def want(self, request: ResourceRequest, bits: int) -> None:
-        """Notes that a job waits which could use the hosts of these bits."""
+        """Records that a waiting job could use these hosts, so that no gang behind it reserves them."""
         if request.slots > 1:
             self._wanted_wide.append((request, bits))
         else:
             self._wanted |= bits
 
     def unwanted(self, request: ResourceRequest, bits: int) -> list[HostCandidate]:
-        """Returns of the candidates for a gang those that nothing wants which was noted, and that are kept for
-        nothing."""
+        """Returns the hosts among `bits` that a gang may reserve: no earlier job has reserved them or waits
+        for them."""
         wide, self._wanted_wide = self._wanted_wide, []
         for other, others in wide:
             self._wanted |= _bits_of([candidate.number for candidate in self.all_for(other, others & ~self._wanted)])
         return list(self.all_for(request, bits & ~self._wanted & ~self.reserved))
 
     def give(self, candidate: HostCandidate, request: ResourceRequest, ref: AttemptRef) -> None:
-        """Takes what a task with the request needs in a free slot there."""
+        """Books the slots and resources of a task that is placed in a free slot of the host."""
         candidate.used += request.slots
         if request.needs:
             candidate.take(request, ref)
         self.changed(candidate)
 
     def unlend(self, host: str, slots: float) -> None:
-        """Counts slots of waiting tasks as taken from now on."""
+        """Counts slots that waiting parent tasks had lent as taken for the rest of the round."""
         candidate = self.candidate(self.state.host_index.numbers[host])
         candidate.used += slots
         self.lent[host] -= slots
         self.changed(candidate)
 
     def changed(self, candidate: HostCandidate) -> None:
-        """Notes that something was placed in free slots there."""
+        """Updates the bit masks `open` and `partly_used` after the host's used slots have changed."""
         bit = 1 << candidate.number
         if candidate.used >= candidate.limit:
             self.open &= ~bit
@@ -367,8 +374,11 @@ class HostPool:
             self.partly_used &= ~bit
 
     def keeps_for(self, wanted: list[tuple[ResourceRequest, int]]) -> list[tuple[ResourceRequest, HostCandidate]]:
-        """Returns where a host may be kept for one of the requests, none of which found one: nowhere, if the next slot
-        that gets free is its own anyway. `wanted`: each with the bits of the hosts that it fits."""
+        """Returns the pairs of request and host among which to choose a reservation for a task that found no room.
+
+        `wanted` has each alternative with the bits of the hosts that fit it. The result is empty if any one free slot
+        will do, because the task gets the next one without a reservation.
+        """
         found: list[tuple[ResourceRequest, HostCandidate]] = []
         for request, bits in wanted:
             if request.slots <= 1 and not request.needs and not bits & self.members & self.partly_used:
@@ -380,7 +390,7 @@ class HostPool:
         return found
 
     def close(self, request: ResourceRequest, bits: int) -> None:
-        """Closes the candidates that tasks with the request may use to queueing ahead."""
+        """Stops queueing ahead on the hosts that a waiting request could use, so that later jobs do not delay it."""
         if request.slots > 1:
             candidates = (self.candidate(number) for number in numbers_of(bits & self.members))
             bits = _bits_of([candidate.number for candidate in candidates if candidate.takes(request)])
@@ -389,13 +399,13 @@ class HostPool:
         self.open = self.members
 
     def commands(self, now: float, term: int) -> list[AssignTasks]:
-        """Returns what was placed, gangs left out, by name of the host."""
+        """Returns the round's assignments, except those of gangs, sorted by host name."""
         candidates = sorted(self.made.values(), key=lambda candidate: candidate.host.name)
         return [command for candidate in candidates for command in candidate.commands(self.hosts, now, term)]
 
 
 def _bits_of(numbers: list[int]) -> int:
-    """Returns an int of these bits."""
+    """Returns a bit mask in which the bits with these numbers are set."""
     if not numbers:
         return 0
     digits, one = bytearray(b"0") * (max(numbers) + 1), ord("1")
@@ -419,7 +429,7 @@ Choice = tuple[int, int, float, float, str, HostCandidate]
 
 
 def choice(candidate: HostCandidate, request: ResourceRequest) -> Choice:
-    """Returns the candidate with what it is chosen by; the smallest is the best."""
+    """Returns a host's heap entry for a request: the sort keys, smallest best, followed by the candidate."""
     host = candidate.host
     preferred = sum(holds(rule_of(text), host.labels) for text in request.prefer) if request.prefer else 0
     full = candidate.used / candidate.limit

@@ -48,8 +48,11 @@ class Preemption(Struct, frozen=True):
 def preemptions(
     state: ClusterState, hosts: Mapping[str, HostOffer], ending: Collection[AttemptRef], paused: Collection[int] = ()
 ) -> Iterator[Preemption]:
-    """Yields what is to end now. `ending`: what was told to end already; its room is counted as free. `paused`: jobs
-    that have just failed, and might not take the room."""
+    """Yields the attempts to preempt now, so that waiting jobs of higher priority get room.
+
+    `ending` are attempts that were told to end already; their room counts as free. `paused` are jobs that have just
+    failed; nothing is preempted for them, as they might not take the room.
+    """
     if not state.ready.preempting:
         return
     waiting = waiting_tasks(state, hosts)
@@ -97,7 +100,7 @@ def _by(job: int) -> str:
 def ending_lines(
     state: ClusterState, job: Job, index: int | None, why_ending: Callable[[str, AttemptRef], str]
 ) -> Iterator[str]:
-    """Yields for humans what is under way: that the task was told to end, and which tasks make room for the job.
+    """Yields lines for `explain` about preemption: that the task was told to end, or which tasks end for this job.
 
     `why_ending` is what the leader knows: why a host was told to end an attempt; empty if it was not.
     """
@@ -120,7 +123,7 @@ def ending_lines(
 
 
 class _FreedHost:
-    """A host as it will be once everything has ended that was told to."""
+    """A host as it will be once the attempts that were told to end are gone."""
 
     def __init__(
         self,
@@ -136,39 +139,39 @@ class _FreedHost:
         self.limit = candidate.limit  #: the rest is left to something else; so are GPUs in `taken`
         self.used = sum(self.request_of(ref).slots for ref in host.holders()) if lending else host.used
         self.taken = dict(candidate.taken)
-        self.left: list[AttemptRef] = []  #: what lives there and may be ended, first what costs least
+        self.left: list[AttemptRef] = []  #: attempts that can be preempted, the cheapest first
         for worker in host.workers.values():
             for name, number in () if worker.calls else held(worker.needs, worker.gpus):
-                self.taken[name] -= number  # the round has it yield
+                self.taken[name] -= number  # The dispatcher retires idle workers, so nothing is preempted for them.
         for ref in host.holders():
             if ref in ending:
                 self.give_back(ref)
             elif state.jobs[ref[0]].spec.restartable:
                 self.left.append(ref)
         self.left.sort(key=self.loss)
-        self._asked: tuple[ResourceRequest, int] | None = (
-            None  #: for which `cost` was computed last, if nothing has changed since
-        )
+        self._asked: tuple[ResourceRequest, int] | None = None  #: the request and priority that `_cost` is cached for
         self._cost: tuple[list[Loss], list[AttemptRef]] | None = None
 
     def loss(self, ref: AttemptRef) -> Loss:
-        """Returns what it costs to end an attempt."""
+        """Returns the cost of preempting an attempt, as a sort key: the lowest priority and the latest start cost
+        least.
+        """
         return self.state.jobs[ref[0]].spec.priority, -self.host.attempts[ref].assigned_at, ref
 
     def give_back(self, ref: AttemptRef) -> None:
-        """Counts what an attempt has as free."""
+        """Counts an attempt's slots and resources as free."""
         request = self.request_of(ref)
         self.used -= request.slots
         for name, number in held(request.needs, self.host.attempts[ref].gpus):
             self.taken[name] -= number
 
     def request_of(self, ref: AttemptRef) -> ResourceRequest:
-        """Returns what an attempt takes that lives there."""
+        """Returns what an attempt on this host takes. A parent that has lent its slots takes none."""
         request = self.state.jobs[ref[0]].request_of(self.host.attempts[ref])
         return request._replace(slots=0) if ref in self.lending else request
 
     def take(self, request: ResourceRequest) -> None:
-        """Counts what a task will have as taken."""
+        """Books the slots and resources of a task for which room is made."""
         self._asked = None
         self.used += request.slots
         for name, number in self.host.claim(request, self.taken):
@@ -189,7 +192,7 @@ class _FreedHost:
         return (not used or used + request.slots <= self.limit) and self.host.has_room(request, taken)
 
     def victims(self, request: ResourceRequest, priority: int) -> list[AttemptRef] | None:
-        """Returns what has to end for a task of the priority, as little as possible; None when that is not enough."""
+        """Returns the attempts of lower priority to preempt so that the request fits; None if no choice is enough."""
         jobs, used, taken = self.state.jobs, self.used, dict(self.taken)
 
         def count(ref: AttemptRef, times: int) -> None:
@@ -207,6 +210,7 @@ class _FreedHost:
             count(ref, -1)
         if not self.fits(request, used, taken):
             return None
+        # The greedy choice may be too large. Spare each victim without whose end the request still fits.
         needed = []
         for ref in chosen:
             count(ref, 1)
@@ -226,7 +230,7 @@ class _FreedHost:
 
 
 def _is_held_up(state: ClusterState, level: PriorityLevel, freed_hosts: list[_FreedHost]) -> bool:
-    """Returns whether a job of the level would take any room that is made, and does not preempt."""
+    """Returns whether a job of this priority that does not preempt would take the room made for a later job."""
     widest = max((freed.slots for freed in freed_hosts), default=0)
     return any(
         any(
@@ -251,7 +255,7 @@ def _room_of_user(state: ClusterState, job_class: JobClass, usage: UserUsage) ->
 
 
 def _wanted(state: ClusterState, job_class: JobClass, most: int) -> Iterator[int]:
-    """Yields the job of each task, or gang, in the job class that limits would let start, up to so many tasks."""
+    """Yields a job's id once for each task or gang of the class that limits allow to start, up to `most` tasks."""
     size = job_class.request.gang or 1
     room = min([max(most, size) if most > 0 else 0, *(state.limits.room(gate) for gate in job_class.gates)])
     for queue in job_class.queues.values():
@@ -272,8 +276,10 @@ def _wanted(state: ClusterState, job_class: JobClass, most: int) -> Iterator[int
 def _make_room_for_all(
     fitting: list[tuple[ResourceRequest, _FreedHost]], job_class: JobClass, reason: str
 ) -> list[Preemption]:
-    """Returns what has to end for a task of the job class; for a gang only if that is room for all of it. `fitting`:
-    the alternatives of the job class, each with the hosts that it fits."""
+    """Returns the preemptions that make room for one task or one whole gang of the job class.
+
+    If a gang does not fit entirely, nothing is preempted. `fitting` pairs each alternative with the hosts it fits.
+    """
     before = [freed.save() for _, freed in fitting] if job_class.request.gang else []
     found: list[Preemption] = []
     open_to = fitting
@@ -292,7 +298,10 @@ def _make_room_for_all(
 def _make_room(
     fitting: list[tuple[ResourceRequest, _FreedHost]], job_class: JobClass, reason: str
 ) -> Preemption | None:
-    """Returns what has to end for one task of the job class, nothing if there is room; None if none can be made."""
+    """Books room for one task on the host where that costs least, and returns the attempts to preempt there.
+
+    The preemption has no attempts if a host has room already. Returns None if no room can be made.
+    """
     for request, freed in fitting:
         if freed.fits(request, freed.used, freed.taken):
             freed.take(request)

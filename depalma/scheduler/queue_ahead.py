@@ -17,15 +17,15 @@ from depalma.state.queries.never_starts import no_host_cause
 from depalma.state.queue.ready_jobs import JobQueue, PriorityLevel, UserQueues
 from depalma.state.queue.user_shares import DEFAULT_WEIGHT
 
-#: Finished tasks of a job that say how long one takes: the latest.
+#: A job's run time is estimated from so many of its latest tasks.
 _LATEST = 20
 #: Jobs of a queue that are looked at: all of those of a short queue, one of each queue when there are very many.
 _OF_A_QUEUE = 20
 _MANY_QUEUES = 500
 _TYPICAL_JOBS = 200
-#: A task that runs for longer than the others did is taken to need so much of their mean still.
+#: The remaining time of a running task is at least this fraction of its job's mean.
 _LEAST_LEFT = 0.1
-#: So many tasks of a job (it need not be whole) come first.
+#: A job, and how many of its tasks come first. The number is an estimate, and may be fractional.
 Before = tuple[Job, float]
 
 
@@ -45,7 +45,7 @@ class LimitedWork:
         self.work: list[QueuedWork] = []
 
     def until(self, now: float, ends: Iterable[float]) -> float:
-        """Returns about when the last of it ends; `ends`: when what runs of it does."""
+        """Estimates when the group's last task ends. `ends` are the expected ends of its running tasks."""
         left_s = sum(end - now for end in ends) + sum(each.tasks * each.seconds for each in self.work)
         return now + left_s / self.bound
 
@@ -57,7 +57,7 @@ class TaskDurations:
         self._known_s: dict[int, float | None] = dict(measured_s)
 
     def of(self, job: Job) -> float:
-        """Returns seconds; inf if nothing is known."""
+        """Returns the expected seconds of one task of the job; inf if nothing is known."""
         if job.id not in self._known_s:
             self._known_s[job.id] = job.done.lately_s(_LATEST) or job.spec.timeout_s or None
         known = self._known_s[job.id]
@@ -70,8 +70,11 @@ class TaskDurations:
 
 
 def before(state: ClusterState, job: Job, durations: TaskDurations, now: float) -> Iterator[Before]:
-    """Yields what waits and comes first: all of higher priority, what the user has submitted before, and of other users
-    what they may have until they have used as much of their shares as this user then has."""
+    """Yields the queued jobs that precede `job`, each with the number of its tasks that do.
+
+    These are all jobs of higher priority, the user's own earlier jobs, and as many tasks of other users as fair share
+    gives them first.
+    """
     number = sum(
         len(user_queues.heads) for level in state.ready.levels.values() for user_queues in level.queues_by_user.values()
     )
@@ -88,7 +91,7 @@ def before(state: ClusterState, job: Job, durations: TaskDurations, now: float) 
 
 
 def typical(waiting: list[Before]) -> list[Before]:
-    """Returns the same tasks; of very many jobs, as those of fewer jobs that each stand for their neighbours."""
+    """Bounds the cost of a forecast: shortens a long list by counting each run of jobs as tasks of its largest job."""
     if len(waiting) <= _MANY_QUEUES:
         return waiting
     size = ceil(len(waiting) / _TYPICAL_JOBS)
@@ -104,7 +107,7 @@ def bounds(state: ClusterState, job: Job) -> Iterator[tuple[tuple[str, str], int
 
 
 def held_apart(state: ClusterState, work: list[QueuedWork]) -> tuple[list[QueuedWork], list[LimitedWork]]:
-    """Returns what takes whatever is free, and in groups what is held back by limits: shared ones, or its own."""
+    """Splits queued work into what takes any free slot, and groups that are held back, by their tightest limit."""
     wanted: dict[tuple[str, str], int] = {}  #: limit → tasks that would run under it
     for each in work:
         for key, bound in bounds(state, each.job):
@@ -125,12 +128,15 @@ def held_apart(state: ClusterState, work: list[QueuedWork]) -> tuple[list[Queued
 
 
 def _own_most(work: QueuedWork) -> int:
-    """Returns how many tasks of the job would run if it were for the job alone."""
+    """Returns how many tasks of the job would run at once if only its own `max_running` limited it."""
     return min(work.job.spec.max_running or MAX_TASKS, ceil(work.tasks) + len(work.job.running))
 
 
 def _waiting(state: ClusterState, user_queues: UserQueues, most: int, below: float) -> Iterator[Before]:
-    """Yields the ready jobs of a user whose ids are below a bound."""
+    """Yields a user's ready jobs with ids under `below`, each with its number of startable tasks.
+
+    Only `most` jobs of each queue are read. Their numbers are scaled up to stand for the whole queue.
+    """
     for _, queue in user_queues.heads:
         if no_host_cause(state, queue.job_class.request):
             continue  # jobs that can never start delay nobody
@@ -147,7 +153,7 @@ def _number(queue: JobQueue, below: float) -> int:
 def _shared(
     state: ClusterState, level: PriorityLevel, job: Job, durations: TaskDurations, most: int, now: float
 ) -> Iterator[Before]:
-    """Yields what comes first of the job's own priority."""
+    """Yields the work of the job's own priority that precedes it: the user's earlier jobs, and other users' shares."""
     shares = state.shares
     usage = shares.by_user.get(job.spec.user)
     key, weight = (shares.key_at(usage, now), usage.weight) if usage is not None else (0.0, DEFAULT_WEIGHT)
@@ -162,7 +168,7 @@ def _shared(
 
 
 def _until_even(waiting: Iterable[Before], behind_s: float, durations: TaskDurations) -> Iterator[Before]:
-    """Yields which tasks of another user come first: until they have used so many slot seconds more."""
+    """Yields another user's waiting tasks until they add up to `behind_s` slot seconds, which evens the shares."""
     for each, tasks in waiting:
         if behind_s <= 0:
             return

@@ -42,7 +42,7 @@ class Setbacks(Struct, frozen=True, gc=False, array_like=True):
     hosts: tuple[str, ...] = ()
 
     def with_another(self, host: str, at: float) -> Setbacks:
-        """Returns the setbacks after one more."""
+        """Returns these setbacks with one more, which happened on `host`."""
         hosts = self.hosts if host in self.hosts else (*self.hosts, host)
         return Setbacks(self.count + 1, self.since if self.count else at, hosts)
 
@@ -51,7 +51,10 @@ NO_SETBACKS = Setbacks()
 
 
 def is_setback(outcome: str, fault: Fault | None) -> bool:
-    """Returns whether an attempt counts as one. A missing blob does not: it is waited for, or computed again."""
+    """Returns whether a fault has sent an attempt back to the queue without using a retry.
+
+    A missing blob does not count, because it is waited for or computed again.
+    """
     return outcome in ("returned", "moved") and fault is not None and fault.kind != faults.MISSING_BLOB
 
 
@@ -69,7 +72,8 @@ class AttemptHistory(Struct, gc=False, array_like=True):
     has_unkept_checkpoint: bool = False  #: the report of some attempt has said so
 
     def add(self, past: PastAttempt) -> None:
-        """Appends an attempt; one is forgotten for it, and the output of one before that."""
+        """Appends an attempt, keeping only the last `KEEP_ATTEMPTS` attempts and the output of the last
+        `KEEP_TAILS`."""
         attempts = self.attempts
         attempts.append(past)
         del attempts[:-KEEP_ATTEMPTS]
@@ -85,7 +89,7 @@ class AttemptHistory(Struct, gc=False, array_like=True):
             self.setbacks = NO_SETBACKS
 
     def renew_retries(self) -> None:
-        """Gives the task all its allowances again."""
+        """Resets all counts of failures, so that the task has its full number of retries again."""
         self.failures = self.timeouts = self.losses = self.resumes = self.quick_losses = 0
         self.setbacks = NO_SETBACKS
 

@@ -46,7 +46,7 @@ class AuditEntry(Struct, frozen=True, array_like=True, gc=False):
 
 
 def entry_of(command: AnyLogCommand, origin: Origin, answer: Any, version: int) -> AuditEntry:
-    """Returns the entry of a command that was applied with this answer."""
+    """Returns the audit entry for a log command that was applied with this answer."""
     if type(command) is SubmitJob:
         action, target, values = "job.submit", str(answer), _for(command.spec.user, origin)
         if command.spec.share:
@@ -66,11 +66,12 @@ def entry_of(command: AnyLogCommand, origin: Origin, answer: Any, version: int) 
 
 
 def _for(user: str, origin: Origin) -> dict[str, Any]:
+    """Returns the audit detail that names a job's owner, if somebody else has submitted the job."""
     return {} if user == origin.user else {"for": user}
 
 
 def _described(command: AnyLogCommand, origin: Origin, answer: Any) -> tuple[str, str, dict[str, Any]]:
-    """Returns action, target and details."""
+    """Derives an audit entry's action, target and details from a log command, copying only fields without secrets."""
     action = str(command.__struct_config__.tag)
     if isinstance(command, SubmitGraph):
         users = ",".join(dict.fromkeys(spec.user for spec in command.specs))

@@ -44,7 +44,7 @@ class CancelledTasks:
             self.add_events()
 
     def add_events(self) -> None:
-        """Adds the events of the tasks that have none yet."""
+        """Records `task.cancelled` events for the tasks that were cancelled since the last call."""
         if self._refs:
             self._state.events.add("task.cancelled", self._at, refs=tuple(self._refs), detail={"reason": self._cause})
             self._refs = []

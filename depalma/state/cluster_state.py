@@ -47,7 +47,7 @@ AGE_S = 3600.0
 
 
 class Changes(Struct, gc=False):
-    """What changed since it was last drained. Soft: not replicated, not in snapshots; for waking up who waits."""
+    """What has changed since the last drain, so that waiting readers can be woken. Not replicated, nor in snapshots."""
 
     jobs: set[int]
     hosts: set[str]
@@ -138,7 +138,7 @@ class ClusterState:
         self.dependents = Dependents()  #: derived
         self.nested = NestedJobs()  #: derived
         self.timers = Timers()  #: derived
-        #: what was counted of jobs with alternatives, by what their tasks take; derived
+        #: By job with alternatives: how many tasks with which request were charged to shares and quotas; derived.
         self.counted_requests: dict[int, list[tuple[ResourceRequest, int]]] = {}
         #: by job and index, what agents last told the leader of running tasks; soft, and never read by a command
         self.samples: dict[int, dict[int, TaskSample]] = {}
@@ -165,7 +165,7 @@ class ClusterState:
         return self.origin.user if self.origin is not None and self.origin.proven else ""
 
     def code_in_force(self) -> dict[str, CodeEntry]:
-        """Returns the newest tree: the entry of each name."""
+        """Returns the entry of the code log that currently applies to each name."""
         return code_tree_at(self.code, self.code_index)
 
     def lowest_level(self) -> int:
@@ -186,7 +186,8 @@ class ClusterState:
     def cancel_in_steps(
         self, job: Job, at: float, by: str = "", reason: str = "", need: UnmetNeed | None = None
     ) -> Steps[None]:
-        """Cancels a job, for somebody or for a reason. Settle it afterwards."""
+        """Cancels a job and records the event. `by` is who asked, `reason` another cause. The caller
+        settles the job."""
         waited = yield from job.cancel(at, by, reason, need if self.feature_level >= Capability.UNMET_NEEDS else None)
         detail: Detail = {"by": by, "cancelled": waited, "running": len(job.running)}
         if reason:
@@ -194,22 +195,26 @@ class ClusterState:
         self.events.add("job.cancelled", at, job=job.id, detail=detail)
 
     def settle(self, job: Job, at: float) -> None:
-        """Follows up a change of a job: ends it when nothing is left, keeps the ready index, notes the change; and
-        what that means for those that wait for it. Where tasks or the job may have ended, use `settle_in_steps`."""
+        """Updates all that derives from a job after a change: its end, the indexes, and the jobs that wait for it.
+
+        This cannot pause. If tasks or the job may have ended, use `settle_in_steps`.
+        """
         self.settle_alone(job, at)
         if job.id in self.dependents:
             at_once(follow(self, job, at))
 
     def settle_in_steps(self, job: Job, at: float) -> Steps[None]:
-        """Does the same with pauses: one end may release or cancel any number of jobs and tasks."""
+        """Settles a changed job and its dependents in steps, since one end may release or cancel any number
+        of tasks."""
         self.settle_alone(job, at)
         if job.id in self.dependents:
             yield from follow(self, job, at)
 
     def settle_alone(self, job: Job, at: float) -> None:
-        """Follows up a change of a job, as far as it concerns itself."""
+        """Ends a changed job if no task is left, and updates its counts and indexes. Leaves its dependents alone."""
         if job.cancelled:
-            job.wake()  # not before: a start that is due in the same command counts there as something that happened
+            # Not done in `Job.cancel`: a start time that is due in the same log command must still count as an effect.
+            job.wake()
             if job.unmet:
                 self.dependents.drop(job)
         if not job.open and job.finished_at is None and job.done.ended == len(job.states) and not job.waits:
@@ -227,7 +232,7 @@ class ClusterState:
         self.changes.jobs.add(job.id)
 
     def count(self, job: Job, at: float) -> None:
-        """Tells limits and shares what of the job is on hosts now."""
+        """Charges the change in the job's number of tasks on hosts to its user's share, and to limits and quotas."""
         tasks = len(job.running) - job.awaiting_room - job.counted
         if not tasks:
             return
@@ -246,7 +251,9 @@ class ClusterState:
             self.ready.fed(job.spec.priority, at)
 
     def _count_alternatives(self, job: Job, usage: UserUsage) -> None:
-        """Does it for what tasks with alternatives take."""
+        """Updates used slots and quotas for a job whose attempts have different requests, by the difference per
+        request.
+        """
         now, before = job.on_hosts(), self.counted_requests.pop(job.id, [])
         if now:
             self.counted_requests[job.id] = now
@@ -259,7 +266,7 @@ class ClusterState:
                 self.quotas.count(job, request, more)
 
     def settle_host(self, host: Host, at: float) -> None:
-        """Follows up that attempts may have left a host: it is drained, or gone, when none is left."""
+        """Completes a host's pending removal or drain if its last attempt has left."""
         self.changes.hosts.add(host.name)
         if host.attempts:
             return
@@ -270,7 +277,9 @@ class ClusterState:
             self.events.add("host.drained", at, host=host.name, detail={"reason": host.drain.reason})
 
     def remove_host(self, host: Host, at: float) -> None:
-        """Takes a host without attempts off the list. One of the cluster file is remembered, or it would come back."""
+        """Removes a host without attempts. If the cluster file lists it, it is remembered so that no leader adds it
+        again.
+        """
         del self.hosts[host.name]
         if host.from_file:
             self.removed.add(host.name)

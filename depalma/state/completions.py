@@ -1,5 +1,11 @@
 """The outcomes of a job's tasks, in the order in which they ended. [pure]
 
+A job may have millions of tasks, and every master holds their outcomes in memory. An object per task would cost 400 MB
+a million, so the outcomes are rows in arrays. Readers follow a job with cursors into the order of completion, and
+deleting the row of a retried task would shift these. So a row is never deleted, only *withdrawn*. A row *counts* while
+`_ordinals` points to it. A *place* is a position in the order of completion, which includes the range of cancelled
+tasks; a *row* is a position in the arrays, which do not.
+
 Columns, not objects: a finished task takes some 45 bytes and its result. What most tasks of a job share (host, exit
 code, code index and digest …) is a `SharedOutcome`, stored once. Queued tasks that were cancelled with their job have
 nothing to tell: they are one range, of which a job has at most one.
@@ -98,7 +104,7 @@ class CompletionsRecord(Struct, frozen=True, array_like=True, gc=False):
 
 
 class Columns(Struct, frozen=True, gc=False):
-    """A copy of some rows whose records count."""
+    """A copy of some rows of the completions, without those that a retry has withdrawn."""
 
     tasks: Sequence[int]
     started: Sequence[float]  #: NaN = unknown
@@ -159,11 +165,11 @@ class Completions(Sequence[int]):
 
     @property
     def ended(self) -> int:
-        """Returns how many tasks have a record that counts."""
+        """Returns how many tasks are finished. Records that a retry has withdrawn are not counted."""
         return len(self._tasks) + self.bulk_count - self._withdrawn
 
     def lately_s(self, most: int) -> float | None:
-        """Returns how long the latest tasks took on average, so many at most; None if none has run."""
+        """Returns the mean run time of the last `most` finished tasks; None if none of them has run."""
         times = zip(self._started[-most:], self._finished[-most:], strict=True)
         took_s = [max(0.0, finished - started) for started, finished in times if started == started]  # NaN: unknown
         return sum(took_s) / len(took_s) if took_s else None
@@ -246,7 +252,7 @@ class Completions(Sequence[int]):
             column.extend(column[-1:] * len(others))
 
     def add_usage(self, cpu_s: float, peak_memory_bytes: int) -> None:
-        """Notes what the task that was added last has used (memory 0: unknown), unless it cannot be true."""
+        """Records the CPU time and peak memory (0 = unknown) of the task added last. Ignores impossible values."""
         if 0 <= cpu_s < _MOST_USAGE and 0 <= peak_memory_bytes < _MOST_USAGE:
             self._padded_usage(len(self._tasks) - 1).extend((cpu_s, peak_memory_bytes or -1.0))
 
@@ -303,13 +309,17 @@ class Completions(Sequence[int]):
         )
 
     def withdraw(self, index: int) -> None:
-        """Makes the record of a task count no more: it is to run again. Its place in the order stays, as readers have
-        cursors there. Not for the range of cancelled tasks."""
+        """Invalidates the record of a task that is to run again. Its row stays, so that readers' cursors remain valid.
+
+        For tasks in the range of cancelled tasks, use `withdraw_from_range`.
+        """
         self._ordinals[index - self._first] = 0
         self._withdrawn += 1
 
     def withdraw_from_range(self) -> range:
-        """Does that for the first batch of the range of cancelled tasks. Returns their indices."""
+        """Turns the first batch of the range of cancelled tasks into withdrawn rows, for a retry. Returns their
+        indices.
+        """
         later_rows = len(self._tasks) - self.bulk_at  # of tasks that were running when the job was cancelled
         indices = range(self.bulk_first, self.bulk_first + min(BATCH + later_rows, self.bulk_count))
         self.add_cancelled(indices, 0, "", self.bulk_time)
@@ -343,7 +353,7 @@ class Completions(Sequence[int]):
             self._usage[2 * row : 2 * row] = array("f", [-1.0]) * (2 * count)
 
     def ended_since(self, place: int, wanted: range) -> Iterator[list[int]]:
-        """Yields the wanted indices whose record counts and stands at `place` or later, in order of completion.
+        """Yields the wanted tasks that have ended at `place` of the order of completion or later, and were not retried.
 
         They come in batches of one step each, which may be empty.
         """
@@ -356,7 +366,7 @@ class Completions(Sequence[int]):
         yield from self._ended_in(range(max(self.bulk_at, place - self.bulk_count), self.rows), wanted)
 
     def _ended_in(self, rows: range, wanted: range) -> Iterator[list[int]]:
-        """Does that for some rows of the columns."""
+        """Yields, in batches and in order of completion, the wanted tasks whose current record is in these rows."""
         ordinals, first = self._ordinals, self._first
         if len(wanted) < min(len(rows), _MOST_SORTED):
             # Thousands of small jobs may wait for one huge array: they must not all read all of its rows.
@@ -368,7 +378,8 @@ class Completions(Sequence[int]):
             yield [index for ordinal, index in numbered if index in wanted and ordinals[index - first] == ordinal]
 
     def counts_at(self, place: int) -> bool:
-        """Returns whether the record that was added at this place of the order still counts."""
+        """Returns whether the record at this place of the order of completion is current, and not withdrawn
+        by a retry."""
         if self.bulk_count and place >= self.bulk_at:
             if place < self.bulk_at + self.bulk_count:
                 return True
@@ -377,16 +388,17 @@ class Completions(Sequence[int]):
 
     @property
     def table(self) -> list[SharedOutcome]:
-        """Returns the list of outcomes itself, for whoever frees it."""
+        """Returns the list of shared outcomes without copying it, so that a forgotten job can be freed
+        piece by piece."""
         return self._table
 
     @property
     def rows(self) -> int:
-        """Returns how many records there are in the columns, those that count no more included."""
+        """Returns the number of rows, including those that a retry has withdrawn."""
         return len(self._tasks)
 
     def columns(self, start: int, stop: int) -> Columns:
-        """Returns those of these rows that count, for sums over many tasks."""
+        """Returns the times and usage of these rows, for statistics. Rows that a retry has withdrawn are left out."""
         part, usage = slice(start, stop), (self._usage or array("f"))[2 * start : 2 * stop]
         tasks, figures = self._tasks[part], (self._started[part], self._finished[part], usage[::2], usage[1::2])
         if not self._withdrawn:
@@ -395,11 +407,13 @@ class Completions(Sequence[int]):
         return Columns(list(compress(tasks, counts)), *(list(compress(column, counts)) for column in figures))
 
     def outcomes_in(self, start: int, stop: int) -> list[SharedOutcome]:
-        """Returns the different outcomes of these rows, whether they count or not."""
+        """Returns the distinct outcomes of these rows, including rows that a retry has withdrawn."""
         return [self._table[number] for number in sorted(set(self._outcomes[start:stop]))]
 
     def attempts(self, start: int, stop: int) -> Iterator[tuple[int, SharedOutcome, float, float]]:
-        """Yields task, outcome, begin (NaN if unknown) and end of the final attempts in these rows that count."""
+        """Yields task, outcome, start (NaN if unknown) and end for each of these rows that had a host and is not
+        withdrawn.
+        """
         ordinals, first, table = self._ordinals, self._first, self._table
         part = slice(start, stop)
         columns = zip(self._tasks[part], self._outcomes[part], self._started[part], self._finished[part], strict=True)
@@ -408,8 +422,11 @@ class Completions(Sequence[int]):
                 yield index, table[outcome], started, finished
 
     def recount(self, is_final: Callable[[int], bool]) -> None:
-        """Finds out, after `extend`, which records count: the last one of each task that is final, if it is not one of
-        the range that was cancelled (it may have ended before, and have been queued again)."""
+        """Works out which rows are withdrawn after a snapshot was loaded, since snapshots do not store that.
+
+        Only the last row of a finished task is current. A task in the cancelled range has no current row: its rows are
+        from before a retry.
+        """
         ordinals, first = self._ordinals, self._first
         cancelled = range(self.bulk_first, self.bulk_first + self.bulk_count)
         for index in self._tasks:
@@ -418,26 +435,32 @@ class Completions(Sequence[int]):
         self._withdrawn = sum(ordinals[index - first] != place for place, index in enumerate(self._tasks, 1))
 
     def seal(self) -> None:
-        """Gives back what only further tasks would need."""
+        """Frees the caches that deduplicate outcomes and results, once the job has ended."""
         self._outcome_ids = {}
         self._last_result = None
 
     def unseal(self) -> Steps[None]:
-        """Takes further tasks again, and knows what it knew: one that comes from a snapshot does."""
+        """Rebuilds the cache of shared outcomes for a retry, so that it equals that of a replica restored from a
+        snapshot.
+        """
         for batch in batches(enumerate(self._table)):
             self._outcome_ids.update((astuple(outcome), number) for number, outcome in batch if _is_of_many(outcome))
             yield
 
     def release(self, count: int) -> int:
-        """Frees so many results of a job that was forgotten, and returns how many; it is not used after that."""
+        """Frees up to `count` results of a forgotten job, and returns how many. The completions are unusable
+        afterwards.
+        """
         count = min(count, len(self._results))
         del self._results[len(self._results) - count :]
         del self._tails[len(self._results) :]
         return count
 
     def blobs(self) -> Iterator[str]:
-        """Yields the digests of results, outputs and ends of output that are kept beside the log; empty ones among
-        them, so that the caller can let others run between any two tasks."""
+        """Yields the digests of the blobs that hold results, output files and output tails.
+
+        A task without a blob yields an empty digest, so that the caller can pause between any two tasks.
+        """
         yield from (result.digest if result is not None else "" for result in self._results)
         yield from self.printed_blobs()
         yield from (outcome.outputs.digest if outcome.outputs is not None else "" for outcome in self._table)
@@ -474,7 +497,7 @@ class Completions(Sequence[int]):
             )
 
     def extend(self, record: CompletionsRecord, seen: dict[Payload, Payload]) -> None:
-        """Appends what is in a record; `seen` makes equal results one object."""
+        """Appends the rows of a snapshot record. `seen` interns the results, so that equal ones are one object."""
         place = len(self._tasks)
         columns: list[tuple[array[int] | array[float], bytes]] = [
             (self._tasks, record.tasks),
@@ -520,6 +543,7 @@ class Completions(Sequence[int]):
         return len(self._table) - 1
 
     def _padded_usage(self, rows: int) -> array[float]:
+        """Returns the usage column, created if need be and filled up to `rows` rows with -1 (not measured)."""
         if self._usage is None:
             self._usage = array("f")
         self._usage += array("f", [-1.0]) * (2 * rows - len(self._usage))
@@ -531,10 +555,11 @@ class Completions(Sequence[int]):
             self._tails += [None] * missing
 
     def _set_ordinal(self, position: int, ordinal: int) -> None:
+        """Records which row (counted from 1; 0 = none) has a task's current record, growing the array if need be."""
         ordinals = self._ordinals
         missing = position + 1 - len(ordinals)
         if missing > 0:
-            # Half as much again, as lists grow: tasks finish in about the order of their index.
+            # Grow by half, so that the cost is amortised: tasks finish roughly in the order of their indices.
             ordinals.frombytes(bytes(ordinals.itemsize * (missing + (len(ordinals) >> 1))))
         ordinals[position] = ordinal
 
@@ -545,17 +570,18 @@ def reason_for(index: int, reason: str) -> str:
 
 
 def _is_of_many(outcome: SharedOutcome) -> bool:
-    """Returns whether it is worth remembering: others are mostly of one task each."""
+    """Returns whether other tasks are likely to have the same outcome, so that caching it for reuse pays."""
     is_measured = outcome.gpu is not None and bool(outcome.gpu.busy_s)
     return not is_measured and not outcome.error and outcome.outputs is None and not outcome.values
 
 
 def shared(tail: OutputTail | None) -> OutputTail | None:
-    """Returns the same tail; those of one blob have one copy of its digest."""
+    """Returns an equal output tail with an interned digest, which saves memory when many tails are in one blob."""
     return tail and OutputTail(tail.inline, intern(tail.digest), tail.item, tail.lost)
 
 
 def _little(column: array[int] | array[float]) -> bytes:
+    """Returns the column's bytes in little-endian order, so that snapshots are the same on all machines."""
     if sys.byteorder == "big":
         column = column[:]
         column.byteswap()

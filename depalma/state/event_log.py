@@ -50,7 +50,7 @@ class EventRecord(Struct, frozen=True, array_like=True, gc=False):
         return len(self.refs) or 1
 
     def event(self, place: int, number: int) -> EventView:
-        """Returns one of its events, under this number."""
+        """Returns the event at `place` in this record, with `number` as its index."""
         if not self.refs:
             job, detail = None if self.job < 0 else self.job, dict(self.detail or {})
             return EventView(index=number, at=self.at, kind=self.kind, job=job, host=self.host, detail=detail)
@@ -62,15 +62,19 @@ class EventRecord(Struct, frozen=True, array_like=True, gc=False):
         return EventView(index=number, at=self.at, kind=self.kind, job=job, task=task, host=self.host, detail=detail)
 
     def only(self, places: Sequence[int]) -> EventRecord:
-        """Returns a record of some of its events; their numbers are the caller's to keep."""
+        """Returns a copy with only the events at `places`. Their numbers no longer follow from `first`; the caller
+        keeps them.
+        """
         words = bytes(self.words[place] for place in places) if self.words else b""
         refs = tuple(self.refs[place] for place in places)
         return EventRecord(self.first, self.kind, self.at, self.job, self.host, refs, words, self.detail)
 
 
 def from_place(kept: deque[K], start: int) -> Iterator[K]:
-    """Yields the items from `start` on, walking there from the nearer end: who follows is always at the new one, and is
-    told at each commit."""
+    """Yields the items of a deque from `start` on, walking there from the nearer end.
+
+    Followers of the log read its newest items at each commit, and must not pay for a walk through all older ones.
+    """
     behind = len(kept) - start
     if behind < start:
         return reversed(list(islice(reversed(kept), max(0, behind))))
@@ -78,7 +82,7 @@ def from_place(kept: deque[K], start: int) -> Iterator[K]:
 
 
 class EventLog:
-    """The ring of the latest records; numbers start at 1 and never repeat."""
+    """A ring buffer of the latest event records. Events are numbered from 1, and no number is used twice."""
 
     __slots__ = ("fresh", "next_index", "records")
 
@@ -98,7 +102,7 @@ class EventLog:
         words: bytes = b"",
         detail: Detail | None = None,
     ) -> None:
-        """Appends a record and drops what is too old."""
+        """Appends a record, and evicts the oldest records that are beyond `KEEP_EVENTS`."""
         record = EventRecord(self.next_index, kind, at, job, host, refs, words, detail)
         records = self.records
         records.append(record)
@@ -110,7 +114,9 @@ class EventLog:
             records.popleft()
 
     def sign(self, first: int, user: str, *, claimed: bool) -> None:
-        """Says who asked for the events from number `first` on; what only followed from it stays without a name."""
+        """Adds `by: user` to the events from number `first` on, except mere consequences. `claimed`: no token proves
+        it.
+        """
         for record in reversed(self.records):
             if record.first < first:
                 return

@@ -35,7 +35,7 @@ _CUTS: Final = {
 
 
 def cut_earlier_events(events: EventLog) -> None:
-    """Cuts what was recorded before there were users."""
+    """Redacts command arguments and URL paths, which may hold secrets, in the events from before the first user."""
     events.records = deque(_cut(record) if record.kind in _CUTS else record for record in events.records)
 
 
