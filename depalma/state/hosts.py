@@ -48,12 +48,12 @@ class CodeLag(Struct, frozen=True, array_like=True, gc=False):
 
     since: float
     reason: str
-    index: int  #: what was newest then: with that it has caught up
+    index: int  #: the newest code index at that time; the lag ends when the host reaches it
     kicked: bool = False  #: it gets no work until it has
 
 
 class CodeRun(Struct, frozen=True, array_like=True, gc=False):
-    """How a host-wide command ended on a host."""
+    """How a host-wide command of the code log ended on a host."""
 
     exit_code: int
     output: str  #: its last lines
@@ -61,7 +61,7 @@ class CodeRun(Struct, frozen=True, array_like=True, gc=False):
 
 
 class Drain(Struct, array_like=True, gc=False):
-    """What was asked for: no new work. It holds whatever becomes of the agent, until it is taken back."""
+    """A request that a host gets no new work. It outlasts restarts and losses of the agent, until it is undone."""
 
     at: float
     deadline_at: float | None  #: seconds since the epoch; what runs then is moved. None = it may end by itself
@@ -81,7 +81,7 @@ class OwnerPresence(Struct, frozen=True, array_like=True, gc=False):
 
 
 class Host:
-    """A host. Only commands change it.
+    """A host's replicated record. Only log commands change it.
 
     `state` is what is known of its agent; what was asked for (`drain`, `removing`) stands beside it, because it holds
     over restarts and losses of the agent. `shown_state` is the one word for humans.
@@ -133,10 +133,10 @@ class Host:
         self.installing: frozenset[str] = frozenset()  #: the keys of those that it is installing
         self.attempts: dict[AttemptRef, Attempt] = {}
         self.workers: dict[AttemptRef, KeptWorker] = {}  #: by name, oldest first
-        self.by_job: dict[int, int] = {}  #: how many of them are of which job
+        self.by_job: dict[int, int] = {}  #: the number of live attempts by job
         self.awaiting_room: Counter[int] = Counter()  #: likewise those that only wait for room in the store
-        self.used: float = 0  #: slots that they take, those waiting there included
-        self.resources: dict[str, int] = {}  #: what it has so many of
+        self.used: float = 0  #: slots that its attempts take, including those queued ahead
+        self.resources: dict[str, int] = {}  #: the amount of each counted resource
         self.taken: Taken = {}  #: what its attempts and workers have of all that is counted, and of each GPU
         self.stamp = object()  #: is replaced when the host or `taken` changes (scheduler/gpu_room.py); derived
         self.from_file = True  #: the cluster file lists it; False = added at run time
@@ -146,31 +146,31 @@ class Host:
         self.removing = ""  #: why it goes as soon as nothing of it can live; empty = it stays
 
         self.owner_policy = OwnerPolicy()
-        self.owner_given = False  #: somebody has said what it is
+        self.owner_given = False  #: `owner_policy` was set, so the cluster file no longer overrides it
         self.presence: OwnerPresence | None = None  #: the agent's word, until it or its next life says more
 
     @property
     def slots(self) -> int:
-        """Returns its room for tasks; 0 while neither the cluster file nor an agent has said."""
+        """Returns the host's slots: the configured number, else its agent's, else 0."""
         if self.configured_slots:
             return self.configured_slots
         return self.facts.slots if self.facts else 0
 
     @property
     def feature_level(self) -> int:
-        """What its agent understands."""
+        """The feature level of the host's last agent; that of release 0.1 if none has connected."""
         return self.facts.feature_level if self.facts is not None else LEVEL_0_1
 
     @property
     def takes_work(self) -> bool:
-        """Returns whether it may be given tasks."""
+        """Returns whether the host may be given new tasks."""
         kicked = self.lag is not None and self.lag.kicked
         free = self.drain is None and not self.removing and self.presence is None
         return self.state == "up" and free and not kicked
 
     @property
     def is_silent(self) -> bool:
-        """Returns whether it is suspect only until its agent is heard again, and not for its health."""
+        """Returns whether the host is suspect because its agent is silent, rather than for a failed health check."""
         return self.state == "suspect" and not failed_check(self.reason)
 
     @property
@@ -179,7 +179,9 @@ class Host:
         return max((attempt.lease_s for attempt in self.attempts.values()), default=0.0)
 
     def suspends(self, *, restartable: bool) -> bool:
-        """Returns whether tasks that run there stand still; those that were told to end do not."""
+        """Returns whether the owner's presence suspends a task on this host. One that is being evicted is not
+        suspended.
+        """
         presence = self.presence
         if presence is None or not presence.suspended:
             return False
@@ -187,7 +189,9 @@ class Host:
 
     @property
     def shown_state(self) -> HostState:
-        """Returns the word for humans: what is wrong with the agent comes before what was asked for."""
+        """Returns the one state that users see. A problem of the agent takes precedence over a drain, the owner and
+        lag.
+        """
         if self.state == "up" and (self.drain is not None or self.removing):
             return "drained" if self.drain is not None and self.drain.done_at is not None else "draining"
         if self.state == "up" and self.presence is not None:
@@ -198,7 +202,7 @@ class Host:
 
     @property
     def shown_reason(self) -> str:
-        """Returns why it is as it is shown."""
+        """Returns the explanation that users see beside `shown_state`."""
         wanted = self.removing
         if self.drain is not None and not wanted:
             wanted = (self.drain.reason or "drained") + (f" (by {self.drain.by})" if self.drain.by else "")
@@ -213,7 +217,7 @@ class Host:
 
     @property
     def shown_since(self) -> float:
-        """Returns since when it is as it is shown."""
+        """Returns since when the host has been in its `shown_state`."""
         if self.shown_state in ("lagging", "kicked") and self.lag is not None:
             return self.lag.since
         if self.shown_state == "owner" and self.presence is not None:
@@ -240,7 +244,6 @@ class Host:
 
     @property
     def gpu_count(self) -> int:
-        """Returns how many GPUs it offers."""
         return len(self.offered_gpus)
 
     def cards_of(self, gpus: tuple[int, ...]) -> tuple[Card, ...]:
@@ -255,7 +258,8 @@ class Host:
         return {gpu: by_uuid[card.uuid] for gpu, card in enumerate(self.cards) if card.uuid in by_uuid}
 
     def gpu_fit(self, request: ResourceRequest) -> GpuFit:
-        """Returns how a request that needs GPUs fits its own."""
+        """Returns which of the host's GPUs suit a request. The result is cached until the host's cards or
+        facts change."""
         made_of = self.cards, self.withheld_cards, self.gpus, self.facts
         if made_of != self._fits_made_of or len(self._fits) > _KEEP_FITS:
             self._fits, self._fits_made_of = {}, made_of
@@ -263,14 +267,14 @@ class Host:
         return self._fits.get(asked) or self._fits.setdefault(asked, fit_of(self.cards, self.offered_gpus, *asked))
 
     def gpu_parts(self, request: ResourceRequest, gpus: Iterable[int]) -> int:
-        """Returns the hundredths that a request for GPU memory takes of one of these at most; 0 for other requests."""
+        """Returns the most hundredths that a request by GPU memory takes of any of these GPUs; 0 for other requests."""
         if not request.cards.shares:
             return 0
         parts = self.gpu_fit(request).parts
         return max((parts.get(gpu, 0) for gpu in gpus), default=0)
 
     def capacity(self, name: str) -> int:
-        """Returns how many it has of something that is counted; hundredths of GPUs."""
+        """Returns the host's total of a resource: bytes of memory, hundredths of GPUs, or a counted resource."""
         if name == MEMORY:
             return self.facts.memory_bytes if self.facts is not None else 0
         if name == GPUS:
@@ -284,7 +288,8 @@ class Host:
         )
 
     def has_in_words(self, request: ResourceRequest, name: str) -> str:
-        """Returns what it has of something that a request needs."""
+        """Describes the host's amount of the resource `name`, listing the cards if their kind matters to
+        the request."""
         if name == GPUS and self.cards_differ_for(request):
             return inventory(self.cards, self.offered_gpus)
         return described(name, self.capacity(name))
@@ -297,7 +302,9 @@ class Host:
         return not Isolation.of(self.facts.limits).denies_namespaces
 
     def lacks(self, request: ResourceRequest) -> str:
-        """Returns in words what there is too little of even when nothing runs; empty when there is enough."""
+        """Returns a message about the first resource of which even the empty host has too little; empty if there is
+        none.
+        """
         for name, number in request.needs:
             if self.free(request, name, {}) < number:
                 if name == GPUS and (mismatch := self.driver_mismatch(request)):
@@ -322,7 +329,7 @@ class Host:
         return all(self.free(request, name, taken) >= number for name, number in request.needs)
 
     def free(self, request: ResourceRequest, name: str, taken: Mapping[str | int, int]) -> int:
-        """Returns how much of one of a request's needs is left for such tasks, beside what is `taken`."""
+        """Returns how much of the resource `name` tasks with this request can still get, given what is `taken`."""
         if name != GPUS:
             return self.capacity(name) - taken.get(name, 0)
         usable = self.gpu_fit(request).places(taken) * min(WHOLE, dict(request.needs)[GPUS])
@@ -336,8 +343,10 @@ class Host:
         avoid: Container[int] = (),
         wanted: tuple[int, ...] = (),
     ) -> tuple[int, ...] | None:
-        """Returns the GPUs that a task with the request gets beside what is `taken`: those that are `wanted`, if any
-        are; None if it cannot have them."""
+        """Returns the GPUs for one more task with the request, given what is `taken`; None if there is no room.
+
+        If `wanted` names GPUs, these are only checked. GPUs in `avoid` are never given.
+        """
         if GPUS not in dict(request.needs):
             return ()
         fit = self.gpu_fit(request)
@@ -354,7 +363,8 @@ class Host:
         return self.held_with(request, self.choose_gpus(request, taken) or ())
 
     def put(self, ref: AttemptRef, attempt: Attempt, request: ResourceRequest) -> None:
-        """Takes an attempt, with what it asks for."""
+        """Adds a live attempt to the host, and books its slots and resources. A kept worker's call uses the
+        worker's."""
         self.attempts[ref] = attempt
         job = ref[0]
         self.by_job[job] = self.by_job.get(job, 0) + 1
@@ -371,7 +381,7 @@ class Host:
             self._count(request.sized(attempt.gpu_parts).needs, attempt.gpus, 1)
 
     def release(self, ref: AttemptRef, attempt: Attempt, request: ResourceRequest, at: float) -> None:
-        """Follows up the removal of an attempt from `attempts`."""
+        """Frees the slots and resources of an attempt that the caller has removed from `attempts`."""
         if attempt.worker is not None:
             worker = self.workers[attempt.worker]
             worker.end_call(ref, at)
@@ -394,7 +404,7 @@ class Host:
             del self.by_job[job]
 
     def add_worker(self, worker: KeptWorker) -> None:
-        """Takes a kept worker that has no calls yet."""
+        """Adds a kept worker without calls, and books its memory and GPUs."""
         self.workers[worker.name] = worker
         self._count(worker.needs, worker.gpus, 1)
 
@@ -404,6 +414,8 @@ class Host:
         self._count(worker.needs, worker.gpus, -1)
 
     def _count(self, needs: Needs, gpus: tuple[int, ...], sign: int) -> None:
+        """Books (`sign` 1) or frees (-1) resources in `taken`. The new `stamp` invalidates the scheduler's
+        GPU cache."""
         self.stamp = object()
         for name, number in held(needs, gpus):
             self.taken[name] = self.taken.get(name, 0) + sign * number
@@ -411,7 +423,7 @@ class Host:
                 del self.taken[name]
 
     def holders(self) -> dict[AttemptRef, Attempt]:
-        """Returns the attempts that take something. The first call of a kept worker stands for that worker."""
+        """Returns the attempts that hold slots or resources. The first call of a kept worker stands for that worker."""
         if not (self.workers or self.awaiting_room):
             return self.attempts
         running = {next(iter(worker.calls), None) for worker in self.workers.values()}
@@ -422,13 +434,14 @@ class Host:
         }
 
     def set_state(self, state: HostState, reason: str, at: float) -> None:
-        """Changes the state, with the reason and since when."""
         self.state = state
         self.reason = reason
         self.since = at
 
     def retire(self) -> None:
-        """Remembers that the incarnation is over. Its workers have ended with it."""
+        """Records that the agent's incarnation is over, so that its late messages are refused, and frees its idle
+        workers.
+        """
         for name in [name for name, worker in self.workers.items() if not worker.calls]:
             self.remove_worker(name)
         if self.incarnation and self.incarnation not in self.over:

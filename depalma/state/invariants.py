@@ -104,7 +104,7 @@ def _check_job(job: Job) -> None:
 
 
 def _check_tasks(job: Job) -> None:
-    """Looks at every task."""
+    """Checks that exactly the finished tasks have a current record of completion, with the right state."""
     final = {job.first + position for position, code in enumerate(job.states) if code in FINAL_CODES}
     order = [index for place, index in enumerate(job.finished_order) if job.done.counts_at(place)]
     _must(len(order) == len(set(order)) and set(order) == final, f"job {job.id}: completions are not the final tasks")
@@ -114,7 +114,7 @@ def _check_tasks(job: Job) -> None:
 
 
 def _check_running(state: ClusterState, job: Job, live: dict[str, dict[AttemptRef, Attempt]]) -> None:
-    """Checks the attempts of a job and files them under their host."""
+    """Checks a job's live attempts, and collects them in `live` for the checks of their hosts."""
     for index, attempt in job.running.items():
         name = f"task {job.id}.{index}"
         position = index - job.first
@@ -164,7 +164,7 @@ def _check_ready(state: ClusterState, ready: int) -> None:
 
 
 def _check_host_index(state: ClusterState, classes: list[JobClass]) -> None:
-    """Checks what is known of which hosts fit against each host."""
+    """Checks the cached bits of each job class against a direct comparison with every host."""
     state.host_index.begin(state.hosts)
     for job_class in classes:
         bits = state.host_index.of(job_class, state.hosts)
@@ -185,7 +185,7 @@ def _check_host_index(state: ClusterState, classes: list[JobClass]) -> None:
 def _check_queue(
     state: ClusterState, queue: JobQueue, priority: int, request: ResourceRequest, gates: tuple[Gate, ...]
 ) -> int:
-    """Checks one line; returns how many jobs it has."""
+    """Checks that a queue's jobs are ready, belong there and are in order. Returns their number."""
     previous = 0
     for number in queue.jobs:
         job = state.jobs.get(number)
@@ -200,7 +200,7 @@ def _check_queue(
 
 
 def _check_counts(state: ClusterState) -> None:
-    """Checks what limits and shares count against the attempts that live."""
+    """Checks the counters of limits, quotas and shares against a recount of the live attempts."""
     tasks: Counter[str] = Counter()
     slots: dict[str, float] = {}
     gates: Counter[tuple[str, str]] = Counter()

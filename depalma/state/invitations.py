@@ -15,5 +15,5 @@ class Invitation(Struct, frozen=True, array_like=True, gc=False):
     used_by: str = ""  #: the id of the joining that used it
 
     def used(self, request: str) -> Invitation:
-        """Returns it as used."""
+        """Returns a copy of the invitation that is marked as used by this join request."""
         return structs.replace(self, used_by=request)

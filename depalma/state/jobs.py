@@ -97,7 +97,7 @@ class Reruns(NamedTuple):
 
 
 class Job:
-    """A job. Only commands change it, by its methods; `index` is a task's index, `position` counts from 0."""
+    """A job's replicated record. Only log commands change it. `index` is a task's index; `position` counts from 0."""
 
     __slots__ = (
         "__weakref__",
@@ -173,24 +173,24 @@ class Job:
         self.cancelled = False  #: intent: tasks that still live are to be killed
         self.cancelled_by = ""
         self.removed = False  #: `rm` has freed its files, results and checkpoints, and only its record is left
-        self.cancel_reason = ""  #: when nobody did: what it waited for cannot come any more, or a deadline has passed
+        self.cancel_reason = ""  #: set if no user cancelled it, but a failed dependency or a deadline
         self.unmet_need: UnmetNeed | None = None  #: as it is stored; see `cancelled_for`
         #: by index, why single tasks on hosts are to be killed; a new dict whenever some are added
         self.cancelling = NONE_CANCELLING
         #: first position and time of what was added together, if its tasks have start deadlines
         self.added: list[tuple[int, float]] = NOTHING_ADDED
-        self.asleep = spec.start_at > submitted_at  #: its time has not come
-        self.unmet = NOTHING_UNMET  #: of what it waits for, what has not ended; an ordered set
+        self.asleep = spec.start_at > submitted_at  #: its `start_at` is still in the future
+        self.unmet = NOTHING_UNMET  #: the dependencies that are not met yet, as an ordered set
         self.masks = bytearray()  #: by position, a bit for each dependency between tasks that is unmet; empty = none
         self.blocked = 0  #: tasks that wait for tasks of other jobs, or for the time of their next attempt
-        self.delayed: dict[int, float] = {}  #: of these, by position, when that is
+        self.delayed: dict[int, float] = {}  #: by position, when the back-off of a blocked task ends
         self.first = spec.first_index
         self.request = request_of(spec, code_index)  #: what a task asks of its host
         self.revision = 0  #: counts the changes that agents have to know of
         self.earlier_requests: tuple[Alternative, ...] = ()  #: see model/job_changes.py
         self.gangs = {} if self.request.gang else NO_GANGS  #: those with members on hosts, by number
-        self.ready = False  #: in the index of ready jobs (kept by it)
-        self.queue: Any = None  #: where it is there (kept by it)
+        self.ready = False  #: it is in `ReadyJobs`, which sets this and `queue`
+        self.queue: Any = None  #: its `JobQueue` while it is ready
         self.counted = 0  #: tasks on hosts that limits and shares know of
         self.states = bytearray(spec.count)
         self.cursor = 0
@@ -224,17 +224,17 @@ class Job:
 
     @property
     def is_final(self) -> bool:
-        """Returns whether nothing will change any more."""
+        """Returns whether the job has ended. A retry or the recomputation of a lost result can revive it."""
         return self.finished_at is not None
 
     @property
     def waits_for_jobs(self) -> bool:
-        """Returns whether all of it waits for the end of other jobs."""
+        """Returns whether the whole job waits for another job, as opposed to each task for its counterpart."""
         return bool(self.unmet) and not all(each.each for each in self.unmet)
 
     @property
     def waits(self) -> bool:
-        """Returns whether all of it waits, for its time or for the end of other jobs."""
+        """Returns whether the whole job waits, for its start time or for other jobs."""
         return self.asleep or self.waits_for_jobs
 
     @property
@@ -250,7 +250,7 @@ class Job:
 
     @property
     def wants_host(self) -> bool:
-        """Returns whether a task of it may be handed out now."""
+        """Returns whether the job has a queued task that nothing of its own keeps from starting, and so is ready."""
         limit = self.spec.max_running
         if self.queued <= self.blocked or self.held or self.suspension or self.waits_for_storage:
             return False
@@ -302,7 +302,7 @@ class Job:
         return self.cancelled or index in self.cancelling
 
     def counts(self) -> TaskCounts:
-        """Returns how many tasks are where."""
+        """Returns the numbers of the job's tasks by state. Those that timed out count as failed."""
         tally = self.tally
         return TaskCounts(
             total=len(self.states),
@@ -381,7 +381,9 @@ class Job:
         return record
 
     def end_of(self, index: int, number: int) -> tuple[str, OutputTail | None]:
-        """Returns how an attempt of a task that is over ended, and the end of what it wrote; empty: not known."""
+        """Returns the final state and the output tail of a task's attempt `number`; `("", None)` if it is not on
+        record.
+        """
         done = self.outcome(index)
         if done is not None and done.attempt == number:
             return done.state, done.tail
@@ -390,7 +392,8 @@ class Job:
         return (past.state, past.tail) if past is not None else ("", None)
 
     def argument_of(self, index: int) -> tuple[Payload | None, int]:
-        """Returns the packed arguments that hold the task's one and its place there; (None, -1) without argument."""
+        """Returns the packed chunk that holds a task's argument, and its place in the chunk; (None, -1) if
+        it has none."""
         position = index - self.first
         at = bisect_right(self.chunks, position, key=lambda chunk: chunk[0]) - 1
         if at >= 0:
@@ -400,7 +403,8 @@ class Job:
         return None, -1
 
     def request_of(self, attempt: Attempt) -> ResourceRequest:
-        """Returns what an attempt takes."""
+        """Returns the slots and resources that an attempt holds. One that only waits for room in the store
+        holds none."""
         return _TAKES_NOTHING if attempt.awaits_room else self._request(attempt.alternative, attempt.gpu_parts)
 
     def _request(self, number: int, gpu_parts: int) -> ResourceRequest:
@@ -416,7 +420,7 @@ class Job:
 
     @property
     def request_number(self) -> int:
-        """Returns the number of `request`, for a new attempt."""
+        """Returns the number under which a new attempt records the current `request` (`Attempt.alternative`)."""
         return len(self.earlier_requests) + self.memory_step
 
     def request_at(self, memory_step: int) -> ResourceRequest:
@@ -435,12 +439,14 @@ class Job:
 
     @property
     def requests_differ(self) -> bool:
-        """Returns whether its attempts may take something else than `request`."""
+        """Returns whether attempts may hold other resources than `request` says, so that each must be counted by
+        itself.
+        """
         request = self.request
         return bool(request.alternatives or request.cards.shares or self.spec.memory_max_bytes or self.earlier_requests)
 
     def on_hosts(self) -> list[tuple[ResourceRequest, int]]:
-        """Returns how many tasks are on hosts, by what they take. Those that wait for room are left out."""
+        """Returns each request with the number of live attempts that hold it, except those that wait for the store."""
         if not self.requests_differ:
             return [(self.request, len(self.running) - self.awaiting_room)]
         if self._by_request is None:
@@ -457,7 +463,8 @@ class Job:
                 position = self.states.find(code, position + 1, stop)
 
     def queued_positions(self) -> Iterator[int]:
-        """Yields the positions of queued tasks in order, at the cost of those that are taken."""
+        """Yields the positions of queued tasks in order. It is lazy, so a caller pays only for the tasks
+        that it reads."""
         yield from self.requeued
         find = self.states.find
         position = find(QUEUED, self.cursor)
@@ -485,12 +492,14 @@ class Job:
         return self.resumption
 
     def checkpoint_number(self, index: int) -> int:
-        """Returns the number of the newest version that a task has; 0 if it has none."""
+        """Returns the version number of a task's newest checkpoint; 0 if it has none."""
         kept = self.resumption.checkpoints.get(index) if self.resumption else None
         return kept.newest.number if kept and kept.newest else 0
 
     def remove(self) -> None:
-        """Gives up the blobs of a job that has ended, except for what its tasks have printed."""
+        """Marks an ended job as removed, so that its files, results and checkpoints are freed. Its printed output
+        stays.
+        """
         self.removed = True
         if self.resumption is not None:
             self.resumption.checkpoints = {}
@@ -500,7 +509,7 @@ class Job:
         self.open = False
 
     def hold(self) -> bool:
-        """Keeps waiting tasks from hosts until `release`; returns whether that is new."""
+        """Keeps the job's queued tasks from starting until `release`. Returns False if the job was held already."""
         changed, self.held = not self.held, True
         return changed
 
@@ -547,20 +556,21 @@ class Job:
         return count
 
     def revive(self) -> Steps[None]:
-        """Takes back `end`, if the job has ended."""
+        """Makes an ended job live again, so that some of its tasks can rerun. Does nothing to a live job."""
         if self.is_final:
             yield from self.done.unseal()
             self.paused_since = self.finished_at if self.counts_pauses and self.started_at is not None else None
             self.finished_at = None
 
     def end(self, at: float) -> None:
-        """Records that nothing is left to do, and gives back what only a live job needs."""
+        """Records that the job has ended, and frees the memory that only a live job needs."""
         self.finished_at, self.suspension = at, None
         self.running, self._by_request = {}, None
         self.done.seal()
         self._end_pause(at)
 
     def _begin_pause_if_idle(self, at: float) -> None:
+        """Starts the clock of a pause if the job has begun, and now has queued tasks but none on a host."""
         if self.counts_pauses and not self.running and self.queued and self.started_at is not None:
             self.paused_since = at
 
@@ -574,15 +584,19 @@ class Job:
     # ------------------------------------------------------------ waiting for other jobs
 
     def wait_for(self, after: tuple[Dependency, ...]) -> None:
-        """Lets a new job wait for other jobs, and its tasks for single tasks of theirs where a dependency says so. With
-        nothing in `after` it waits no more."""
+        """Sets the unmet dependencies of a job, and blocks its tasks if each waits for the task of equal index in
+        another job. An empty `after` clears the dependencies.
+        """
         self.unmet = dict.fromkeys(after) or NOTHING_UNMET
         each = sum(one.each for one in after)
         if each and self.states:
             self.block((1 << each) - 1)
 
     def wait_again(self, positions: Iterable[int], at: float) -> Steps[int]:
-        """Takes back the cancellation of these tasks, and that of the whole job; returns how many tasks wait again."""
+        """Undoes the cancellation of a job and of these tasks, and restores their dependencies, for a retry.
+
+        The range of cancelled tasks always comes back too. Returns how many tasks wait again.
+        """
         after, queued = self.spec.after, self.queued
         yield from self.revive()
         self.unmet = dict.fromkeys(one for one in after if one.each or self.cancelled or one in self.unmet)
@@ -602,7 +616,8 @@ class Job:
         return self.queued - queued
 
     def _reopen_range(self, mask: int) -> Steps[None]:
-        """Lets the range of cancelled tasks wait again: in the queue, or with a mask for tasks of other jobs."""
+        """Queues the range of cancelled tasks again, or blocks its tasks if `mask` names dependencies on
+        other tasks."""
         if self.done.bulk_count and not mask:
             self.cursor = self.total - self.done.bulk_count
         while self.done.bulk_count:
@@ -616,20 +631,20 @@ class Job:
             yield
 
     def met(self, dependency: Dependency) -> None:
-        """Records that the job waits for this no more."""
+        """Removes a dependency that has been met."""
         del self.unmet[dependency]
         if not self.unmet:
             self.unmet = NOTHING_UNMET  # an emptied dict keeps its memory
 
     def block(self, mask: int) -> None:
-        """Lets every task of a new job wait for tasks of other jobs: for one a bit of `mask`."""
+        """Blocks every task of a new job. Each bit of `mask` stands for one dependency on a task of equal index."""
         total = len(self.states)
         self.masks = bytearray([mask]) * total
         self.states = bytearray([BLOCKED]) * total
         self.blocked = self.cursor = total
 
     def met_by_task(self, position: int, bit: int) -> None:
-        """Records that a task that a blocked task waits for has ended well; the last one queues it."""
+        """Clears one dependency bit of a blocked task, and queues the task if no bit is left."""
         self.masks[position] &= ~bit
         if not self.masks[position]:
             self.unblock(position)
@@ -644,7 +659,7 @@ class Job:
         return self.first + position
 
     def note_added(self, position: int, at: float) -> None:
-        """Remembers since when the tasks from a position on are there."""
+        """Records when the tasks from `position` on were added, since their start deadline counts from then."""
         if self.added is NOTHING_ADDED:
             self.added = []
         self.added.append((position, at))
@@ -679,7 +694,7 @@ class Job:
         self._by_request = None
 
     def finish_task(self, index: int, code: int, attempt: Attempt, report: Report, at: float) -> None:
-        """Records how the live attempt of a task ended for good."""
+        """Records a task's final outcome from the report of its live attempt. The caller frees the host's resources."""
         self.states[index - self.first] = code
         del self.running[index]
         if attempt.awaits_room:
@@ -732,8 +747,10 @@ class Job:
         *,
         wait: bool = False,
     ) -> None:
-        """Puts a task back whose live attempt has ended as `word` says. `reason` is kept if the report has no error;
-        with `wait` the task is blocked until `unblock`."""
+        """Moves a task's live attempt into its history with the state `word`, and queues the task again.
+
+        `reason` is recorded if the report has no error. With `wait`, the task is blocked until `unblock`.
+        """
         del self.running[index]
         if attempt.awaits_room:
             self.awaiting_room -= 1
@@ -751,8 +768,10 @@ class Job:
         self._begin_pause_if_idle(at)
 
     def reopen_task(self, position: int, *, reason: str = "", wait: bool = False) -> int:
-        """Takes back the end of a task, whose last attempt becomes a past one; returns the number of that attempt.
-        `reason` and `wait` are as for `requeue`, but that the reason comes before the error."""
+        """Queues a finished task again, and moves its last attempt into its history. Returns that attempt's number.
+
+        A `reason` replaces the attempt's recorded error. With `wait`, the task is blocked until `unblock`.
+        """
         code, index = self.states[position], self.first + position
         record = self.done.find(index, WORDS[code])
         assert record is not None, f"task {self.id}.{index} has not ended"
@@ -768,7 +787,7 @@ class Job:
         return record.attempt
 
     def _put_back(self, position: int, past: PastAttempt | None, *, wait: bool) -> None:
-        """Queues or blocks a task again, and keeps the attempt that it has behind it."""
+        """Queues a task again, or blocks it with `wait`, and adds the `past` attempt to its history."""
         if wait:
             self.states[position] = BLOCKED
             self.blocked += 1
@@ -790,7 +809,7 @@ class Job:
                 self.cursor, self.requeued = self.requeued[0], []
 
     def use_retry(self, position: int, code: int) -> AttemptHistory:
-        """Counts an attempt that ended so against the retries of a task that came back."""
+        """Charges a requeued task one retry of the kind `code` (FAILED, TIMED_OUT or LOST). Returns its history."""
         history = self.histories[position]
         if code == LOST:
             history.losses += 1
@@ -800,7 +819,7 @@ class Job:
         return history
 
     def delay(self, position: int, until: float) -> None:
-        """Takes a task that came back out of the queue again until a time."""
+        """Blocks a requeued task for its back-off. The caller sets the timer that unblocks it at `until`."""
         if position < self.cursor:
             del self.requeued[bisect_left(self.requeued, position)]
         self.states[position] = BLOCKED
@@ -838,6 +857,7 @@ class Job:
     def _end_waiting(
         self, positions: list[int], code: int, at: float, reason: str, need: UnmetNeed | None = None
     ) -> None:
+        """Ends queued or blocked tasks in the state `code`, and records their outcomes without an attempt."""
         if not positions:
             return
         self._has_ended()
@@ -876,7 +896,11 @@ class Job:
         self.cursor = len(self.states) if queued < 0 else queued
 
     def _cancel_queued(self, at: float) -> Steps[int]:
-        """Cancels everything that waits; returns how many that were. Cost: some bytes a task."""
+        """Cancels all queued and blocked tasks, and returns their number.
+
+        The unbroken run of queued tasks at the job's end is stored as one range, so that a huge job needs no row per
+        task.
+        """
         count = self.queued
         if not count:
             return 0
@@ -899,21 +923,25 @@ class Job:
         return count
 
     def _has_ended(self) -> None:
+        """Gives the job its own `Completions` before its first task ends. Until then, jobs share an empty one."""
         if self.done is NOTHING_DONE:
             self.done = Completions(self.first)
 
     def _note_bad(self, index: int, code: int, report: Report) -> None:
+        """Remembers the job's first failed task and its first nonzero exit code. A signal counts as 128 plus its
+        number.
+        """
         if self.first_bad < 0 and code != CANCELLED:
             self.first_bad = index
         if not self.exit_code_seen:
             self.exit_code_seen = report.exit_code or (128 + report.signal if report.signal else 0)
 
 
-#: Of all jobs that have none; never changed.
+#: Empty containers that all jobs share, to save memory. They must never be changed.
 NO_GANGS: dict[int, GangRun] = {}
 NOTHING_UNMET: dict[Dependency, None] = {}
 NONE_CANCELLING: dict[int, str] = {}
 #: Stands for "no task has ended yet", so that a queued job has no columns; never appended to.
 NOTHING_DONE = Completions(0)
-#: The same for jobs whose tasks have no start deadlines.
+#: Shared by all jobs whose tasks have no start deadlines; never changed.
 NOTHING_ADDED: list[tuple[int, float]] = []

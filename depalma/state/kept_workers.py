@@ -49,11 +49,11 @@ class KeptWorker(Struct, array_like=True):
 
     @property
     def is_warm(self) -> bool:
-        """Whether it has loaded what it keeps."""
+        """Whether the worker has finished a call, and so has loaded the state that it keeps."""
         return self.hold_s > 0
 
     def end_call(self, ref: AttemptRef, at: float) -> None:
-        """Notes that an attempt has left it."""
+        """Removes an ended call. The duration of the first call, which includes the loading, sets the holding time."""
         del self.calls[ref]
         self.used_at = at
         if not self.is_warm:
@@ -61,7 +61,7 @@ class KeptWorker(Struct, array_like=True):
 
 
 def pool_of(spec: JobSpec, code_index: int) -> str:
-    """Returns what the jobs that may share kept workers have in common; empty for a job that needs none."""
+    """Returns a hash that is equal for jobs that may share kept workers; empty for a job that does not keep any."""
     if spec.kind != "function" or not spec.env.get(KEEP_STATE) or not (spec.memory_bytes or wants_gpus(spec)):
         return ""
     if _needs_a_process_for_each_call(spec):

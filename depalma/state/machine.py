@@ -1,5 +1,10 @@
 """The replicated state machine: command bytes in, outcome out. [pure]
 
+Masters of different releases, on different Pythons, must compute the same state from the same log, and an entry cannot
+be taken back once it is committed. So every outcome, even for garbage, follows from the bytes and the state alone. An
+exception for bad input would stop all replicas at the same entry, and a decoder's own message may change with its
+version, so neither is used. A running hash of the log commands and their outcomes shows whether replicas have diverged.
+
 `apply` never raises for bad input; it answers `LogCommandRejected` and leaves everything but the version as it was.
 Only a log command of a kind that this version does not know stops the replica (`UnknownLogCommand`): to skip it would
 make replicas differ for ever.
@@ -195,6 +200,7 @@ def apply(
 
 
 def _apply_in_steps(state: ClusterState, command: AnyLogCommand, origin: Origin | None) -> Steps[Outcome]:
+    """Runs a log command's handler, then updates the audit log, the index of hosts and the webhooks' outboxes."""
     state.is_in_use = True
     state.origin, first_event = origin, state.events.next_index
     state.dedup.now = state.version = state.version + 1
@@ -204,6 +210,7 @@ def _apply_in_steps(state: ClusterState, command: AnyLogCommand, origin: Origin 
         outcome = work if isinstance(work, Outcome) else (yield from work)
     except ForgottenAnswer as refusal:
         outcome = LogCommandRejected(refusal.code, str(refusal))
+    # A retried request, which was answered from the deduplication cache, is not audited a second time.
     if origin is not None and isinstance(outcome, Applied) and state.dedup.repeated != state.version:
         entry = entry_of(command, origin, outcome.value, state.version)
         state.audit.append(entry)
@@ -220,7 +227,7 @@ def _apply_in_steps(state: ClusterState, command: AnyLogCommand, origin: Origin 
 
 
 def digest_of(state: ClusterState, *, version: bool = True) -> str:
-    """Returns the hash of all of the state; equal exactly for equal states. Costs a snapshot: for tests and checks."""
+    """Returns a hash of the whole state, for tests and checks. It costs as much as encoding a snapshot."""
     digest = hashlib.blake2b(digest_size=16)
     for piece in codec.encode(state, "", version=version):
         digest.update(piece)
@@ -247,7 +254,10 @@ class ClusterStateMachine:
         return at_once(self.apply_in_steps(data, index))
 
     def apply_in_steps(self, data: bytes, index: int) -> Steps[Outcome]:
-        """Does the same with pauses, during which nothing else may be applied and no snapshot be taken."""
+        """Applies an encoded log command, and chains it and its outcome into `state_hash`.
+
+        While the steps are paused, nothing else may be applied and no snapshot may be taken.
+        """
         work = self._apply(data, index)
         outcome = work if isinstance(work, Outcome) else (yield from work)
         chain = hashlib.blake2b(self._chain, digest_size=16)
@@ -288,14 +298,14 @@ class ClusterStateMachine:
         return lost
 
     def drain_changes(self) -> Changes:
-        """Returns what changed since the last call. Soft; call it regularly, it grows until then."""
+        """Returns and resets the record of what has changed. Call it regularly, since the record grows until then."""
         changes = self.state.changes
         self.state.changes = Changes(set(), set())
         return changes
 
 
 def _without_wording(outcome: Outcome) -> object:
-    """Returns what replicas must agree on. A release may improve the sentences of refusals without a new level."""
+    """Returns the part of an outcome that is hashed. Messages are left out, so that a release may improve them."""
     if isinstance(outcome, LogCommandRejected):
         return outcome.code
     if isinstance(outcome.value, AssignOutcome):
@@ -304,7 +314,10 @@ def _without_wording(outcome: Outcome) -> object:
 
 
 def _malformed(data: bytes, index: int) -> LogCommandRejected:
-    """Refuses bytes that are no command, in words that depend on nothing but them. Errors: UnknownLogCommand."""
+    """Returns the refusal of bytes that did not decode as a log command, worded alike on every replica.
+
+    Errors: UnknownLogCommand if they name a kind that this release does not know.
+    """
     try:
         value = _raw.decode(data)
     except RecursionError:

@@ -34,6 +34,10 @@ def collect_mail(state: ClusterState, record: EventRecord) -> None:
 
 
 def _collect(state: ClusterState, record: EventRecord, job: Job, index: int, word: str) -> None:
+    """Queues the mails that one event calls for, about the job or, with `array_tasks`, about the task.
+
+    A task that ends before its start was announced still gets its `began` mail here, once.
+    """
     types, begun = types_of(job.spec.env[MAIL_TYPE]), state.webhooks.by_name[MAIL_WEBHOOK].begun
     about = index if "array_tasks" in types and job.total > 1 else WHOLE_JOB
     if index != WHOLE_JOB and about not in begun.setdefault(job.id, {}):
@@ -64,7 +68,7 @@ def _wants_end(types: frozenset[str], job: Job, word: str) -> bool:
 
 
 def due_warnings(state: ClusterState, at: float) -> Iterator[tuple[Job, int, int]]:
-    """Yields job, task, and the percentage of its time limit that it has reached and is still to be told."""
+    """Yields job, task and percentage for each time-limit warning (50, 80 or 90%) that is due and not yet queued."""
     for job_id, told in state.webhooks.by_name[MAIL_WEBHOOK].begun.items():
         job = state.jobs.get(job_id)
         if job is None or not job.spec.timeout_s or job.suspension is not None:

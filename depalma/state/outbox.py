@@ -53,7 +53,7 @@ class Webhook(Struct, array_like=True, gc=False):
     begun: dict[int, dict[int, int]] = {}
 
     def wants(self, job: Job) -> bool:
-        """Returns whether it is told of this job, if of any."""
+        """Returns whether a job passes the webhook's filters by job, user and tag."""
         spec = job.spec
         return (
             (not self.jobs or job.id in self.jobs)
@@ -80,19 +80,19 @@ class WebhookOutbox:
         self.count = 0  #: ids in it
 
     def put(self, entry: Outgoing, keep: int) -> None:
-        """Appends, and drops what is too old (whole entries, so it may keep a few more)."""
+        """Appends an entry, and evicts the oldest ones beyond `keep` events."""
         self.entries.append(entry)
         self.count += entry.record.count
         self.trim(keep)
 
     def trim(self, keep: int) -> None:
-        """Drops what goes beyond the bound."""
+        """Evicts the oldest entries while at least `keep` events remain. Entries are never split."""
         entries = self.entries
         while len(entries) > 1 and self.count - entries[0].record.count >= keep:
             self.count -= entries.popleft().record.count
 
     def after(self, last_id: int, limit: int) -> list[tuple[int, EventView]]:
-        """Returns up to `limit` ids above `last_id` that are kept, with their events."""
+        """Returns up to `limit` kept events with ids above `last_id`, each as a pair of id and event."""
         start = max(0, bisect_right(self.entries, last_id + 1, key=lambda entry: entry.first) - 1)
         opened = (each for entry in from_place(self.entries, start) for each in _open(entry, last_id))
         return list(islice(opened, limit))
@@ -105,8 +105,9 @@ def _open(entry: Outgoing, last_id: int) -> Iterator[tuple[int, EventView]]:
 
 
 class _Routes:
-    """Which targets may want events of one kind. Each is filed under what is rarest in its filter, so that the many
-    that want something else cost nothing."""
+    """An index of the webhooks that want one kind of event. Each is filed under the most selective part of its filter,
+    so that an event is not compared with every webhook.
+    """
 
     __slots__ = ("by_job", "by_tag", "by_user", "filtered", "unfiltered")
 
@@ -128,7 +129,7 @@ class _Routes:
         self.filtered = bool(self.by_job or self.by_tag or self.by_user)
 
     def candidates(self, job: Job) -> list[str]:
-        """Returns those that may want to hear of the job, but for the unfiltered ones; each once."""
+        """Returns the names of the filtered webhooks that may want a job's events. `Webhook.wants` decides."""
         found: list[str] = []
         if self.by_job:
             found += self.by_job.get(job.id, ())
@@ -156,7 +157,7 @@ class Webhooks:
         self._routes: dict[str, _Routes] = {}  #: derived, by kind of event
 
     def add(self, webhook: Webhook) -> None:
-        """Takes a target."""
+        """Adds a webhook with an empty outbox."""
         self.by_name[webhook.name] = webhook
         self.outboxes[webhook.name] = WebhookOutbox()
         self._routes.clear()
@@ -167,11 +168,11 @@ class Webhooks:
         self._routes.clear()
 
     def changed(self) -> None:
-        """What the targets want is another now."""
+        """Invalidates the cached routes. Call it after a webhook's filter has changed."""
         self._routes.clear()
 
     def routes(self, kind: str) -> _Routes:
-        """Returns who may want events of the kind."""
+        """Returns the index of the webhooks that subscribe to a kind of event, building it on first use."""
         found = self._routes.get(kind)
         if found is None:
             wanting = [each for each in self.by_name.values() if any(matches(pattern, kind) for pattern in each.kinds)]
@@ -179,7 +180,7 @@ class Webhooks:
         return found
 
     def oldest(self, name: str) -> int:
-        """Returns the oldest id that is kept; the next one when there is none."""
+        """Returns the oldest id in a webhook's outbox, or the next id to be given out if the outbox is empty."""
         entries = self.outboxes[name].entries
         return entries[0].first if entries else self.by_name[name].last + 1
 
@@ -199,13 +200,13 @@ class Webhooks:
                 yield name, entry
 
     def put(self, name: str, record: EventRecord, numbers: tuple[int, ...] = ()) -> None:
-        """Gives all events of a record to a target."""
+        """Gives a record's events the webhook's next ids, and adds them to its outbox."""
         webhook = self.by_name[name]
         self.outboxes[name].put(Outgoing(webhook.last + 1, record, numbers), webhook.keep)
         webhook.last += record.count
 
     def jump(self, by: int, epoch: int) -> None:
-        """Skips ids: those that another life of the cluster may have given out do not come again."""
+        """Skips `by` ids of each webhook after a restore, so that ids given out since the backup are not used twice."""
         for webhook in self.by_name.values():
             webhook.last += by
             webhook.epoch = epoch
@@ -219,7 +220,7 @@ def matches(pattern: str, kind: str) -> bool:
 
 
 def collect(state: ClusterState) -> Steps[None]:
-    """Puts what has just happened into the outboxes of those who want it."""
+    """Puts the events of the log command that was just applied into the outboxes of the webhooks that want them."""
     fresh = state.events.fresh
     if not fresh:
         return
@@ -243,7 +244,7 @@ def collect(state: ClusterState) -> Steps[None]:
 
 
 def _put_some(state: ClusterState, routes: _Routes, record: EventRecord) -> None:
-    """Of the tasks of a record each target gets those that it wants."""
+    """Splits a record with tasks of several jobs, so that each filtered webhook gets only the events that it wants."""
     wanting: dict[int, Sequence[str]] = {}
     places: dict[str, list[int]] = {}
     for place, (job, _, _) in enumerate(record.refs):

@@ -33,7 +33,7 @@ def is_plain(text: str) -> bool:
 
 
 def shown(value: object) -> str:
-    """Returns the value as `repr` does."""
+    """Returns the value as `repr` would, but alike on every Python: `is_plain` decides which characters are escaped."""
     return _ESCAPED.sub(_unescaped, ascii(value))
 
 

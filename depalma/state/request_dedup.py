@@ -1,14 +1,13 @@
-"""Remembers the answers to requests that carried an id, so that a retry changes nothing and gets the same answer.
-[pure]
+"""Makes requests idempotent: a retry with the same id changes nothing, and gets the same answer. [pure]
 
-Two generations: answers go into the younger one; when that is an hour old, or full, it becomes the older one and the
-former older one is dropped. So an answer is kept for an hour (by the commands' own times) unless more than half of
-LIMIT came since, and forgetting costs nothing a request.
+A client whose request times out cannot tell whether it was applied, so it retries. The answers cannot be kept for ever,
+yet a request whose answer was evicted must not be applied a second time. So an id may carry the state version that its
+sender had seen before the first attempt (`with_seen`). The request can only have been applied at a later version. If
+all answers since that version are still cached, an unknown id is certainly new; otherwise the request is refused. A
+timestamp would not do, because clients have clocks of their own.
 
-A request whose answer is forgotten must not be taken for a new one. So an id may say how far its sender had seen the
-state before it sent the request for the first time (`with_seen`): any answer to it is younger than that. Where all
-answers since then are here, an unknown id is certainly new; where they are not, the request is refused, as nobody can
-tell.
+The cache has two generations, so that eviction costs nothing per request. Answers go into the younger one. When that is
+an hour old by the times of the log commands, or has half of `LIMIT` answers, it replaces the older one.
 """
 
 from __future__ import annotations
@@ -45,7 +44,7 @@ class KnownAnswer(Struct, frozen=True, gc=False, array_like=True):
 
 
 def with_seen(request: str, version: int) -> str:
-    """Returns the id of a request whose sender had seen this version of the state before it sent it first."""
+    """Returns a request id that also carries the state version which its sender had seen before the first attempt."""
     return f"{request}{_SEEN}{version}"
 
 
@@ -57,16 +56,16 @@ class RequestDedup:
     def __init__(self) -> None:
         self.younger: dict[str, Answer] = {}
         self.older: dict[str, Answer] = {}
-        self.since = 0.0  #: when the younger generation began
-        self.now = 0  #: version of the state with the command that is being applied
-        self.repeated = 0  #: the last value of `now` at which a request was known
+        self.since = 0.0  #: the time at which the younger generation began
+        self.now = 0  #: the state version (not a time) of the log command being applied
+        self.repeated = 0  #: the last version at which a request turned out to be a retry
         self.younger_from = 0  #: version with which the younger generation began
         self.complete_from = 0  #: all answers of this version and later ones are here
 
     def find(self, kind: str, request: str) -> KnownAnswer | None:
-        """Returns the answer that was given; None for a new request or one without id.
+        """Returns the cached answer if the request is a retry; None if it is new or has no id.
 
-        To be called before anything is changed. Errors: Forgotten.
+        Call it before changing anything. Errors: ForgottenAnswer if the request may have been answered and evicted.
         """
         if not request:
             return None
@@ -78,7 +77,9 @@ class RequestDedup:
         return known
 
     def peek(self, kind: str, request: str) -> KnownAnswer | None:
-        """Returns the answer if it is kept, and changes nothing: for use outside of a command."""
+        """Returns a request's cached answer, if any. Unlike `find` it changes nothing, so it is safe outside a log
+        command.
+        """
         key = f"{kind}:{request}"
         for generation in (self.younger, self.older):
             if key in generation:
@@ -86,11 +87,13 @@ class RequestDedup:
         return None
 
     def _may_be_forgotten(self, request: str) -> bool:
+        """Returns whether answers have been evicted since the version that the request's sender had seen."""
         _, says, seen = request.rpartition(_SEEN)
         return bool(says) and is_ascii_digits(seen) and ascii_int(seen) + 1 < self.complete_from
 
     def keep(self, kind: str, request: str, value: Answer, at: float) -> None:
-        """Remembers the answer to a request that has an id."""
+        """Caches the answer to a request that has an id, first rotating the generations if the younger is
+        old or full."""
         if not request:
             return
         if not self.younger:

@@ -45,7 +45,7 @@ class TaskCheckpoints(Struct, array_like=True, gc=False):
 
     @property
     def all_warnings(self) -> tuple[CommitWarning, ...]:
-        """What anybody who goes on from the last commit should know, oldest first. Each topic's latest stays."""
+        """The warnings of the last commit and of earlier attempts, oldest first. Each topic's latest is kept first."""
         warnings = [warning for warning in self.earlier_warnings if warning not in self.warnings] + [*self.warnings]
         latest = {warning.topic: warning for warning in warnings}
         kept = list(dict.fromkeys([*latest.values(), *warnings]))[:MOST_WARNINGS]
@@ -64,7 +64,10 @@ class TaskCheckpoints(Struct, array_like=True, gc=False):
         self.failures = 0
 
     def note_failure(self, fence: int) -> None:
-        """Counts a failed attempt against the version that it began with, unless it got as far as a commit."""
+        """Counts a failed attempt against the checkpoint that it began with, unless it committed a new one.
+
+        After `FAILURES_PER_VERSION` failures the checkpoint may be corrupt, so the next attempt gets the other version.
+        """
         if self.current is None or self.other is None or self.current.fence == fence:
             return
         self.failures += 1
@@ -92,7 +95,7 @@ class TaskCheckpoints(Struct, array_like=True, gc=False):
 
 
 class Resumption(Struct, array_like=True, gc=False):
-    """The keys are indices of tasks."""
+    """A job's checkpoints, memory steps and pending requeues, each by task index."""
 
     checkpoints: dict[int, TaskCheckpoints] = {}
     #: Of tasks that were killed for memory and have not ended: the step of the job's range that each needs.

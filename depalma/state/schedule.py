@@ -33,7 +33,7 @@ class Schedule(Struct, array_like=True, gc=False):
 
 
 def check_schedules(state: ClusterState, must: Callable[[bool, str], None]) -> None:
-    """Checks the schedules."""
+    """Checks the invariants of all schedules, reporting each through `must`."""
     for name, schedule in state.schedules.items():
         must(schedule.name == name, f"schedule {name}: its name is {schedule.name}")
         must(schedule.last_at is None or schedule.last_at < schedule.next_at, f"schedule {name}: goes back in time")

@@ -35,7 +35,7 @@ class Users:
         self.by_token: dict[str, User] = {}
 
     def put(self, user: User) -> None:
-        """Adds a user, or the tokens that one has got."""
+        """Adds a user, or indexes the new tokens of a known one."""
         self.by_name[user.name] = user
         self.by_token.update(dict.fromkeys(user.tokens, user))
 

@@ -285,7 +285,7 @@ _decoder: msgspec.msgpack.Decoder[AnyLogCommand] = msgspec.msgpack.Decoder(AnyLo
 
 
 def encode(command: AnyLogCommand) -> bytes:
-    """Returns the bytes that go into the log. Errors: errors.Rejected, for a number that it cannot hold."""
+    """Returns a log command's bytes. Errors: errors.Rejected, naming the field, for an integer beyond 64 bits."""
     try:
         return _encoder.encode(command)
     except OverflowError:

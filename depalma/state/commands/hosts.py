@@ -93,8 +93,9 @@ class LoseAttempts(LogCommand, frozen=True, tag="task.lose"):
 
 
 class SetHost(LogCommand, frozen=True, tag="host.set"):
-    """Changes what is given of a host; None leaves as it is. `labels` are set, `drop_labels` removed; of `resources`
-    those named are set, 0 removes one. What runs there stays."""
+    """Changes the given fields of a host; None leaves a field alone. `labels` and `resources` are merged, where 0
+    removes a resource and `drop_labels` remove labels. Running tasks stay.
+    """
 
     request: str
     host: str

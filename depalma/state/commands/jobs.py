@@ -59,8 +59,7 @@ class CloseJob(LogCommand, frozen=True, tag="job.close"):
 
 
 class HoldJobs(LogCommand, frozen=True, tag="job.hold"):
-    """No further task of them is handed out until ReleaseJobs; what is on a host goes on. Answers Applied(jobs that
-    are held now and were not)."""
+    """Starts no further task of these jobs until ReleaseJobs. Running tasks go on. Answers Applied(newly held jobs)."""
 
     request: str
     jobs: tuple[int, ...]
@@ -78,8 +77,8 @@ class ReleaseJobs(LogCommand, frozen=True, tag="job.release"):
 
 
 class SuspendJobs(LogCommand, frozen=True, tag="job.suspend"):
-    """Nothing of them begins until ResumeJobs, and what is on a host stands still there. Answers Applied(jobs that are
-    suspended now and were not)."""
+    """Stops the running tasks of these jobs, and starts none, until ResumeJobs. Answers Applied(newly
+    suspended jobs)."""
 
     request: str
     jobs: tuple[int, ...]
@@ -123,8 +122,9 @@ class RetryWithDependents(RetryJobs, frozen=True, tag="job.retry_with_dependents
 
 
 class SetJobs(LogCommand, frozen=True, tag="job.set"):
-    """Changes what is given of jobs that live; None leaves as it is. What is on a host stays there. Answers
-    Applied(jobs that live). A change of `keep` alone also applies to jobs that have ended."""
+    """Changes the given fields of live jobs; None leaves a field alone. Running tasks stay on their hosts. Answers
+    Applied(changed jobs). A change of `keep` alone also applies to jobs that have ended.
+    """
 
     request: str
     jobs: tuple[int, ...]
@@ -150,8 +150,9 @@ class CancelJobs(LogCommand, frozen=True, tag="job.cancel"):
 
 
 class CancelTasks(LogCommand, frozen=True, tag="task.cancel"):
-    """The same for single tasks, each with its gang. Answers Applied(places in `tasks` of those that had ended): the
-    answer is kept for an hour, and these are few."""
+    """Cancels single tasks, each with its gang. Answers Applied(places in `tasks` of those that had ended already).
+    These are usually the fewer, which matters because the answer is cached for an hour.
+    """
 
     since = Capability.TASK_CANCELLATION
 
@@ -185,8 +186,7 @@ class ForgetJobs(LogCommand, frozen=True, tag="job.forget"):
 
 
 class PassTime(LogCommand, frozen=True, tag="time.pass"):
-    """It is `at` for the leader: what was to happen until then happens (a back-off or a start deadline is over), at
-    most `limit` of it. Answers Applied(how much did)."""
+    """Fires at most `limit` of the timers that are due by the leader's time `at`. Answers Applied(how many did)."""
 
     at: float
     limit: int = 1000

@@ -29,7 +29,7 @@ _decode = msgspec.msgpack.Decoder(Origin).decode
 
 
 def with_origin(command: bytes, origin: Origin | None) -> bytes:
-    """Returns an encoded command with its origin."""
+    """Appends the origin and its length to an encoded log command, marking that by a 32-bit array header."""
     if origin is None:
         return command
     items, start = (int.from_bytes(command[1:3]), 3) if command[0] == _ARRAY_16 else (command[0] & 0x0F, 1)
@@ -38,7 +38,7 @@ def with_origin(command: bytes, origin: Origin | None) -> bytes:
 
 
 def split_origin(data: bytes) -> tuple[bytes, Origin | None]:
-    """Returns the encoded command and its origin; bytes that have none as they are."""
+    """Undoes `with_origin`. Returns the bytes unchanged, and None, if they carry no valid origin."""
     if data[:1] != _ARRAY_32:
         return data, None
     items, end = int.from_bytes(data[1:5]) - 2, -3 - int.from_bytes(data[-2:])

@@ -28,7 +28,7 @@ class AddSchedule(LogCommand, frozen=True, tag="schedule.add"):
 
 
 class RemoveSchedule(LogCommand, frozen=True, tag="schedule.remove"):
-    """No more jobs of it; those that are there stay."""
+    """Removes a schedule. The jobs that it has submitted stay."""
 
     request: str
     name: str

@@ -22,7 +22,7 @@ class AddUser(LogCommand, frozen=True, tag="user.add"):
 
 
 class SetUser(LogCommand, frozen=True, tag="user.set"):
-    """Changes what is given; None leaves as it is."""
+    """Changes a user's role, or for whom they may submit; None leaves a field alone."""
 
     since = Capability.USERS
 

@@ -24,7 +24,7 @@ class AddWebhook(LogCommand, frozen=True, tag="webhook.add"):
 
 
 class SetWebhook(LogCommand, frozen=True, tag="webhook.set"):
-    """Changes what is given of a webhook; None leaves as it is. Ids go on, and so does what was not delivered."""
+    """Changes the given fields of a webhook; None leaves a field alone. Its ids and undelivered events stay."""
 
     request: str
     name: str
@@ -49,8 +49,9 @@ class RemoveWebhook(LogCommand, frozen=True, tag="webhook.remove"):
 
 
 class ReplayWebhook(LogCommand, frozen=True, tag="webhook.replay"):
-    """What comes next is `from_id`. Refused when that is no longer kept, and when it would leave out what was not
-    delivered, unless `skip`. Answers Applied(how many ids are to be delivered)."""
+    """Makes `from_id` the next event to deliver. Refused if that event is not kept, or if undelivered events would be
+    passed over without `skip`. Answers Applied(how many events are to be delivered).
+    """
 
     request: str
     name: str

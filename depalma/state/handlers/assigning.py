@@ -57,7 +57,7 @@ def assign_tasks(state: ClusterState, command: AssignTasks) -> Applied | LogComm
 
 
 def _host_refusal(state: ClusterState, name: str, incarnation: str) -> str:
-    """Returns the word for why this life of the host's agent gets no task at all now; empty if it does."""
+    """Returns the refusal code if this incarnation of the host's agent may get no task now; else an empty string."""
     host = state.hosts.get(name)
     if host is None:
         return "unknown_host"
@@ -73,7 +73,8 @@ def _host_refusal(state: ClusterState, name: str, incarnation: str) -> str:
 def _assign_all(
     state: ClusterState, host: Host, command: AssignTasks, fence: int
 ) -> tuple[tuple[AttemptRef, ...], tuple[tuple[AttemptRef, str], ...]]:
-    """Returns what was accepted and what was refused, with the word for why."""
+    """Assigns each task that passes the checks. Returns the accepted attempts, and the refused ones with
+    their codes."""
     accepted: list[AttemptRef] = []
     refused: list[tuple[AttemptRef, str]] = []
     touched: dict[int, Job] = {}
@@ -89,7 +90,8 @@ def _assign_all(
         if ref[0] != job_id:
             job_id = ref[0]
             if job is not None and (limited or job.spec.tags or job.spec.limits):
-                state.count(job, at)  # limits are of several jobs
+                # Count the previous job's new tasks first: the next job may be under the same limit.
+                state.count(job, at)
             job = state.jobs.get(job_id)
             request = job.request if job is not None else _NO_REQUEST
             if alternative and 0 < alternative <= len(request.alternatives):
@@ -136,8 +138,7 @@ def _assign_all(
 
 
 def _job_terms(state: ClusterState, job: Job | None, host: Host, request: ResourceRequest) -> tuple[str, int]:
-    """Returns why no task of the job may go to the host now and take what the request says, and how many may at
-    most."""
+    """Returns a refusal code (empty if the job may run on the host) and how many tasks its limits and quotas admit."""
     if job is None:
         return "unknown_job", 0
     if job.held:
@@ -152,8 +153,8 @@ def _job_terms(state: ClusterState, job: Job | None, host: Host, request: Resour
         return "storage", 0
     if job.code_index > host.code_index:
         return "code_lag", 0
-    # Slots are the leader's to count (it may assign ahead); a task too large for the whole host is refused here too.
-    # So is the Python: logs have assignments to hosts with another one.
+    # Free slots are not checked, since the leader may queue tasks ahead; only a task too large for the whole host is
+    # refused. Nor is the Python version: logs contain assignments to hosts with another one.
     if misfit(request, host, host.slots or request.slots, any_python=True):
         return "constraint", 0
     limit = job.spec.max_running
@@ -167,7 +168,7 @@ def _job_terms(state: ClusterState, job: Job | None, host: Host, request: Resour
 
 
 def _task_problem(job: Job, index: int, number: int) -> str:
-    """Returns the word for why this attempt of a task cannot be given to any host; empty if it can."""
+    """Returns the refusal code unless the task is queued and `number` is its next attempt; else an empty string."""
     position = index - job.first
     states = job.states
     if not 0 <= position < len(states):
@@ -179,7 +180,7 @@ def _task_problem(job: Job, index: int, number: int) -> str:
 
 
 def assign_gang(state: ClusterState, command: AssignGang) -> Applied | LogCommandRejected:
-    """Gives each member to its host, if all may go where they are to."""
+    """Assigns every member of a gang to its host, or none if any member is refused."""
     if command.term < state.term:
         return _stale_term(state, command.term)
     refs = [ref for _, _, given in command.parts for ref in given]
@@ -205,7 +206,7 @@ def assign_gang(state: ClusterState, command: AssignGang) -> Applied | LogComman
 
 
 def _gang_refusal(state: ClusterState, command: AssignGang, refs: list[AttemptRef]) -> str:
-    """Returns the word for why not all of them may go where they are to; empty if they may."""
+    """Returns the refusal code unless `refs` are exactly one queued gang that its hosts can take; else empty."""
     job = state.jobs.get(refs[0][0]) if refs else None
     if job is None:
         return "unknown_job"
@@ -233,6 +234,7 @@ def _part_refusal(
     given: tuple[AttemptRef, ...],
     size: int,
 ) -> str:
+    """Returns the refusal code if a host cannot take its members of a gang of `size`; else an empty string."""
     refusal = _host_refusal(state, name, incarnation)
     if refusal:
         return refusal
@@ -263,7 +265,10 @@ def _gpus_of_members(job: Job, host: Host, command: AssignGang, members: int) ->
 
 
 def assign_nested(state: ClusterState, command: AssignNested) -> Applied | LogCommandRejected:
-    """Applies an assignment while the waiting tasks are taken out of what limits and quotas have counted."""
+    """Applies an assignment without counting the tasks that wait for their own children against limits and quotas.
+
+    Otherwise parents could use up a limit, and wait for ever for children that it keeps from starting.
+    """
     waiting, inner = state.nested.waiting(state.jobs, state.hosts), replace(command.assignment, at=command.at)
 
     def count(sign: int) -> None:
@@ -283,7 +288,9 @@ def _stale_term(state: ClusterState, term: int) -> LogCommandRejected:
 
 
 def start_tasks(state: ClusterState, command: StartTasks) -> Applied | LogCommandRejected:
-    """Records that attempts run; those that do not live there any more are stale."""
+    """Marks assigned attempts as running. Those that are not live on this incarnation of the host are answered as
+    stale.
+    """
     host = state.hosts.get(command.host)
     if host is None:
         return unknown_host(command.host)

@@ -14,7 +14,7 @@ from depalma.state.steps import Steps
 
 
 def extend_leases(state: ClusterState, command: ExtendLeases) -> Applied | LogCommandRejected:
-    """Records longer leases. None ever shrinks: the agent may go by any that it was granted."""
+    """Extends the leases of attempts. A lease never shrinks, since the agent may rely on any that it was granted."""
     host = state.hosts.get(command.host)
     refusal = refusal_for(host, command.host, command.incarnation, ("up", "suspect"))
     if host is None or host.facts is None or refusal:

@@ -23,7 +23,7 @@ def note_cards(state: ClusterState, command: NoteCards) -> Applied | LogCommandR
     found = {card.uuid: card for card in command.cards if _is_valid(card)}
     if len(found) < len(command.cards) or len(found) > MAX_CARDS:
         return bad_field("cards", f"{len(command.cards)} cards", f"at most {MAX_CARDS}, each with a UUID of its own")
-    # Attempts name their cards by number, so none may move up to the last one that is held.
+    # Attempts name their cards by number, so all cards up to the last one in use keep their numbers.
     last_held = max((gpu for gpu in host.taken if isinstance(gpu, int)), default=-1)
     fixed = [found.pop(card.uuid, replace(card, is_missing=True)) for card in host.cards[: last_held + 1]]
     host.cards = (*fixed, *found.values())[:MAX_CARDS]

@@ -59,7 +59,7 @@ def commit_checkpoint(state: ClusterState, command: CommitCheckpoint) -> Applied
 
 
 def is_live(state: ClusterState, command: CommitCheckpoint) -> bool:
-    """Returns whether the attempt that sent a checkpoint still is the one of its task."""
+    """Returns whether the attempt that sent a checkpoint is still live on its host, with the same fence."""
     host = state.hosts.get(command.host)
     attempt = host.attempts.get(command.attempt) if host is not None else None
     return attempt is not None and attempt.fence == command.fence
@@ -88,7 +88,7 @@ def with_earlier_warnings(job: Job, attempt: Attempt, report: Report) -> Report:
 
 
 def note_failure(job: Job, index: int, attempt: Attempt, report: Report) -> None:
-    """Counts a failed attempt against the version that it began with, for its whole gang."""
+    """Counts a failed attempt against the checkpoint that it began with, for all committing members of its gang."""
     if report.error_code not in ("", "bad_inputs"):
         return  # A limit has ended the attempt, which says nothing about its checkpoint.
     if job.gangs and job.gangs[gang_of(job, index)].ending:

@@ -24,7 +24,7 @@ MAX_TEXT = 4096
 
 
 def add_code(state: ClusterState, command: AddCode) -> Applied | LogCommandRejected:
-    """Appends an entry; the same content again is no change and answers the entry that is in force."""
+    """Appends a module or directory to the code log. If the same content is in force, answers that entry instead."""
     known = state.dedup.find("add_code", command.request)
     if known:
         return Applied(known.value, state.version)
@@ -41,7 +41,8 @@ def add_code(state: ClusterState, command: AddCode) -> Applied | LogCommandRejec
 
 
 def append_code(state: ClusterState, command: AppendCode) -> Applied | LogCommandRejected:
-    """Appends an entry of any kind; a command and a rollback are always new ones."""
+    """Appends an entry of any kind to the code log. Host-wide commands and rollbacks are never deduplicated
+    by content."""
     known = state.dedup.find("add_code", command.request)
     if known:
         return Applied(known.value, state.version)
@@ -80,7 +81,7 @@ def _roll_back(state: ClusterState, command: AppendCode) -> Applied | LogCommand
     target = command.rollback_of
     if not 1 <= target <= state.code_index:
         return LogCommandRejected("unknown_code", f"there is no code index {target}; the newest is {state.code_index}")
-    # A command changes no tree: what is gone back to is what was in force beside it.
+    # A host-wide command changes no files, so the target is the last entry before it that does.
     while target and state.code[target - 1].kind == COMMAND:
         target -= 1
     if not target:
@@ -96,6 +97,8 @@ def _roll_back(state: ClusterState, command: AppendCode) -> Applied | LogCommand
 
 
 def _append(state: ClusterState, command: AppendCode) -> Applied:
+    """Appends a validated entry to the code log, unless the same content is in force under its name.
+    Answers the index."""
     entry = None
     if not command.rollback_of and command.kind != COMMAND:
         entry = state.code_in_force().get(command.name)
@@ -129,7 +132,8 @@ def _append(state: ClusterState, command: AppendCode) -> Applied:
 
 
 def ack_code(state: ClusterState, command: AckCode) -> Applied | LogCommandRejected:
-    """Raises the host's code index if its tree is ours. Answers Applied(the host's code index)."""
+    """Raises the host's code index if its tree digest matches the code log's. Answers Applied(the host's
+    code index)."""
     host = _host(state, command.host, command.incarnation)
     if isinstance(host, LogCommandRejected):
         return host
@@ -178,7 +182,7 @@ def fail_code(state: ClusterState, command: FailCode) -> Applied | LogCommandRej
 
 
 def lag_code(state: ClusterState, command: LagCode) -> Applied | LogCommandRejected:
-    """Marks a host that does not come on as lagging, or kicks it out."""
+    """Marks a host that makes no progress in the code log as lagging, or kicks it out."""
     host = _host(state, command.host, command.incarnation)
     if isinstance(host, LogCommandRejected):
         return host
@@ -193,6 +197,7 @@ def lag_code(state: ClusterState, command: LagCode) -> Applied | LogCommandRejec
 
 
 def _lag(state: ClusterState, host: Host, reason: str, at: float, *, kicked: bool) -> None:
+    """Records why a host is behind the code log. A kicked host stays kicked, and a repeated reason makes no event."""
     before = host.lag
     kicked = kicked or (before is not None and before.kicked)
     lag = CodeLag(before.since if before is not None else at, reason, state.code_index, kicked)
@@ -211,12 +216,14 @@ def _note(state: ClusterState, host: Host) -> None:
 
 
 def _keep(kept: dict[int, str] | dict[int, CodeRun], index: int, value: object, most: int) -> None:
+    """Stores a value under a code index, and evicts the lowest indices beyond `most`."""
     kept[index] = value  # type: ignore[assignment]
     while len(kept) > most:
         del kept[min(kept)]
 
 
 def _host(state: ClusterState, name: str, incarnation: str) -> Host | LogCommandRejected:
+    """Returns the host, or a refusal if it is unknown or the report is not from its current incarnation."""
     host = state.hosts.get(name)
     if host is None:
         return LogCommandRejected("unknown_host", f"there is no host {name}")

@@ -45,7 +45,7 @@ def add_data_set(state: ClusterState, command: AddDataSet) -> Applied | LogComma
 
 
 def data_set_problem(command: AddDataSet) -> LogCommandRejected | None:
-    """Refuses what is wrong with a command in any state."""
+    """Refuses invalid fields of the log command. The checks do not depend on the state."""
     if not is_chunked(command.tree.digest):
         return bad_field("tree.digest", command.tree.digest, "the digest of a stored tree")
     return (

@@ -21,12 +21,12 @@ from depalma.state.unmet_needs import UnmetNeed
 
 
 def retry_with_dependents(state: ClusterState, command: RetryWithDependents) -> Steps[Applied | LogCommandRejected]:
-    """Answers the jobs that were retried, then those that wait again."""
+    """Retries jobs, and revives what their failure had cancelled. Answers the retried jobs, then the revived ones."""
     return retry_jobs(state, command, lambda retried: _bring_back(state, retried, command))
 
 
 def cancelled_waiters(state: ClusterState) -> Steps[dict[int, list[Job]]]:
-    """Returns the jobs that are cancelled or have such tasks, by the jobs that they name. A look at every job."""
+    """Returns, for each job, its dependents that are cancelled or have cancelled tasks. Scans all jobs."""
     found: dict[int, list[Job]] = {}
     for job in list(state.jobs.values()):
         if job.spec.after and (job.cancelled or job.tally[CANCELLED]):
@@ -56,6 +56,11 @@ def _first_causes(job: Job) -> Steps[dict[int, task_sources.TaskId]]:
 
 
 def _bring_back(state: ClusterState, retried: Iterable[int], command: RetryWithDependents) -> Steps[list[int]]:
+    """Reopens all work that was cancelled because the retried jobs had failed, and returns the jobs that wait again.
+
+    Dependencies are evaluated only after the whole graph is reopened. Otherwise a job could be cancelled anew by a
+    dependency whose turn has not come.
+    """
     at = command.at
     waiters = yield from cancelled_waiters(state)
     sources = list(retried)
@@ -85,7 +90,10 @@ def _bring_back(state: ClusterState, retried: Iterable[int], command: RetryWithD
 
 
 def _cancelled_for(job: Job, source: Job) -> Steps[Iterable[int] | None]:
-    """Returns the positions that are to wait again, but for those of the cancelled range; None if the job is not."""
+    """Returns the positions of the job's tasks that wait again because `source` is retried; None if it is unaffected.
+
+    The range of cancelled tasks is left out, since `Job.wait_again` reopens it anyway.
+    """
     if job.removed:
         return None
     if job.sources is not None and not job.cancelled:

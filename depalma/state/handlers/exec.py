@@ -72,14 +72,14 @@ def exec_target(job: Job, index: int | None) -> AttemptRef | LogCommandRejected:
 
 
 def _only(job: Job) -> int | LogCommandRejected:
-    """Returns the task that runs, if there is exactly one."""
+    """Returns the index of the job's only running task, or a refusal if none or several run."""
     on_hosts = sorted(job.running)
     begun = [index for index in on_hosts if job.running[index].started_at is not None]
     found = begun or on_hosts
     if len(found) == 1:
         return found[0]
     if job.total == 1:
-        return job.first  # whatever keeps it from running is told of it
+        return job.first  # The caller then explains why this task does not run.
     if not found:
         return LogCommandRejected("not_running", f"no task of job {job.id}, which is {job.state()}, runs now")
     named = ", ".join(f"{job.id}.{index}" for index in found[:_NAMED])

@@ -1,5 +1,11 @@
 """The end of attempts, as their agent reports it or with their host: the task has ended, or runs again. [pure]
 
+Reports may come late or twice, and a host may be declared lost while one is on its way. So a report counts only if it
+names an attempt that is live on that incarnation of the host. Taking the attempt from the host is the check, which
+makes every attempt end exactly once. A stale report does not refuse the whole batch; it is answered as stale, and the
+agent forgets it. A failed member of a gang cannot be retried alone, because it cannot run with members that are gone,
+so even their success is taken back.
+
 Failures, time-outs and lost hosts each have their own allowance of retries. What was cancelled never runs again. A
 gang (`queue/gangs.py`) runs again as a whole, as soon as its last member has left its host, or not at all.
 """
@@ -43,7 +49,8 @@ class _Decision(NamedTuple):
 
 
 class _Endings:
-    """What one command ended, for its events."""
+    """The attempts that one log command has ended, collected so that events are batched and each job is
+    settled once."""
 
     __slots__ = ("back", "back_words", "ended", "lost", "touched", "words")
 
@@ -132,7 +139,7 @@ def finish_tasks(state: ClusterState, command: FinishTasks) -> Steps[Applied | L
 def lose_attempts(
     state: ClusterState, host: Host, reason: str, at: float, keep: frozenset[AttemptRef] = frozenset()
 ) -> Steps[int]:
-    """Takes everything but `keep` from a host that is gone: back to the queue, or ended where it may not run again."""
+    """Ends a host's attempts, except `keep`, as lost: each task is queued again if it may be. Returns their number."""
     endings = _Endings()
     gone = sorted(filterfalse(keep.__contains__, host.attempts))
     for ref in gone:
@@ -150,7 +157,10 @@ def lose_attempts(
 
 
 def _decide(state: ClusterState, job: Job, attempt: Attempt, report: Report) -> _Decision:
-    """Returns what a report means. A task that may have more memory gets it here."""
+    """Decides from a report whether the task ends or runs again, and whether that uses a retry.
+
+    As a side effect, a task that was killed for memory moves to the next step of its job's memory range.
+    """
     outcome, cancelled = report.outcome, job.is_cancelled(report.task)
     if outcome == "succeeded":
         return _Decision(SUCCEEDED, False, False, outcome)
@@ -229,7 +239,10 @@ def _end_attempt(
 def _quick_losses(
     state: ClusterState, job: Job, attempt: Attempt, report: Report, decision: _Decision, at: float
 ) -> int:
-    """Returns the task's `quick_losses` after this attempt. They are not counted if the job sets `lost_retries`."""
+    """Returns how many attempts in a row, including this one, lost their host soon after their start.
+
+    This detects a task that brings hosts down. It is 0 if the job sets its own `lost_retries`.
+    """
     is_counted = state.feature_level >= Capability.FAULTS and job.spec.lost_retries < 0
     # The masters have waited for the lease of the attempt before they called it lost.
     if not is_counted or decision.word != "lost" or at - attempt.assigned_at > QUICK_LOSS_S + 2 * attempt.lease_s:
@@ -239,13 +252,16 @@ def _quick_losses(
 
 
 def _use_retry(state: ClusterState, job: Job, position: int, code: int, at: float) -> None:
-    """Counts a retry of a task that came back. After a failure it waits, twice as long each time."""
+    """Charges a requeued task one retry, and delays it by an exponential back-off unless its host was lost.
+
+    A time-out that `resume_on_timeout` covers costs neither.
+    """
     if code == TIMED_OUT and job.histories[position].resumes < job.spec.resume_on_timeout:
         job.histories[position].resumes += 1
         return
     history = job.use_retry(position, code)
     if code != LOST and job.spec.backoff_s > 0:
-        # Counted up to 50 only: beyond that it is the longest pause for any back-off, and no float is so large.
+        # The exponent is capped, because a large one would overflow a float.
         until = at + min(MAX_BACKOFF_S, job.spec.backoff_s * 2 ** min(50, history.failures - 1))
         job.delay(position, until)
         state.timers.add(until, job.id, position)
@@ -283,11 +299,12 @@ def _end_member(
 
 
 def end_gang_before_report(state: ClusterState, job: Job, attempt: Attempt, report: Report) -> None:
-    """Lets the rest of a gang end for a member whose report may be days away."""
+    """Tells a gang to end because of a member that waits for room in the store, whose report may be days away."""
     _note_first_bad_end(job, attempt, report, _decide(state, job, attempt, report))
 
 
 def _note_first_bad_end(job: Job, attempt: Attempt, report: Report, decision: _Decision) -> None:
+    """Lets a gang's first unsuccessful member decide why the others end, and whether the gang runs again."""
     run = job.gangs[gang_of(job, report.task)]
     if not run.ending and decision.code != SUCCEEDED:
         run.ending = _why_gang_ends(job, attempt, report, decision.word)
@@ -309,8 +326,9 @@ def _why_gang_ends(job: Job, attempt: Attempt, report: Report, word: str) -> str
 
 
 def _run_gang_again(state: ClusterState, job: Job, number: int, run: GangRun, at: float) -> None:
-    """Queues a whole gang that has left its hosts. Members that had succeeded run again too: nobody could talk to them
-    otherwise."""
+    """Queues a whole gang after its last member has left its host. Members that had succeeded run again too, because
+    the others need them as peers.
+    """
     for position in members(job, number):
         if job.states[position] == SUCCEEDED:
             ref = (job.id, job.first + position, job.reopen_task(position, reason=run.ending, wait=True))

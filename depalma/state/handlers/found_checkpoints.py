@@ -18,7 +18,7 @@ _LARGEST_NUMBER = 1 << 50
 
 
 def adopt_checkpoints(state: ClusterState, command: AdoptCheckpoints) -> Applied | LogCommandRejected:
-    """Replaces the versions of a task and its gang. Their attempts are ended, and the next ones get the first."""
+    """Replaces the checkpoints of a task and its gang by those found after a restore, and restarts running attempts."""
     job = state.jobs.get(command.job)
     if job is None:
         return LogCommandRejected("unknown_job", f"there is no job {command.job}")
@@ -40,6 +40,8 @@ def adopt_checkpoints(state: ClusterState, command: AdoptCheckpoints) -> Applied
 
 
 def _go_on(state: ClusterState, job: Job, task: int, at: float) -> None:
+    """Marks the running attempts of a task and its gang for requeuing, so that they resume from the adopted
+    checkpoint."""
     resumption, number = job.ensure_resumption(), job.checkpoint_number(task)
     reason = f"it goes on from version {number} of its checkpoint, which was found after a restore"
     if marked := {index: reason for index in _running(job, task) if not job.is_cancelled(index)}:
@@ -64,7 +66,9 @@ def _inheritance(state: ClusterState, source: Job, task: int) -> dict[tuple[int,
 
 
 def _pass_on(state: ClusterState, heir: Job, index: int, inherited: Version | None, found: Version, at: float) -> None:
-    """Corrects an heir that inherited too early, because the restore ended an attempt that had in fact gone on."""
+    """Gives the adopted checkpoint to a job that inherited an older version from the same attempt, because the restore
+    had ended that attempt while it in fact ran on.
+    """
     if inherited is None or heir.resumption is None or found.fence != inherited.fence:
         return
     kept = heir.resumption.checkpoints.get(index)

@@ -14,7 +14,7 @@ _RAN_WITHOUT_FILES = (
 
 
 def check_outputs(job: Job, report: Report) -> Report:
-    """Notes which outputs a member lacks. Returns its report, as a failure if it is the last and all have lacked one.
+    """Tracks the output files that no member of a gang has written, and fails the last member's report if any remain.
 
     The failed member keeps the outputs that it does have, because its host has given them away.
     """

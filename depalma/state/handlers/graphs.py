@@ -76,6 +76,7 @@ def check_acyclic(specs: Sequence[JobSpec]) -> LogCommandRejected | None:
 
 
 def _reference_problem(state: ClusterState, specs: Sequence[JobSpec]) -> Steps[LogCommandRejected | None]:
+    """Refuses a graph that names jobs, results or a code index that do not exist or cannot be waited for."""
     earlier: list[JobSpec] = []
     for place, spec in enumerate(specs):
         unknown = next((one.job for one in spec.after if one.job >= 0 and one.job not in state.jobs), None)
@@ -95,7 +96,8 @@ def _reference_problem(state: ClusterState, specs: Sequence[JobSpec]) -> Steps[L
 
 
 def _with_ids(spec: JobSpec, base: int) -> JobSpec:
-    """Returns the spec with the ids that the jobs of its graph have now."""
+    """Returns the spec with references within its graph replaced by job ids. `base` is the id of the
+    graph's first job."""
     if not (spec.after or spec.sources):
         return spec
     after = tuple(_resolved(one, base) for one in spec.after)
@@ -103,7 +105,7 @@ def _with_ids(spec: JobSpec, base: int) -> JobSpec:
 
 
 def _resolved(one: Dependency, base: int) -> Dependency:
-    """Returns the dependency with the id that its job has now."""
+    """Replaces a dependency's reference within the graph (-1 is the first job, whose id is `base`) by a job id."""
     return msgspec.structs.replace(one, job=base - 1 - one.job) if one.job < 0 else one
 
 

@@ -18,7 +18,7 @@ _NAMED_JOBS = 5
 
 
 def set_group(state: ClusterState, command: SetGroup) -> Applied | LogCommandRejected:
-    """Puts these hosts in, and all others out. Answers Applied(hosts that changed)."""
+    """Makes these hosts the only members of the group. Answers Applied(number of hosts that changed)."""
     if known := state.dedup.find("set_group", command.request):
         return Applied(known.value, state.version)
     wanted = set(command.hosts)
@@ -26,7 +26,7 @@ def set_group(state: ClusterState, command: SetGroup) -> Applied | LogCommandRej
 
 
 def add_to_group(state: ClusterState, command: AddToGroup) -> Applied | LogCommandRejected:
-    """Puts these hosts in. Answers Applied(hosts that changed)."""
+    """Adds these hosts to the group. Answers Applied(number of hosts that changed)."""
     if known := state.dedup.find("add_to_group", command.request):
         return Applied(known.value, state.version)
     wanted = {*command.hosts, *members(state, command.group)}
@@ -34,7 +34,7 @@ def add_to_group(state: ClusterState, command: AddToGroup) -> Applied | LogComma
 
 
 def remove_group(state: ClusterState, command: RemoveGroup) -> Applied | LogCommandRejected:
-    """Takes these hosts out, or all. Answers Applied(hosts that changed)."""
+    """Removes these hosts from the group, or all if none is named. Answers Applied(number of hosts that changed)."""
     if known := state.dedup.find("remove_group", command.request):
         return Applied(known.value, state.version)
     group = command.group
@@ -76,6 +76,7 @@ def _group_problem(state: ClusterState, command: SetGroup | AddToGroup) -> LogCo
 def _change(
     state: ClusterState, command: SetGroup | AddToGroup | RemoveGroup, kind: str, wanted: Callable[[Host], bool]
 ) -> Applied:
+    """Makes the `wanted` hosts the group's members, and caches the number of changed hosts as the request's answer."""
     group, changed = command.group, 0
     for host in state.hosts.values():
         inside = group in host.groups

@@ -84,7 +84,10 @@ def awaits_first_agent(state: ClusterState) -> bool:
 
 
 def host_up(state: ClusterState, command: HostUp) -> Steps[Applied | LogCommandRejected]:
-    """Takes an agent process as the host's; what an earlier one had is lost. Answers Applied(attempts lost)."""
+    """Records that an agent has connected. Answers Applied(number of attempts lost).
+
+    If it is a new incarnation, the attempts of the previous one are lost, except those that it has yet to report.
+    """
     host = state.hosts.get(command.host)
     if host is None:
         return unknown_host(command.host)
@@ -128,7 +131,7 @@ def host_up(state: ClusterState, command: HostUp) -> Steps[Applied | LogCommandR
 
 
 def host_suspect(state: ClusterState, command: HostSuspect) -> Applied | LogCommandRejected:
-    """Stops giving it work; its tasks stay."""
+    """Marks a host as suspect, so that it gets no new work. Its tasks stay."""
     host = state.hosts.get(command.host)
     refusal = refusal_for(host, command.host, command.incarnation, ("up",))
     if host is None or refusal:
@@ -140,7 +143,7 @@ def host_suspect(state: ClusterState, command: HostSuspect) -> Applied | LogComm
 
 
 def host_recovered(state: ClusterState, command: HostRecovered) -> Applied | LogCommandRejected:
-    """Gives it work again: it was heard in time."""
+    """Marks a suspect host as up again, so that it gets work."""
     host = state.hosts.get(command.host)
     refusal = refusal_for(host, command.host, command.incarnation, ("suspect",))
     if host is None or refusal:
@@ -166,7 +169,7 @@ def host_lost(state: ClusterState, command: HostLost) -> Steps[Applied | LogComm
 
 
 def refusal_for(host: Host | None, name: str, incarnation: str, states: tuple[str, ...]) -> LogCommandRejected | None:
-    """Returns why a command about this life of the host's agent does not hold."""
+    """Refuses a log command unless the host exists, has this incarnation, and is in one of `states`."""
     if host is None:
         return unknown_host(name)
     if incarnation in host.over:
@@ -185,5 +188,4 @@ def _over(host: Host, incarnation: str) -> LogCommandRejected:
 
 
 def unknown_host(name: str) -> LogCommandRejected:
-    """Returns the refusal of a command about a host that there is not."""
     return LogCommandRejected("unknown_host", f"there is no host {name}")

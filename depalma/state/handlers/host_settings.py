@@ -37,7 +37,7 @@ def set_host(state: ClusterState, command: SetHost) -> Applied | LogCommandRejec
 
 
 def _change(host: Host, command: SetHost, labels: dict[str, str], resources: dict[str, int]) -> list[str]:
-    """Takes the values over; returns the names of those that differ."""
+    """Applies the given settings to the host, and returns the names of the fields that have changed."""
     changed = []
     for field, name, value in (
         ("groups", "groups", command.groups),
@@ -54,7 +54,7 @@ def _change(host: Host, command: SetHost, labels: dict[str, str], resources: dic
 
 
 def remove_host(state: ClusterState, command: RemoveHost) -> Applied | LogCommandRejected:
-    """Removes a host now, or with `force` once nothing of it can live. Answers Applied(attempts it waits for)."""
+    """Removes an idle host at once; with `force`, a busy one after its last attempt. Answers Applied(live attempts)."""
     if known := state.dedup.find("remove_host", command.request):
         return Applied(known.value, state.version)
     host = state.hosts.get(command.host)

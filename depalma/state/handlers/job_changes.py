@@ -85,7 +85,7 @@ def _concerns_agents(job: Job, spec: JobSpec) -> bool:
 
 
 def _count_live(state: ClusterState, job: Job, sign: int) -> None:
-    """Counts what a job has on hosts under its limits and quotas, or takes it away there."""
+    """Adds (`sign` 1) or subtracts (-1) a job's tasks on hosts in the counters of its limits and quotas."""
     if job.counted:
         state.limits.count(job, sign * job.counted)
         for request, tasks in job.on_hosts():
@@ -109,9 +109,9 @@ def rerun_problem(state: ClusterState, job: Job) -> LogCommandRejected | None:
 
 
 def reopen_cancelled(state: ClusterState, job: Job, at: float) -> Steps[int]:
-    """Lets all tasks of a cancelled job wait again that have not succeeded, and returns how many.
+    """Reopens all tasks of a cancelled job that have not succeeded, and returns how many tasks wait.
 
-    Afterwards, have it watch its dependencies and settle it.
+    The caller then registers the job's dependencies with `watch`, and settles the job.
     """
     if not job.reruns().in_this_job:
         return 0
@@ -141,9 +141,10 @@ def reopen_failed(job: Job) -> Steps[int]:
 
 
 def _drop_start_deadlines(job: Job) -> None:
-    """They count from the submission, so they would cancel retried tasks that have never started.
+    """Removes a job's start deadlines before a retry.
 
-    Replicas would not even agree on that, since only some of them may still have the timers.
+    They count from the submission, so they would cancel retried tasks that have never started. Replicas would not even
+    agree on that, since only some of them may still have the timers.
     """
     job.change_spec({"start_within_s": 0.0, "task_start_within_s": 0.0})
     job.added = NOTHING_ADDED

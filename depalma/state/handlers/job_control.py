@@ -34,17 +34,17 @@ from depalma.state.steps import Steps
 
 
 def hold_jobs(state: ClusterState, command: HoldJobs) -> Steps[Applied | LogCommandRejected]:
-    """Holds jobs that live; the held ones among them stay so."""
+    """Keeps the queued tasks of live jobs from starting. Answers the jobs that were not held before."""
     return _control(state, "hold", command, Job.hold, "job.held")
 
 
 def release_jobs(state: ClusterState, command: ReleaseJobs) -> Steps[Applied | LogCommandRejected]:
-    """Releases those that are held."""
+    """Releases held jobs, and answers which of the named ones were held."""
     return _control(state, "release", command, Job.release, "job.released")
 
 
 def suspend_jobs(state: ClusterState, command: SuspendJobs) -> Steps[Applied | LogCommandRejected] | LogCommandRejected:
-    """Suspends jobs that live; of those that are suspended already nothing changes."""
+    """Suspends live jobs. Answers the jobs that were not suspended before."""
     if wrong := text_problem("reason", command.reason):
         return wrong
     suspension = Suspension(command.at, command.by, command.reason)
@@ -55,7 +55,7 @@ def suspend_jobs(state: ClusterState, command: SuspendJobs) -> Steps[Applied | L
 
 
 def resume_jobs(state: ClusterState, command: ResumeJobs) -> Steps[Applied | LogCommandRejected]:
-    """Lets those that are suspended go on."""
+    """Resumes suspended jobs, and answers which of the named ones were suspended."""
     return _control(state, "resume", command, Job.resume, "job.resumed")
 
 
@@ -120,7 +120,10 @@ def _control(
     problem: Callable[[Job], LogCommandRejected | None] = lambda _: None,
     applies_to: Callable[[Job], bool] = _lives,
 ) -> Steps[Applied | LogCommandRejected]:
-    """Does `change` to each job that it applies to, all or none, and answers those for which it said True."""
+    """Applies `change` to each named job that it `applies_to`, and answers the jobs for which it returned True.
+
+    If any job is unknown or has a `problem`, none is changed. `kind` names the request for deduplication.
+    """
     if known := state.dedup.find(kind, command.request):
         return Applied(known.value, state.version)
     wrong = yield from _jobs_problem(state, command.jobs, command.by, problem)
@@ -145,7 +148,7 @@ def _control(
 def retry_jobs(
     state: ClusterState, command: RetryJobs, also: Callable[[list[int]], Steps[list[int]]] | None = None
 ) -> Steps[Applied | LogCommandRejected]:
-    """Queues what failed, timed out or was lost again; of all jobs that are named, or none.
+    """Queues the tasks of the named jobs again that failed, timed out or were lost. If one job is refused, all are.
 
     `also` gets the jobs that were retried, and returns others that it has changed.
     """
@@ -180,7 +183,7 @@ def _retry_problem(state: ClusterState, job: Job, command: RetryJobs) -> LogComm
 
 
 def _retry(state: ClusterState, job: Job, command: RetryJobs) -> Steps[bool]:
-    """Returns whether the job had tasks to run again, or waits or runs and was changed."""
+    """Reopens one job's unsuccessful tasks, and applies the requested changes. Returns whether the job was affected."""
     # An earlier job of the same command may have cancelled this one, after it was checked.
     reruns = command.cancelled and was_cancelled(job) and rerun_problem(state, job) is None
     if reruns:

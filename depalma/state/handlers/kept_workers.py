@@ -13,7 +13,10 @@ from depalma.state.kept_workers import KeptWorker
 
 
 def open_worker(state: ClusterState, host: Host, job: Job, ref: AttemptRef, attempt: Attempt) -> None:
-    """Gives a new worker what a new attempt of a pool has got. Earlier releases run it in a process of its own."""
+    """Opens a kept worker that takes over a new attempt's resources, and makes the attempt its first call.
+
+    Does nothing if the masters or the host's agent are too old; the attempt then runs in a process of its own.
+    """
     if min(state.feature_level, host.feature_level) < Capability.KEPT_WORKERS:
         return
     request, at = job.request.sized(attempt.gpu_parts), attempt.assigned_at
@@ -23,7 +26,7 @@ def open_worker(state: ClusterState, host: Host, job: Job, ref: AttemptRef, atte
 
 
 def join_worker(host: Host, name: AttemptRef, job: Job, attempt: Attempt) -> bool:
-    """Makes a new attempt a call of a worker. Returns False if that takes none of this job."""
+    """Makes a new attempt a call of a kept worker. Returns False if the worker is gone or cannot take this job."""
     worker = host.workers.get(name)
     if (
         worker is None
@@ -38,7 +41,7 @@ def join_worker(host: Host, name: AttemptRef, job: Job, attempt: Attempt) -> boo
 
 
 def retire_workers(state: ClusterState, command: RetireWorkers) -> Applied | LogCommandRejected:
-    """Closes those of the workers to calls that are still idle."""
+    """Marks the named workers as retiring, so that they get no more calls. One that has got a call meanwhile stays."""
     host = state.hosts.get(command.host)
     if host is None:
         return unknown_host(command.host)

@@ -44,7 +44,9 @@ def recompute_result(state: ClusterState, command: RecomputeResult) -> Steps[App
 
 
 def task_returned(state: ClusterState, job: Job, report: Report, at: float) -> Steps[dict[int, Job]]:
-    """Lets a task that came back unstarted wait for the results that it lacks, and has lost ones computed again.
+    """Blocks a task that came back unstarted until its arguments exist, and has lost results computed again.
+
+    Returns the jobs that compute them again. The caller settles these and the task's own job.
 
     Returns the jobs of these. Settle them and the task's own job afterwards.
     """
@@ -110,6 +112,7 @@ def _obstacle(job: Job, task: int) -> str:
 
 
 def _recompute(state: ClusterState, job: Job, task: int, at: float) -> Steps[None]:
+    """Queues a succeeded task again whose result is lost, at the cost of one of its `lost_retries`."""
     position = task - job.first
     yield from job.revive()
     attempt = job.reopen_task(position, reason=_REASON)

@@ -48,7 +48,7 @@ def set_owner(state: ClusterState, command: SetOwner) -> Applied | LogCommandRej
 
 
 def note_owner(state: ClusterState, command: NoteOwner) -> Applied | LogCommandRejected:
-    """Records what the agent sees. Of an agent that does not count any more it is refused."""
+    """Records whether the host's owner uses the machine, and how far its tasks were evicted. Refuses a stale agent."""
     host = state.hosts.get(command.host)
     if host is None:
         return unknown_host(command.host)

@@ -8,7 +8,7 @@ from depalma.state.handlers.validation import text_problem
 
 
 def requeue_tasks(state: ClusterState, command: RequeueTasks) -> Applied | LogCommandRejected:
-    """Marks the tasks. The leader has their attempts ended, and `finishing.py` queues them whatever the outcome is."""
+    """Marks running tasks for requeuing. The leader ends their attempts, and `finishing.py` queues them again."""
     if known := state.dedup.find("requeue_tasks", command.request):
         return Applied(known.value, state.version)
     if wrong := text_problem("by", command.by):

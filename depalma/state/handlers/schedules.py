@@ -51,9 +51,10 @@ def add_schedule(state: ClusterState, command: AddSchedule) -> Applied | LogComm
 
 
 def schedule_problem(command: AddSchedule) -> LogCommandRejected | None:
-    """Refuses what could never tick."""
+    """Refuses a schedule with an invalid cron expression, policy or spec, or with options that cannot be scheduled."""
     spec = command.spec
-    if len(command.cron) > 200:  # before it is read: no Python reads a number of 5000 digits
+    # Checked before parsing, since Python refuses to convert a number with thousands of digits.
+    if len(command.cron) > 200:
         return bad_field("cron", command.cron, "at most 200 characters")
     try:
         cron.parse(command.cron)
@@ -107,7 +108,10 @@ def _lost_permission(state: ClusterState, schedule: Schedule) -> str:
 
 
 def tick_schedule(state: ClusterState, command: TickSchedule) -> Applied | LogCommandRejected:
-    """Makes the job of the tick that is awaited."""
+    """Submits the job of a schedule's awaited tick, or records why it is skipped, and sets the next tick.
+
+    Any other tick is refused, so a tick that is proposed twice makes one job.
+    """
     schedule = state.schedules.get(command.name)
     if schedule is None or schedule.next_at != command.tick_at:
         return LogCommandRejected(

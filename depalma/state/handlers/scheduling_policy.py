@@ -19,7 +19,7 @@ MAX_SHARES = 100_000
 
 
 def set_limit(state: ClusterState, command: SetLimit) -> Steps[Applied | LogCommandRejected]:
-    """Sets or removes a limit; what is on hosts stays there, also when that is more."""
+    """Sets or removes a concurrency limit. Running tasks stay, even if they exceed it."""
     if known := state.dedup.find("set_limit", command.request):
         return Applied(known.value, state.version)
     kind, name, limit = command.kind, command.name, command.limit
@@ -51,7 +51,7 @@ def set_limit(state: ClusterState, command: SetLimit) -> Steps[Applied | LogComm
 
 
 def set_quota(state: ClusterState, command: SetQuota) -> Steps[Applied | LogCommandRejected]:
-    """Sets or removes a quota, all of it; what is on hosts stays there, also when that is more."""
+    """Replaces or removes a whole quota. Running tasks stay, even if they exceed it."""
     if known := state.dedup.find("set_quota", command.request):
         return Applied(known.value, state.version)
     kind, name, most = command.kind, command.name, command.most
@@ -95,7 +95,7 @@ def _amounts_problem(most: dict[str, float]) -> LogCommandRejected | None:
 
 
 def set_share(state: ClusterState, command: SetShare) -> Applied | LogCommandRejected:
-    """Gives a user another weight."""
+    """Sets a user's weight in the fair-share order."""
     if known := state.dedup.find("set_share", command.request):
         return Applied(known.value, state.version)
     if wrong := _name_problem(command.user) or range_problem("weight", command.weight, 1e-3, 1e6):

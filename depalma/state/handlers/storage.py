@@ -18,7 +18,10 @@ _ENDS_GANG = ("moved", "timed_out")
 
 
 def await_room(state: ClusterState, command: AwaitRoom) -> Applied | LogCommandRejected:
-    """Frees what ended attempts have taken. They stay live, since only their report can name their results."""
+    """Frees the slots and resources of ended attempts whose results wait for room in the store.
+
+    The attempts stay live, since only their report can name their results.
+    """
     host, at = state.hosts.get(command.host), command.at
     refusal = refusal_for(host, command.host, command.incarnation, ("up", "suspect"))
     if host is None or refusal:
@@ -41,7 +44,7 @@ def await_room(state: ClusterState, command: AwaitRoom) -> Applied | LogCommandR
 
 
 def set_storage_holds(state: ClusterState, command: SetStorageHolds) -> Steps[Applied | LogCommandRejected]:
-    """Takes the jobs that are held now out of the queue, and puts the others back."""
+    """Replaces the storage holds, and moves each job whose hold has changed out of the ready index or back into it."""
     for cause, _, _ in command.holds:
         if cause not in CAUSES:
             return bad_field("cause", cause, ", ".join(CAUSES))

@@ -42,7 +42,7 @@ def _submission_problem(state: ClusterState, spec: JobSpec) -> LogCommandRejecte
 
 
 def create(state: ClusterState, spec: JobSpec, at: float) -> Job:
-    """Makes the next job, of a spec that was checked."""
+    """Creates a job with the next id from a validated spec, and sets its timers. The caller settles the job."""
     job = state.jobs[state.next_job] = Job(state.next_job, spec, state.code_index_for(spec), at)
     job.set_submitter(state.authenticated_user)
     if state.origin is not None and state.origin.login != spec.user and state.feature_level >= Capability.JOB_LOGINS:
@@ -100,7 +100,7 @@ def close_job(state: ClusterState, command: CloseJob) -> Steps[Applied | LogComm
 
 
 def cancel_jobs(state: ClusterState, command: CancelJobs) -> Steps[Applied | LogCommandRejected]:
-    """Cancels what waits and marks what runs; a job that has ended stays as it is."""
+    """Cancels the jobs' waiting tasks, and marks their running ones to be killed. Ended jobs stay as they are."""
     if known := state.dedup.find("cancel", command.request):
         return Applied(known.value, state.version)
     unknown = [job for job in command.jobs if job not in state.jobs]

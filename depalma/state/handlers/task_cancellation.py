@@ -15,7 +15,7 @@ from depalma.state.task_states import FINAL_CODES
 
 
 def cancel_tasks(state: ClusterState, command: CancelTasks) -> Steps[Applied | LogCommandRejected]:
-    """Cancels those that wait and marks those on hosts; all that are named, or none."""
+    """Cancels the named tasks that wait, and marks the running ones to be killed. One unknown task refuses all."""
     if known := state.dedup.find("cancel_tasks", command.request):
         return Applied(known.value, state.version)
     if wrong := _tasks_problem(state, command):
@@ -35,7 +35,8 @@ def cancel_tasks(state: ClusterState, command: CancelTasks) -> Steps[Applied | L
 
 
 def _cancel(state: ClusterState, job: Job, indices: list[int], command: CancelTasks) -> Steps[None]:
-    if job.cancelled or job.is_final:  # also by a task of this command that it waited for
+    # Cancelling an earlier task of this log command may have cancelled this job, if it depended on that task.
+    if job.cancelled or job.is_final:
         return
     reason = f"cancelled by {command.by}" if command.by else "cancelled"
     positions = (
@@ -50,7 +51,7 @@ def _cancel(state: ClusterState, job: Job, indices: list[int], command: CancelTa
 
 
 def _end_gangs(job: Job, indices: list[int], reason: str) -> Iterable[int]:
-    """Returns the positions of all members of the tasks' gangs, which cannot run without them; none runs again."""
+    """Marks the gangs of these tasks to end without a retry, and returns the positions of all their members."""
     numbers = sorted({gang_of(job, index) for index in indices})
     for number in numbers:
         if (run := job.gangs.get(number)) is not None:

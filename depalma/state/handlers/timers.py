@@ -47,11 +47,11 @@ class Timers:
         return len(self._heap)
 
     def add(self, at: float, job: int, position: int) -> None:
-        """Notes that something is due for a task."""
+        """Sets a timer. `position` is that of a task in back-off, or one of the negative markers above."""
         heappush(self._heap, (at, job, position))
 
     def add_job(self, job: Job) -> None:
-        """Notes all that is due for a job."""
+        """Sets the timers of a job's start time, start deadlines and back-offs."""
         if job.spec.start_within_s and never_started(job):
             self.add(job.submitted_at + job.spec.start_within_s, job.id, _WHOLE)
         for place, (_, added_at) in enumerate(() if job.is_final else job.added):
@@ -62,19 +62,19 @@ class Timers:
             self.add(until, job.id, position)
 
     def add_tasks(self, job: Job, position: int, at: float) -> None:
-        """Notes that the tasks from a position on are there since now, for their start deadline."""
+        """Sets the start deadline of the tasks that were just added from `position` on, if the job has one."""
         if job.spec.task_start_within_s:
             job.note_added(position, at)
             self.add(at + job.spec.task_start_within_s, job.id, _TASKS - (len(job.added) - 1))
 
     def add_returned(self, job: Job, position: int) -> None:
-        """Notes that a task came back which may not have begun, for its start deadline."""
+        """Sets the start deadline again for a task that came back unstarted, since it may have passed meanwhile."""
         if job.added:
             place = bisect_right(job.added, position, key=lambda each: each[0]) - 1
             self.add(job.added[place][1] + job.spec.task_start_within_s, job.id, _TASKS - place)
 
     def next_at(self) -> float | None:
-        """Returns when the next thing is due; it may turn out to be overtaken."""
+        """Returns when the next timer is due, if there is one. That timer may no longer apply."""
         return self._heap[0][0] if self._heap else None
 
     def pop_additions(self, at: float, job: int) -> Iterator[int]:
@@ -83,12 +83,15 @@ class Timers:
             yield _TASKS - heappop(self._heap)[2]
 
     def pop(self, until: float) -> tuple[float, int, int] | None:
-        """Takes out the first thing that is due by then."""
+        """Removes and returns the first timer that is due by `until`, if there is one."""
         return heappop(self._heap) if self._heap and self._heap[0][0] <= until else None
 
 
 def pass_time(state: ClusterState, command: PassTime) -> Steps[Applied | LogCommandRejected]:
-    """Lets happen what is due by the time of the command."""
+    """Fires the due timers: wakes jobs, ends back-offs, and cancels what has missed its start deadline.
+
+    Timers are never removed early, so each is checked against its job. Answers Applied(number of effects).
+    """
     happened = 0
     touched: dict[int, Job] = {}
     while happened < min(command.limit, _MAX_LIMIT) and (due := state.timers.pop(command.at)) is not None:
@@ -123,13 +126,18 @@ def pass_time(state: ClusterState, command: PassTime) -> Steps[Applied | LogComm
 
 
 def never_started(job: Job) -> bool:
-    """Returns whether no task of the job was ever given to a host. Once it is not so, it never is again: a replica
-    that was restored since must come to the same answer."""
+    """Returns whether no task of a live job was ever given to a host.
+
+    Once false, this must stay false. Otherwise a restored replica would fire a timer that the others have dropped.
+    """
     return not (job.running or job.histories or job.is_final or job.cancelled) and job.started_at is None
 
 
 def _cancel_late_tasks(state: ClusterState, job: Job, additions: list[int], due_at: float, at: float) -> Steps[int]:
-    """Cancels the tasks at these places of `Job.added` that have not begun; returns how many."""
+    """Cancels the tasks of these entries of `Job.added` that have missed their start deadline. Returns how many.
+
+    Beyond `_AT_ONCE` tasks, the timers are set again, so that the rest is cancelled when they next fire.
+    """
     reason = f"had not started within {job.spec.task_start_within_s:g} s"
     late: list[int] = []
     for waiting in batches(_waiting(job, additions)):

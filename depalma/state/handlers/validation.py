@@ -98,7 +98,7 @@ def range_problem(field: str, value: float, low: float, high: float) -> LogComma
 
 
 def resources_problem(resources: Mapping[str, int]) -> LogCommandRejected | None:
-    """Refuses counted resources whose name or number is none."""
+    """Refuses counted resources with a reserved or invalid name or an amount out of range, and too many of them."""
     for name, number in resources.items():
         if name in _RESERVED:
             return bad_field("resources", name, "names other than those of what is counted anyway")
@@ -110,14 +110,14 @@ def resources_problem(resources: Mapping[str, int]) -> LogCommandRejected | None
 
 
 def common_problem(at: float, request: str) -> LogCommandRejected | None:
-    """Refuses a command whose time is none, or whose request id is too long to be kept."""
+    """Refuses a log command whose time is out of range, or whose request id is too long to be kept."""
     if not 0 <= at <= LATEST_AT:
         return bad_field("at", at, "seconds since the epoch, before the year 10000")
     return None if len(request) <= MAX_REQUEST else bad_field("request", request, f"at most {MAX_REQUEST} characters")
 
 
 def payload_problem(field: str, payload: Payload) -> LogCommandRejected | None:
-    """Refuses bytes that are in two places, too large for the log, or named by no digest."""
+    """Refuses a payload that is both inline and a blob, is too large to be inline, or has an invalid digest."""
     if payload.digest and payload.inline:
         return bad_field(field, "inline bytes and a digest", "one of them")
     if payload.digest:
@@ -148,6 +148,7 @@ def arguments_problem(field: str, arguments: Payload, count: int) -> LogCommandR
 def spec_problem(spec: JobSpec) -> LogCommandRejected | None:
     """Refuses a spec that could never run, by the first field that is wrong."""
     options = replace(spec, function_pickle=None, arguments=None, sources=())
+    # Calls in a row mostly have the same options, which need not be checked again.
     if options in _last_good:
         return _work_problem(spec) or _tasks_problem(spec)
     wrong = _work_problem(spec) or _texts_problem(spec) or _numbers_problem(spec) or _files_problem(spec)
@@ -161,7 +162,7 @@ def spec_problem(spec: JobSpec) -> LogCommandRejected | None:
 
 
 def _alternatives_problem(spec: JobSpec) -> LogCommandRejected | None:
-    """Refuses alternatives of which one could never be, by its place and field."""
+    """Refuses too many alternatives, or an invalid one, which the message names by its place and field."""
     count = len(spec.alternatives)
     if count > MAX_ALTERNATIVES:
         return bad_field("alternatives", f"{count} alternatives", f"at most {MAX_ALTERNATIVES}")
@@ -284,6 +285,7 @@ def _cpus_problem(cpus: float) -> LogCommandRejected | None:
 
 
 def _work_problem(spec: JobSpec) -> LogCommandRejected | None:
+    """Refuses a spec that does not say what to run, or that mixes the fields of a command and of a function."""
     if spec.kind == "command":
         if not spec.argv or not spec.argv[0]:
             return bad_field("argv", list(spec.argv), "at least the program's name")
@@ -508,6 +510,7 @@ def _gang_problem(spec: JobSpec) -> LogCommandRejected | None:
 
 
 def _inheritance_problem(spec: JobSpec) -> LogCommandRejected | None:
+    """Refuses invalid options for starting from another job's checkpoint."""
     origins = [one for one in spec.after if one.checkpoint or one.checkpoint_task is not None]
     if not origins:
         return None
@@ -530,7 +533,7 @@ def _dependency_problem(one: Dependency) -> LogCommandRejected | None:
 
 
 def _after_problem(spec: JobSpec) -> LogCommandRejected | None:
-    """Refuses dependencies that no cluster could keep; whether the jobs are there is not looked at."""
+    """Refuses dependencies that are invalid in any state. Whether the named jobs exist is checked elsewhere."""
     after = spec.after
     if not after:
         return None
@@ -559,5 +562,6 @@ def _tasks_problem(spec: JobSpec) -> LogCommandRejected | None:
 
 
 def _too_long(texts: Iterable[str]) -> bool:
+    """Returns whether the texts together exceed the size limit, or contain a NUL."""
     joined = "".join(texts)
     return len(joined) > _MAX_TEXT_BYTES or "\0" in joined

@@ -68,7 +68,7 @@ def add_webhook(state: ClusterState, command: AddWebhook) -> Applied | LogComman
 
 
 def set_webhook(state: ClusterState, command: SetWebhook) -> Applied | LogCommandRejected:
-    """Changes a target. What is on its way to another place, or signed otherwise, is sent again."""
+    """Changes a webhook. A new URL or secret starts a new epoch, so that deliveries in flight are sent again."""
     if state.dedup.find("set_webhook", command.request):
         return Applied(None, state.version)
     old = state.webhooks.by_name.get(command.name)
@@ -96,7 +96,7 @@ def set_webhook(state: ClusterState, command: SetWebhook) -> Applied | LogComman
 
 
 def remove_webhook(state: ClusterState, command: RemoveWebhook) -> Applied | LogCommandRejected:
-    """Ends a target."""
+    """Removes a webhook with its undelivered events."""
     if state.dedup.find("remove_webhook", command.request):
         return Applied(None, state.version)
     name = command.name
@@ -116,7 +116,7 @@ def remove_webhook(state: ClusterState, command: RemoveWebhook) -> Applied | Log
 
 
 def replay_webhook(state: ClusterState, command: ReplayWebhook) -> Applied | LogCommandRejected:
-    """Moves a target's cursor."""
+    """Moves a webhook's cursor to `from_id`. A new epoch keeps a delivery in flight from undoing that."""
     if known := state.dedup.find("replay_webhook", command.request):
         return Applied(known.value, state.version)
     name = command.name
@@ -147,7 +147,7 @@ def replay_webhook(state: ClusterState, command: ReplayWebhook) -> Applied | Log
 
 
 def try_webhook(state: ClusterState, command: TryWebhook) -> Applied | LogCommandRejected:
-    """Makes an event for one target, whatever its filter."""
+    """Sends a test event to one webhook, whatever its filter."""
     if known := state.dedup.find("test_webhook", command.request):
         return Applied(known.value, state.version)
     webhook = state.webhooks.by_name.get(command.name)
@@ -163,7 +163,7 @@ def try_webhook(state: ClusterState, command: TryWebhook) -> Applied | LogComman
 
 
 def deliver_webhooks(state: ClusterState, command: DeliverWebhooks) -> Applied | LogCommandRejected:
-    """Records how far targets are; each item is accepted or left out on its own."""
+    """Advances the delivery cursors of webhooks. An item of an older epoch, or one that would go back, is skipped."""
     recorded = 0
     for name, epoch, delivered, error in command.targets:
         webhook = state.webhooks.by_name.get(name)
@@ -177,6 +177,7 @@ def deliver_webhooks(state: ClusterState, command: DeliverWebhooks) -> Applied |
 
 
 def _note_health(state: ClusterState, webhook: Webhook, error: str, at: float) -> None:
+    """Records a webhook's delivery error, with an event only when it begins to fail or recovers."""
     since = webhook.failing_since
     webhook.error = error
     if error and since is None:

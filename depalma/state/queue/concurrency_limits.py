@@ -40,7 +40,9 @@ class ConcurrencyLimits:
         return bool(self.users or self.tags or self.groups)
 
     def gates(self, job: Job, quotas: Container[tuple[str, str]] = ()) -> tuple[Gate, ...]:
-        """Returns the limits that the job is under, those of users left out. What has one of the `quotas` counts."""
+        """Returns the tag and group limits that apply to a job. A tag or group that has one of the `quotas` is a gate
+        too.
+        """
         spec = job.spec
         if not spec.limits and not self.tags and not self.groups and not quotas:
             return ()
@@ -61,7 +63,9 @@ class ConcurrencyLimits:
         return min(own, standing) if own else standing
 
     def live(self, kind: str, name: str, shares: FairShares) -> int:
-        """Returns how many tasks are under a limit now; of everybody's, the most that one user has."""
+        """Returns how many tasks count against a limit now. For the user `*`, the most of any user without their own
+        limit.
+        """
         if kind != "user":
             return self.tasks.get((kind, name), 0)
         if name == EVERYBODY:
@@ -89,7 +93,7 @@ class ConcurrencyLimits:
         return room
 
     def count(self, job: Job, tasks: int) -> None:
-        """Notes that so many more tasks of the job are on hosts."""
+        """Adds `tasks`, which may be negative, to the counts of tasks on hosts under the job's tags and group."""
         spec = job.spec
         if not (spec.tags or spec.limits or spec.group):
             return
@@ -111,7 +115,7 @@ def counted(job: Job) -> list[tuple[str, str]]:
 
 
 def tags_of(job: Job) -> tuple[str, ...]:
-    """Returns the tags that its tasks are counted under: those that it limits, too."""
+    """Returns the distinct tags that a job's tasks are counted under, including those named in its own limits."""
     spec = job.spec
     if not spec.limits:
         return spec.tags if len(spec.tags) < 2 else tuple(dict.fromkeys(spec.tags))

@@ -62,7 +62,7 @@ class Dependents:
         return job in self.seen or job in self.whole or job in self.results.by_job
 
     def add(self, job: Job, seen: Mapping[int, int]) -> None:
-        """Notes a job under all that it waits for; `seen`: how many completions of these it has seen."""
+        """Indexes a job under its unmet dependencies. `seen` has, by awaited job, how many completions are applied."""
         for one in job.unmet:
             if one.task is None:
                 (self.each if one.each else self.whole).setdefault(one.job, {})[job.id] = one
@@ -79,13 +79,13 @@ class Dependents:
         return sorted(found, key=waiter.spec.after.index) if len(found) > 1 else found
 
     def drop(self, job: Job) -> None:
-        """Forgets that the job waits for anything."""
+        """Removes all unmet dependencies of a job, from the index and from the job."""
         for one in job.unmet:
             self.remove(one, job.id)
         job.wait_for(())
 
     def remove(self, one: Dependency, waiter: int) -> None:
-        """Forgets one thing that a job waits for."""
+        """Removes one dependency of the job `waiter` from the index."""
         if one.task is None:
             _remove_waiter(self.each if one.each else self.whole, one.job, waiter)
         else:
@@ -111,7 +111,7 @@ def jobs_after_problem(state: ClusterState, spec: JobSpec) -> LogCommandRejected
 
 
 def each_problem(spec: JobSpec, named: Callable[[int], JobSpec]) -> LogCommandRejected | None:
-    """Refuses to wait for single members of gangs: one that has succeeded may run again."""
+    """Refuses task-by-task dependencies on arrays with other indices, and on gangs, whose success can be taken back."""
     if any(one.each and named(one.job).indices != spec.indices for one in spec.after):
         return bad_field("after.each", True, "for an array with gaps, only if both jobs have the same indices")
     gang = next((one.job for one in spec.after if one.each and named(one.job).gang), None)
@@ -143,7 +143,7 @@ def begin(state: ClusterState, job: Job, at: float) -> Steps[None]:
 
 
 def watch(state: ClusterState, job: Job, at: float) -> Steps[None]:
-    """Notes what a job waits for, and applies what of it has ended already. Settle it afterwards."""
+    """Indexes a job's unmet dependencies, and applies those that have ended already. The caller settles the job."""
     after = tuple(job.unmet)
     state.dependents.add(job, {one.job: len(state.jobs[one.job].finished_order) for one in after})
     for one in after:
@@ -157,9 +157,9 @@ def watch(state: ClusterState, job: Job, at: float) -> Steps[None]:
 
 
 def follow(state: ClusterState, job: Job, at: float) -> Steps[None]:
-    """Applies what became of a job to the jobs that wait for it, and to those that wait for jobs that end thereby.
+    """Releases or cancels the dependents of a changed job, and in turn those of any job that ends thereby.
 
-    In a queue instead of by recursion: chains of jobs may be longer than the interpreter's stack.
+    It uses a queue instead of recursion, since chains of jobs may be longer than the interpreter's stack.
     """
     changed = [job]
     for source in changed:
@@ -182,7 +182,8 @@ def _follow_tasks(state: ClusterState, source: Job, at: float) -> Steps[dict[int
         return {}
     waiting.seen[source.id] = len(source.finished_order)
     waiters = waiting.each.get(source.id, {})
-    told = dict.fromkeys(sorted(waiters))  # as a restored replica has them, also after a retry
+    # Sorted, because after a retry the index has another order than on a restored replica.
+    told = dict.fromkeys(sorted(waiters))
     for waiter in told:
         yield from _apply_tasks(state, state.jobs[waiter], waiters[waiter], source, seen, at)
         yield
@@ -223,7 +224,9 @@ def _follow_end(state: ClusterState, source: Job, at: float) -> Steps[dict[int, 
 
 
 def _apply_tasks(state: ClusterState, job: Job, one: Dependency, source: Job, seen: int, at: float) -> Steps[None]:
-    """Applies what ended in the source after its first `seen` completions to the tasks that wait for it."""
+    """Applies the source's completions after the first `seen` to the job's tasks of equal index: each has its
+    dependency met, or is cancelled.
+    """
     if not job.blocked:
         return
     bit, expected = _bit(job, one), _EXPECTED[one.when]
@@ -243,7 +246,7 @@ def _apply_tasks(state: ClusterState, job: Job, one: Dependency, source: Job, se
 
 
 def _apply_end(state: ClusterState, job: Job, one: Dependency, source: Job, at: float) -> Steps[None]:
-    """Applies the end of the source, or of one task of it, to a job that waits for it."""
+    """Applies the end of the source, or of its awaited task, to a dependent job: meets the dependency, or cancels."""
     if one.each:
         bit = _bit(job, one)
         cancelled = CancelledTasks(state, job, at, f"waited for tasks that job {source.id} does not have")
@@ -271,6 +274,7 @@ def _apply_end(state: ClusterState, job: Job, one: Dependency, source: Job, at: 
 
 
 def _bit(job: Job, one: Dependency) -> int:
+    """Returns the bit that stands for a task-by-task dependency in `Job.masks`."""
     return 1 << [(other.job, other.each) for other in job.spec.after if other.each].index((one.job, True))
 
 

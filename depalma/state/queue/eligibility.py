@@ -19,9 +19,9 @@ from depalma.state.queue.resource_requests import ResourceRequest
 
 
 def misfit(request: ResourceRequest, host: Host, slots: float, *, any_python: bool = False) -> str:
-    """Returns why no task with this request may ever start on the host as it is now; empty when one may.
+    """Returns why the host, as it is now, cannot run tasks with this request; empty if it can.
 
-    Free slots are not looked at, only whether `slots` would do when all are free.
+    What runs there is ignored: the request is compared with the empty host, which has `slots` slots.
     """
     if request.on_host and request.on_host != host.name:
         return f"the job wants host {request.on_host}"
@@ -63,7 +63,7 @@ def may_start(request: ResourceRequest, host: Host, slots: float) -> bool:
 
 
 def no_host_has_python(request: ResourceRequest, hosts: Iterable[Host]) -> bool:
-    """Returns whether it is no use to wait for a host with the request's Python: none that could run it has that.
+    """Returns whether no suitable host has the Python version that the request needs, so that waiting is useless.
 
     Its tasks then go to other hosts, whose agents fail them with a message that names both versions.
     """
@@ -85,8 +85,10 @@ def suits(request: ResourceRequest, host: Host) -> bool:
 def tasks_beside(
     request: ResourceRequest, host: Host, slots: float, used: float, taken: Mapping[str | int, int]
 ) -> int:
-    """Returns how many tasks with the request have room on a host that it fits, beside so many slots in use and what is
-    taken. Of a job over several hosts, only the members of one gang are counted."""
+    """Returns how many more tasks with the request fit a suitable host, given `used` slots and `taken` resources.
+
+    For a job with one task on each host, the result is at most 1.
+    """
     # A wide task may have a host that has nothing else, whatever its slots are now.
     count = int((slots - used) / request.slots) if used else max(1, int(slots / request.slots))
     for name, number in request.needs:

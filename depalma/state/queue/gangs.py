@@ -73,7 +73,7 @@ def failed_members(job: Job) -> Iterator[int]:
 
 
 def rest_of_gangs(job: Job) -> dict[tuple[str, str], list[AttemptRef]]:
-    """Returns the attempts that are to end as one of their gang has, by host and reason."""
+    """Returns the attempts that must end because another member of their gang has, by host and reason."""
     found: dict[tuple[str, str], list[AttemptRef]] = {}
     for number, run in job.gangs.items():
         for index in _indices(job, number) if run.ending else ():
@@ -96,7 +96,7 @@ def gang_line(job: Job, index: int) -> str:
 
 
 def ending_line(job: Job) -> str:
-    """Returns in one line for what members of gangs wait that have left their hosts; empty if there are none."""
+    """Returns a line that says why a gang waits to run again; empty if none of the job's gangs does."""
     run = next((run for run in job.gangs.values() if run.again), None)
     return f"runs again when the rest of its gang has ended: {run.ending}" if run is not None else ""
 

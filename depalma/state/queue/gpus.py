@@ -46,7 +46,7 @@ class GpuFit(NamedTuple):
         return sum([(WHOLE - taken.get(gpu, 0)) // each for gpu, each in self.parts.items()])
 
     def short(self, taken: Mapping[str | int, int]) -> int:
-        """Returns how many hundredths have to get free at least until a task has room."""
+        """Returns the fewest hundredths of GPUs that must be freed before a task fits."""
         lacking = sorted(max(0, taken.get(gpu, 0) + each - WHOLE) for gpu, each in self.parts.items())
         return sum(lacking[: self.needed])
 
@@ -81,7 +81,7 @@ def _parts_with(memory_bytes: int, card: Card) -> int:
 
 
 def without(taken: Taken, gpus: Iterable[int]) -> Taken:
-    """Returns what is taken if nobody is to have these GPUs either."""
+    """Returns a copy of `taken` in which these GPUs are wholly taken, so that no task gets them."""
     return {**taken, **dict.fromkeys(gpus, WHOLE)}
 
 
