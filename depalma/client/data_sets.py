@@ -9,10 +9,12 @@ from pathlib import Path
 import msgspec
 
 from depalma.client.api_call import ApiCall
-from depalma.client.calls import send, typed, wait_job
-from depalma.client.freed_blobs import send_with_blobs
-from depalma.client.http.transport import JSON, Request, segment
+from depalma.client.calls import wait_job
+from depalma.client.decoding import decoded
+from depalma.client.http.transport import JSON
 from depalma.client.old_masters import masters_lack
+from depalma.client.routes import blobs, data_sets
+from depalma.client.routes.blobs import Body
 from depalma.client.task_archives import warn_of_left_out
 from depalma.client.transfer_bar import TransferBar
 from depalma.client.trees import download_tree, upload_packed
@@ -23,8 +25,6 @@ from depalma.model import Payload
 from depalma.model.data_sets import DataSetAdded, DataSetView
 from depalma.model.features import Capability
 
-#: The leader answers within this time, also while hosts are still packing.
-_PACKING_ANSWER_S = 20.0
 #: How often the master is asked whether one task has ended for good, which for a member of a gang only it can tell.
 _ASK_FOR_TASK_S = 1.0
 
@@ -32,7 +32,7 @@ _ASK_FOR_TASK_S = 1.0
 def add(name: str, directory: Path, progress: bool | None) -> ApiCall[DataSetAdded]:
     """Stores a directory as the next version of a data set. Errors: ArchiveError, OSError, Rejected."""
     former = yield from _version_to_replace(name)
-    cluster = yield from send("POST", "/v1/attachments", {"digests": []})
+    cluster = yield from blobs.missing()
     packer = TreePacker(directory, compact=cluster.get("compact_files", False))
     left_out: dict[str, str] = {}
     with TransferBar("reading", progress) as bar:
@@ -45,14 +45,14 @@ def add(name: str, directory: Path, progress: bool | None) -> ApiCall[DataSetAdd
     warn_of_left_out("the data set", left_out)
     tree, sent_bytes = Payload(), 0
 
-    def upload_all(_is_repeat: bool) -> ApiCall[Request]:
+    def upload_all(_is_repeat: bool) -> ApiCall[Body]:
         nonlocal tree, sent_bytes
         with TransferBar(f"sending {name}", progress) as bar:
             tree, sent_bytes = yield from upload_packed(packer, former.tree.digest if former else "", bar)
         body = {"name": name, "tree": {"digest": tree.digest}, "files": packer.files, "size_bytes": packer.size_bytes}
-        return Request("POST", "/v1/data", msgspec.json.encode(body), JSON)
+        return Body(msgspec.json.encode(body), JSON)
 
-    answer = (yield from send_with_blobs(upload_all)).json()
+    answer = yield from data_sets.add(upload_all)
     return DataSetAdded(
         name=name,
         version=answer["version"],
@@ -66,10 +66,9 @@ def add(name: str, directory: Path, progress: bool | None) -> ApiCall[DataSetAdd
 def add_from_job(name: str, job: int, task: int | None) -> ApiCall[DataSetAdded]:
     """Waits for a job or a task, and has its files stored as the next version of a data set. Errors: Rejected."""
     former = yield from _version_to_replace(name)
-    source = {"job": job} if task is None else {"job": job, "task": task}
     while True:
         try:
-            answer = yield from send("POST", f"/v1/data/{segment(name)}/from-job", source, wait_s=_PACKING_ANSWER_S)
+            answer = yield from data_sets.add_from_job(name, job, task)
         except Rejected as error:
             if error.code == "not_found":
                 raise masters_lack(Capability.JOB_FILES, "a data set from a job") from error
@@ -97,7 +96,7 @@ def _version_to_replace(name: str) -> ApiCall[DataSetView | None]:
     if not name:
         raise Rejected("name: none given; allowed: letters, digits, '.', '_', '-'", code="bad_field")
     try:
-        return (yield from typed(f"/v1/data/{segment(name)}?intent=add", DataSetView))
+        return decoded((yield from data_sets.data_set(name, to_replace=True)), DataSetView)
     except Rejected as error:
         if error.code == "unknown_data":
             return None
@@ -108,7 +107,7 @@ def _version_to_replace(name: str) -> ApiCall[DataSetView | None]:
 
 def get(name: str, directory: Path, progress: bool | None) -> ApiCall[DataSetView]:
     """Writes the newest version into a new or empty directory. Errors: ArchiveError, OSError, Rejected."""
-    data_set = yield from typed(f"/v1/data/{segment(name)}", DataSetView)
+    data_set = decoded((yield from data_sets.data_set(name)), DataSetView)
     with TransferBar(f"fetching {name}", progress) as bar:
         yield from download_tree(data_set.tree, directory, bar)
     return data_set

@@ -40,8 +40,25 @@ class NamedDependency(Dependency, frozen=True):
     name: str = ""
 
 
+class OptionError(ValueError):
+    """An option has a value that it cannot take.
+
+    `name` is the option's keyword, perhaps with the place in its value, as in `alternatives.0.memory`.
+    """
+
+    def __init__(self, name: str, problem: str) -> None:
+        super().__init__(f"{name}: {problem}")
+        self.name = name
+        self.keyword = name.partition(".")[0]
+        self.problem = problem
+
+    def __reduce__(self) -> tuple[object, ...]:
+        """Lets the error be pickled, which happens when a task that submits jobs raises it."""
+        return type(self), (self.name, self.problem), self.__dict__
+
+
 def new_job_fields(options: Mapping[str, Any]) -> dict[str, Any]:
-    """Returns the fields of these options, and those that say who submits the job. Errors: ValueError."""
+    """Returns the fields of these options, and those that say who submits the job. Errors: OptionError."""
     fields = fields_of(options) if options else {}
     if parent := parent_variables(os.environ):
         fields["env"] = fields.get("env", {}) | parent
@@ -50,7 +67,7 @@ def new_job_fields(options: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def fields_of(options: Mapping[str, Any]) -> dict[str, Any]:
-    """Returns only the fields that these options set; None sets nothing. Errors: ValueError, which names the option."""
+    """Returns only the fields that these options set; None sets nothing. Errors: OptionError."""
     values = {name: _read(name, given) for name, given in options.items() if given is not None and name not in UPLOADED}
     # First come the options that fill several fields, or that depend on each other.
     fields: dict[str, Any] = {}
@@ -84,10 +101,10 @@ def as_changes(fields: dict[str, Any]) -> dict[str, Any]:
     return ({"memory_max_bytes": 0} if "memory_bytes" in fields else {}) | fields | cleared
 
 
-def bad_option(name: str, given: object, allowed: str) -> ValueError:
+def bad_option(name: str, given: object, allowed: str) -> OptionError:
     """Returns the error of an option's value: what was given, and what is allowed."""
     text = f"a {type(given).__name__}" if name == "env" else repr(given)  # Variables may hold secrets.
-    return ValueError(f"{name}: {text if len(text) <= 80 else text[:77] + '...'} given; allowed: {allowed}")
+    return OptionError(name, f"{text if len(text) <= 80 else text[:77] + '...'} given; allowed: {allowed}")
 
 
 def texts(name: str, given: Any) -> tuple[str, ...]:
@@ -130,7 +147,7 @@ def _named(name: str, parse: Callable[..., T], *arguments: object) -> T:
     try:
         return parse(*arguments)
     except ValueError as error:
-        raise ValueError(f"{name}: {error}") from None
+        raise OptionError(name, str(error)) from None
 
 
 def _size(name: str, given: Any) -> int:
@@ -139,7 +156,7 @@ def _size(name: str, given: Any) -> int:
     try:
         return parse_size(given if isinstance(given, str) else "")
     except Ambiguous as error:
-        raise ValueError(f"{name}: {error}") from None
+        raise OptionError(name, str(error)) from None
     except ValueError:
         raise bad_option(name, given, "bytes, or a number with K, M, G or T") from None
 
@@ -184,9 +201,9 @@ def _checkpoint(name: str, given: Any) -> tuple[str, Dependency | None]:
     """Reads `ckpt`, `ckpt=job:42` or `ckpt=job:42.7`."""
     directory, has_origin, job = path_text(name, given).partition(_FROM_JOB)
     if not directory:
-        raise ValueError(f"{name}: it is empty; name a directory, such as ckpt")
+        raise OptionError(name, "it is empty; name a directory, such as ckpt")
     if directory.startswith("job:"):
-        raise ValueError(f"{name}: name the directory too, as in ckpt={directory}")
+        raise OptionError(name, f"name the directory too, as in ckpt={directory}")
     if has_origin and not is_job_or_task(job):
         raise bad_option(name, given, "a directory and a job or task, as in ckpt=job:42 or ckpt=job:42.7")
     # A job that has timed out or was cancelled is as good to go on from as one that has succeeded.
@@ -254,7 +271,7 @@ def _alternative(name: str, given: Any) -> Alternative:
     try:
         return msgspec.convert(fields, Alternative)
     except msgspec.ValidationError as error:
-        raise ValueError(f"{name}: {error}") from error
+        raise OptionError(name, str(error)) from error
 
 
 #: A reader gets the name of an option and its value. The values of the other kinds are sent as they are.

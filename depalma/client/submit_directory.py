@@ -6,7 +6,20 @@ import os
 import re
 from collections.abc import Sequence
 
+from depalma.model.jobs import JobSpec, has_staged_files
 from depalma.model.submit_directory import SUBMIT_DIR, SUBMIT_DIR_ID
+
+
+def runs_here(spec: JobSpec, *, needs_scratch: bool, is_script: bool = False) -> bool:
+    """Returns whether a job of `depalmactl` asks for the current directory, by having `variables()`.
+
+    A script does, and so does a command such as `./step`, unless the job names a directory of its own, or has an option
+    that works only in a scratch directory. `needs_scratch` stands for what the spec does not show: `--in-scratch`, and
+    inputs that have yet to be uploaded.
+    """
+    if needs_scratch or spec.cwd or spec.outputs or spec.scratch_bytes or has_staged_files(spec):
+        return False
+    return is_script or _is_program_here(spec.argv)
 
 
 def variables() -> dict[str, str]:
@@ -21,7 +34,7 @@ def variables() -> dict[str, str]:
     )
 
 
-def is_program_here(argv: Sequence[str]) -> bool:
+def _is_program_here(argv: Sequence[str]) -> bool:
     """Returns whether a command begins with a relative path of a file, such as `./step`: no scratch directory has
     that."""
     first = argv[2] if len(argv) > 2 and argv[0].endswith("sh") and argv[1] == "-c" else argv[0]

@@ -10,9 +10,10 @@ import msgspec
 
 from depalma import items
 from depalma.client.api_call import ApiCall
-from depalma.client.http.transport import BYTES, JSON, Request
+from depalma.client.decoding import decoded
+from depalma.client.routes import blobs as blob_routes
 from depalma.errors import Rejected
-from depalma.model.attachments import MOST_DIGESTS, NOTHING, Attached, AttachmentsMissing, AttachmentsToSend, header
+from depalma.model.attachments import MOST_DIGESTS, NOTHING, Attached, AttachmentsMissing, header
 from depalma.model.digests import is_chunked
 from depalma.shipping.pickling import Packed, self_contained, without_chunks
 
@@ -118,9 +119,7 @@ def upload_attachments(pickles: Iterable[bytes], confirmed: Confirmed | None = N
 def _ask(digests: list[str]) -> ApiCall[AttachmentsMissing]:
     missing: list[str] = []
     for first in range(0, len(digests), MOST_DIGESTS):
-        body = msgspec.json.encode(AttachmentsToSend(tuple(digests[first : first + MOST_DIGESTS])))
-        response = yield Request("POST", "/v1/attachments", body, JSON)
-        answer = msgspec.json.decode(response.body, type=AttachmentsMissing)
+        answer = decoded((yield from blob_routes.missing(digests[first : first + MOST_DIGESTS])), AttachmentsMissing)
         missing += answer.missing
     return msgspec.structs.replace(answer, missing=tuple(missing))
 
@@ -142,4 +141,4 @@ def _upload(blob: Blob, digest: str, limit_bytes: int, *, is_code: bool) -> ApiC
             f"{what} has {len(blob.data)} bytes; allowed: {limit_bytes} (the setting max_blob_bytes). {advice}",
             code="too_large",
         )
-    yield Request("PUT", f"/v1/blobs/{digest}", blob.data, BYTES)
+    yield from blob_routes.put(digest, blob.data)

@@ -13,6 +13,8 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
+from depalma.client.routes import hosts as host_routes
+from depalma.client.routes import jobs
 from depalma.ctl.commands.forward import forwarded_ports
 from depalma.ctl.failures import Failure
 from depalma.ctl.interruptions import attending
@@ -97,7 +99,7 @@ def _submit_attached(session: CliSession, spec: dict[str, Any]) -> int | None:
     """Returns the job's id; None if a master, or a host that might be the one for it, is older than 0.4."""
     from depalma.model.features import Capability, level_of_release
 
-    hosts = [] if spec.get("hosts") else session.get("/v1/hosts")["hosts"]
+    hosts = [] if spec.get("hosts") else session.run(host_routes.hosts())
     if any(host["state"] == "up" and level_of_release(host["version"]) < Capability.TERMINALS for host in hosts):
         return None
     try:
@@ -122,7 +124,7 @@ def _run_in_exec_session(session: CliSession, spec: dict[str, Any]) -> int:
 def _has_ended(session: CliSession, job: int) -> bool:
     session.be_patient(time.monotonic() + 2 * _END_TOLD_S)
     try:
-        return session.get(f"/v1/jobs/{job}", wait=f"{_END_TOLD_S}s", until="final")["state"] in FINAL
+        return session.run(jobs.job_when_over(job, _END_TOLD_S))["state"] in FINAL
     except DepalmaError:  # the reason for which the session was lost
         return False
 
@@ -138,10 +140,10 @@ def _await_start(session: CliSession, job: int) -> bool:
     """Returns when the job runs, or (False) has ended. Meanwhile it says why the job waits."""
     index, notice = None, WaitingNotice(session)
     while True:
-        answer = session.ask(f"/v1/jobs/{job}/tasks", wait="1s" if index else None, index=index)
-        state = answer.json()["tasks"][0]["state"]
+        page, next_index = session.run(jobs.task_page_when_changed(job, index, wait_s=1.0))
+        state = page["tasks"][0]["state"]
         if state == "running" or state in FINAL:
             return state not in FINAL
         if index:
-            notice.tell(session.get(f"/v1/jobs/{job}"))
-        index = answer.headers.get("depalma-index")
+            notice.tell(session.run(jobs.job(job)))
+        index = next_index

@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from depalma.client.contexts import ConnectionSettings
     from depalma.client.http.connections import ConnectionPool
     from depalma.client.http.transport import Request, Response
+    from depalma.client.routes.blobs import MakeBody
 
 T = TypeVar("T")
 FORMATS = ("table", "wide", "json", "jsonl", "yaml", "name")
@@ -190,32 +191,34 @@ class CliSession:
         data = b"" if body is None else json.dumps(body, ensure_ascii=False).encode()
         content_type = JSON if data else ""
         request = Request(method, with_query(path, params), data, content_type=content_type)
-        return (self._call_with_uploads(request) if self._uploads else self.call(request)).json()
+        return self.call(request).json()
 
     def upload(self, store: Callable[[], T]) -> T:
-        """Returns the result of `store`, which uploads blobs. It is called again if the next write finds them freed."""
+        """Returns the result of `store`, which uploads blobs, and keeps `store` for the next `post_with_uploads`."""
         stored = store()
         self._uploads.append(store)
         return stored
 
-    def _call_with_uploads(self, request: Request) -> Response:
-        from depalma.client.freed_blobs import send_with_blobs
+    def post_with_uploads(self, route: Callable[[MakeBody], ApiCall[T]], value: object) -> T:
+        """Sends `value` as JSON to a route whose body names blobs, and returns the route's result.
 
-        def upload_all(is_repeat: bool) -> ApiCall[Request]:
+        A subcommand uploads its blobs one by one while it builds the value. If the cluster has freed any of them by
+        the time of the request, all uploads that went through `upload` are repeated, and then the request.
+        """
+        from depalma.client.http.transport import JSON
+        from depalma.client.routes.blobs import Body
+
+        body = Body(json.dumps(value, ensure_ascii=False).encode(), JSON)
+
+        def make_body(is_repeat: bool) -> ApiCall[Body]:
             yield from ()  # The uploads make their own requests.
             for store in self._uploads if is_repeat else ():
                 store()
-            return request
+            return body
 
-        answer = self.run(send_with_blobs(upload_all))
+        result = self.run(route(make_body))
         self._uploads = []
-        return answer
-
-    def put_blob(self, digest: str, data: bytes) -> None:
-        """Stores a blob on a majority of masters."""
-        from depalma.client.http.transport import BYTES, Request
-
-        self.upload(lambda: self.call(Request("PUT", f"/v1/blobs/{digest}", data, content_type=BYTES)))
+        return result
 
 
 def _with_advice(error: NoLeader) -> NoLeader:

@@ -15,17 +15,17 @@ import msgspec
 from msgspec.structs import replace
 
 from depalma.client.api_call import ApiCall
-from depalma.client.calls import get, send, typed
 from depalma.client.hub import library
 from depalma.client.hub.library import NotOnHub, Revision
 from depalma.client.old_masters import masters_lack
+from depalma.client.routes import blobs, data_sets
+from depalma.client.routes import masters as master_routes
 from depalma.client.transfer_bar import TransferBar
 from depalma.client.trees import upload_packed
 from depalma.errors import ArchiveError, ConfigError, Rejected
 from depalma.files import hub_listing, walker
 from depalma.files.tree_packing import TreePacker
 from depalma.model.amounts import counted, size_text
-from depalma.model.data_sets import DataSetView
 from depalma.model.digests import is_digest
 from depalma.model.features import Capability, level_of_release
 from depalma.model.hub import JOB_REPOSITORIES, HubPin, Repository, readings_of, repository_of
@@ -102,10 +102,10 @@ def _stored(address: str, revision: Revision, tell: Tell, quiet: bool) -> ApiCal
 
 def _check_masters(revision: Revision) -> ApiCall[None]:
     """Refuses older masters now, and not after a long download."""
-    answer = yield from send("POST", "/v1/attachments", {"digests": []})
+    answer = yield from blobs.missing()
     if "compact_files" not in answer:  # The same release has brought this field.
         raise masters_lack(Capability.HUB_DATA, "data from the Hugging Face Hub")
-    masters = (yield from get("/v1/masters", {}))["masters"] if revision.pattern else []
+    masters = (yield from master_routes.masters())["masters"] if revision.pattern else []
     if any(level_of_release(one["version"]) < Capability.HUB_PARTS for one in masters if one.get("version")):
         raise masters_lack(Capability.HUB_PARTS, "a part of a repository")
 
@@ -121,18 +121,18 @@ def _revision_of(repository: Repository) -> Revision:
 def _shared_tree(name: str) -> ApiCall[Payload | None]:
     """Returns the files of a data set, unless the user may not read them or the cluster has lost them."""
     try:
-        data_set = yield from typed(f"/v1/data/{name}", DataSetView)
+        data_set = yield from data_sets.data_set(name)
     except Rejected as error:
         if error.code not in ("unknown_data", "not_authorised", "not_found"):  # The last comes from old masters.
             raise
         return None
-    return (yield from _if_stored(data_set.tree.digest))
+    return (yield from _if_stored(data_set["tree"].get("digest", "")))
 
 
 def _share(name: str, tree: Payload, revision: Revision) -> ApiCall[None]:
     body = {"name": name, "tree": tree, "files": len(revision.files), "size_bytes": revision.size_bytes}
     try:
-        yield from send("POST", "/v1/data", body)
+        yield from data_sets.add_stored(body)
     except Rejected as error:
         if error.code not in ("name_taken", "not_authorised"):  # Either means that another user was faster.
             raise
@@ -152,7 +152,7 @@ def _note_of_upload(pin: HubPin) -> Path:
 
 
 def _if_stored(digest: str) -> ApiCall[Payload | None]:
-    answer = yield from send("POST", "/v1/attachments", {"digests": [digest]})
+    answer = yield from blobs.missing([digest])
     return None if answer["missing"] else Payload(digest=digest)
 
 

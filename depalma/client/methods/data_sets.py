@@ -6,10 +6,10 @@ import os
 from pathlib import Path
 
 from depalma.client.api_call import ApiCall, api_method, file_method
-from depalma.client.calls import listed, send
-from depalma.client.http.transport import segment
+from depalma.client.decoding import decoded_rows
 from depalma.client.job_inputs import is_job_or_task, names_job
 from depalma.client.named_jobs import find_task
+from depalma.client.routes import data_sets as routes
 from depalma.model.data_sets import DataSetAdded, DataSetView
 
 
@@ -19,12 +19,12 @@ class DataSetMethods:
     @api_method
     def data_sets(self) -> ApiCall[list[DataSetView]]:
         """Returns the data sets, by name."""
-        return (yield from listed("/v1/data", "data_sets", DataSetView))
+        return decoded_rows((yield from routes.data_sets()), DataSetView)
 
     @api_method
     def remove_data(self, name: str) -> ApiCall[None]:
         """Removes a data set. Jobs that were submitted with it keep their version. Errors: Rejected (unknown_data)."""
-        yield from send("DELETE", f"/v1/data/{segment(name)}", None)
+        yield from routes.remove(name)
 
     @file_method
     def add_data(

@@ -5,13 +5,14 @@ from __future__ import annotations
 import shlex
 import sys
 import time
+from collections.abc import Sequence
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING
 
 import click
 
-from depalma.client.login import login_name
 from depalma.client.progress_bar import ProgressBar
+from depalma.client.routes import code as code_routes
 from depalma.ctl import failures
 from depalma.ctl.command import PASS_THROUGH, SubGroup
 from depalma.ctl.commands.code_diff import code_diff
@@ -21,11 +22,14 @@ from depalma.ctl.render.text_format import ago, listed, moment, size
 from depalma.ctl.session import CliSession
 from depalma.files import whole_files
 
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import CodeViewJson, HostAcknowledgementJson, HostCodeJson
+
 #: One blocking read; waiting goes on with another one.
 _SLICE_S = 5.0
 #: The same, when somebody watches.
 _LOOK_S = 0.5
-_ENTRY_COLUMNS = (
+_ENTRY_COLUMNS: Sequence[Column[CodeViewJson]] = (
     Column("INDEX", lambda row: row["index"], right=True),
     Column("NAME", lambda row: row["name"], cut=True),
     Column("KIND", lambda row: f"rollback to {row['rollback_of']}" if row["rollback_of"] else row["kind"]),
@@ -36,7 +40,7 @@ _ENTRY_COLUMNS = (
     Column("MISSING", lambda row: listed(row["missing"], limit=5), cut=True),
     Column("DIGEST", lambda row: row["digest"][:16], wide=True),
 )
-_STATUS_COLUMNS = (
+_STATUS_COLUMNS: Sequence[Column[HostCodeJson]] = (
     Column("HOST", lambda row: row["host"]),
     Column("STATE", lambda row: row["state"]),
     Column("CODE", lambda row: row["code_index"], right=True),
@@ -45,7 +49,7 @@ _STATUS_COLUMNS = (
     Column("SINCE", lambda row: ago(row["since"]) if row["since"] else ""),
     Column("REASON", lambda row: one_line(row["reason"]), cut=True),
 )
-_HOST_COLUMNS = (
+_HOST_COLUMNS: Sequence[Column[HostAcknowledgementJson]] = (
     Column("HOST", lambda row: row["host"]),
     Column("SIGNED", lambda row: row["signature"]),
     Column("EXIT", lambda row: "" if row["exit_code"] is None else row["exit_code"], right=True),
@@ -104,30 +108,20 @@ def code_add(ctx: click.Context, path: Path, name: str | None, requirements: Pat
     """
     session = ctx.find_object(CliSession)
     assert session is not None
-    from depalma.client import blobs
+    from depalma.client import code_log
     from depalma.errors import ArchiveError
     from depalma.files.archive import pack
     from depalma.model.requirements import BadRequirements, as_sent, check
 
-    needs, needs_digest = b"", ""
+    needs = b""
     try:
         packed_name, kind, archive = pack(path, name)
         if requirements is not None:
             needs = as_sent(whole_files.read(requirements), str(requirements))
-            needs_digest = check(needs, str(requirements))
+            check(needs, str(requirements))
     except (ArchiveError, BadRequirements) as error:
         raise click.UsageError(str(error), ctx) from error
-    body: dict[str, Any] = {
-        "name": packed_name,
-        "kind": kind,
-        "digest": session.upload(lambda: session.run(blobs.upload(archive, for_masters=True))).digest,
-        "size_bytes": len(archive),
-        "by": login_name(),
-    }
-    if needs:
-        session.put_blob(needs_digest, needs)
-        body["requirements"] = needs_digest
-    _added(session, int(session.post("/v1/code", body)["index"]), wait_s)
+    _added(session, session.run(code_log.add(packed_name, kind, archive, needs)), wait_s)
 
 
 @code.command("rollback", examples=("depalmactl code rollback 3", "depalmactl code rollback 3 --wait 5m"))
@@ -139,8 +133,7 @@ def code_rollback(session: CliSession, index: int, wait_s: float) -> None:
 
     Nothing is removed from the log: prints the new code index, whose tree is exactly that of INDEX.
     """
-    answer = session.post("/v1/code/rollback", {"index": index, "by": login_name()})
-    _added(session, int(answer["index"]), wait_s)
+    _added(session, session.run(code_routes.roll_back(index)), wait_s)
 
 
 @code.command(
@@ -170,8 +163,7 @@ def code_run(session: CliSession, command: tuple[str, ...], timeout_s: float, wa
     where it fails lags until `code retry`. A host that crashes while it runs it runs it again. Exits with 1 when it
     failed on a host that was waited for.
     """
-    body = {"argv": list(command), "timeout_s": timeout_s, "by": login_name()}
-    view = _added(session, int(session.post("/v1/code/run", body)["index"]), wait_s)
+    view = _added(session, session.run(code_routes.run(command, timeout_s)), wait_s)
     if view["failed"]:
         failed = listed([f"{host} (exit code {code})" for host, code in view["failed"].items()], limit=10)
         raise failures.Failure(f"command {view['index']} failed on {failed}", code="command_failed")
@@ -182,12 +174,12 @@ def code_run(session: CliSession, command: tuple[str, ...], timeout_s: float, wa
 @click.pass_obj
 def code_retry(session: CliSession, hosts: tuple[str, ...]) -> None:
     """Make hosts that are behind retry at once what failed there (default: all of them)."""
-    answer = session.post("/v1/code/retry", {"hosts": list(hosts)})
+    answer = session.run(code_routes.retry(hosts))
     show_value(session, answer, [], key="hosts")
     session.narrate(f"asked to try again: {listed(answer['hosts'], limit=20) or 'no host'}")
 
 
-def _added(session: CliSession, index: int, wait_s: float) -> dict[str, Any]:
+def _added(session: CliSession, index: int, wait_s: float) -> CodeViewJson:
     """Waits for the hosts and says how far they are."""
     view = _acknowledged(session, index, wait_s)
     show_value(session, view, [], key="index")
@@ -204,14 +196,14 @@ def _added(session: CliSession, index: int, wait_s: float) -> dict[str, Any]:
     return view
 
 
-def _acknowledged(session: CliSession, index: int, wait_s: float) -> dict[str, Any]:
+def _acknowledged(session: CliSession, index: int, wait_s: float) -> CodeViewJson:
     deadline = time.monotonic() + wait_s
     has_bar = wait_s > 0 and sys.stderr.isatty() and not (session.structured or session.quiet)
     with ProgressBar(color=session.color, redirects=True) as bar:
         while True:
             left_s = max(0.0, min(_LOOK_S if has_bar else _SLICE_S, deadline - time.monotonic()))
-            view: dict[str, Any] = session.get(f"/v1/code/{index}", wait=f"{left_s:.3f}s", until="acknowledged")
-            if set(view["missing"]) <= view["failed"].keys() or time.monotonic() >= deadline:
+            view = session.run(code_routes.entry_when_acknowledged(index, left_s))
+            if code_routes.is_settled(view) or time.monotonic() >= deadline:
                 return view
             if has_bar:
                 done, total = len(view["acknowledged"]), len(view["acknowledged"]) + len(view["missing"])
@@ -226,7 +218,7 @@ code.add_command(code_diff)
 @click.pass_obj
 def code_ls(session: CliSession) -> None:
     """List the entries of the code log, and how many live hosts have each."""
-    show_rows(session, session.get("/v1/code")["entries"], _ENTRY_COLUMNS, key="index")
+    show_rows(session, session.run(code_routes.entries()), _ENTRY_COLUMNS, key="index")
 
 
 @code.command("show", examples=("depalmactl code show 3", "depalmactl code show 3 -o yaml"))
@@ -234,7 +226,7 @@ def code_ls(session: CliSession) -> None:
 @click.pass_obj
 def code_show(session: CliSession, index: int) -> None:
     """Show one entry: what it is, who added it, which hosts have it."""
-    view = session.get(f"/v1/code/{index}")
+    view = session.run(code_routes.entry(index))
     lines = [
         ("Index", view["index"]),
         ("Name", view["name"]),
@@ -257,7 +249,7 @@ def code_show(session: CliSession, index: int) -> None:
 @click.pass_obj
 def code_hosts(session: CliSession, index: int) -> None:
     """Show what each host reported about an entry: whether its signature is valid, and how a command ended there."""
-    show_rows(session, session.get(f"/v1/code/{index}/hosts")["hosts"], _HOST_COLUMNS, key="host")
+    show_rows(session, session.run(code_routes.acknowledgements(index)), _HOST_COLUMNS, key="host")
 
 
 @code.command("status", examples=("depalmactl code status", "depalmactl code status --check && ./deploy-next"))
@@ -265,7 +257,7 @@ def code_hosts(session: CliSession, index: int) -> None:
 @click.pass_obj
 def code_status(session: CliSession, check: bool) -> None:
     """Show every host's code index, and how far it is behind the log."""
-    answer = session.get("/v1/code/status")
+    answer = session.run(code_routes.status())
     if session.structured and session.output != "jsonl":
         show_value(session, answer, [], key="index")
     else:

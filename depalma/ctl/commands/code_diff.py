@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import click
 
+from depalma.client.routes import code
 from depalma.ctl.command import command
 from depalma.ctl.option_values import Whole
 from depalma.ctl.render.output import print_document
@@ -21,7 +22,7 @@ _COLORS = {"+": "green", "-": "red", "@": "cyan"}
 @click.pass_obj
 def code_diff(session: CliSession, index: int, earlier: int | None) -> None:
     """Show the difference between two versions of the code."""
-    found = session.get(f"/v1/code/{index}/diff", **{"from": earlier})
+    found = session.run(code.diff(index, earlier))
     if session.structured:
         print_document(session, found)
         return

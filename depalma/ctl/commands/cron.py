@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime, tzinfo
-from typing import Any
+from typing import TYPE_CHECKING, Any, Literal
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 import click
 
 from depalma.client.login import login_name
+from depalma.client.routes import schedules, submissions
 from depalma.ctl.command import SubGroup
 from depalma.ctl.render.output import Column, show_rows, show_value
 from depalma.ctl.render.text_format import ago, clean
@@ -23,7 +24,10 @@ from depalma.ctl.spec.unknown_targets import warn_of_unknown_places
 from depalma.errors import DepalmaError
 from depalma.model.jobs import OPTIONS
 
-_COLUMNS = (
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import ScheduleViewJson
+
+_COLUMNS: Sequence[Column[ScheduleViewJson]] = (
     Column("NAME", lambda one: one["name"]),
     Column("CRON", lambda one: one["cron"]),
     Column("ZONE", lambda one: one["zone"]),
@@ -98,8 +102,8 @@ def add(
             raise click.UsageError(f"{OPTIONS[name].flags[0]} is for single jobs, not for a schedule")
     spec = with_functions(job_spec(ctx, read_command(ctx, words), name=schedule), os.environ)
     warn_of_unknown_places(session, [spec])
-    view = session.post(
-        "/v1/schedules",
+    view = session.post_with_uploads(
+        schedules.add,
         {
             "name": schedule,
             "cron": times,
@@ -118,7 +122,7 @@ def add(
 
 def _warn_if_no_host(session: CliSession, spec: Mapping[str, Any]) -> None:
     with suppress(DepalmaError):  # The schedule exists by now, so the command must not fail.
-        cause = session.post("/v1/trials", spec).get("no_host")
+        cause = session.run(submissions.trial(spec)).get("no_host")
         if cause:
             session.warn(f"No host can ever run the jobs of this schedule: {clean(cause)}.")
 
@@ -127,7 +131,7 @@ def _warn_if_no_host(session: CliSession, spec: Mapping[str, Any]) -> None:
 @click.pass_obj
 def ls(session: CliSession) -> None:
     """List the schedules."""
-    show_rows(session, session.get("/v1/schedules")["schedules"], _COLUMNS, key="name")
+    show_rows(session, session.run(schedules.schedules()), _COLUMNS, key="name")
 
 
 @cron.command("show", examples=("depalmactl cron show nightly",))
@@ -135,7 +139,7 @@ def ls(session: CliSession) -> None:
 @click.pass_obj
 def show(session: CliSession, schedule: str) -> None:
     """Show one schedule."""
-    view = session.get(_path(schedule))
+    view = session.run(schedules.schedule(schedule))
     last = f"{_time_in_zone(view, 'last_at')} ({ago(view['last_at'])})" if view["last_at"] is not None else "-"
     lines = [
         ("Schedule", view["name"]),
@@ -158,24 +162,19 @@ def show(session: CliSession, schedule: str) -> None:
 @click.pass_obj
 def remove(session: CliSession, schedule: str) -> None:
     """Remove a schedule. The jobs that it has submitted are kept."""
-    session.send("DELETE", _path(schedule))
+    session.run(schedules.remove(schedule))
     if session.structured or session.output == "name":
         show_value(session, {"name": schedule}, [], key="name")
     session.narrate(f"schedule {clean(schedule)}: removed")
 
 
-def _time_in_zone(schedule: Mapping[str, Any], key: str) -> str:
+def _time_in_zone(schedule: ScheduleViewJson, key: Literal["next_at", "last_at"]) -> str:
     """Returns a time of a schedule in the zone that its cron line is written for, with the name of that zone."""
-    if schedule[key] is None:
+    at = schedule[key]
+    if at is None:
         return "-"
     try:
         zone: tzinfo = ZoneInfo(schedule["zone"])
     except ZoneInfoNotFoundError:  # The masters know the zone, but this machine does not.
         zone = UTC
-    return datetime.fromtimestamp(schedule[key], zone).strftime("%Y-%m-%d %H:%M:%S %Z")
-
-
-def _path(name: str) -> str:
-    from depalma.client.http.transport import segment
-
-    return f"/v1/schedules/{segment(name)}"
+    return datetime.fromtimestamp(at, zone).strftime("%Y-%m-%d %H:%M:%S %Z")

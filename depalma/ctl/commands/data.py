@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 import msgspec
 
+from depalma.client.routes import data_sets as data_routes
+from depalma.client.routes import jobs as job_routes
 from depalma.ctl import ids
 from depalma.ctl.command import SubGroup
 from depalma.ctl.render.job_ending import FINAL
@@ -14,7 +18,10 @@ from depalma.ctl.render.output import Column, Row, show_rows, show_value
 from depalma.ctl.render.text_format import ago, clean, count, listed, size
 from depalma.ctl.session import CliSession
 
-_COLUMNS = (
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import DataSetViewJson
+
+_COLUMNS: Sequence[Column[DataSetViewJson]] = (
     Column("NAME", lambda row: row["name"]),
     Column("VERSION", lambda row: row["version"], right=True),
     Column("FILES", lambda row: row["files"], right=True),
@@ -59,7 +66,8 @@ def data_add(session: CliSession, name: str, directory: str) -> None:
         job, task = ids.TARGET.with_ids(session, ids.TARGET.convert(directory.partition(":")[2], None, None))
         ids.warn_of_other_index(session, int(job), task)
         kind, number = ("job", job) if task is None else ("task", f"{job}.{task}")
-        if session.get(f"/v1/{kind}s/{number}")["state"] not in FINAL:
+        view = session.run(job_routes.job(job)) if task is None else session.run(job_routes.task(number))
+        if view["state"] not in FINAL:
             session.narrate(f"waiting for {kind} {number} to end")
         added, origin = session.run(data_sets.add_from_job(name, int(job), task)), f"from {kind} {number}"
     elif Path(directory).is_dir() and directory:
@@ -76,7 +84,7 @@ def data_add(session: CliSession, name: str, directory: str) -> None:
 @click.pass_obj
 def data_ls(session: CliSession) -> None:
     """List the data sets, and the hosts that have them."""
-    rows = session.get("/v1/data")["data_sets"]
+    rows = session.run(data_routes.data_sets())
     show_rows(session, rows, _COLUMNS, key="name")
     if not rows and not session.structured:
         session.narrate("there are no data sets; add one with: depalmactl data add NAME DIR")
@@ -107,9 +115,7 @@ def data_rm(session: CliSession, name: str) -> None:
 
     Jobs and schedules keep their versions. The disk space is freed as soon as none of them has it: see `rm`.
     """
-    from depalma.client.http.transport import segment
-
-    jobs = session.send("DELETE", f"/v1/data/{segment(name)}").get("jobs")
+    jobs = session.run(data_routes.remove(name)).get("jobs")
     _tell(session, {"name": name}, f"removed data set {name}")
     if jobs:
         named = " ".join(map(str, jobs))

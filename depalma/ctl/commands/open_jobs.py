@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import click
 
+from depalma.client.routes import submissions
 from depalma.ctl import ids
 from depalma.ctl.command import CliCommand, command
 from depalma.ctl.map.inputs import SEPARATORS, arguments_of, separator
 from depalma.ctl.render.output import show_value
 from depalma.ctl.render.text_format import count
 from depalma.ctl.session import CliSession
-from depalma.ctl.spec.job_options import payload_of
+from depalma.ctl.spec.post_job import post_tasks
 
 
 class _Add(CliCommand):
@@ -46,11 +47,10 @@ def add(ctx: click.Context, /, job: str, words: tuple[str, ...], closes: bool, n
         raise click.UsageError("put ::: before the arguments: depalmactl add JOB ::: A B C", ctx)
     arguments = arguments_of(ctx, words, null=null)
     number = ids.job_id(session, job)
-    body = {"arguments": payload_of(session, arguments), "count": len(arguments)}
-    first = int(session.post(f"/v1/jobs/{number}/tasks", body)["first"])
+    first = post_tasks(session, number, arguments)
     last = first + len(arguments) - 1
     if closes:
-        session.post(f"/v1/jobs/{number}/close", {})
+        session.run(submissions.close(number))
     show_value(session, {"job": number, "first": first, "last": last}, [], key="first")
     if not session.structured and session.output != "name":
         click.echo(f"{number}.{first} {number}.{last}")
@@ -65,7 +65,7 @@ def add(ctx: click.Context, /, job: str, words: tuple[str, ...], closes: bool, n
 def close(session: CliSession, job: str) -> None:
     """Say that an open job gets no more tasks. It ends after its last task."""
     number = ids.job_id(session, job)
-    session.post(f"/v1/jobs/{number}/close", {})
+    session.run(submissions.close(number))
     if session.structured or session.output == "name":
         show_value(session, {"job": number}, [], key="job")
     session.narrate(f"job {number} is closed")

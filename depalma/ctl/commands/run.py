@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import io
 import sys
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
+from depalma.client.routes import jobs
 from depalma.ctl.command import PASS_THROUGH, command
 from depalma.ctl.commands.forward import forwarded_ports
 from depalma.ctl.copy_output import copy_until_final
@@ -24,6 +25,9 @@ from depalma.ctl.spec.post_job import post_job
 from depalma.ctl.spec.similar_job import LIKE, Earlier, changes_of, find_earlier, post_copy
 from depalma.ctl.standard_streams import has_unread_input, unbuffered
 from depalma.model.images import IMAGE_COMMAND
+
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import AskedJson, JobViewJson
 
 _MAIN_OPTIONS = main_spec_options(
     "--data", "--input", "--output", "--checkpoint", "--port", "--after", "--like", "--detach"
@@ -131,7 +135,7 @@ def _run_copy(ctx: click.Context, earlier: Earlier, words: tuple[str, ...], *, t
     given = read_command(ctx, words) if words else None
     # Files for the output would leave nothing to show here.
     changes = changes_of(ctx, earlier.job, given, upload=True) | {"terminal": "", "stdout": "", "stderr": ""}
-    changes.setdefault("ports", earlier.job["asked"]["ports"])
+    changes.setdefault("ports", _asked(earlier.job)["ports"])
     if detach or tty:
         changes = with_terminal(changes, "detached" if detach else "attached")
     job = post_copy(session, earlier, changes, given)
@@ -140,7 +144,13 @@ def _run_copy(ctx: click.Context, earlier: Earlier, words: tuple[str, ...], *, t
     elif tty:
         sys.exit(attend_terminal(session, job, changes))
     else:
-        _follow(ctx, job, changes, session.get(f"/v1/jobs/{job}")["asked"]["first_index"])
+        _follow(ctx, job, changes, _asked(session.run(jobs.job(job)))["first_index"])
+
+
+def _asked(view: JobViewJson) -> AskedJson:
+    """Returns what a job has asked for. `changes_of` has refused masters and jobs that do not tell."""
+    assert view["asked"] is not None
+    return view["asked"]
 
 
 def _follow(ctx: click.Context, job: int, spec: dict[str, Any], task: int = 0) -> None:
@@ -184,15 +194,15 @@ def attend(session: CliSession, job: int, task: int = 0, *, explains_members: bo
         sinks = [io.BytesIO(), io.BytesIO()]
     view = copy_until_final(session, job, dict(zip(("stdout", "stderr"), sinks, strict=True)), task)
     tell_directories(session, view)
+    failure = view.get("failure")
     if session.structured:
         from depalma.ctl.render.output import show_value
 
         texts = [sink.getvalue().decode("utf-8", "replace") for sink in sinks if isinstance(sink, io.BytesIO)]
         show_value(session, {**view, "stdout": texts[0], "stderr": texts[1]}, [], key="id")
-    elif explains_members and view.get("failure") and view["failure"]["task"] != f"{job}.{task}":
+    elif explains_members and failure and failure["task"] != f"{job}.{task}":
         session.narrate("\n".join([*failure_report(session, view), ending(view, with_reason=False)]))
     elif view["state"] != "succeeded" and view.get("reason"):
-        failure = view.get("failure")
         why = clean(f"{failure['cause']} (on {failure['host']})") if failure else cause(view)
         if failure and not failure["host"]:  # It never ran, so the installer's output has not been shown.
             why = "\n  ".join(map(clean, [failure["cause"], *(failure["stderr"] or "").splitlines()]))

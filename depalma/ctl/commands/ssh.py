@@ -149,17 +149,16 @@ def _be_proxy(session: CliSession, host: str) -> int:
 
 
 def _ask_for_server(session: CliSession, job: int, task: int | None, scp_place: str) -> ApiCall[ExecGranted]:
-    from depalma.client import calls
     from depalma.client.exec import ask
+    from depalma.client.routes import hosts
     from depalma.model.features import LEVEL_0_6, level_of_release
-    from depalma.model.views import HostView
 
     granted = yield from ask(job, task, SSH_SERVER, terminal=scp_place)
     if scp_place in (SCP_IN_HOME, SCP_IN_BOTH):
-        host = yield from calls.typed(f"/v1/hosts/{granted.host}", HostView)
-        if level_of_release(host.version) < LEVEL_0_6:
+        version = (yield from hosts.host(granted.host)).get("version", "")
+        if level_of_release(version) < LEVEL_0_6:
             session.warn(
-                f"host {granted.host} has Depalma {host.version}, where ~/ of scp is the task's directory; "
+                f"host {granted.host} has Depalma {version}, where ~/ of scp is the task's directory; "
                 "for $HOME, use scp -O or rsync"
             )
     return granted

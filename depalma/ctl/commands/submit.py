@@ -9,6 +9,7 @@ from typing import Any
 
 import click
 
+from depalma.client.routes import submissions
 from depalma.ctl.command import PASS_THROUGH, command
 from depalma.ctl.render.output import show_ids, show_value
 from depalma.ctl.render.text_format import count
@@ -101,7 +102,7 @@ def _submit_new(ctx: click.Context, given: Command, *, dry_run: bool, waits: boo
     session: CliSession = ctx.obj
     spec = job_spec(ctx, given, upload=not dry_run)
     if dry_run:
-        show_trial(session, spec)
+        show_trial(session, session.run(submissions.trial(spec)))
         return None
     job = post_job(session, spec)
     announce(session, job, spec.get("count", 1), waits=waits, indices=spec.get("indices", ()))
@@ -113,7 +114,8 @@ def _submit_like(ctx: click.Context, like: str, given: Command | None, *, dry_ru
     earlier = find_earlier(session, like)
     changes = changes_of(ctx, earlier.job, given, upload=not dry_run)
     if dry_run:
-        show_trial(session, earlier.request(session, changes, given), f"/v1/jobs/{earlier.job['id']}/like/trial")
+        body = earlier.request(session, changes, given)
+        show_trial(session, session.run(submissions.trial_like(earlier.job["id"], body)))
         return None
     job = post_copy(session, earlier, changes, given)
     tasks = changes.get("count", earlier.task_count)

@@ -5,13 +5,14 @@ from __future__ import annotations
 import os
 import re
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import ExitStack
 from math import ceil
 from typing import TYPE_CHECKING, Any, BinaryIO, NamedTuple
 
 import click
 
+from depalma.client.routes import hosts, jobs
 from depalma.ctl import failures
 from depalma.ctl.command import PASS_THROUGH, CliCommand, command
 from depalma.ctl.commands.submit import announce
@@ -35,6 +36,7 @@ from depalma.model.map_template import REPLACEMENT, Row, Template, TemplateError
 from depalma.model.shell_lines import is_argument
 
 if TYPE_CHECKING:
+    from depalma.client.routes.json_types import TaskViewJson
     from depalma.ctl.map.printer import Printer
 
 Options = dict[str, Any]
@@ -306,7 +308,7 @@ def _open_log(stack: ExitStack, session: CliSession, spec: Options, options: Opt
     path, resumes = options["log"].removeprefix("+"), options["resume"] or options["resume_failed"]
     tag = joblog.tag_of(path)
     spec["tags"] = [*spec.get("tags", ()), tag]
-    for job in session.get("/v1/jobs", tag=tag)["jobs"] if resumes else ():
+    for job in session.run(jobs.job_page({"tag": tag}))["jobs"] if resumes else ():
         if job["finished_at"] is None:  # its `map` lives, or was killed: the same tasks would run twice at once
             raise failures.Failure(f"job {job['id']} of {path} still runs; first: depalmactl cancel {job['id']}")
     return stack.enter_context(joblog.opened(path, append=resumes or path != options["log"]))
@@ -316,7 +318,7 @@ def _follow(session: CliSession, spec: Options, tasks: _Tasks, options: Options,
     """Submits the job and follows it to its end; returns the exit code."""
     from depalma.ctl.map.follower import Follower
 
-    def write_log(task: Mapping[str, Any], printed_bytes: int) -> None:
+    def write_log(task: TaskViewJson, printed_bytes: int) -> None:
         assert log is not None
         row, number = tasks.of(task["index"])
         log.write(joblog.line(number, task, tasks.template.shown(row, number), printed_bytes))
@@ -352,7 +354,7 @@ def _at_once(session: CliSession, options: Options) -> int:
     """Returns how many tasks can run at once at most."""
     if options["max_running"]:
         return int(options["max_running"])
-    slots: int = sum(host["slots"] for host in session.get("/v1/hosts")["hosts"])
+    slots = sum(host["slots"] for host in session.run(hosts.hosts()))
     return max(1, ceil(slots / float(options["cpus"] or 1)))
 
 

@@ -7,27 +7,29 @@ would have run hundreds of short tasks before the first failure is known here.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import TYPE_CHECKING
 
 import msgspec
 
-from depalma.client.http.transport import BYTES, MSGPACK, Request
-from depalma.client.login import login_name
+from depalma.client.routes import job_control, jobs, submissions
 from depalma.ctl import ids
 from depalma.ctl.failures import Failure
 from depalma.ctl.map.halt import Halt
-from depalma.ctl.map.printer import Printer, Task
+from depalma.ctl.map.printer import Printer
 from depalma.ctl.render.job_ending import FINAL, as_exit_code
 from depalma.ctl.session import CliSession
-from depalma.ctl.spec.job_options import payload_of
+from depalma.ctl.spec.post_job import post_tasks
 from depalma.errors import Rejected
 from depalma.model.wire import RETRIED, FrameReader, ResultsRequest, TaskResult
 
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import JobViewJson, TaskViewJson
+
 _PAGE = 1000
 #: The longest wait for a change of the job: new output is none.
-_LIVE_WAIT, _WAIT = "0.2s", "1s"
+_LIVE_WAIT_S, _WAIT_S = 0.2, 1.0
 #: After a look that found nothing, as other jobs' changes may end the wait too.
 _PAUSE_S = 0.02
 
@@ -43,8 +45,8 @@ class Follower:
     halt: Halt | None
     keep_order: bool
     printer: Printer | None
-    log: Callable[[Task, int], None] | None  #: gets each task that ran to its end, and the bytes printed of it
-    watcher: Callable[[Mapping[str, Any]], None] | None
+    log: Callable[[TaskViewJson, int], None] | None  #: gets each task that ran to its end, and the bytes printed of it
+    watcher: Callable[[JobViewJson], None] | None
     halted_with: int | None = None  #: the exit code, once the condition is met
     _cursor: int = 0
     _failed: int = 0
@@ -52,16 +54,15 @@ class Follower:
     _next_in_order: int = 0
     _unprinted: dict[int, bool] = field(default_factory=dict)  #: tasks that have ended, and whether on a host
 
-    def follow(self) -> dict[str, Any]:
+    def follow(self) -> JobViewJson:
         """Returns the view of the job once it is over, and all is printed and logged."""
         printer, index = self.printer, None
         while True:
-            wait = _LIVE_WAIT if printer and printer.live else _WAIT
-            answer = self.session.ask(f"/v1/jobs/{self.job}", wait=wait if index else None, index=index)
-            view: dict[str, Any] = answer.json()
+            wait_s = _LIVE_WAIT_S if printer and printer.live else _WAIT_S
+            view, next_index = self.session.run(jobs.job_when_changed(self.job, index, wait_s))
             results, has_all = self._new_results()
             is_over = view["state"] in FINAL and has_all
-            index = None if has_all else answer.headers.get("depalma-index")
+            index = None if has_all else next_index
             if self.halt is not None:
                 self._control(self.halt, view, results)
             self._unprinted |= {result.task: bool(result.host) for result in results}
@@ -79,19 +80,17 @@ class Follower:
     def _new_results(self) -> tuple[list[TaskResult], bool]:
         """Returns results since the last call, and whether they are the last: a leader may step down in between."""
         body = msgspec.msgpack.encode(ResultsRequest(cursors={str(self.job): self._cursor}, follow=False))
-        batches = FrameReader().feed(
-            self.session.call(Request("POST", "/v1/results", body, MSGPACK, accept=BYTES)).body
-        )
+        batches = FrameReader().feed(self.session.call(submissions.results_request(body, stream=False)).body)
         self._cursor = batches[-1].cursor if batches else self._cursor
         if batches and batches[-1].state == "unknown":
             raise Failure(f"job {self.job} was archived before all of its results were read", code="result_gone")
         results = [result for batch in batches for result in batch.results if result.state != RETRIED]
         return results, bool(batches) and batches[-1].final
 
-    def _control(self, halt: Halt, view: Mapping[str, Any], results: Sequence[TaskResult]) -> None:
+    def _control(self, halt: Halt, view: JobViewJson, results: Sequence[TaskResult]) -> None:
         if self.halted_with is not None:
             if not view["tasks"]["running"]:
-                self._tell("cancel")
+                self.session.run(job_control.cancel([self.job]))
             return
         for result in results:
             if result.state == "cancelled":
@@ -105,28 +104,25 @@ class Follower:
             if self.halted_with is not None:
                 what = "running tasks are killed" if halt.now else "no further task starts"
                 self.session.narrate(f"halting, as task {self.job}.{result.task} {result.state}: {what}")
-                self._tell("cancel" if halt.now else "hold")
+                if halt.now:
+                    self.session.run(job_control.cancel([self.job]))
+                else:
+                    self.session.run(job_control.change("hold", [self.job]))
                 return
         self._add(self.arguments[self.submitted : self.submitted + len(results)])
 
     def _add(self, arguments: Sequence[str]) -> None:
         if not arguments:
             return
-        path = f"/v1/jobs/{self.job}"
         try:
-            self.session.post(
-                f"{path}/tasks", {"arguments": payload_of(self.session, arguments), "count": len(arguments)}
-            )
+            post_tasks(self.session, self.job, arguments)
         except Rejected:
-            if self.session.get(path)["open"]:
+            if self.session.run(jobs.job(self.job))["open"]:
                 raise
             return  # somebody has cancelled or closed it
         self.submitted += len(arguments)
         if self.submitted == len(self.arguments):
-            self.session.post(f"{path}/close", {})
-
-    def _tell(self, action: str) -> None:
-        self.session.post(f"/v1/jobs/{action}", {"jobs": [self.job], "by": login_name()})
+            self.session.run(submissions.close(self.job))
 
     def _print_ended(self, *, is_over: bool) -> None:
         if not self.keep_order:
@@ -148,13 +144,13 @@ class Follower:
             if self.log and is_whole:
                 self.log(task, printed_bytes)
 
-    def _views(self, indices: Sequence[int]) -> Iterator[Task]:
+    def _views(self, indices: Sequence[int]) -> Iterator[TaskViewJson]:
         """Yields the tasks in the given order; neighbours are fetched together."""
         for start in range(0, len(indices), _PAGE):
             some = indices[start : start + _PAGE]
-            found: dict[int, Task] = {}
+            found: dict[int, TaskViewJson] = {}
             for index in sorted(some):
                 if index not in found:
-                    page = self.session.get(f"/v1/jobs/{self.job}/tasks", after=index - 1, limit=len(some))
+                    page = self.session.run(jobs.task_page(self.job, {"after": index - 1, "limit": len(some)}))
                     found |= {task["index"]: task for task in page["tasks"]}
             yield from (found[index] for index in some)

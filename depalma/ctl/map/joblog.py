@@ -7,14 +7,17 @@ import os
 import re
 import socket
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Any, BinaryIO
+from typing import TYPE_CHECKING, BinaryIO
 
 import click
 
 from depalma.files import whole_files
 from depalma.model import saved_text
+
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import TaskViewJson
 
 _HEADING = b"Seq\tHost\tStarttime\tJobRuntime\tSend\tReceive\tExitval\tSignal\tCommand\n"
 _ENTRY = re.compile(r"([0-9]{1,18})(?:\t[^\t]*){5}\t(-?[0-9]+)\t([0-9]+)\t")
@@ -60,7 +63,7 @@ def opened(path: str, *, append: bool) -> Iterator[BinaryIO]:
         yield file
 
 
-def line(number: int, task: Mapping[str, Any], command: str, printed_bytes: int) -> bytes:
+def line(number: int, task: TaskViewJson, command: str, printed_bytes: int) -> bytes:
     """Returns the line for a task that is over."""
     ended_at = task["finished_at"] or 0.0
     started_at = task["started_at"] or ended_at

@@ -4,16 +4,18 @@ from __future__ import annotations
 
 import re
 import sys
-from collections.abc import Callable, Mapping
-from typing import Any, BinaryIO
+from collections.abc import Callable
+from typing import TYPE_CHECKING, BinaryIO
 
+from depalma.client.routes import job_output
 from depalma.ctl.failures import Failure
 from depalma.ctl.follow_output import follow_attempt
 from depalma.ctl.render.text_format import clean
 from depalma.ctl.session import CliSession
 from depalma.errors import Rejected
 
-Task = Mapping[str, Any]
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import TaskViewJson
 
 
 class _Copy:
@@ -46,15 +48,15 @@ class Printer:
         self._session, self._tag_of, self._whole_lines = session, tag_of, whole_lines
         self._begun: dict[int, tuple[int, dict[str, _Copy]]] = {}  #: attempt and streams, by task
 
-    def print_new(self, task: Task) -> None:
+    def print_new(self, task: TaskViewJson) -> None:
         """Prints what a running task has written since the last call."""
         for stream, copy in self._copies(task).items():
-            path = f"/v1/tasks/{task['id']}/logs"
-            answer = self._session.ask(path, raw=True, stream=stream, attempt=task["attempt"], offset=copy.offset)
+            call = job_output.logs(task["id"], stream, attempt=task["attempt"], offset=copy.offset, raw=True)
+            answer = self._session.run(call)
             if answer.status < 400 and "depalma-note" not in answer.headers:  # else told when the task has ended
                 copy.write(answer.body)
 
-    def print_rest(self, task: Task) -> int:
+    def print_rest(self, task: TaskViewJson) -> int:
         """Prints what is left of a task that has ended; returns the bytes of its stdout."""
 
         def missing(text: str) -> None:
@@ -65,7 +67,7 @@ class Printer:
         self._finish(task, missing)
         return copies["stdout"].offset
 
-    def _finish(self, task: Task, missing: Callable[[str], None]) -> None:
+    def _finish(self, task: TaskViewJson, missing: Callable[[str], None]) -> None:
         attempt, copies = self._begun.pop(task["index"])
         for stream, copy in copies.items():
             try:
@@ -75,7 +77,7 @@ class Printer:
                 missing(str(error))
             copy.write(b"", is_end=True)
 
-    def _copies(self, task: Task) -> dict[str, _Copy]:
+    def _copies(self, task: TaskViewJson) -> dict[str, _Copy]:
         index = task["index"]
         if index in self._begun and self._begun[index][0] != task["attempt"]:
             self._finish(task, lambda text: self._session.warn(clean(text)))

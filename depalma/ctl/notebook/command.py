@@ -7,6 +7,7 @@ from typing import Any
 
 import click
 
+from depalma.client.routes import jobs
 from depalma.ctl import ids
 from depalma.ctl.command import command, refuse_other_options
 from depalma.ctl.commands.forward import task_of
@@ -65,7 +66,7 @@ def notebook(ctx: click.Context, /, job: str | None, **_options: Any) -> None:
 def _existing(session: CliSession, text: str) -> int:
     """Returns the id of a notebook job. Errors: Failure, Rejected."""
     number, _ = task_of(session, text)
-    if NOTEBOOK_TAG not in session.get(f"/v1/jobs/{number}")["tags"]:
+    if NOTEBOOK_TAG not in session.run(jobs.job(number))["tags"]:
         raise Failure(f"job {number} is not a notebook; to reach a server in it: depalmactl forward {number}")
     session.be_patient()
     return number

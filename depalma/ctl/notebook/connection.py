@@ -10,15 +10,16 @@ import tempfile
 import threading
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING
 from urllib.parse import quote
 
 import click
 import msgspec
 
-from depalma.client import api_call, calls, exec, exec_session
+from depalma.client import api_call, exec, exec_session
 from depalma.client.forwarding.forwarder import Forwarder, LocalPort
 from depalma.client.forwarding.target import ENDED, Target
+from depalma.client.routes import jobs
 from depalma.client.task_archives import fetch_checkpoint
 from depalma.ctl.commands.ui import open_in_browser
 from depalma.ctl.follow_output import follow_task
@@ -36,6 +37,9 @@ from depalma.ctl.waiting import WaitingNotice
 from depalma.errors import DepalmaError, NoLeader, Rejected
 from depalma.model.ports import NOTEBOOK_PORT
 from depalma.model.views import ExecGranted
+
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import JobViewJson
 
 _LOOK_EVERY_S = 1.0
 _MOST_NAMED = 20
@@ -56,7 +60,7 @@ class NotebookConnection:
 
     def attend(self) -> int:
         """Returns the exit code when the job is over. Errors: Rejected, KeyboardInterrupt."""
-        view = self._session.get(f"/v1/jobs/{self._job}")
+        view = self._session.run(jobs.job(self._job))
         if view["state"] not in FINAL:
             with self._cleanup:
                 view = self._forward_until_final(view)
@@ -75,13 +79,13 @@ class NotebookConnection:
     def look_once_more(self) -> None:
         """Fetches the files after an interruption, which often follows a save at once, or has ended the job."""
         with suppress(DepalmaError, OSError):  # The laptop may be offline, or the terminal closed.
-            view = api_call.run(calls.get(f"/v1/jobs/{self._job}", {}), self._session.connections.call)
+            view = api_call.run(jobs.job(self._job), self._session.connections.call)
             self._fetch(view)
             if view["state"] in FINAL:
                 self._name_left_out()
                 self._tell_how_to_reopen(view)
 
-    def _tell_how_to_reopen(self, view: dict[str, Any]) -> None:
+    def _tell_how_to_reopen(self, view: JobViewJson) -> None:
         self._session.narrate(clean(reopening_advice(view.get("asked") or {}, self._write_back.root)))
 
     def _name_left_out(self) -> None:
@@ -90,15 +94,16 @@ class NotebookConnection:
             session.warn(clean(f"not stored with the notebook: {name} ({why})"))
         if len(left_out) > _MOST_NAMED:
             session.warn(f"not stored with the notebook: {len(left_out) - _MOST_NAMED:,} more files")
-        task = session.get(f"/v1/tasks/{self._job}.0")
+        task = session.run(jobs.task(f"{self._job}.0"))
         has_missed_last_commit = task.get("exit_code") != 0
         if (left_out or has_missed_last_commit) and (offer := offer_of(session, task)):
             session.narrate(f"on its host the notebook left {offer}")
 
-    def _forward_until_final(self, view: dict[str, Any]) -> dict[str, Any]:
+    def _forward_until_final(self, view: JobViewJson) -> JobViewJson:
         session = self._session
         answered: queue.SimpleQueue[LocalPort] = queue.SimpleQueue()
         narrator = Narrator(session, lambda port, _: answered.put(port), watches_job=True)
+        assert view["asked"] is not None
         ports = [LocalPort(name) for name in view["asked"]["ports"]]
         notice = WaitingNotice(session)
         with closing(Forwarder(session.connections, Target(self._job), ports, narrator)) as forwarder:
@@ -109,7 +114,7 @@ class NotebookConnection:
                 if error is not None and not (isinstance(error, Rejected) and error.code == ENDED):
                     raise error
                 with suppress(NoLeader):  # The open tab needs this URL when the laptop is online again.
-                    view = session.get(f"/v1/jobs/{self._job}", until="final", wait="0s")
+                    view = session.run(jobs.job_when_over(self._job, wait_s=0))
                     notice.tell(view)
                     self._fetch(view)
         return view
@@ -169,7 +174,7 @@ class NotebookConnection:
         removal.start()
         return open_in_browser(page.as_uri())
 
-    def _fetch(self, view: dict[str, Any]) -> None:
+    def _fetch(self, view: JobViewJson) -> None:
         """Copies a new checkpoint into the user's directory. After a failure, the next look tries again."""
         digest = (view.get("checkpoint") or {}).get("digest", "")
         if digest in ("", self._fetched):

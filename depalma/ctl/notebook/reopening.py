@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import os
 import shlex
-from collections.abc import Mapping
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import AskedJson
 
 _MIB = 1 << 20
 
 
-def reopening_advice(asked: Mapping[str, Any], root: Path) -> str:
+def reopening_advice(asked: AskedJson, root: Path) -> str:
     """Returns a line with the command for a notebook like that one. `root` is the directory that has its files."""
     project, image = asked.get("project") or {}, asked.get("image") or {}
     options = {

@@ -4,21 +4,24 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from functools import cached_property
-from typing import Any
+from typing import TYPE_CHECKING
 
 from depalma.client.login import login_name
+from depalma.client.routes import hosts, job_control, jobs, masters, submissions, users
 from depalma.ctl.session import CliSession
 from depalma.ctl.slurm import notation
 from depalma.errors import Rejected
 from depalma.model import slurm_arrays
 from depalma.model.features import Capability, level_of_release
 
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import HostViewJson, JobViewJson, SlurmSettingsJson, TaskViewJson
+
 #: The partition of all hosts, and of jobs that name none.
 DEFAULT_PARTITION = "all"
 UNFINISHED = "held,blocked,queued,assigned,running,suspended"
 #: An id that has come round more often than this since its task was submitted is not found any more.
 _MOST_ROUNDS = 100
-View = dict[str, Any]
 
 
 class Lab:
@@ -28,22 +31,22 @@ class Lab:
         self.session = session
 
     @cached_property
-    def settings(self) -> View:
+    def settings(self) -> SlurmSettingsJson:
         """Its name as `cluster`, and the setting `slurm` as `translations`."""
         try:
-            return dict(self.session.get("/v1/slurm"))
+            return self.session.run(submissions.slurm_settings())
         except Rejected:  # by an older master; any other refusal comes again with the next request
             return {"cluster": "depalma", "translations": {}}
 
     @cached_property
-    def hosts(self) -> list[View]:
-        return list(self.session.get("/v1/hosts")["hosts"])
+    def hosts(self) -> list[HostViewJson]:
+        return self.session.run(hosts.hosts())
 
     @cached_property
     def user(self) -> str:
         """The name that the caller's jobs have."""
         try:
-            return self.session.get("/v1/whoami")["name"] or login_name()
+            return self.session.run(users.whoami())["name"] or login_name()
         except Rejected:  # as above
             return login_name()
 
@@ -53,30 +56,32 @@ class Lab:
         versions = [host["version"] for host in self.hosts if host["version"] and host["state"] not in ("lost", "down")]
         return min([self.feature_level, *map(level_of_release, versions)]) >= Capability.SIGNALS
 
-    def can_be_node(self, host: View) -> bool:
+    def can_be_node(self, host: HostViewJson) -> bool:
         """Returns whether a host can take part in a job with several nodes, now or when it is back."""
         needed = Capability.SEVERAL_HOSTS
         return level_of_release(host["version"]) >= needed and self.feature_level >= needed
 
     @cached_property
     def feature_level(self) -> int:
-        return int(self.session.get("/v1/masters").get("feature_level", 0))
+        return self.session.run(masters.masters()).get("feature_level", 0)
 
-    def act_on_running(self, action: str, tasks: Sequence[View], **fields: str) -> None:
-        """Asks for `signal` or `requeue` of tasks. Errors: Rejected."""
-        by_job: dict[int, list[int]] = {}
-        for task in tasks:
-            by_job.setdefault(task["job"], []).append(task["index"])
-        for job, indices in by_job.items():
-            self.session.post(f"/v1/jobs/{job}/{action}", {"tasks": indices, **fields})
+    def signal(self, tasks: Sequence[TaskViewJson], signal: str) -> None:
+        """Sends a signal, written as `TARGET:SIGNAL`, to running tasks of any jobs. Errors: Rejected."""
+        for job, indices in _indices_by_job(tasks).items():
+            self.session.run(job_control.signal(job, indices, signal))
 
-    def job(self, job: int) -> View:
+    def requeue(self, tasks: Sequence[TaskViewJson]) -> None:
+        """Stops running tasks of any jobs, and queues them again. Errors: Rejected."""
+        for job, indices in _indices_by_job(tasks).items():
+            self.session.run(job_control.requeue(job, indices, self.user))
+
+    def job(self, job: int) -> JobViewJson:
         """Returns a job. Errors: Rejected."""
-        return dict(self.session.get(f"/v1/jobs/{job}"))
+        return self.session.run(jobs.job(job))
 
-    def existing(self, jobs: Iterable[int]) -> Iterator[View]:
+    def existing(self, ids: Iterable[int]) -> Iterator[JobViewJson]:
         """Yields those of the jobs that the cluster knows."""
-        for job in jobs:
+        for job in ids:
             try:
                 yield self.job(job)
             except Rejected as error:
@@ -102,37 +107,38 @@ class Lab:
 
     @cached_property
     def _newest_job(self) -> int:
-        return max((int(view["id"]) for view in self.session.get("/v1/jobs", limit=1, since=1)["jobs"]), default=0)
+        page = self.session.run(jobs.job_page({"limit": 1, "since": 1}))
+        return max((view["id"] for view in page["jobs"]), default=0)
 
-    def _has_index(self, view: View, index: int) -> bool:
+    def _has_index(self, view: JobViewJson, index: int) -> bool:
         count = view["tasks"]["total"] // slurm_arrays.tagged_nodes(view["tags"], view["tasks"]["total"])
         tagged = slurm_arrays.tagged_indices(view["tags"], count)
         if tagged or count == 1:
             return index in tagged
         if count < view["tasks"]["total"]:
             return 0 <= index - self.first_index(view["id"]) < count
-        tasks = self.session.get(f"/v1/jobs/{view['id']}/tasks", after=index - 1, limit=1)["tasks"]
+        tasks = self.session.run(jobs.task_page(view["id"], {"after": index - 1, "limit": 1}))["tasks"]
         return any(task["index"] == index for task in tasks)
 
     def first_index(self, job: int) -> int:
         """Returns the index of a job's first task."""
-        return int(self.session.get(f"/v1/jobs/{job}/tasks", limit=1)["tasks"][0]["index"])
+        return self.session.run(jobs.task_page(job, {"limit": 1}))["tasks"][0]["index"]
 
-    def jobs(self, **query: Any) -> Iterator[View]:
-        """Yields all jobs that match, newest first."""
-        while True:
-            page = self.session.get("/v1/jobs", limit=1000, **query)
-            yield from page["jobs"]
-            if not page.get("next"):
-                return
-            query["before"] = page["next"]
+    def jobs(self, **filters: object) -> list[JobViewJson]:
+        """Returns all jobs that match, newest first."""
+        return self.session.run(jobs.job_list(filters))["jobs"]
 
-    def tasks(self, job: int, state: str | None = None) -> Iterator[View]:
+    def tasks(self, job: int, state: str | None = None) -> Iterator[TaskViewJson]:
         """Yields the tasks of a job, by index."""
-        after = -1
-        while True:
-            page = self.session.get(f"/v1/jobs/{job}/tasks", state=state, after=after, limit=10_000)
+        after: int | None = -1
+        while after is not None:
+            page = self.session.run(jobs.task_page(job, {"state": state, "after": after, "limit": 10_000}))
             yield from page["tasks"]
-            if not page["more"]:
-                return
-            after = page["tasks"][-1]["index"]
+            after = jobs.next_after(page)
+
+
+def _indices_by_job(tasks: Sequence[TaskViewJson]) -> dict[int, list[int]]:
+    by_job: dict[int, list[int]] = {}
+    for task in tasks:
+        by_job.setdefault(task["job"], []).append(task["index"])
+    return by_job

@@ -6,14 +6,18 @@ import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
 from math import ceil
-from typing import Any
+from typing import TYPE_CHECKING
 
+from depalma.client.routes import job_reports
 from depalma.ctl.render.working_directories import directories_of
 from depalma.ctl.slurm import notation, task_ids
 from depalma.ctl.slurm.host_lists import entries, parse_hosts
-from depalma.ctl.slurm.lab import DEFAULT_PARTITION, UNFINISHED, Lab, View
+from depalma.ctl.slurm.lab import DEFAULT_PARTITION, UNFINISHED, Lab
 from depalma.ctl.slurm.notation import clock_text, size_text
 from depalma.model import slurm_arrays
+
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import JobUsageJson, JobViewJson, TaskViewJson
 
 CODES = {
     "PENDING": "PD", "RUNNING": "R", "SUSPENDED": "S", "COMPLETED": "CD", "FAILED": "F", "CANCELLED": "CA",
@@ -39,15 +43,15 @@ _MANY_TASKS = 1000
 class Job:
     """What the rows of a job share."""
 
-    def __init__(self, lab: Lab, view: View) -> None:
+    def __init__(self, lab: Lab, view: JobViewJson) -> None:
         self.lab, self.view = lab, view
-        self.id: int = view["id"]
+        self.id = view["id"]
         self.nodes = slurm_arrays.tagged_nodes(view["tags"], view["tasks"]["total"])
 
     @cached_property
-    def request(self) -> View:
+    def request(self) -> JobUsageJson:
         """`cpus`, `memory_bytes` and `timeout_s` of a task."""
-        return dict(self.lab.session.get(f"/v1/jobs/{self.id}/usage"))
+        return self.lab.session.run(job_reports.usage(self.id))
 
     @cached_property
     def directory(self) -> str:
@@ -67,7 +71,7 @@ class Job:
             yield from self._rows_of_gangs(indices)
             return
         if total == 1:
-            yield Row(self, self.view, indices[0] if indices else None)
+            yield Row(self, None, indices[0] if indices else None)
             return
         states: Sequence[str | None] = UNFINISHED.split(",") if unfinished and total > _MANY_TASKS else [None]
         tasks = {task["index"]: task for state in states for task in self.lab.tasks(self.id, state)}
@@ -89,14 +93,18 @@ class Job:
 class Row:
     """A job, or a task of an array. What lists of jobs do not have is asked for when a field needs it."""
 
-    def __init__(self, job: Job, view: View, index: int | None, members: Sequence[View] = ()) -> None:
-        self.job, self.view, self.index = job, view, index
+    def __init__(
+        self, job: Job, task: TaskViewJson | None, index: int | None, members: Sequence[TaskViewJson] = ()
+    ) -> None:
+        self.job, self.index = job, index
+        self.view: JobViewJson | TaskViewJson = job.view if task is None else task
+        self._task = task
         self._members = members
         self.indices = "" if index is None else str(index)  #: `[3-9]` if it stands for several that wait
 
     @cached_property
-    def task(self) -> View:
-        return self.view if "index" in self.view else next(self.job.lab.tasks(self.job.id))
+    def task(self) -> TaskViewJson:
+        return self._task or next(self.job.lab.tasks(self.job.id))
 
     @property
     def state(self) -> str:
@@ -105,7 +113,7 @@ class Row:
         return _STATES.get((self.task if self.view["state"] == "failed" else self.view)["state"], "PENDING")
 
     @property
-    def members(self) -> Sequence[View]:
+    def members(self) -> Sequence[TaskViewJson]:
         """Its task on each node."""
         return self._members or [self.task]
 
@@ -135,8 +143,7 @@ class Row:
         """When it ended, or else when it reaches its time limit."""
         if self.state == "RUNNING" and self.task["started_at"] and self.job.request["timeout_s"]:
             return float(self.task["started_at"] + self.job.request["timeout_s"])
-        finished_at: float | None = self.view["finished_at"]
-        return finished_at
+        return self.view["finished_at"]
 
     def time_left(self, used_s: float = 0, *, short: bool = False) -> str:
         """Returns the time limit, less what was used."""
@@ -182,7 +189,7 @@ def parse_states(text: str) -> frozenset[str]:
     return frozenset(name for name, code in CODES.items() if words & {"ALL", name, code})
 
 
-def select(lab: Lab, ids: str, states: Collection[str], options: Mapping[str, str], **query: Any) -> list[Row]:
+def select(lab: Lab, ids: str, states: Collection[str], options: Mapping[str, str], **query: object) -> list[Row]:
     """Returns the rows that match, by id: of `ids` that exist, or else of the jobs that `query` finds."""
     wanted = {name: options[name].split(",") for name in FILTERS if name in options}
     if "me" in options:
@@ -197,7 +204,7 @@ def select(lab: Lab, ids: str, states: Collection[str], options: Mapping[str, st
     rows = []
     for view in sorted(views, key=lambda view: view["id"]):
         job = Job(lab, view)
-        whole = Row(job, view, None)
+        whole = Row(job, None, None)
         if all({*str(FIELDS[name](whole)).split(",")} & {*values} for name, values in wanted.items()):
             rows += [
                 row

@@ -9,6 +9,7 @@ from typing import Any
 
 import click
 
+from depalma.client.routes import submissions
 from depalma.ctl.commands.submit import submit
 from depalma.ctl.slurm.lab import Lab
 from depalma.ctl.slurm.options import SBATCH
@@ -67,5 +68,5 @@ def job_of(lab: Lab, script: Script, options: Mapping[str, str], arguments: Sequ
         return spec
     from depalma.ctl.spec.dry_run import show_trial
 
-    show_trial(lab.session, spec)
+    show_trial(lab.session, lab.session.run(submissions.trial(spec)))
     return None

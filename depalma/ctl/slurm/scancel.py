@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from depalma.client import calls
+from depalma.client.routes import job_control
 from depalma.ctl.slurm.host_lists import entries
 from depalma.ctl.slurm.lab import Lab
 from depalma.ctl.slurm.options import OptionTable
@@ -43,7 +43,7 @@ def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
     found = {row.job.id for row in rows}
     target = next((target for option, target in _TARGETS.items() if option in options), "steps")
     signalled = [task for row in rows if row.is_on_host and not _cancels(row, signal, target) for task in row.members]
-    lab.act_on_running("signal", signalled, signal=f"{target}:{signal}")
+    lab.signal(signalled, f"{target}:{signal}")
     partly |= {task["job"] for task in signalled}
     cancelled = [row for row in rows if _cancels(row, signal, target)]
     _cancel(lab, cancelled, partly)
@@ -74,6 +74,6 @@ def _cancel(lab: Lab, rows: list[Row], partly: set[int]) -> None:
     jobs = sorted({row.job.id for row in rows} - partly)
     tasks = [task["id"] for row in rows if row.job.id in partly for task in row.members]
     for start in range(0, len(jobs), _AT_ONCE):
-        lab.session.run(calls.cancel(jobs[start : start + _AT_ONCE]))
+        lab.session.run(job_control.cancel(jobs[start : start + _AT_ONCE]))
     for start in range(0, len(tasks), _AT_ONCE):
-        lab.session.run(calls.cancel_tasks(tasks[start : start + _AT_ONCE]))
+        lab.session.run(job_control.cancel_tasks(tasks[start : start + _AT_ONCE]))

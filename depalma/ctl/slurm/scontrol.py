@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import click
 
-from depalma.client import calls
+from depalma.client.routes import job_control
 from depalma.ctl.render.text_format import clean
 from depalma.ctl.slurm.host_lists import entries, parse_hosts
 from depalma.ctl.slurm.lab import Lab
@@ -67,17 +67,22 @@ def _requeue(lab: Lab, ids: str) -> None:
         rows = _named_rows(lab, text)
         job = rows[0].job
         if any(row.state in ACTIVE for row in rows):
-            lab.act_on_running("requeue", [task for row in rows if row.is_on_host for task in row.members], by=lab.user)
-        elif len(rows) * job.nodes < job.view["tasks"]["total"] or not lab.session.run(calls.change("retry", [job.id])):
+            lab.requeue([task for row in rows if row.is_on_host for task in row.members])
+        elif len(rows) * job.nodes < job.view["tasks"]["total"] or not _retry(lab, job.id):
             raise ValueError(
                 f"{text} has already finished; a finished job can be requeued only as a whole, if it failed"
             )
 
 
+def _retry(lab: Lab, job: int) -> bool:
+    """Runs the failed tasks of a finished job again, and returns whether there were any."""
+    return bool(lab.session.run(job_control.change("retry", [job]))["changed"])
+
+
 def _control(lab: Lab, action: str, ids: str) -> None:
     if any(lab.parse_job_id(text).indices is not None for text in entries(ids)):
         raise ValueError(f"{action} takes whole jobs, not tasks of an array")
-    lab.session.run(calls.change(action, sorted({row.job.id for row in _named_rows(lab, ids)})))
+    lab.session.run(job_control.change(action, sorted({row.job.id for row in _named_rows(lab, ids)})))
 
 
 def _show_jobs(lab: Lab, ids: str, *, on_one_line: bool) -> None:

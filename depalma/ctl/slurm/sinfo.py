@@ -7,16 +7,19 @@ import re
 import time
 from collections import Counter
 from collections.abc import Iterator
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 import click
 
 from depalma.ctl.slurm import columns
 from depalma.ctl.slurm.columns import Column
 from depalma.ctl.slurm.host_lists import parse_hosts
-from depalma.ctl.slurm.lab import DEFAULT_PARTITION, Lab, View
+from depalma.ctl.slurm.lab import DEFAULT_PARTITION, Lab
 from depalma.ctl.slurm.options import OptionTable
 from depalma.ctl.slurm.rows import moment_text
+
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import HostViewJson
 
 OPTIONS = OptionTable(
     """a:all M:clusters= d:dead e:exact o:format= O:Format= help R:list-reasons local l:long noconvert N:Node n:nodes=
@@ -37,14 +40,14 @@ _SUMS = "NDAFC"
 
 class Line(NamedTuple):
     partition: str
-    hosts: list[View]
+    hosts: list[HostViewJson]
 
     @property
-    def host(self) -> View:
+    def host(self) -> HostViewJson:
         return self.hosts[0]
 
 
-def _state(host: View) -> str:
+def _state(host: HostViewJson) -> str:
     if host["state"] in ("lost", "down", "suspect"):
         return "down"
     if host["state"] not in ("up", "lagging"):
@@ -54,7 +57,7 @@ def _state(host: View) -> str:
     return "mixed" if host["running"] else "idle"
 
 
-def _works(host: View) -> bool:
+def _works(host: HostViewJson) -> bool:
     return _state(host) in ("allocated", "mixed", "idle")
 
 
@@ -132,7 +135,7 @@ def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
     form = columns.expanded(form, _COLUMNS)
     letters = [letter for letter in columns.letters_of(form, _COLUMNS) if letter not in _SUMS]
     letters += "n" * ("Node" in options)
-    merged: dict[tuple[object, ...], tuple[str, dict[str, View]]] = {}
+    merged: dict[tuple[object, ...], tuple[str, dict[str, HostViewJson]]] = {}
     for line in _chosen(lab, options):
         key = tuple(_COLUMNS[letter].value(line) for letter in letters)
         merged.setdefault(key, (line.partition, {}))[1][line.host["name"]] = line.host

@@ -8,11 +8,11 @@ import time
 from collections import Counter
 from collections.abc import Callable, Mapping
 from math import ceil
-from typing import Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeVar
 
 from depalma.ctl.slurm import notation
 from depalma.ctl.slurm.host_lists import parse_hosts
-from depalma.ctl.slurm.lab import DEFAULT_PARTITION, UNFINISHED, Lab, View
+from depalma.ctl.slurm.lab import DEFAULT_PARTITION, UNFINISHED, Lab
 from depalma.ctl.slurm.options import INSTEAD
 from depalma.files import whole_files
 from depalma.model import saved_text, slurm_arrays
@@ -20,7 +20,12 @@ from depalma.model.quantities import parse_size
 from depalma.model.signals import WARNING_SIGNALS, signal_named
 from depalma.model.times import parse_moment
 
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import HostViewJson
+
 T = TypeVar("T")
+#: The fields of a host's view that say how much it offers.
+_Amount = Literal["slots", "memory_bytes", "gpus"]
 #: The line of options that come from the command line or the environment: they follow all of the script.
 COMMAND_LINE = 1 << 62
 _RENAMED = {
@@ -87,7 +92,7 @@ class Translation:
         self.arguments: list[tuple[int, list[str]]] = []
         self.notes: list[tuple[int, str]] = []
         self.errors: list[tuple[int, str]] = []
-        self.cluster: str = lab.settings["cluster"]
+        self.cluster = lab.settings["cluster"]
         self._given, self._lab = given, lab
         self._open = dict(self.values)  #: those that the lab does not translate
         self._group = ""
@@ -95,7 +100,7 @@ class Translation:
         self.nodes = 1  #: the hosts that it runs on
         self._may_span = may_span
         self._unfit: set[str] = set()  #: the hosts that lack a label or resource
-        self._needs: dict[str, float] = {}  #: of each host, by the field of its view
+        self._needs: dict[_Amount, float] = {}  #: of each host, by the field of its view
         self._earliest_starts: list[tuple[float, str]] = []  #: each with the option that asks for it
         self._by_the_lab()
         self.array = self._read("array", self._array)
@@ -211,7 +216,7 @@ class Translation:
 
     # ------------------------------------------------------------ where
 
-    def _hosts(self) -> list[View]:
+    def _hosts(self) -> list[HostViewJson]:
         return [host for host in self._lab.hosts if not self._group or self._group in host["groups"]]
 
     def _places(self) -> None:
@@ -291,7 +296,7 @@ class Translation:
         self.nodes = 1
         return self._resources(asked or 1)
 
-    def _require(self, field: str, key: str, values: list[str] | None = None) -> None:
+    def _require(self, field: Literal["labels", "resources"], key: str, values: list[str] | None = None) -> None:
         """Counts only hosts as nodes that have this label or resource, with one of the `values` if there are any."""
         for host in self._lab.hosts:
             if key not in host[field] or (values and host[field][key] not in values):
@@ -367,13 +372,13 @@ class Translation:
 
     def _cards_by_host(self, model: str) -> Counter[str]:
         """Returns how many GPUs of a model each host offers."""
-        from depalma.client.methods.hosts import all_gpus
+        from depalma.client.routes.gpus import gpus
 
         if not any(host["gpus"] and self._lab.can_be_node(host) for host in self._lab.hosts):
             return Counter()  # only agents and masters since 0.4 know models
-        return Counter(gpu.host for gpu in self._lab.session.run(all_gpus(model=model)) if gpu.state != "kept")
+        return Counter(gpu["host"] for gpu in self._lab.session.run(gpus(model=model)) if gpu["state"] != "kept")
 
-    def _check_fit(self, name: str, field: str, amount: float, what: str) -> None:
+    def _check_fit(self, name: str, field: _Amount, amount: float, what: str) -> None:
         self._needs[field] = amount
         if amount and all(host[field] < amount for host in self._hosts()):
             self._note(name, f"no host has {what}; the job waits until one has")

@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import time
-from typing import Any
+from typing import TYPE_CHECKING
 
 from depalma.ctl.render.output import show_value
 from depalma.ctl.render.text_format import count, duration, moment
 from depalma.ctl.session import CliSession
 
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import TrialViewJson
 
-def show_trial(session: CliSession, body: dict[str, Any], path: str = "/v1/trials") -> None:
-    """Asks the leader and prints where and when the job would run; nothing is submitted."""
-    view = session.send("POST", path, body)
-    lines: list[tuple[str, Any]] = [("Tasks", view["tasks"])]
+
+def show_trial(session: CliSession, view: TrialViewJson) -> None:
+    """Prints the leader's forecast of where and when a job would run."""
+    lines: list[tuple[str, object]] = [("Tasks", view["tasks"])]
     lines += [("At once", f"{count(tasks, 'task')} on {host}") for host, tasks in view["starting"].items()]
     if view["waiting"]:
         lines.append(("Waiting", count(view["waiting"], "task")))
@@ -23,7 +25,7 @@ def show_trial(session: CliSession, body: dict[str, Any], path: str = "/v1/trial
     show_value(session, view, lines, key="tasks")
 
 
-def _when(view: dict[str, Any]) -> str:
+def _when(view: TrialViewJson) -> str:
     """Returns when the job would start, in words."""
     about, latest = view["starts_about"], view["starts_by"]
     words = f"{moment(latest)} at the latest" if latest is not None else ""

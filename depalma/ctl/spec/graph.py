@@ -14,6 +14,7 @@ from depalma.client.graphs import GraphError, GraphFile, specs_of
 from depalma.client.job_fields import UPLOADED
 from depalma.client.named_jobs import spare_sources
 from depalma.client.project.client_projects import ClientProjects
+from depalma.client.routes import submissions
 from depalma.client.specs import PreparedJob
 from depalma.client.submitting import stored
 from depalma.ctl.render.output import show_ids, show_value
@@ -24,7 +25,7 @@ from depalma.ctl.spec.option_layers import combined, defaults_of
 from depalma.ctl.spec.project_options import given_options, project_errors
 from depalma.ctl.spec.unknown_targets import warn_of_unknown_places
 from depalma.errors import ConfigError
-from depalma.model.jobs import JobSpec, has_staged_files
+from depalma.model.jobs import JobSpec
 
 
 def submit_file(ctx: click.Context, session: CliSession, path: str, words: tuple[str, ...], *, wait: bool) -> None:
@@ -35,8 +36,8 @@ def submit_file(ctx: click.Context, session: CliSession, path: str, words: tuple
         raise click.UsageError(f"with -f everything about the jobs stands in the file: {allowed}", ctx)
     specs = _specs(ctx, session, Path(path))
     warn_of_unknown_places(session, list(specs.values()))
-    answer = session.post("/v1/graphs", {"jobs": list(specs.values())})
-    ids: list[int] = answer["ids"]
+    answer, _ = session.post_with_uploads(submissions.submit_graph, {"jobs": list(specs.values())})
+    ids = answer["ids"]
     for warning in answer.get("warnings", ()):
         session.warn(clean(warning))
 
@@ -71,10 +72,8 @@ def _specs(ctx: click.Context, session: CliSession, path: Path) -> dict[str, dic
     with project_errors():
         for name, spec in zip(prepared_jobs, session.upload(upload_all), strict=True):
             default_files = {field: file for field, file in files.items() if field not in document["jobs"][name]}
-            has_directory = (
-                options["in_scratch"] or "inputs" in default_files or spec.cwd or spec.outputs or has_staged_files(spec)
-            )
-            runs_here = not has_directory and submit_directory.is_program_here(spec.argv)
+            needs_scratch = options["in_scratch"] or "inputs" in default_files
+            runs_here = submit_directory.runs_here(spec, needs_scratch=needs_scratch)
             env = spec.env | submit_directory.variables() if runs_here else spec.env
             specs[name] = msgspec.to_builtins(replace(spec, env=env)) | default_files
     return specs

@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from depalma.client.job_fields import fields_of
+from depalma.client.job_fields import OptionError, fields_of
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.project_options import project_errors
 from depalma.model.hub import is_hub_address
@@ -23,8 +23,8 @@ def pinned_data(session: CliSession, options: Mapping[str, Any], *, upload: bool
         return None
     try:
         data = fields_of({"data": options["data"]})["data"]
-    except ValueError as error:
-        raise click.BadParameter(str(error).removeprefix("data: "), param_hint="'--data'") from error
+    except OptionError as error:
+        raise click.BadParameter(error.problem, param_hint="'--data'") from error
     if not upload:
         return tuple(each for each in data if not each.needs_pin)
     from depalma.client.hub.sending import pinned

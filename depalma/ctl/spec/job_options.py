@@ -12,16 +12,17 @@ import msgspec
 
 from depalma.client import submit_directory
 from depalma.client.image_directory import host_cwd_variables
-from depalma.client.job_fields import new_job_fields
+from depalma.client.job_fields import OptionError, new_job_fields
 from depalma.client.job_inputs import is_job_or_task, split_inputs
 from depalma.client.project.request import paths_from_top
+from depalma.client.routes import blobs
 from depalma.ctl import ids
 from depalma.ctl.option_values import parse_env
 from depalma.ctl.session import FORMATS, CliSession
 from depalma.ctl.spec.flags import given_values
 from depalma.files import whole_files
 from depalma.model.images import Image
-from depalma.model.jobs import OPTIONS, DataVersion, Project
+from depalma.model.jobs import OPTIONS, DataVersion, JobSpec, Project
 from depalma.model.mail import MAIL_TYPE, MAIL_USER, types_of
 
 #: For a script that would have run in the directory where it is submitted.
@@ -90,16 +91,16 @@ def build_spec(
     spec: dict[str, Any] = {"kind": "command", "argv": list(argv), "name": default_name[:200]}
     try:
         spec |= new_job_fields(keywords)
-    except ValueError as error:
-        keyword, _, problem = str(error).partition(": ")
-        raise click.BadParameter(problem, param_hint=OPTIONS[keyword.partition(".")[0]].flags) from error
+    except OptionError as error:
+        raise click.BadParameter(error.problem, param_hint=OPTIONS[error.keyword].flags) from error
     if any(one.files or one.checkpoint for one in spec.get("after", ())):
         from depalma.client.named_jobs import with_ids
 
         spec["after"] = session.run(with_ids(spec["after"]))
-    has_directory = any(options.get(name) for name in ("cwd", "in_scratch", "inputs", "data", "outputs", "scratch"))
-    has_project_files = project is not None and project.source is not None
-    runs_here = not (has_directory or has_project_files) and (script or submit_directory.is_program_here(argv))
+    # The checkpoint is left out here, so that the user is told if it alone moves the job to a scratch directory.
+    job = msgspec.structs.replace(JobSpec(**spec), project=project, checkpoint="")
+    needs_scratch = bool(options.get("in_scratch") or options.get("inputs"))
+    runs_here = submit_directory.runs_here(job, needs_scratch=needs_scratch, is_script=script)
     if "checkpoint" in spec and (runs_here or "cwd" in spec):
         click.echo(_RUNS_IN_SCRATCH if runs_here else _NOT_BELOW_CWD, err=True)
     elif runs_here:
@@ -152,7 +153,7 @@ def stored(session: CliSession, data: bytes) -> dict[str, Any]:
     if len(data) <= INLINE_LIMIT_BYTES:
         return {"inline": base64.b64encode(data).decode(), "size_bytes": len(data)}
     digest = hashlib.sha256(data).hexdigest()
-    session.put_blob(digest, data)
+    session.upload(lambda: session.run(blobs.put(digest, data)))
     return {"digest": digest, "size_bytes": len(data)}
 
 

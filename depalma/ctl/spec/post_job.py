@@ -3,26 +3,40 @@
 from __future__ import annotations
 
 import os
-from typing import Any
+from collections.abc import Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any
 
+from depalma.client.routes import submissions
 from depalma.ctl.render.text_format import clean
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.bash_functions import with_functions
 from depalma.ctl.spec.unknown_targets import warn_of_unknown_places
 
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import JobCreatedJson
+
 
 def post_job(session: CliSession, spec: dict[str, Any]) -> int:
     """Submits and returns the id."""
     warn_of_unknown_places(session, [spec])
-    return post_to(session, "/v1/jobs", with_functions(spec, os.environ))
+    answer, _ = session.post_with_uploads(submissions.submit, with_functions(spec, os.environ))
+    return accepted(session, answer)
 
 
-def post_to(session: CliSession, path: str, body: dict[str, Any]) -> int:
-    """Submits by any route, prints the leader's warning if no host can ever take the job, and returns the id."""
-    answer = session.post(path, body)
+def accepted(session: CliSession, answer: JobCreatedJson) -> int:
+    """Prints the leader's warning and note about a new job, makes later requests patient, and returns the job's id."""
     session.be_patient()
     if answer.get("warning"):
         session.warn(clean(answer["warning"]))
     if answer.get("note"):
         session.narrate(f"note: {clean(answer['note'])}")
-    return int(answer["id"])
+    return answer["id"]
+
+
+def post_tasks(session: CliSession, job: int, arguments: Sequence[str]) -> int:
+    """Adds a task for each argument to an open job, and returns the index of the first."""
+    from depalma.ctl.spec.job_options import payload_of  # `attach` imports this module, and needs no options.
+
+    body = {"arguments": payload_of(session, arguments), "count": len(arguments)}
+    return session.post_with_uploads(partial(submissions.add_tasks, job), body)

@@ -4,22 +4,27 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Mapping, Sequence
-from typing import Any, NamedTuple
+from collections.abc import Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 import msgspec
 
 from depalma.client.job_fields import as_changes
 from depalma.client.project.request import paths_from_top
+from depalma.client.routes import job_reports, jobs, submissions
 from depalma.ctl import ids
 from depalma.ctl.render.text_format import clean
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.command_words import Command, job_spec
-from depalma.ctl.spec.post_job import post_to
+from depalma.ctl.spec.post_job import accepted
 from depalma.ctl.spec.project_options import EARLIER_IMAGE
 from depalma.ctl.spec.unknown_targets import warn_of_unknown_places
 from depalma.model.images import Image
+
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import JobViewJson
 
 LIKE = click.option(
     "--like", metavar="JOB[.TASK]", help="Submit this job or task again. Other options, or a command, change the copy."
@@ -30,7 +35,7 @@ _NAME_IN_BRACES = re.compile(r"(?<!\$)\{[^\W\d][\w./-]*\}")
 class Earlier(NamedTuple):
     """What `--like` names."""
 
-    job: dict[str, Any]  #: its view
+    job: JobViewJson
     task: int | None
 
     @property
@@ -60,10 +65,10 @@ class Earlier(NamedTuple):
 
     def _first_argument(self, session: CliSession) -> str:
         task = next(ids.tasks(session, self.job["id"], self.task, page_size=1))
-        return str(session.get(f"/v1/tasks/{task['id']}/argument")["argument"])
+        return session.run(job_reports.argument(task["id"]))["argument"]
 
 
-def _check_no_literal_heading(job: Mapping[str, Any], argument: str) -> None:
+def _check_no_literal_heading(job: JobViewJson, argument: str) -> None:
     """Only `--literal-braces` leaves `{lr}` in the command of a map with such a column, and a copy would replace it."""
     from depalma.model.map_template import with_positions
     from depalma.model.task_parameters import headings_in
@@ -91,7 +96,7 @@ def find_earlier(session: CliSession, like: str) -> Earlier:
     """Reads the value of `--like`. Errors: click.BadParameter, Rejected."""
     job, task = ids.TARGET.with_ids(session, ids.TARGET.convert(like, None, None))
     ids.warn_of_other_index(session, int(job), task)
-    return Earlier(session.get(f"/v1/jobs/{job}"), task)
+    return Earlier(session.run(jobs.job(job)), task)
 
 
 def post_copy(session: CliSession, earlier: Earlier, changes: dict[str, Any], command: Command | None) -> int:
@@ -100,7 +105,8 @@ def post_copy(session: CliSession, earlier: Earlier, changes: dict[str, Any], co
 
     warn_of_unknown_places(session, [changes])
     job = earlier.job["id"]
-    copy = post_to(session, f"/v1/jobs/{job}/like", earlier.request(session, changes, command))
+    body = earlier.request(session, changes, command)
+    copy = accepted(session, session.post_with_uploads(partial(submissions.submit_like, job), body))
     if "project" not in changes:
         for note in session.run(notes_on_edits([job], earlier.task)):
             session.warn(clean(note))
@@ -122,7 +128,7 @@ def _line_of_map(command: Command) -> str:
     )
 
 
-def changes_of(ctx: click.Context, job: Mapping[str, Any], command: Command | None, *, upload: bool) -> dict[str, Any]:
+def changes_of(ctx: click.Context, job: JobViewJson, command: Command | None, *, upload: bool) -> dict[str, Any]:
     """Returns the fields of the specification that the options, and a new command, change. Errors: click.UsageError."""
     options = ctx.params
     if "asked" not in job:
@@ -132,7 +138,7 @@ def changes_of(ctx: click.Context, job: Mapping[str, Any], command: Command | No
     if image and options["image"] is None:
         if project and options["python"] and not (options["project"] or options["no_project"]):
             raise click.UsageError(f"to change the Python of job {job['id']}, give --project too", ctx)
-        options[EARLIER_IMAGE] = msgspec.convert(image | {"platforms": ()}, Image)
+        options[EARLIER_IMAGE] = msgspec.convert({**image, "platforms": ()}, Image)
     elif project and (options["packages"] or options["python"]) and not (options["project"] or options["no_project"]):
         raise click.UsageError(f"to change the packages or the Python of job {job['id']}, give --project too", ctx)
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from depalma.client.routes import hosts as host_routes
+from depalma.client.routes import submissions
 from depalma.ctl.render.text_format import clean, listed
 from depalma.ctl.session import CliSession
 from depalma.model.mail import MAIL_TYPE
@@ -20,7 +22,7 @@ def warn_of_unknown_places(session: CliSession, specs: Sequence[Mapping[str, Any
         for kind, field in (("group", "group"), ("host", "on_host"))
         if spec.get(field)
     }
-    hosts = session.get("/v1/hosts")["hosts"] if wanted else []
+    hosts = session.run(host_routes.hosts()) if wanted else []
     known = {"host": {host["name"] for host in hosts}, "group": {group for host in hosts for group in host["groups"]}}
     for kind, name in sorted(wanted):
         if name not in known[kind]:
@@ -38,8 +40,8 @@ def warn_of_unknown_places(session: CliSession, specs: Sequence[Mapping[str, Any
 
 def _warn_if_no_mail(session: CliSession) -> None:
     """Says so if the cluster sends no mail."""
-    answer = session.ask("/v1/mail", raw=True)
-    if answer.status != 200 or not answer.json()["enabled"]:
+    status = session.run(submissions.mail_status())
+    if status is None or not status["enabled"]:
         session.warn("no mail will be sent: an administrator has to set `smtp` in the cluster file")
-    elif answer.json()["failing"]:
+    elif status["failing"]:
         session.warn("the mail server takes no mail at present; it is kept and sent later")

@@ -23,6 +23,7 @@ from msgspec.structs import asdict, replace
 
 from depalma import Client
 from depalma.client import specs
+from depalma.client.job_fields import OptionError, fields_of
 from depalma.client.options import FunctionOptions, JobOptions
 from depalma.ctl.main import cli
 from depalma.errors import Rejected
@@ -275,6 +276,26 @@ def test_an_inner_parallel_needs_nothing_of_the_callers_machine(
     inner = specs.function_job("m:f", [], options=pickle.loads(sent)._options)
     assert inner == expected
     assert (inner.project_options, inner.inputs, inner.spec.outputs) == ({}, None, ())
+
+
+def test_the_error_of_an_option_names_it_as_data_also_after_pickling() -> None:
+    with pytest.raises(OptionError, match=r"^alternatives\.0\.memory: 'much' given") as raised:
+        fields_of({"alternatives": [{"memory": "much"}]})
+    error = pickle.loads(pickle.dumps(raised.value))
+    assert (error.keyword, str(error)) == ("alternatives", f"alternatives.0.memory: {error.problem}")
+
+
+@pytest.mark.parametrize("name", ["cpus", "scratch", "cwd", "inputs", "outputs", "checkpoint"])
+async def test_a_job_of_a_graph_runs_where_a_single_job_would(lab: Lab, name: str) -> None:
+    def submit() -> None:
+        option, sample = OPTIONS[name], sample_of(OPTIONS[name])
+        Path("step").touch()
+        Path("graph.yaml").write_text(json.dumps({"jobs": {"step": {"command": ["./step"], name: sample.value}}}))
+        single = lab.newest(lab.ctl("submit", flag_of(option), sample.typed, "--", "./step"))
+        assert (SUBMIT_DIR_ID in single.env) == (name == "cpus")
+        assert lab.newest(lab.ctl("submit", "-f", "graph.yaml")).env == single.env
+
+    await asyncio.to_thread(submit)
 
 
 @pytest.mark.parametrize("option", ["--cwd=/data", "--in-scratch", "--output=a.png", "--cpus=2"])
