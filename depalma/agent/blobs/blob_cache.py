@@ -32,9 +32,9 @@ from depalma.model.manifests import Manifest
 
 #: Plain blobs are limited by their number, because they are too small to ever reach the budget.
 MOST_CACHED = 1_000
-#: The only copy of a result may exceed the budget for this long, or it would be gone before anybody could fetch it.
+#: A fresh result, which may be the only copy, can exceed the budget for this long, so that it can be fetched.
 _FRESH_S = 60.0
-#: So much of the disk, but at most a twentieth, is left to the owner unless running tasks need it.
+#: The disk space that is left free for the machine's owner unless running tasks need it; at most 5% of the disk.
 _OWNERS_BYTES = 5 * 1024**3
 
 
@@ -97,11 +97,12 @@ class BlobCache:
         self._note_unknown_files()
 
     def _note_unknown_files(self) -> None:
+        """Indexes the blob files that are in the cache directory but have no entry yet."""
         for digest in filter(is_digest, set(os.listdir(self.directory)) - self._entries.keys()):
             self.note_file(digest)
 
     def note_file(self, digest: str) -> None:
-        """Takes note that a blob's file has appeared or disappeared."""
+        """Updates the index, and the changes to report to the leader, after a blob's file has come or gone."""
         if digest in self._entries:
             self._total_bytes -= self._entries.pop(digest).size_bytes
         with contextlib.suppress(OSError):
@@ -135,7 +136,7 @@ class BlobCache:
 
     @contextlib.contextmanager
     def pinned(self, digest: str) -> Iterator[None]:
-        """Protects a blob from being removed."""
+        """Protects a blob from eviction and from `drop` while the block runs. Pins can be nested."""
         self._pinned[digest] += 1
         try:
             yield
@@ -143,7 +144,11 @@ class BlobCache:
             self._pinned -= Counter([digest])
 
     def changes(self, *, everything: bool = False) -> dict[str, Holding | None]:
-        """Returns what the leader has to be told since the last call."""
+        """Returns the blobs whose state has changed since the last call, for a report to the leader.
+
+        None stands for a blob that is gone. A blob of which only the unpacked directory is left is not readable. With
+        `everything`, unchanged blobs are listed too, as a new connection needs.
+        """
         derived = {each.digest: each.size_bytes for each in self._derived() if is_chunked(each.digest)}
         digests = (
             {*self._entries, *derived} if everything else self._changed | (derived.keys() ^ self._reported_derived)
@@ -221,7 +226,7 @@ class BlobCache:
         self._changed.add(digest)
 
     def release(self, digest: str) -> None:
-        """Makes a durable copy an ordinary part of the cache."""
+        """Makes a durable copy an ordinary cached blob, which can be evicted."""
         if digest in self.durable:
             self.durable.remove(digest)
             self._changed.add(digest)
@@ -240,8 +245,12 @@ class BlobCache:
                 derived.remove()
 
     def evict(self, is_short: Callable[[], bool] = bool, room_bytes: int = 0) -> None:
-        """Evicts until the budget is met and the disk has `room_bytes` to spare, and for as long as it `is_short`."""
-        if is_short():  # users' output is deleted next, so no file of the cache may be overlooked
+        """Evicts until the budget is met, the disk has `room_bytes` to spare, and `is_short()` is False.
+
+        What is cheapest to get again goes first, and among equals the least recently used. Durable copies stay.
+        Checkpoints that a restore may need go last, and only if the disk itself lacks room.
+        """
+        if is_short():  # Users' output is deleted next, so no file of the cache may be overlooked.
             with contextlib.suppress(OSError):
                 self._note_unknown_files()
         self._limit_plain_blobs()
@@ -274,6 +283,7 @@ class BlobCache:
                     self._remove(digest, keeps_notes=True)
 
     def _limit_plain_blobs(self) -> None:
+        """Evicts the least recently used plain blobs beyond `MOST_CACHED`. Needed checkpoints do not count."""
         if len(self._entries) - len(self.chunked.sizes) > MOST_CACHED:
             counted = self._entries.keys() - self.chunked.sizes - self.notes.newest()
             counted -= self.needed_checkpoints()
@@ -284,6 +294,7 @@ class BlobCache:
                 excess -= self._remove(digest)
 
     def _remove(self, digest: str, *, keeps_notes: bool = False) -> bool:
+        """Deletes a blob unless it is in use, and returns whether it did. `keeps_notes`: its commit notes stay."""
         if digest in self._pinned or self._in_use(digest):
             return False
         if keeps_notes:

@@ -60,7 +60,10 @@ class BlobLink:
         self._welcomed = asyncio.Event()
 
     def welcomed(self, leader_url: str, incarnation: str, feature_level: int) -> None:
-        """Connects anew: whatever has broken the main connection may have broken this one without a sign."""
+        """Makes `run` reconnect, after a leader has accepted the agent's main connection.
+
+        Whatever broke the main connection may have broken the connection for blobs too, without any error.
+        """
         self._blobs.cluster_takes_chunks = feature_level >= Capability.CHUNKED_BLOBS
         self._masters_catch_up = feature_level >= Capability.MASTERS_CATCH_UP
         if self._blobs.cluster_takes_chunks:
@@ -99,7 +102,10 @@ class BlobLink:
             log.warning("the agent stops although the masters may still lack some of the data that it keeps")
 
     async def _is_handed_over(self) -> bool:
-        """Errors: TimeoutError if there is no leader."""
+        """Asks the leader whether the masters have all they need from this host.
+
+        Errors: TimeoutError without a leader.
+        """
         await asyncio.wait_for(self._blobs.is_linked.wait(), _ELECTION_S)
         try:
             answer = await self._blobs.ask_leader("blobs/hand-over", None)
@@ -110,6 +116,7 @@ class BlobLink:
         return self._blobs.is_linked.is_set() and not msgspec.json.decode(answer, type=protocol.UploadState).pending
 
     async def _tend_cache(self) -> None:
+        """Periodically removes stale partial transfers, evicts, and checks the durable copies for damage."""
         scrub_at = time.monotonic() + _SCRUB_S
         while True:
             await asyncio.sleep(_REPORT_S)
@@ -140,6 +147,7 @@ class BlobLink:
             pause_s = min(2 * pause_s, _LONGEST_PAUSE_S)
 
     async def _serve(self, socket: aiohttp.ClientWebSocketResponse) -> None:
+        """Reports all blobs on a new connection, and then carries out the leader's orders until it closes."""
         tasks = SharedTasks()
         try:
             await self._report(socket, everything=True)
@@ -152,7 +160,7 @@ class BlobLink:
         finally:
             self._blobs.is_linked.clear()
             await tasks.close()
-            with contextlib.suppress(TimeoutError):  # a frozen leader does not confirm it
+            with contextlib.suppress(TimeoutError):  # A frozen leader never completes the closing handshake.
                 await asyncio.wait_for(socket.close(), 0.1)
 
     async def _report_changes(self, socket: aiohttp.ClientWebSocketResponse) -> None:
@@ -172,6 +180,7 @@ class BlobLink:
         await socket.send_bytes(msgspec.msgpack.encode(holdings))
 
     async def _answer(self, socket: aiohttp.ClientWebSocketResponse, call: protocol.Call) -> None:
+        """Carries out one order of the leader, and sends the reply or the error under the call's number."""
         try:
             reply = await self._carry_out(call.order, socket)
         except (UnknownBlob, BadBlob) as error:
@@ -182,7 +191,10 @@ class BlobLink:
         await socket.send_bytes(msgspec.msgpack.encode(msgspec.structs.replace(reply, number=call.number)))
 
     async def _carry_out(self, order: protocol.Order, socket: aiohttp.ClientWebSocketResponse) -> Reply:
-        """`Drop` and `Release` take effect without a pause, and so before any later `Keep`."""
+        """Carries out an order of the leader about this host's blobs, and returns the reply.
+
+        Orders run concurrently. `Drop` and `Release` never await, so they take effect before any later `Keep`.
+        """
         files = self._cache.chunked
         match order:
             case protocol.Listen():
@@ -230,6 +242,7 @@ class BlobLink:
         return Reply()
 
     async def _keep(self, digest: str, size_bytes: int) -> None:
+        """Makes this host hold a durable copy of a blob, which it first completes or fetches if necessary."""
         self._cache.check_budget(digest, size_bytes)
         with self._cache.pinned(digest):
             if self._cache.chunked.has_all_chunks(digest):

@@ -89,7 +89,7 @@ class BlobTransfer:
         self.offer = self._plain.offer
 
     async def close(self) -> None:
-        """Ends all transfers."""
+        """Cancels all transfers, and stops serving other hosts."""
         await self._tasks.close()
         await self._files.close()
         await self.peers.close()
@@ -142,6 +142,10 @@ class BlobTransfer:
                 await self._keep_trying(digest, for_s, reuse)
 
     async def _keep_trying(self, digest: str, for_s: float, reuse: Reuse | None) -> None:
+        """Retries the fetch of a chunked blob with back-off, until `for_s` seconds pass without progress.
+
+        A new chunk counts as progress, and so does a newly failed holder, since the next try goes to another one.
+        """
         failed = {host for host, until_s in self._avoid_until.items() if until_s > time.monotonic()}
         deadline_s, pause_s, missing = time.monotonic() + for_s, _FIRST_PAUSE_S, self._files.missing_count(digest)
         while True:
@@ -164,7 +168,10 @@ class BlobTransfer:
             pause_s = min(_LONGEST_PAUSE_S, pause_s * 1.5)
 
     async def _fetch_once(self, digest: str, reuse: Reuse | None, failed: set[str]) -> str:
-        """Fetches from where the leader says, and adds to `failed` the holders that fail. Returns their problems."""
+        """Tries once to fetch a blob from the holders that the leader names, and returns their errors as text.
+
+        The leader is asked to avoid the holders in `failed`, and those that fail in this try are added to that set.
+        """
         if not self.is_linked.is_set():
             with contextlib.suppress(TimeoutError):  # without the link, the leader cannot name other hosts
                 await asyncio.wait_for(self.is_linked.wait(), _LONGEST_PAUSE_S)
@@ -202,7 +209,10 @@ class BlobTransfer:
     # ------------------------------------------------------------ storing
 
     async def add(self, file: Path, durable: bool = True) -> Payload:
-        """Moves a finished file into the cache and, if `durable`, uploads it. Errors: as `upload`; OSError."""
+        """Moves a finished file into the cache, and uploads it unless it is chunked and need not be `durable`.
+
+        Errors: as `upload`; OSError.
+        """
         payload = await self.adopt(file, durable)
         if durable or not is_chunked(payload.digest):
             await self.upload(payload.digest)
@@ -253,6 +263,10 @@ class BlobTransfer:
         return problem
 
     async def _try_upload_chunked(self, digest: str, *, awaits_hosts: bool) -> str:
+        """Sends the leader a blob's manifest and missing chunks, and commits the upload.
+
+        Returns the problem if a retry may help, and an empty string after a success. Errors: as `upload`.
+        """
         if not self._is_admitted():
             return NOT_ADMITTED
         leader = self._blobs_at(f"{self._leader()}/v1/blobs")
@@ -274,6 +288,7 @@ class BlobTransfer:
         return ""
 
     async def _send_chunks(self, leader: HttpBlobs, manifest: Manifest, missing: list[int]) -> None:
+        """Uploads the missing chunks in parallel requests, whose senders share one iterator of batches."""
         batches = manifest.batches(missing)
 
         async def send_batches() -> None:
@@ -286,6 +301,7 @@ class BlobTransfer:
 
 
 async def _until_done(leader: HttpBlobs, method: str, path: str, body: bytes) -> list[int]:
+    """Repeats a request while the leader answers `pending`. Returns the numbers of the chunks that it lacks."""
     while True:
         state = msgspec.json.decode(await leader.request(method, path, data=io.BytesIO(body)), type=UploadState)
         if not state.pending:
@@ -293,7 +309,10 @@ async def _until_done(leader: HttpBlobs, method: str, path: str, body: bytes) ->
 
 
 def _manifest_of_file(path: Path, *, by_content: bool) -> Manifest:
-    """Cutting by content doubles the work, and pays only for what is uploaded."""
+    """Cuts a file into chunks, at boundaries chosen `by_content` or at fixed ones, and returns the manifest.
+
+    Content-defined chunking doubles the work, and pays only for blobs that are uploaded.
+    """
     with path.open("rb") as file:
         if by_content:
             return manifest_of(file)

@@ -47,7 +47,10 @@ class ChainFetch:
         self._source_has_sent = asyncio.Semaphore(0)  #: counts batches since the race began
 
     async def run(self, begin: Callable[[Manifest], Awaitable[list[int]]]) -> None:
-        """Returns when the blob is complete or all holders have failed. `begin` and errors: as `pulling.pull`."""
+        """Fetches the missing chunks until the blob is complete or all holders have failed.
+
+        `begin` prepares the file and returns the numbers of the missing chunks. Errors: as `pulling.pull`.
+        """
         manifest = await first_manifest(self._digest, self._holders, self.errors)
         if manifest is None:
             return
@@ -67,7 +70,10 @@ class ChainFetch:
         await self._files.finish(self._digest)
 
     async def _read_all(self, source: str) -> None:
-        """Reads in ascending order, as the source itself does, until nothing is missing or it fails."""
+        """Reads the missing batches from a holder until none is left, or records the holder's error.
+
+        The order is ascending because the holder may still be fetching the blob itself, in that order.
+        """
         batches = filter(self._missing.__contains__, list(self._missing))
 
         async def read_batches() -> None:
@@ -86,6 +92,7 @@ class ChainFetch:
             await _cancel(readers)
 
     async def _read(self, name: str, batch: int) -> None:
+        """Copies one batch from the holder `name` into the blob, unless another holder has delivered it already."""
         if numbers := self._missing.get(batch):
             data = await self._holders[name].read(self._digest, numbers)
             await self._files.write(self._digest, numbers, data)
@@ -94,7 +101,7 @@ class ChainFetch:
             self.senders.add(name)
 
     async def _faster_one(self, spares: list[str]) -> str:
-        """Returns only when a spare has won a race."""
+        """Races each spare holder against the current source now and then, and returns the first that is faster."""
         raced_s = 0.0
         while True:
             await asyncio.sleep(max(_SHORTEST_PAUSE_S, min(_LONGEST_PAUSE_S, _PAUSE_FACTOR * raced_s)))
@@ -105,11 +112,13 @@ class ChainFetch:
             raced_s = time.monotonic() - began_s
 
     async def _run_of_source(self) -> None:
+        """Runs the source's side of a race: returns when it has sent `_SOURCE_BATCHES` more batches."""
         self._source_has_sent = asyncio.Semaphore(0)
         for _ in range(_SOURCE_BATCHES):
             await self._source_has_sent.acquire()
 
     async def _run_of_spare(self, spare: str) -> bool:
+        """Runs a spare holder's side of a race: reads the next missing batches, and returns whether that worked."""
         try:
             # From the back: little is then sent twice, and nothing at all by a spare that is not well ahead.
             for batch in reversed(list(islice(self._missing, _SPARE_BATCHES))):

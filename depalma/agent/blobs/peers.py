@@ -58,7 +58,7 @@ class Peers:
         self._starting = asyncio.Lock()
 
     async def listen(self, host: str, address: str) -> Peer:
-        """Listens on a free port of this address, and returns how others get there. Errors: OSError."""
+        """Serves blobs on a free port of `address`, and returns the URL and certificate for peers. Errors: OSError."""
         async with self._starting:
             if self._server_context is None:
                 # OpenSSL finds a trusted certificate by its name, so no two may have the same.
@@ -72,7 +72,7 @@ class Peers:
         return Peer(host, str(self._url), self._certificate.decode())
 
     async def close(self) -> None:
-        """Ends all connections."""
+        """Stops the blob server, and closes the connections to other hosts."""
         await self._stop_listening()
         if self._http is not None:
             await self._http.close()
@@ -106,6 +106,7 @@ class Peers:
         await self._serving.aclose()
 
     def _context(self, context: ssl.SSLContext) -> ssl.SSLContext:
+        """Configures a TLS context to present this agent's certificate, and to require one of the other side."""
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         context.check_hostname = False
         context.verify_mode = ssl.CERT_REQUIRED
@@ -125,6 +126,7 @@ class Peers:
         self._allowed_until[encoded, digest] = now_s + ALLOWED_S
 
     async def _serve(self, request: web.BaseRequest) -> web.StreamResponse:
+        """Answers a request for a manifest or for chunks, or stores chunks, if the leader has authorised it."""
         from aiohttp import web
 
         from depalma.blob_files.sending import send_bytes
@@ -175,7 +177,7 @@ class Peers:
         recycle(data)
 
     def blobs_of(self, peer: Peer) -> HttpBlobs:
-        """Returns the blobs of another host. Errors: OSError."""
+        """Returns an HTTP client for the blobs of another host, which trusts only its certificate. Errors: OSError."""
         if self._http is None:  # not the agent's own session, whose headers hold its token
             self._http = aiohttp.ClientSession(auto_decompress=False)
         return HttpBlobs(self._http, peer.url, self._client_context(peer.certificate))

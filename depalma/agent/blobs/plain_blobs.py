@@ -29,7 +29,8 @@ _OFFER_S = 5.0
 _REMEMBERED = 10_000
 #: When all masters have denied having a blob so many times, which takes two seconds, waiting longer does not help.
 _DENIALS = 8
-#: Masters that have started without their disks would take an upload, while its report goes to the real ones later.
+#: Why an agent uploads nothing before a leader accepts it: masters that have started without their disks would take the
+#: blob, while the report that names the blob goes to the real masters later.
 NOT_ADMITTED = "no leader has accepted this agent"
 
 
@@ -57,7 +58,7 @@ class PlainBlobs:
         self._masters = masters
         #: how each transfer ends: with an error, with the blob (True), or by its cancellation (False)
         self._fetching: dict[Path, asyncio.Future[BlobUnavailable | bool]] = {}
-        self._doubted: dict[tuple[str, str], None] = {}  #: (master, digest) that had another SHA-256
+        self._doubted: dict[tuple[str, str], None] = {}  #: (master, digest) of downloads that had a wrong SHA-256
 
     async def fetch(self, digest: str, target: Path, for_s: float) -> None:
         """Fetches a blob to `target` and verifies it. Errors: BlobUnavailable after `for_s` seconds."""
@@ -82,6 +83,7 @@ class PlainBlobs:
             mine.set_result(outcome)
 
     async def _fetch(self, digest: str, target: Path, for_s: float) -> None:
+        """Tries all masters in turn, with back-off, until one has sent the blob. Errors: BlobUnavailable."""
         denials: Counter[str] = Counter()
         end = asyncio.get_running_loop().time() + for_s
         pause_s, problem = _FIRST_PAUSE_S, "no master is known"
@@ -99,7 +101,7 @@ class PlainBlobs:
                     denials[url] += isinstance(error, _NotFound)
                     problem = f"{url}: {error or type(error).__name__}"
             connect_s = min(_SLOW_CONNECT_S, connect_s + 1)
-            if (have_bytes := _fetched_bytes(target)) > most_bytes:  # it may take longer as long as it gets on
+            if (have_bytes := _fetched_bytes(target)) > most_bytes:  # Progress extends the deadline.
                 most_bytes = have_bytes
                 end = asyncio.get_running_loop().time() + for_s
             if asyncio.get_running_loop().time() + pause_s > end or min(denials.values(), default=0) >= _DENIALS:
@@ -108,6 +110,7 @@ class PlainBlobs:
             pause_s = min(_LONGEST_PAUSE_S, pause_s * 1.5)
 
     async def _fetch_from(self, url: str, digest: str, target: Path, connect_s: float) -> None:
+        """Downloads a blob from one master, resuming a partial file, and renames it to `target` once verified."""
         part = _part_of(target)
         timeout = aiohttp.ClientTimeout(total=None, sock_connect=connect_s, sock_read=_STALL_S)
         seen, have_bytes = await asyncio.to_thread(_begun, part)
@@ -139,10 +142,9 @@ class PlainBlobs:
             del self._doubted[next(iter(self._doubted))]
 
     async def offer(self, data: bytes, digest: str, for_s: float) -> str:
-        """Uploads bytes to a majority of masters. Returns the problem, after trying for so long; empty when they have
-        them.
+        """Uploads bytes to a majority of masters, with retries for `for_s` seconds.
 
-        Every master is asked at least once.
+        Returns the last problem, or an empty string after a success. Every master is asked at least once.
         """
         end = asyncio.get_running_loop().time() + for_s
         timeout = aiohttp.ClientTimeout(total=_OFFER_S, sock_connect=1)

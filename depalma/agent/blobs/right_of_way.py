@@ -1,4 +1,4 @@
-"""Holds back what a host sends to masters that catch up, while it sends anything that somebody waits for."""
+"""Delays background transfers to masters that catch up, while this host sends blobs that somebody waits for."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _LONGEST_WAIT_S = 3.0
 
 
 class RightOfWay:
-    """The traffic that leaves one host."""
+    """Gives urgent outgoing batches (`taken`) priority over those of background transfers (`give`)."""
 
     def __init__(self) -> None:
         self._sending = 0
@@ -32,7 +32,7 @@ class RightOfWay:
             self._last_sent_s = time.monotonic()
 
     async def give(self) -> None:
-        """Returns when a batch of the background may be sent."""
+        """Delays a background batch until no urgent transfer is going on, but for `_LONGEST_WAIT_S` at most."""
         for _ in range(round(_LONGEST_WAIT_S / _GAP_S)):
             if not self._sending and time.monotonic() - self._last_sent_s >= _GAP_S:
                 return

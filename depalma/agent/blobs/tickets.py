@@ -37,11 +37,11 @@ class Tickets:
         ticket.until_s, ticket.gives_way = now_s + TICKET_S, order.gives_way
 
     def gives_way(self, secret: str) -> bool:
-        """Returns whether the reads with a ticket wait for all others."""
+        """Returns whether a ticket is for background reads, which yield to all other transfers."""
         return secret in self._tickets and self._tickets[secret].gives_way
 
     def allows(self, secret: str, digest: str, *, writing: bool) -> bool:
-        """Returns whether a request may begin now."""
+        """Returns whether a ticket is unexpired, and was issued for this blob and this direction."""
         ticket = self._tickets.get(secret)
         if ticket is None or ticket.until_s < time.monotonic():
             return False

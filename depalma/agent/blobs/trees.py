@@ -1,5 +1,10 @@
 """The stored directories that are unpacked on this host: data sets, and the sources of projects.
 
+Many tasks read the same large directory, and a new version often differs in few files. So a tree is unpacked once into
+ordinary files, with hard links to its last version, and tasks get a symbolic link to a data set. FUSE or a bind mount
+for each task would need privileges that agents lack (docs/adr/0044). The price is that a task without a sandbox can
+change the shared files, so they are checked before they are used again.
+
 ```
 trees/USER/DIGEST/           read-only unless it is a snapshot; USER is `-` for jobs of the shared token
 trees/USER/DIGEST.index      the chunks that are in no large file, so that a new version needs only its changes
@@ -78,7 +83,11 @@ class _DamagedBlob(OSError):
 
 
 class HostTrees:
-    """Unpacks each tree once. `attempts_with` and `on_removed` take a digest and a user."""
+    """Unpacks each tree once, and shares it between attempts.
+
+    `attempts_with(digest, user)` returns the attempts on this host that need a tree. `on_removed(digest, user)` is
+    called when a tree has been evicted.
+    """
 
     def __init__(
         self,
@@ -109,7 +118,7 @@ class HostTrees:
         blobs.count_in_budget(self._in_budget)
 
     async def have(self, digest: str, user: str, name: str = "", reader: AttemptRef | None = None) -> Path:
-        """Returns the directory of a tree, built with the help of the last one of this `name`.
+        """Returns the directory of a tree. Unpacking reuses the files of the last tree of this `name`.
 
         The directory is not replaced while the attempt `reader` is on this host. Without a reader, its name is always
         the digest. Errors: ArchiveError if the blob is no tree; BlobUnavailable, OSError.
@@ -124,6 +133,10 @@ class HostTrees:
         return directory
 
     async def _provide(self, usual: Path, name: str, *, may_move: bool) -> Path:
+        """Returns a sound directory of the tree whose normal path is `usual`, and unpacks the tree if there is none.
+
+        With `may_move`, a damaged directory that attempts still read stays, and the new one gets a suffix.
+        """
         held = self._held.get(usual)
         if held is not None and (may_move or held.directory == usual):
             held.used_at = time.time()
@@ -135,7 +148,8 @@ class HostTrees:
         try:
             await self._build(directory, name)
         except _DamagedBlob:
-            await self._blobs.cache.chunked.is_sound(usual.name, read_again=True)  # then it is fetched again
+            # This drops the blob, to be fetched again.
+            await self._blobs.cache.chunked.is_sound(usual.name, read_again=True)
             await self._build(directory, name)
         versions = [each for each in self._versions_of(name) if each.directory.parent == directory.parent]
         for old in versions[:-_VERSIONS_KEPT]:
@@ -143,7 +157,12 @@ class HostTrees:
         return directory
 
     async def _is_sound(self, held: _Held) -> bool:
-        """Permissions keep neither root nor a task without a sandbox from writing, and a power failure spoils files."""
+        """Returns whether an unpacked tree still has its original files, as far as is known.
+
+        Read-only permissions stop neither root nor a task without a sandbox, so sizes and times are compared. After a
+        reboot the contents are read too, since they were never synced. A check that takes long goes on in the
+        background, and the tree counts as sound meanwhile.
+        """
         if not held.record.has_attributes and await asyncio.to_thread(_lacks_attributes, held):
             return False
         if held.record.boot != boot_id():
@@ -156,6 +175,10 @@ class HostTrees:
         return not held.check.done() or held.check.result()
 
     async def _build(self, directory: Path, name: str) -> None:
+        """Fetches a tree, unpacks it under a temporary name, and renames it to `directory`.
+
+        Chunks and files are reused from another copy of the same tree, or else from the last version of `name`.
+        """
         usual = _usual_path(directory)
         digest = usual.name
         similar = [held for path, held in self._held.items() if path.name == digest] or self._versions_of(name)
@@ -195,6 +218,7 @@ class HostTrees:
         ]
 
     def _remove(self, held: _Held) -> bool:
+        """Evicts a tree unless it is being prepared or an attempt needs it. Returns whether it did."""
         usual = _usual_path(held.directory)
         digest, user = _digest_and_user(usual)
         if usual in self._tasks or self._attempts_with(digest, user):
@@ -211,6 +235,7 @@ class HostTrees:
         return self._readers[directory]
 
     def _retire(self, directory: Path) -> None:
+        """Deletes a tree's record and index, and leaves its files until no attempt reads them."""
         for suffix in _SUFFIXES:
             self._discard(Path(f"{directory}{suffix}"))
         self._retired.add(directory)
@@ -235,7 +260,7 @@ class HostTrees:
             self._discard(Path(f"{directory}{suffix}"))
 
     def _discard(self, path: Path) -> None:
-        """Frees a name at once, and its disk space in a thread."""
+        """Renames a path so that its name is free at once, and deletes it in a thread."""
         with contextlib.suppress(OSError):
             doomed = path.rename(path.with_name(f".old-{os.urandom(8).hex()}"))
             removal = asyncio.get_running_loop().run_in_executor(None, _delete, doomed)
@@ -294,12 +319,14 @@ class _EarlierTree:
                         yield member.entry
 
     def find_equal(self, entry: Entry) -> str | None:
+        """Returns the path of this tree's file that equals `entry`, if any. Calls must come in the order of names."""
         if self._current is None or self._current.name < entry.name:
             self._current = next((each for each in self._entries if each.name >= entry.name), None)
         return f"{self._held.directory}/{entry.path}" if self._current == entry else None
 
 
 def _unpack(blob: Path, manifest: Manifest, directory: Path, name: str, earlier: _EarlierTree | None) -> _Record:
+    """Unpacks a blob into `directory`, verifying each chunk, and writes the tree's manifest and record."""
     directory.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     unpacked = UnpackedTree(manifest, directory, Path(f"{directory}.index"), read_only=True)
     with blob.open("rb") as file:
@@ -313,6 +340,7 @@ def _unpack(blob: Path, manifest: Manifest, directory: Path, name: str, earlier:
                     raise _DamagedBlob(f"{blob} is damaged")
                 unpacked.write(chunk, data)
 
+        # The last chunk and the index describe the files, so they are needed before any file can be made.
         copy(range(len(manifest))[-1:])
         copy(unpacked.tree.index[:-1])
         copy(unpacked.make_files(earlier.find_equal) if earlier else unpacked.make_files())
@@ -327,7 +355,7 @@ def _unpack(blob: Path, manifest: Manifest, directory: Path, name: str, earlier:
 
 
 def _check_room(directory: Path, size_bytes: int) -> None:
-    """Fails early, since filling the disk at each try would harm other tasks and the owner. Errors: OSError."""
+    """Raises ENOSPC if an unpacked tree cannot fit. Filling the disk at each try would harm tasks and the owner."""
     free_bytes = shutil.disk_usage(directory).free
     if size_bytes > free_bytes:
         raise OSError(errno.ENOSPC, f"No space left to unpack {size_bytes:,} bytes: {free_bytes:,} are free")
@@ -339,7 +367,7 @@ def _opened(directory: Path) -> UnpackedTree:
 
 
 def _survey(directory: Path) -> tuple[int, int]:
-    """Returns a number that changes with anything below a directory, and the disk space of all that."""
+    """Returns a hash of the names, modes, sizes and times below a directory, and the disk space used there."""
     signature = disk_bytes = 0
     counted: set[int] = set()
     for found in walk(str(directory)):
@@ -369,7 +397,7 @@ def _lacks_attributes(held: _Held) -> bool:
 
 
 def _verify(held: _Held) -> bool:
-    """Reads all files of a tree, and notes if they are right."""
+    """Returns whether all files of a tree match its manifest, and if so records that for the current boot."""
     try:
         if not _is_untouched(held) or not _opened(held.directory).is_complete():
             return False
@@ -382,6 +410,7 @@ def _verify(held: _Held) -> bool:
 
 
 def _found_in(root: Path) -> Iterator[_Held]:
+    """Yields the trees that an earlier agent has unpacked completely, which are those with a readable record."""
     for file in root.glob("*/[0-9a-f]*.json"):
         with contextlib.suppress(OSError, msgspec.MsgspecError, UnicodeDecodeError):
             yield _Held(

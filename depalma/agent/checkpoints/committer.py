@@ -1,7 +1,13 @@
 """Commits checkpoints: when a task asks, when it has exited, and at the intervals of its job.
 
-A commit packs the directory, makes the archive durable in the store, and has the leader put its digest into the
-log. Nothing of this is kept across a restart of the agent: a task repeats its request, and the state ignores repeats.
+A checkpoint replaces the state from which a task resumes, so half-written files must not be committed, yet the agent
+cannot know a program's format. A request of the task, or its checkpoint exit code, vouches for the files. Nothing
+vouches for a commit at an interval. It waits until the files have been unchanged for a while and none is open for
+writing, and is refused if a program has crashed while writing them (crash_watch.py). The agent does this work, and not
+a wrapper inside the task, so that an evicted task frees its GPU before the upload (docs/adr/0041).
+
+A commit packs the directory, makes the archive durable in the store, and has the leader put its digest into the log.
+Nothing of this is kept across a restart of the agent: a task repeats its request, and the state ignores repeats.
 """
 
 from __future__ import annotations
@@ -133,6 +139,7 @@ class Committer(AttemptListener):
     async def _check_no_crash(
         self, attempt: LocalAttempt, directory: CheckpointDirectory, *, has_succeeded: bool
     ) -> None:
+        """Raises CheckpointFailed if a program that crashed inside the script may have damaged the last state."""
         if not has_succeeded:
             self._crashes.check(attempt.ref)
         elif self._crashes.has_suspects(attempt.ref):
@@ -148,7 +155,11 @@ class Committer(AttemptListener):
             self._warn_of_unkept_files(attempt)
 
     async def _watch_other_rank(self, attempt: LocalAttempt) -> None:
-        """Warns soon after the first save, while little work is at stake. It reads no contents, which may be large."""
+        """Polls the checkpoint directory of a rank other than 0, and warns that files written there are not kept.
+
+        The warning comes soon after the first save, while little work is at stake. Contents may be large, so they are
+        not read.
+        """
         while self._runs(attempt) and _may_lose_files_unwarned(attempt):
             directory = self._live_directory(attempt)
             with contextlib.suppress(CheckpointFailed):  # `check_other_rank` deals with a directory that stays so.
@@ -178,11 +189,11 @@ class Committer(AttemptListener):
             return not isinstance(error.__cause__, FileNotFoundError)
 
     def stored_archives(self) -> set[str]:
-        """Returns the last archives of each attempt, among them all that wait for the rest of a gang."""
+        """Returns the digests of each attempt's latest commits, including all that wait for the rest of a gang."""
         return {checkpoint.digest for commits in self._commits.values() for checkpoint in commits.stored}
 
     def take_answer(self, answer: CheckpointAnswer) -> None:
-        """Takes the leader's answer to a commit."""
+        """Passes the leader's answer to the commit that waits for it in `_ask_leader`."""
         if answer.attempt in self._commits:
             self._commits[answer.attempt].answers.put_nowait(answer)
 
@@ -240,7 +251,7 @@ class Committer(AttemptListener):
                     await self._ask_leader(attempt, commits.stored[-1])
 
     async def _commit_if_quiet(self, attempt: LocalAttempt, quiet_s: float) -> bool:
-        """Watches the files for a moment, and commits them if they stay as they are. Returns whether it did."""
+        """Commits the checkpoint directory if its files stay unchanged for `quiet_s`. Returns whether it committed."""
         directory, executor = self._live_directory(attempt), self._core.executors.by_id[attempt.executor]
         began_s = executor.head_since_s  # This changes if the task is suspended and resumed meanwhile.
         before = await asyncio.to_thread(directory.listing)
@@ -285,7 +296,11 @@ class Committer(AttemptListener):
         expected: Listing | None = None,
         at_exit: bool = False,
     ) -> None:
-        """`expected`: the files before the quiet time of an unrequested commit. Errors: CheckpointFailed."""
+        """Packs a checkpoint directory, uploads the archive, and waits until the leader has recorded it.
+
+        `expected` is given for a commit at an interval: it lists the files from before the quiet time, and the commit
+        is refused if they have changed since. Errors: CheckpointFailed.
+        """
         commits = self._of(attempt)
         archive = self._runner.root / "blobs" / "out" / f"{name_of(attempt.ref)}.checkpoint"
         async with commits.one_at_a_time:
@@ -309,7 +324,7 @@ class Committer(AttemptListener):
                 self._runner.emit(WarnUser(attempt.ref, _LEFT_OUT, left_out_text("the checkpoint", left_out)))
                 blob = await self._blobs.adopt(archive)
                 await self._store_or_discard(attempt, Checkpoint(blob.digest, blob.size_bytes, taken_ns, at_exit))
-                self._blobs.spare(blob.digest)  # the task has the files themselves
+                self._blobs.spare(blob.digest)  # The task has the files, so the archive can be evicted early.
                 self._blobs.cache.evict()
             except (BlobUnavailable, OSError) as error:
                 raise CheckpointFailed(f"it cannot be stored: {error}") from error
@@ -322,6 +337,7 @@ class Committer(AttemptListener):
                 self._warn(attempt, "", topic)
 
     async def _store_or_discard(self, attempt: LocalAttempt, checkpoint: Checkpoint) -> None:
+        """Stores a checkpoint in the cluster, and drops its archive from the cache if that fails."""
         cache = self._blobs.cache
         try:
             with cache.pinned(checkpoint.digest):
@@ -332,7 +348,11 @@ class Committer(AttemptListener):
             raise
 
     async def _try_upload(self, attempt: LocalAttempt, checkpoint: Checkpoint) -> str:
-        """The last state of an attempt waits while the store is full. A running task goes on, and commits later."""
+        """Tries to upload a checkpoint's archive, and returns the problem, if any.
+
+        If the store is full, the commit at an attempt's exit waits for room, since no other will follow. That of a
+        running task fails with NoRoomYet: the task goes on, and commits later.
+        """
         while True:
             try:
                 return await self._blobs.try_upload(checkpoint.digest, awaits_hosts=not checkpoint.at_exit)
@@ -342,9 +362,14 @@ class Committer(AttemptListener):
                 text = f"the task has ended, and its last checkpoint waits for room: {error}"
                 self._runner.emit(WarnUser(attempt.ref, AWAITS_ROOM, text))
             await asyncio.sleep(_AGAIN_S)
+            # This raises if the attempt has left the host, which ends the wait.
             self._attempt(attempt.ref)
 
     async def _store(self, attempt: LocalAttempt, checkpoint: Checkpoint) -> None:
+        """Uploads a checkpoint and has the leader record it, with retries. Errors: CheckpointFailed.
+
+        Failures count against `_MOST_REFUSALS` only while the cluster has a leader, so an outage is waited out.
+        """
         refusals = 0
         while True:
             lease_before = self._core.leases.until_s
@@ -358,12 +383,14 @@ class Committer(AttemptListener):
                 if not answer.upload_again:
                     raise CheckpointFailed(problem)
             await asyncio.sleep(_AGAIN_S)
+            # This raises if the attempt has left the host, which ends the retries.
             self._attempt(attempt.ref)
             refusals += self._core.leases.until_s > lease_before  # only a leader with a majority renews the lease
             if refusals >= _MOST_REFUSALS:
                 raise CheckpointFailed(f"the masters do not take it: {problem}")
 
     async def _ask_leader(self, attempt: LocalAttempt, checkpoint: Checkpoint) -> CheckpointAnswer:
+        """Asks the leader to record an uploaded checkpoint, with retries until it answers or the attempt is gone."""
         answers = self._of(attempt).answers
         attempt.may_have_checkpoint = True
         while True:
@@ -379,7 +406,7 @@ class Committer(AttemptListener):
                     return answer
 
     def _attempt(self, ref: AttemptRef) -> LocalAttempt:
-        """Errors: CheckpointFailed, once the attempt is not on this host any more."""
+        """Returns the attempt. Errors: CheckpointFailed if it has left this host, or has no checkpoint directory."""
         attempt = self._core.attempts.get(ref)
         if attempt is None or not attempt.job.spec.checkpoint:
             raise CheckpointFailed("the task has ended, or its job has no checkpoint directory")
@@ -392,7 +419,11 @@ class Committer(AttemptListener):
         return _directory_in(self._runner.scratch_of(attempt), attempt)
 
     def _of(self, attempt: LocalAttempt) -> _Commits:
-        """Returns an attempt's commits. Of one that was taken over, a warning is all that is left of a crash."""
+        """Returns the record of an attempt's commits, which is created on first use.
+
+        If the attempt was taken over from an earlier agent, a warning is the only trace of a crashed save. It is turned
+        into a warning that is stored with the next commits.
+        """
         if attempt.ref not in self._commits and _CRASHED_SAVE in attempt.warnings:
             text = "the checkpoint may be half written: a program had failed before the agent of its host restarted"
             self._runner.emit(WarnUser(attempt.ref, DOUBTFUL_CHECKPOINT, text))
@@ -406,6 +437,7 @@ def _warnings_of(attempt: LocalAttempt) -> tuple[CommitWarning, ...]:
 
 
 def _may_lose_files_unwarned(attempt: LocalAttempt) -> bool:
+    """Returns whether an attempt is of a rank whose checkpoint files are not kept, and has no warning of that yet."""
     is_other_rank = bool(attempt.job.spec.checkpoint) and not attempt.keeps_checkpoints
     return is_other_rank and UNKEPT_CHECKPOINT not in attempt.warnings
 

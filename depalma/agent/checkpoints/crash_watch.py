@@ -52,18 +52,18 @@ class Program:
         # Times are the numbers of the watch's events, and 0 stands for none.
         self.first_change = self.last_change = 0  #: of the directory, while the program ran
         self.seen_at = self.ended_at = 0
-        #: How much more often it was seen beside a program in the foreground than without one.
+        #: The samples that saw it beside a foreground program, minus those that saw it without one.
         self.looks_beside_foreground = 0
         self.exit_code: int | None = None  #: negative for a signal
 
     @property
     def fatal_signal(self) -> int:
-        """The signal that has ended it or, by a launcher's exit code, its child; 0 for none."""
+        """The signal that killed the program or, by an exit code of 128 + n, a launcher's child; 0 for none."""
         code = self.exit_code or 0
         return -code if code < 0 else max(code - _SHELL_SIGNAL_BASE, 0)
 
     def has_failed(self) -> bool:
-        """Returns whether it has ended badly, and not because somebody wanted it to end."""
+        """Returns whether the program ended with an error, rather than by a deliberate stop such as `kill $!`."""
         code = self.exit_code
         if not code or (self.process.name, code) == ("timeout", _TIMEOUT_HAS_EXPIRED):
             return False
@@ -71,25 +71,28 @@ class Program:
         return not (number in _STOP_SIGNALS or (number == signal.SIGKILL and self.is_in_background))
 
     def has_ended_early(self) -> bool:
-        """Returns whether it may have left work unfinished. That leaves out only `helper & train; kill $!`."""
+        """Returns whether the program failed or was killed, and so may have left work unfinished.
+
+        A background helper that the script stops, as in `helper & train; kill $!`, does not count.
+        """
         is_stopped_helper = (
             self.is_in_background and self.looks_beside_foreground > 0 and self.fatal_signal in _STOP_SIGNALS
         )
         return self.has_failed() or (bool(self.fatal_signal) and not is_stopped_helper)
 
     def end(self) -> str:
-        """Returns its name, and how it has ended."""
+        """Returns a phrase such as `train.py exited with 1`, for a message."""
         code = self.exit_code or 0
         return f"{self._name} died of signal {-code}" if code < 0 else f"{self._name} exited with {code}"
 
     def failure(self) -> str:
-        """Returns how it has ended, and why that matters."""
+        """Returns a phrase that says how the program ended, and what that may have done to the checkpoint files."""
         if not self.last_change:
             return f"{self.end()} before the files were written, and they may be made of its unfinished output"
         return f"{self.end()} and may have left the files half written"
 
     def problem(self) -> str:
-        """Returns its failure with advice for the user."""
+        """Returns the message for a refused commit: the program's failure, and what the user can do."""
         return (
             f"{self.failure()}, although the script went on; "
             "if that failure is expected, run `depalmactl checkpoint` after it"
@@ -99,7 +102,11 @@ class Program:
         return any(above == self.process and not above.is_shell for above in other.process.ancestors())
 
     def excuses(self, failed: Program) -> bool:
-        """Returns whether this program has gone well, and may be the real writer or a second try."""
+        """Returns whether this program clears `failed` of having left the checkpoint half written.
+
+        It does if it has not failed itself, and may be the real writer or a successful retry. A launcher and its child
+        count as one program, so neither excuses the other.
+        """
         is_same_command = self._has_launched(failed) or failed._has_launched(self)
         if is_same_command or self.has_failed() or (self.is_in_background and self.exit_code):
             return False
@@ -149,7 +156,7 @@ class CrashWatch:
         return self._epoll.fileno()
 
     def add(self, programs: Iterable[Program]) -> None:
-        """Follows those of the programs that are new."""
+        """Starts to watch for the exits of those programs that are not followed yet, up to `_MOST_RUNNING`."""
         self.take_events()  # Earlier changes are not theirs.
         known = {program.process for program in self._by_pidfd.values()}
         for program in programs:
@@ -168,7 +175,7 @@ class CrashWatch:
         return any(not (one.ended_at or one.is_in_background) for one in self._by_pidfd.values())
 
     def take_events(self) -> None:
-        """Notes the changes and the ends of programs since the last call."""
+        """Numbers the directory changes and program exits since the last call in their order, and records them."""
         for fd, _ in self._epoll.poll(0):
             self._events += 1
             if self._runs_in_foreground():
@@ -190,7 +197,11 @@ class CrashWatch:
                     self._remember(program)
 
     def _remember(self, program: Program) -> None:
-        """To make room, it forgets a program that has not written, or the oldest one, but never the first failure."""
+        """Records an ended program, in a list of bounded length.
+
+        When the list is full, it drops a program that has not written, or else the one whose last write is oldest. The
+        first failure is never dropped.
+        """
         self._ended.append(program)
         if len(self._ended) > _MOST_ENDED:
             failures = filter(Program.has_ended_early, self._ended)
@@ -199,6 +210,7 @@ class CrashWatch:
             self._ended.remove(min(others, key=lambda one: one.last_change))
 
     def _take_changes(self) -> None:
+        """Records the pending inotify events, and attributes them to every program that is running."""
         for path, change in self.directories.read():
             self._changes.note(path, change, self._events)
         running = [program for program in self._by_pidfd.values() if not program.ended_at]
@@ -231,7 +243,10 @@ class CrashWatch:
         return [suspect for suspect in suspects if not any(other.excuses(suspect) for other in programs)]
 
     def has_spared_state(self, crash: Program, committed: Set[str], present: Set[str]) -> bool:
-        """Returns whether a whole state lies beside its files. `DirectoryChanges` explains the sets."""
+        """Returns whether a complete saved state exists besides the files that `crash` may have left half written.
+
+        `committed` has the file names of the last version, and `present` those in the directory.
+        """
         earlier = (one for one in self._ended if self._accepted_change < one.last_change < crash.first_change)
         saves = [
             # If it wrote before the last commit too, the unchanged files are its own.
@@ -247,6 +262,7 @@ class CrashWatch:
         return program.has_ended_early() and self._last_change > max(program.seen_at, self._requested_at)
 
     def _has_written(self, program: Program) -> bool:
+        """Returns whether a program has probably written files that no commit has accepted yet."""
         if program.last_change <= self._requested_at:
             return False
         if program.is_in_background and program.last_change < self._last_change:  # The writing has gone on without it.
@@ -256,7 +272,7 @@ class CrashWatch:
         return program.last_change > self._accepted_change
 
     def close(self) -> None:
-        """Gives the descriptors back. Blocks for some milliseconds."""
+        """Closes the watch's file descriptors. Blocks for some milliseconds."""
         self._epoll.close()
         for fd in (self.directories.descriptor, self._main_pidfd, *self._by_pidfd):
             os.close(fd)

@@ -24,7 +24,10 @@ from depalma.files.walker import Found
 
 
 class FileState(NamedTuple):
-    """A file has changed if this has. The reverse does not hold (agent/scratch/content_hashes.py)."""
+    """The metadata of a file. If it differs, the file has changed; but a file can change while it stays equal.
+
+    agent/scratch/content_hashes.py covers that case.
+    """
 
     name: str
     size_bytes: int
@@ -54,7 +57,7 @@ class CheckpointDirectory(NamedTuple):
     data_sets: frozenset[str] = frozenset()  #: the names of links that every attempt gets anew, and no version holds
 
     def listing(self) -> Listing:
-        """Returns the state of its files."""
+        """Returns the name, size, time and inode of each file in the checkpoint directory."""
         with self._opened() as path:
             return _listing(self._entries(path))
 
@@ -64,7 +67,10 @@ class CheckpointDirectory(NamedTuple):
             return not content_hashes.changed(hashes, scratch_walk.readable(path))
 
     def directories(self) -> Iterator[tuple[str, str]]:
-        """Yields the names and paths of itself and its directories. A path is valid until the next is asked for."""
+        """Yields the name and path of the directory and each subdirectory.
+
+        A path is valid until the next is yielded.
+        """
         with self._opened() as path:
             yield os.curdir, path
             for entry in scratch_walk.walk(path, os.path.realpath(path)):
@@ -72,14 +78,17 @@ class CheckpointDirectory(NamedTuple):
                     yield entry.name, entry.path
 
     def check_closed(self) -> None:
-        """Returns if no file is open for writing: a writer that only pauses has not finished."""
+        """Raises NotReady if a file is open for writing: a writer that only pauses has not finished."""
         with self._opened() as path:
             for entry in scratch_walk.files(path, os.path.realpath(path)):
                 if stat.S_ISREG(entry.status.st_mode) and has_writer(entry.path):
                     raise NotReady(f"{entry.name!r} is still open for writing")
 
     def pack(self, expected: Listing, target: Path, *, compact: bool, has_ended: bool = False) -> Packed:
-        """Writes an archive of exactly the files of a listing. `has_ended`: the task can write no more."""
+        """Packs the directory into `target`, and raises NotReady if its files differ from `expected` afterwards.
+
+        With `has_ended` the task cannot write any more, so contents are not hashed to detect concurrent writes.
+        """
         as_the_task_sees_it = rf"/.*/scratch/\w+/{re.escape(self.name)}"
         with self._opened() as path:
             try:
@@ -95,7 +104,7 @@ class CheckpointDirectory(NamedTuple):
                     raise NotReady(f"{min(rewritten)!r} changed while it was read")
                 return Packed(hashes, files.left_out)
             finally:
-                # Also after an error, which a file that was replaced meanwhile explains better.
+                # This also replaces an error from above, whose real cause is then the file that changed meanwhile.
                 if changed := _listing(self._entries(path)) ^ expected:
                     raise NotReady(f"{min(changed).name!r} changed while it was read")
 
@@ -129,7 +138,7 @@ def _listing(entries: Iterable[Found]) -> Listing:
 
 
 def _check_room(files: Iterable[Found], directory: Path) -> None:
-    """Fails early, since filling the disk first would harm the other tasks."""
+    """Raises CheckpointFailed if the archive cannot fit on the disk. Filling it first would harm other tasks."""
     size_bytes = sum({found.status.st_ino: sparse.allocated_bytes(found.status) for found in files}.values())
     free_bytes = shutil.disk_usage(directory).free
     if size_bytes > free_bytes:

@@ -19,13 +19,15 @@ Change = Literal["made file", "made directory", "written", "removed"]
 
 @dataclass
 class _Entry:
-    #: Since when it may hold a state. A new file does so once it is closed, since a shell opens `>file` in advance.
+    #: Since when the path may hold a saved state. A new file counts from its close, and has None until then, because a
+    #: shell opens `>file` in advance.
     filled_at: int | None
     first_change: int
     changed_at: int = 0
     removed_at: int = 0
 
     def is_newer_than(self, time: int, *, knows_committed: bool) -> bool:
+        """Returns whether the path was first filled after `time`, or has not been filled yet."""
         # The target of a move seems to have been there from the start. Only the committed names tell otherwise.
         return self.filled_at is None or (self.filled_at or (self.first_change if knows_committed else 0)) > time
 
@@ -56,7 +58,7 @@ class DirectoryChanges:
         return any(entry.filled_at == 0 and entry.changed_at in times for entry in self._entries.values())
 
     def has_whole_state(self, committed: Set[str], present: Set[str], saves: Collection[range], began: int) -> bool:
-        """Returns whether a state lies beside the files of a failed program, whose writing `began` at that time.
+        """Returns whether a complete saved state has survived a failed program, which `began` to write at that time.
 
         `committed` has the files of the last version, if they are known, and `present` those of now. `saves` are the
         times in which earlier programs wrote that then succeeded.

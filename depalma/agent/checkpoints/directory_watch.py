@@ -42,7 +42,7 @@ class DirectoryWatch:
                 self._directories[call("inotify_add_watch", self.descriptor, os.fsencode(path), mask)] = name
 
     def read(self) -> Iterator[tuple[str, Change]]:
-        """Yields the paths that have changed since the last call. The descriptor has to be readable."""
+        """Yields the paths that have changed since the last call. The inotify descriptor has to be readable."""
         events, offset = os.read(self.descriptor, _QUEUE_BYTES), 0
         while offset < len(events):
             watch, mask, name_bytes = _EVENT.unpack_from(events, offset)

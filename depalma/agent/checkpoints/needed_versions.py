@@ -28,7 +28,10 @@ class NeededVersions:
         self._welcomed_s = 0.0
 
     def welcomed(self) -> None:
-        """Notes that there is a leader again, whose state may be a restored one."""
+        """Notes that a leader has accepted the agent.
+
+        Its state may be restored, so the newest versions are held.
+        """
         self._from_outage, self._welcomed_s = self._notes.newest(), time.monotonic()
 
     def digests(self) -> set[str]:

@@ -40,6 +40,7 @@ class NoteFiles:
             self._load(file)
 
     def _load(self, file: Path) -> None:
+        """Loads a file of notes at the start. It deletes temporary files, and ordinary notes whose blob is gone."""
         try:
             if file.suffix == _EVICTED or (not file.suffix and (self._cache / file.name).exists()):
                 notes = self._evicted if file.suffix else self.by_digest
@@ -53,7 +54,10 @@ class NoteFiles:
         return (note for notes in self.by_digest.values() for note in notes)
 
     async def add(self, note: CommitNote) -> None:
-        """Returns when the note is on disk, and its blob if that is here. The caller pins it. Errors: OSError."""
+        """Writes a commit note to disk, after syncing its blob if that is on this host.
+
+        The caller pins the blob. Errors: OSError.
+        """
         has_blob = (self._cache / note.digest).exists()
         if has_blob and note.digest not in self.by_digest:
             await asyncio.to_thread(self._sync_blob, note.digest)
@@ -70,7 +74,10 @@ class NoteFiles:
                 self._limit_evicted()
 
     def _forget_superseded(self, newest: CommitNote) -> None:
-        """The version before the newest one stays, since another member of a gang may lack the newest."""
+        """Forgets the notes of evicted blobs that a task's `newest` commit has made obsolete.
+
+        The version before the newest one stays, since another member of a gang may lack the newest.
+        """
         for digest, notes in list(self._evicted.items()):
             if all(note.owner == newest.owner and note.version < newest.version - 1 for note in notes):
                 self._forget_evicted(digest)
@@ -99,7 +106,7 @@ class NoteFiles:
         sync_to_disk(self._directory)
 
     def keep_beyond_blob(self, digest: str) -> None:
-        """Keeps the notes of a blob that is about to be evicted, in place of the oldest such ones."""
+        """Keeps the notes of a blob that is about to be evicted. Beyond `_MOST_EVICTED`, the oldest such notes go."""
         with contextlib.suppress(OSError):
             (self._directory / digest).rename(self._directory / f"{digest}{_EVICTED}")
             self._evicted[digest] = self.by_digest.pop(digest)

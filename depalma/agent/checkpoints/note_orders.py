@@ -15,7 +15,7 @@ _TRANSFER_FOR_S = 2.0
 
 
 async def carry_out(order: NoteCommit | ListCommits | UploadCommit, blobs: BlobTransfer) -> Reply:
-    """Errors: BlobUnavailable, OSError."""
+    """Notes a checkpoint commit, lists the notes, or uploads a noted archive. Errors: BlobUnavailable, OSError."""
     cache = blobs.cache
     match order:
         case NoteCommit(note):
@@ -32,6 +32,7 @@ async def carry_out(order: NoteCommit | ListCommits | UploadCommit, blobs: BlobT
 
 
 async def _upload(digest: str, blobs: BlobTransfer) -> None:
+    """Uploads a cached plain blob to the masters, after verifying it. A damaged copy is dropped."""
     try:
         data = await asyncio.to_thread((blobs.cache.directory / digest).read_bytes)
     except FileNotFoundError:

@@ -50,13 +50,13 @@ class ScriptCrashes(AttemptListener):
         return ref in self._watches and self._watches[ref].has_accepted_suspect()
 
     def check(self, ref: AttemptRef) -> None:
-        """Returns unless a crash may have left an attempt's directory half written. Errors: CheckpointFailed."""
+        """Raises CrashedSave if a crash may have left an attempt's directory half written; else warns of suspects."""
         if ref in self._watches and (crashes := self._watches[ref].crashes()):
             raise CrashedSave(crashes[0].problem())
         self.warn_of_suspects(ref)
 
     def check_last_state(self, attempt: LocalAttempt, committed: Set[str], present: Set[str]) -> None:
-        """Does the same for an attempt that has succeeded. It never resumes, so only a lost state is an error.
+        """Raises CrashedSave if a crash has lost the last state of an attempt that has succeeded.
 
         `committed` has the files of its last version, and `present` those that it has left.
         """
@@ -120,6 +120,7 @@ class ScriptCrashes(AttemptListener):
                     await self._follow(attempt, pids)
 
     async def _follow(self, attempt: LocalAttempt, pids: list[int]) -> None:
+        """Adds the programs among `pids` to the attempt's crash watch, and has it watch any new directories."""
         script = self._watches[attempt.ref].script if attempt.ref in self._watches else None
         programs = await asyncio.to_thread(programs_among, pids, script)
         async with self._in_thread:
@@ -135,6 +136,7 @@ class ScriptCrashes(AttemptListener):
                     watch.directories.has_new_directories = True
 
     def _watch_of(self, attempt: LocalAttempt, main_pid: int) -> CrashWatch | None:
+        """Returns the attempt's crash watch, created on first use; None if no more inotify instances can be had."""
         if attempt.ref not in self._watches and len(self._watches) < _MOST_WATCHES:
             try:
                 watch = self._watches[attempt.ref] = CrashWatch(main_pid, attempt.job.spec.checkpoint_exit_code)

@@ -55,6 +55,7 @@ class TaskRequests:
             writer.write(msgspec.json.encode(answer))
 
     async def _answer(self, request: CommitRequest | WarningRequest, pid: int) -> AgentAnswer:
+        """Answers a commit request or a `should_stop()` poll. Only the attempt's own processes can have an effect."""
         attempt = self._core.attempts.get(request.attempt)
         if isinstance(request, WarningRequest) and attempt is not None and attempt.polls and not attempt.should_stop:
             self._crashes.note_poll(attempt, pid)

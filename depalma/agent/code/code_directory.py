@@ -68,7 +68,7 @@ class CodeDirectory:
         self.entries, self.index = longer, longer[-1].index
 
     def reset(self) -> None:
-        """Begins at index 0 (blocks)."""
+        """Forgets all entries and removes their trees, so that the log is at index 0. Blocks."""
         self.entries, self.index = [], 0
         (self.root / "entries").unlink(missing_ok=True)
         shutil.rmtree(self._trees, ignore_errors=True)
@@ -91,7 +91,7 @@ class CodeDirectory:
             unpack(archive, fresh / "new")
             target, listing = self._store / digest, self._store / f"{digest}.files"
             listing.unlink(missing_ok=True)
-            # Before others can see the files: a change right afterwards must be noticed.
+            # The files are listed before tasks can see them, so that even an immediate change is noticed.
             files = msgspec.msgpack.encode(_look(fresh / "new"))
             if target.exists():
                 target.rename(fresh / "old")

@@ -79,7 +79,7 @@ class Environments:
         return {"VIRTUAL_ENV": str(path), "PATH": os.pathsep.join([f"{path}/bin", inherited_path])}
 
     def try_again(self) -> None:
-        """Allows a new try at once after a failure."""
+        """Forgets failed installations, so that the next `have` retries without waiting."""
         self._failed.clear()
 
     async def have(self, needs: tuple[str, ...]) -> None:
@@ -129,7 +129,7 @@ class Environments:
         (path / _COMPLETE).touch()
 
     def evict(self, in_use: Collection[str]) -> list[str]:
-        """Removes the least recently used ones, beyond the number to keep (blocks). Returns their names."""
+        """Removes the least recently used environments beyond `keep`, unless in use. Returns their names. Blocks."""
         found = sorted(
             ((mark.stat().st_mtime, mark.parent) for mark in self._root.glob(f"*/{_COMPLETE}")), reverse=True
         )
@@ -159,7 +159,10 @@ class Environments:
 
 
 def _link_own_packages(environment: Path) -> None:
-    """Lets the environment import what the agent does. After an upgrade that is in another directory."""
+    """Writes a `.pth` file that lets a virtual environment import the agent's own packages.
+
+    The file is checked at each use, because an upgrade of the agent moves those packages to another directory.
+    """
     text = "".join(f"{line}\n" for line in _own_path())
     for site in environment.glob("lib/python*/site-packages"):
         file = site / "zz_depalma.pth"

@@ -17,7 +17,8 @@ from depalma.agent.sandboxes.layout import inherited_variables
 from depalma.agent.sandboxes.untrusted_files import tail
 from depalma.errors import DepalmaError
 
-#: The numbers of their environments, outside and inside sandboxes. The runner has -3, and -1 and above.
+#: The ids under which the monitor knows the variables of these programs, outside and inside sandboxes. The runner uses
+#: -3, and -1 and above.
 _ENVIRONMENT, _ENVIRONMENT_OF_USERS = -2, -4
 _SECRET = frozenset(["DEPALMA_TOKEN", "DEPALMA_TOKEN_FILE"])
 _GRACE_S = 5.0
@@ -97,7 +98,10 @@ class HostCommands:
         self._link.flush()
 
     def _tell_environment(self, user: str) -> int:
-        """Tells the environment before each program, since a new monitor does not know it. Returns its number."""
+        """Sends the monitor the base variables of a program, without the token, and returns their id.
+
+        They are sent before each program, since a monitor that was restarted does not know them.
+        """
         passed_on = inherited_variables() if user else os.environ
         inherited = {name: value for name, value in passed_on.items() if name not in _SECRET}
         whole = {**inherited, OWNER: str(self._root), "DEPALMA_HOST": self._host}
@@ -107,14 +111,14 @@ class HostCommands:
         return number
 
     def exits(self, ended: list[ProcessExit]) -> None:
-        """Handles the ends of processes; others than its own are ignored."""
+        """Wakes the calls of `run` whose programs have exited. Exits of other processes are ignored."""
         for end in ended:
             waiting = self._waiting.get(end.key)
             if waiting is not None and not waiting.done():
                 waiting.set_result(end)
 
     def forget_all(self) -> None:
-        """Fails all programs: everything was killed, or is about to be."""
+        """Makes all calls of `run` raise Interrupted, when all processes on this host are being killed."""
         for waiting in self._waiting.values():
             if not waiting.done():
                 waiting.set_exception(Interrupted("ended with everything on this host"))

@@ -65,9 +65,10 @@ class CodeLogReplay:
         self._advanced = asyncio.Event()
 
     def take(self, entries: tuple[CodeEntry, ...], *, again: bool) -> str:
-        """Takes entries to be applied; those that were applied before are to be acknowledged once more.
+        """Queues entries for `apply`. Those that were applied before are to be acknowledged once more.
 
-        Returns how they contradict the log on this host; empty when they do not.
+        Returns how the entries contradict the log on this host; empty if they do not. With `again`, a host-wide command
+        or an installation that has failed may be retried.
         """
         if again:
             self._failed = None
@@ -124,6 +125,10 @@ class CodeLogReplay:
         return list(itertools.takewhile(lambda entry: entry.kind != COMMAND, fresh))
 
     async def _apply(self, fresh: list[CodeEntry]) -> list[EntryApplied]:
+        """Builds the tree after the `fresh` entries, runs a host-wide command, and appends them to this host's log.
+
+        Returns the entries to acknowledge, or nothing if the log was reset meanwhile.
+        """
         for entry in fresh:
             problem = _entry_problem(entry)
             if problem:
@@ -155,6 +160,7 @@ class CodeLogReplay:
         return await asyncio.get_running_loop().run_in_executor(None, self.directory.digests, first, last)
 
     async def _run(self, entry: CodeEntry) -> tuple[int, str]:
+        """Runs a host-wide command. After a failure, it raises the same error again until a user asks for a retry."""
         if self._failed is not None and self._failed.index == entry.index:
             raise self._failed
         try:
@@ -184,8 +190,7 @@ class CodeLogReplay:
             await asyncio.get_running_loop().run_in_executor(None, self.directory.reset)
 
     async def have(self, index: int, for_s: float) -> str:
-        """Returns the digest of the tree at `index`, once the log has reached that, and tree and environment are
-        complete.
+        """Waits until the log has reached `index`, completes its tree and environment, and returns the tree's digest.
 
         Errors: TimeoutError, BlobUnavailable, ArchiveError, EnvironmentFailed.
         """
@@ -248,7 +253,10 @@ class CodeLogReplay:
 
 
 def _entry_problem(entry: CodeEntry) -> str:
-    """Returns why the entry must not be applied. Masters check the same; here it would do harm."""
+    """Returns why an entry is malformed; empty if it is not.
+
+    The masters check the same, but the agent builds paths from names and digests, so it checks again.
+    """
     if entry.rollback_of and not 0 < entry.rollback_of < entry.index:
         return f"it rolls back to {entry.rollback_of}, which is not before it"
     if entry.kind == COMMAND:

@@ -1,5 +1,4 @@
-"""Keeps the code of this host as the code log says: applies and acknowledges entries, reports problems, repairs
-files."""
+"""Keeps this host's code in step with the code log: applies entries, reports problems, and repairs files."""
 
 from __future__ import annotations
 
@@ -56,13 +55,16 @@ class CodeReconciler:
         core.code_index = sync.directory.index
 
     def welcomed(self, takes_problems: bool) -> None:
-        """Handles the welcome of a leader, which does not know earlier reports."""
+        """Wakes the retry loop for a new leader, and forgets what problem was reported, since that leader lacks it."""
         self.takes_problems = takes_problems
         self._reported = None
         self._wake.set()
 
     async def apply(self, entries: tuple[CodeEntry, ...], *, again: bool) -> None:
-        """Applies entries. One task does it, again and again, with all entries that have come by then."""
+        """Queues entries of the code log and applies them.
+
+        If an earlier call is still applying, that takes them over.
+        """
         contradiction = self.sync.take(entries, again=again)
         if contradiction:
             self._deliver(ev.CodeDiffers(contradiction))
@@ -77,6 +79,10 @@ class CodeReconciler:
             self._applying = False
 
     async def _apply_all(self) -> None:
+        """Applies and acknowledges all queued entries.
+
+        A failure is reported, and retried after a pause or a wake-up.
+        """
         pause_s = _AGAIN_S
         while True:
             self._wake.clear()
@@ -91,7 +97,7 @@ class CodeReconciler:
                 log.info("code log: %s", error)
             except CommandFailed as error:
                 self._report(error.index, str(error), error.exit_code, error.output)
-                pause_s = _LONGEST_AGAIN_S  # until then only if a user asks for it
+                pause_s = _LONGEST_AGAIN_S  # An earlier retry comes only if a user asks for it.
             except EntryFailed as error:
                 self._report(error.index, str(error.cause or error), None, "")
                 slow = isinstance(error.cause, EnvironmentFailed)
@@ -124,13 +130,13 @@ class CodeReconciler:
             )
 
     def reset_now(self) -> None:
-        """Forgets entries that wait: those that come from now on are of the other log."""
+        """Drops the queued entries when the code log is reset, since they belong to the old log."""
         self.sync.drop_coming()
 
     # ------------------------------------------------------------ repairs
 
     async def watch(self) -> None:
-        """Repairs the code files that tasks use when they were changed, for ever."""
+        """Periodically repairs changed code files, evicts unused trees and environments, and truncates logs."""
         pause_s, before_s = _LOOK_S, 0.0
         while True:
             await asyncio.sleep(pause_s - _LOOK_S + until_wakeup_s(_LOOK_S))
@@ -157,6 +163,7 @@ class CodeReconciler:
         return frozenset(index for index in used | {self.sync.directory.index} if index > 0)
 
     async def _evict_environments(self) -> None:
+        """Evicts old virtual environments, and tells the core which code indices must be prepared again."""
         if not self.sync.directory.index:
             return
         environments = self.sync.environments
@@ -172,9 +179,9 @@ class CodeReconciler:
 
 
 def pause_after(took_s: float, before_s: float) -> float:
-    """Returns the pause until files are looked at again; `took_s`, `before_s`: how long the last two looks took.
+    """Returns the pause before the next check of the code files, so that checks take a small share of the time.
 
-    The shorter one counts. A long look may only mean a repair, or a paused machine: after a pause of two seconds there
-    would be no look for 100 s.
+    `took_s` and `before_s` are the durations of the last two checks, and the shorter one counts. One long check may
+    only mean a repair or a suspended machine, and a delay of two seconds would stop the checks for 100 s.
     """
     return max(_LOOK_S, min(took_s, before_s) / _SHARE)

@@ -7,12 +7,12 @@ reports        reports that are not known to be committed, appended
 reserve/       see disk_space.py
 output/JOB/TASK.ATTEMPT.out|err     what attempts wrote
 output/JOB/TASK.ATTEMPT.order       see agent/monitor/output_order.py
-output/JOB/TASK.ATTEMPT.files/      see leftover_files.py
-output/JOB/tags output/gone         see retention.py
-running/                            see interrupted_attempts.py
+output/JOB/TASK.ATTEMPT.files/      see agent/leftovers/leftover_files.py
+output/JOB/tags output/gone         see agent/leftovers/retention.py
+running/                            see agent/leftovers/interrupted_attempts.py
 spool/ scratch/ trash/              of the slots and of the workers (see agent/monitor/spawner.py)
 blobs/cache/ blobs/out/             fetched arguments and functions; results to be uploaded
-blobs/packing/                      see job_packer.py
+blobs/packing/                      see agent/leftovers/job_packer.py
 code/                               see agent/code/log_replay.py
 people/                             see agent/sandboxes/task_directories.py
 ```
@@ -50,8 +50,10 @@ class DirectoryInUse(DepalmaError):
 
 
 def lock_directory(root: Path, wait_s: float) -> int:
-    """Returns a descriptor that holds the lock of the directory, for this process and its monitor. Errors:
-    DirectoryInUse."""
+    """Locks the agent's directory, waiting up to `wait_s`, and returns the file descriptor that holds the lock.
+
+    The monitor shares the descriptor, so the lock lasts until both processes are gone. Errors: DirectoryInUse.
+    """
     root.mkdir(mode=0o700, parents=True, exist_ok=True)
     fd = os.open(root / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     end = time.monotonic() + wait_s
@@ -76,8 +78,10 @@ def sign_lock(fd: int) -> None:
 
 
 class ReportJournal:
-    """Keeps reports on disk until they are committed. There is no fsync: tasks whose reports a power cut takes run
-    again."""
+    """Keeps reports on disk until they are committed.
+
+    There is no fsync: if a power failure loses a report, its task runs again.
+    """
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -86,7 +90,7 @@ class ReportJournal:
         self._size_bytes = os.fstat(self._fd).st_size
 
     def load(self) -> list[Report]:
-        """Returns what is in it, up to the first damaged record."""
+        """Returns the journal's reports up to the first damaged record, and truncates the file there."""
         data = os.pread(self._fd, self._size_bytes, 0)
         decoder = msgspec.msgpack.Decoder(tuple[Report, ...])
         reports: list[Report] = []
@@ -100,7 +104,7 @@ class ReportJournal:
         return reports
 
     def keep(self, reports: tuple[Report, ...]) -> None:
-        """Appends reports. Errors: OSError, and then none of them is in it."""
+        """Appends reports as one record. Errors: OSError, and then none of them is in the journal."""
         body = self._encoder.encode(reports)
         record = _HEAD.pack(len(body)) + body
         try:
@@ -111,12 +115,15 @@ class ReportJournal:
         self._size_bytes += len(record)
 
     def _cut(self, size_bytes: int) -> None:
-        """Removes an incomplete record: those behind it could not be found."""
+        """Truncates the journal. An incomplete record must go, or `load` could not find the records after it."""
         os.ftruncate(self._fd, size_bytes)
         self._size_bytes = size_bytes
 
     def committed(self, left: Iterable[Report]) -> None:
-        """Notes that only `left` are still needed; the file is emptied or rewritten when that is worth it."""
+        """Notes that only the reports in `left` are uncommitted.
+
+        Empties the journal if none is, or compacts a large one.
+        """
         if not self._size_bytes:
             return
         if self._size_bytes > _COMPACT_BYTES:
@@ -129,7 +136,7 @@ class ReportJournal:
         self._cut(0)
 
     def _rewrite(self, rest: tuple[Report, ...]) -> None:
-        """Replaces the file in one step: readers find all that is needed, also after a crash."""
+        """Atomically replaces the journal by one that holds only `rest`, so that a crash loses no needed report."""
         new = self._path.with_name(f"{self._path.name}.new")
         body = self._encoder.encode(rest)
         fd = os.open(new, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_APPEND | os.O_CLOEXEC, 0o600)
@@ -145,12 +152,11 @@ class ReportJournal:
         self._fd, self._size_bytes = fd, _HEAD.size + len(body)
 
     def close(self) -> None:
-        """Closes the file."""
         os.close(self._fd)
 
 
 def _write_whole(fd: int, data: bytes) -> None:
-    """Errors: OSError, also if only a part could be written."""
+    """Writes all of `data`, continuing after short writes. Errors: OSError, perhaps after a part was written."""
     while data:
         data = data[os.write(fd, data) :]
 
@@ -162,7 +168,7 @@ class OutputFiles:
         self.root = root / "output"
         self.spool = root / "spool"
         self._cut: set[tuple[AttemptRef, str]] = set()
-        self.gone: dict[int, str] = {}  #: jobs of which output was removed, and why (see retention.py)
+        self.gone: dict[int, str] = {}  #: jobs of which output was removed, and why (leftovers/retention.py)
         self.root.mkdir(mode=0o700, parents=True, exist_ok=True)
 
     def final(self, job: int, task: int, attempt: int, stream: str) -> Path:
@@ -174,8 +180,10 @@ class OutputFiles:
         return self.final(*ref, "stdout").with_suffix("")
 
     def live(self, slot: str | Path, stream: str) -> Path:
-        """Returns the output file of what runs now on a slot (`3`) or in a worker (`w7`); in a user's
-        directory, if that comes before the name."""
+        """Returns the output file of what is running on a slot (`3`) or in a worker (`w7`).
+
+        A `slot` that is an absolute path, as in a user's sandbox directory, takes the place of the spool directory.
+        """
         return self.spool / f"{slot}.{'err' if stream == 'stderr' else 'out'}"
 
     def tail(self, ref: AttemptRef) -> AttemptTail:
@@ -194,7 +202,7 @@ class OutputFiles:
         return OutputTail()
 
     def last_words(self, slot: str) -> str:
-        """Returns `: ` and the last line of the standard error of what runs on a slot, or nothing."""
+        """Returns the last line of a slot's standard error after `: `, for a message; empty if there is none."""
         with contextlib.suppress(OSError):
             tail = read_slice(self.live(slot, "stderr"), 0, TAIL_BYTES)[0].decode(errors="replace").strip()
             return ": " + tail.rsplit("\n", 1)[-1] if tail else ""
@@ -233,7 +241,7 @@ class OutputFiles:
         return self.short_tail(ref) if ref is not None and wrote else None
 
     def clear_scratch(self, slot: str, target: Path) -> None:
-        """Moves the scratch directory of a worker that is gone away."""
+        """Moves the scratch directory of a dead worker to `target`, where it can be deleted later."""
         scratch = self.root.parent / "scratch" / slot
         try:
             if not os.path.lexists(scratch):
@@ -253,8 +261,10 @@ def _size(path: Path) -> int:
 
 
 def read_slice(path: Path, offset: int, limit_bytes: int) -> tuple[bytes, int]:
-    """Returns bytes from `offset` (negative: from the end) and the size of the file now; nothing and 0 if there is no
-    such file."""
+    """Returns up to `limit_bytes` from `offset`, and the size of the file.
+
+    A negative offset counts from the end. A missing file reads as empty.
+    """
     try:
         fd = os.open(path, os.O_RDONLY | UNTRUSTED)
     except FileNotFoundError:
@@ -336,7 +346,10 @@ def move(source: str, target: str) -> None:
 
 @contextlib.contextmanager
 def opened_directory(path: str) -> Iterator[str]:
-    """Yields a path that leads to this directory, whatever is put in its place. Errors: OSError, also for a link."""
+    """Yields a path that keeps leading to this directory even if a task swaps it for a symbolic link.
+
+    Errors: OSError, also if `path` is a link already.
+    """
     fd = os.open(path, os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)
     try:
         yield f"/proc/self/fd/{fd}"

@@ -18,7 +18,10 @@ _BALLAST_FILES, _BALLAST_FILE_BYTES = 16, 64 * 1024
 
 
 def shortage(directory: Path | str, margin: float = 1.0) -> str:
-    """Returns what a file system has less of than `margin` times the least; empty if nothing. Errors: OSError."""
+    """Returns a message if a file system is short of bytes or inodes; else an empty string.
+
+    `margin` multiplies the thresholds. Errors: OSError.
+    """
     disk = os.statvfs(directory)
     free_bytes = disk.f_bavail * disk.f_frsize
     if free_bytes < margin * min(_LEAST_BYTES, disk.f_blocks * disk.f_frsize / _SMALL):
@@ -29,7 +32,7 @@ def shortage(directory: Path | str, margin: float = 1.0) -> str:
 
 
 def write_problem(directory: Path) -> str:
-    """Returns why no file can be written in a directory; empty if one can. Quotas and failed disks show only so."""
+    """Writes a test file, and returns why that failed; empty if it worked. Only this reveals quotas and bad disks."""
     probe = directory / "probe"
     try:
         probe.write_bytes(bytes(4096))
@@ -47,7 +50,7 @@ class Ballast:
         self._is_whole = False
 
     def fill(self) -> None:
-        """Takes the space, as far as there is any (blocks)."""
+        """Writes the reserve files, as far as the disk has room. Blocks."""
         if self._is_whole:
             return
         with contextlib.suppress(OSError):
@@ -58,6 +61,6 @@ class Ballast:
             self._is_whole = True
 
     def release(self) -> None:
-        """Gives it up."""
+        """Deletes the reserve files, to free their space on a full disk."""
         self._is_whole = False
         remove_recursively(self._directory)

@@ -16,8 +16,11 @@ log = logging.getLogger(__name__)
 
 
 class ReportStore:
-    """Writes to the journal, if need be in the space of the reserve. `tell_monitor` takes all records that are not on
-    disk even so: the monitor delivers them if the agent dies."""
+    """Writes reports to the journal, and frees the disk's reserve if that fails.
+
+    Reports that still cannot be written go to `tell_monitor`: the monitor holds them in memory, and delivers them if
+    the agent dies.
+    """
 
     def __init__(self, journal: ReportJournal, reserve: Ballast, tell_monitor: Callable[[list[bytes]], None]) -> None:
         self._journal = journal
@@ -27,7 +30,7 @@ class ReportStore:
         self._unwritten: list[bytes] = []
 
     def keep(self, reports: tuple[Report, ...]) -> None:
-        """Keeps reports until `committed` leaves them out."""
+        """Stores reports in the journal until they are committed; on a full disk, in the monitor's memory."""
         try:
             self._journal.keep(reports)
         except OSError:
@@ -41,8 +44,8 @@ class ReportStore:
                 self._tell_monitor(self._unwritten)
 
     def committed(self, left: tuple[Report, ...]) -> None:
-        """Notes that only `left` are still needed, and writes them if that is possible again."""
-        with contextlib.suppress(OSError):  # masters refuse a report that comes again
+        """Notes that only the reports in `left` are uncommitted, and retries writing those that are only in memory."""
+        with contextlib.suppress(OSError):  # A stale journal is harmless: masters refuse a repeated report.
             self._journal.committed(left)
         if self._unwritten:
             try:

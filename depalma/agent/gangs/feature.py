@@ -45,6 +45,7 @@ def _interface(roster: Roster, rank: int) -> str:
 
 
 def _of_torch(attempt: LocalAttempt) -> dict[str, str]:
+    """Returns the variables by which PyTorch, torchrun, Gloo and NCCL find the other members of a gang."""
     roster, rank = attempt.argument.roster, attempt.rank
     if roster is None:
         return {}

@@ -59,7 +59,7 @@ class Rendezvous:
         self._deliver(ev.Unprepared(need, "the attempt has ended"))  # so that the core forgets the need
 
     def take(self, frame: RendezvousStep | AskMember) -> None:
-        """Takes a frame of the leader."""
+        """Answers the leader's question about a gang member, or carries out its next step of the rendezvous."""
         attempt = self._core.attempts.get(frame.attempt)
         if isinstance(frame, AskMember):
             self._send(self._state(frame, attempt))
@@ -73,6 +73,7 @@ class Rendezvous:
                     self._fail(attempt, problem)
 
     def _state(self, question: AskMember, attempt: ev.LocalAttempt | None) -> MemberState:
+        """Returns a member's roster, and whether it is leaving for a cause outside its program, such as a move."""
         if attempt is None:
             report = self._core.pending.get(question.attempt)
             return MemberState(question.request, None, report is not None and report.outcome in _FORCED)
@@ -83,13 +84,16 @@ class Rendezvous:
         self._deliver(ev.Unprepared(attempt.rendezvous_need, problem, for_good=True, error_code="unreachable"))
 
     async def _listen(self, attempt: ev.LocalAttempt, listeners: contextlib.ExitStack) -> Offer:
-        """Errors: OSError."""
+        """Listens for the other members' probes on each address of this host, and returns the offer of those.
+
+        The offer also names two free ports for the program. Errors: OSError.
+        """
 
         def greet(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             writer.write(_greeting(attempt, attempt.rank))
             writer.close()
 
-        # Not a port of the program: closed connections would keep that from binding it for a minute.
+        # Probes use a port of their own. On the program's port, TIME_WAIT would prevent binding for a minute.
         port, endpoints = free_port(), []
         for address in offered_addresses(self._preferred_addresses()):
             try:
@@ -101,6 +105,7 @@ class Rendezvous:
         return Offer(tuple(endpoints), free_port(), free_port())
 
     async def _meet(self, attempt: ev.LocalAttempt, offer: Offer) -> None:
+        """Repeats this member's offer to the leader, and probes other members, until the attempt starts or ends."""
         tried: dict[Endpoint, str] = {}
         while attempt.state == "preparing" and self._core.attempts.get(attempt.ref) is attempt:
             self._send(RendezvousOffer(attempt.ref, attempt.argument.fence, replace(offer, tried=tuple(tried.items()))))
@@ -115,12 +120,15 @@ class Rendezvous:
 
 
 def _greeting(attempt: ev.LocalAttempt, rank: int) -> bytes:
-    """Tells a member from whoever else has its address, as all hosts with Docker have 172.17.0.1."""
+    """Returns the line by which a member identifies itself to a probe.
+
+    A successful connection proves nothing, since addresses repeat: all hosts with Docker have 172.17.0.1.
+    """
     return b"depalma job %d fence %d rank %d\n" % (attempt.job.id, attempt.argument.fence, rank)
 
 
 async def _try(endpoint: Endpoint, greeting: bytes) -> str:
-    """Returns why a member's agent does not answer there; empty if it does."""
+    """Probes another member's endpoint. Returns why the expected greeting did not come; empty if it did."""
     try:
         async with asyncio.timeout(PROBE_S):
             reader, writer = await asyncio.open_connection(endpoint.address, endpoint.port)

@@ -22,7 +22,8 @@ log = logging.getLogger(__name__)
 
 #: Between two readings: while no task has a GPU, and while one has.
 PERIOD_S, IN_USE_PERIOD_S = 10.0, 2.0
-#: After a slow reading, the pause is so many times as long: without persistence mode, each reading starts idle cards.
+#: The pause after a slow reading, as a multiple of its duration. Without persistence mode, each reading has to start
+#: the idle cards.
 _REST, _IN_USE_REST = 20, 2
 
 
@@ -39,7 +40,7 @@ class GpuMeter:
         self._readings: dict[str, CardReading] = {}
         self._read_s = -inf
         self._took_s = 0.0  #: by the last reading, if that succeeded
-        self._asked_s = inf  #: since when a question is open
+        self._asked_s = inf  #: when the reading in progress began; inf if there is none
         self._problem = ""
         self._stop = threading.Event()
 
@@ -93,7 +94,7 @@ class GpuMeter:
         self.close()
 
     def close(self) -> None:
-        """Ends what `measure` has started (blocks)."""
+        """Ends the NVML probe process that `measure` has started. Blocks."""
         if self._nvidia is not None:
             self._nvidia.close()
 
@@ -120,7 +121,11 @@ class GpuMeter:
         self.has_read.set()
 
     def _read_visible(self) -> DriverReading:
-        """Reads the cards of one vendor: both obey CUDA's variable, so a task could not be kept from the other's."""
+        """Reads the cards that the agent's own `*_VISIBLE_DEVICES` allow: NVIDIA's, or else AMD's.
+
+        A host offers only one vendor's cards. Both runtimes obey CUDA_VISIBLE_DEVICES, so a task could not be kept from
+        the other vendor's.
+        """
         of_nvidia = self._nvidia.read() if self._nvidia is not None else DriverReading()
         if not of_nvidia.cards and not (self.cards and self.cards[0].vendor == "nvidia"):
             of_amd = amd.read_driver(self._root).cards

@@ -39,7 +39,7 @@ class NvidiaDriver:
         self.start_s = _CARD_START_S * len(list(self._devices.glob("nvidia[0-9]*")))
 
     def read(self) -> DriverReading:
-        """Returns what the driver says now."""
+        """Returns a reading of all cards from the probe process, which is restarted if needed. Blocks."""
         if self._probe is not None and self._probe.poll() is not None:
             self.close()  # an agent that is cut off kills all that it has started
         try:
@@ -59,11 +59,15 @@ class NvidiaDriver:
         return reading
 
     def _lacks_uvm(self, reading: DriverReading) -> bool:
-        """Neither WSL, which has no `nvidiactl`, nor a Jetson, whose UUID has no prefix, needs that module."""
+        """Returns whether CUDA needs /dev/nvidia-uvm here, and that is missing.
+
+        Neither WSL, which has no `nvidiactl`, nor a Jetson, whose UUID has no prefix, needs that module.
+        """
         needs_it = any(each.names[-1].startswith(("GPU-", "MIG-")) for each in reading.cards)
         return needs_it and (self._devices / "nvidiactl").exists() and not (self._devices / "nvidia-uvm").exists()
 
     def _ask(self) -> DriverReading:
+        """Starts the probe process if there is none, sends it a time limit, and returns its reading."""
         if self._probe is None:
             argv = [sys.executable, "-P", "-m", "depalma.agent.gpus.nvml_probe"]
             self._probe = subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True)

@@ -133,7 +133,10 @@ def _memory(device: Any, *, is_instance: bool) -> tuple[int, int]:
 
 
 def _optional(ask: Callable[..., Any], *arguments: object) -> Any:
-    """Returns an answer that not every card and driver gives, or None. Errors: NVMLError if the card is broken."""
+    """Calls an NVML function that not every card or driver supports, and returns None if it fails.
+
+    Errors: NVMLError if the card is broken.
+    """
     try:
         return ask(*arguments)
     except pynvml.NVMLLibraryMismatchError:  # the driver is older than this function

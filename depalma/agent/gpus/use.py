@@ -20,10 +20,10 @@ class GpuRecord(Struct):
     now: tuple[CardUse, ...] = ()  #: of each of its cards
     busy_s: float | None = None
     peak_memory_bytes: int | None = None
-    idle_s: float = 0.0  #: for how long it was seen to use none of its cards
+    idle_s: float = 0.0  #: for how long it has been seen to use none of its cards, without a break
 
     def take(self, uses: Sequence[CardUse], span_s: float) -> None:
-        """Takes a reading that stands for so many seconds of its running time."""
+        """Adds a reading of the attempt's cards, which stands for `span_s` seconds of its running time."""
         self.now = tuple(uses)
         for use in uses:
             if use.busy_percent is not None:
@@ -33,11 +33,11 @@ class GpuRecord(Struct):
         self.idle_s = self.idle_s + span_s if all(use.busy_percent == 0 for use in uses) else 0.0
 
     def total(self) -> GpuUse:
-        """Returns what its report says."""
+        """Returns the busy time and the peak memory, for the attempt's report."""
         return GpuUse(self.busy_s and round(self.busy_s, 1), self.peak_memory_bytes)
 
     def excess(self, card: Card, parts: int) -> str:
-        """Returns in words how it exceeds its hundredths of a shared card; empty if it does not."""
+        """Returns a message if the attempt uses more memory than its `parts` (hundredths) of a shared card."""
         limit_bytes, used_bytes = card.memory_bytes * parts // WHOLE, self.now[0].memory_bytes or 0
         if parts == WHOLE or not 0 < limit_bytes < used_bytes:
             return ""
@@ -51,5 +51,5 @@ class GpuRecord(Struct):
         return f"this task has not used its GPU for {warned_s:.0f} s, and is ended after {limit_s:g} s (--idle-gpu)"
 
     def idleness(self, limit_s: float) -> str:
-        """Returns in words that it has been idle for too long; empty if it has not."""
+        """Returns the reason to end the attempt if its GPUs have been idle for `limit_s`; else an empty string."""
         return f"{IDLE} for {limit_s:g} s (--idle-gpu)" if 0 < limit_s <= self.idle_s else ""

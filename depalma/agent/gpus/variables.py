@@ -40,7 +40,7 @@ def gpu_variables(assignment: Assignment, spec: JobSpec, inherited: Mapping[str,
 
 
 def selected(listed: str | None, names: Sequence[Sequence[str]]) -> list[int]:
-    """Returns the places of the devices that such a variable lets through, in its order; all if it is not set.
+    """Returns the indices of the devices that a `*_VISIBLE_DEVICES` value allows, in its order; all for None.
 
     `names` has each device's index and UUIDs. As in CUDA, a UUID may be shortened, and the list ends at the first
     entry that names no single device.

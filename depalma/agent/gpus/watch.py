@@ -25,7 +25,7 @@ _FIRST_READING_S = 3.0
 
 
 class GpuWatch(AttemptListener):
-    """Watches for one agent. `deliver` takes events for the core, `send` frames for the leader."""
+    """Applies the limits on GPU memory and idleness. `deliver` takes events for the core, `send` frames."""
 
     def __init__(
         self,
@@ -51,7 +51,7 @@ class GpuWatch(AttemptListener):
             await asyncio.to_thread(self._meter.has_read.wait, _FIRST_READING_S)
 
     def welcomed(self, welcome: Welcome) -> None:
-        """Tells a leader the cards; it gives out none before."""
+        """Sends a new leader this host's cards. The leader assigns no card before it has the list."""
         self._leader_listens, self._told = welcome.feature_level >= Capability.GPU_CARDS, None
         self._tell_cards()
 
@@ -72,9 +72,10 @@ class GpuWatch(AttemptListener):
             self._attribute({ref: set(pids.all) for ref, pids in (await self._sampler.processes()).items()})
 
     def _attribute(self, pids: dict[AttemptRef, set[int]]) -> None:
+        """Adds the newest readings to each attempt's record, and warns or ends attempts that exceed a GPU limit."""
         of_tasks = {pid for own in pids.values() for pid in own}
         now = boottime()
-        # Time in which the driver was silent, or the machine asleep, was not seen to be idle.
+        # The span is capped, because time in which the driver was silent or the machine asleep must not count as idle.
         span_s, self._attributed_s = min(now - self._attributed_s, PERIOD_S), now
         events: list[ev.AnyEvent] = []
         for attempt, executor, running_s in (each for each in self._sampler.running() if each.attempt.argument.cards):
@@ -82,7 +83,7 @@ class GpuWatch(AttemptListener):
             own, parts = pids.get(attempt.ref, set()), held_parts(attempt.argument, spec)
             record = self._progress.gpu_record(attempt, running_s)
             uses = [self._use(card, own, of_tasks, shares=parts < WHOLE) for card in cards]
-            # Of a worker's short calls, the one that is seen stands for all since the last reading.
+            # A worker runs many short calls, so the sampled call is charged for all time since the last reading.
             own_span_s = span_s if executor.is_worker else min(span_s, running_s)
             record.take(uses, 0.0 if executor.suspended else own_span_s)
             if spec.idle_gpu_s and not attempt.should_stop:

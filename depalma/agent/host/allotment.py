@@ -34,7 +34,7 @@ def memory_bytes() -> int:
 
 
 def _of_slurm(name: str) -> int:
-    """Returns 0 if the variable is not set. Not every site enforces its allocations by control groups."""
+    """Returns the number in `SLURM_<name>`, or 0. Not every site enforces its allocations by control groups."""
     text = os.environ.get(f"SLURM_{name}", "")
     return int(text) if text.isdecimal() else 0
 

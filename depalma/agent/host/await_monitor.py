@@ -18,7 +18,10 @@ _LOOK_S = 0.1
 
 
 def main(host: str) -> None:
-    """Returns when the host has no monitor here; at once if its agent lives, which then waits for that itself."""
+    """Waits until the monitor of a crashed agent has exited.
+
+    It returns at once if the agent lives (systemd then sets MAINPID), since the agent waits for its monitor itself.
+    """
     if os.environ.get("MAINPID"):
         return
     if _has_monitor(host):

@@ -27,9 +27,9 @@ from depalma.security.trust import Trust, verifying
 Work = Coroutine[Any, Any, None]
 log = logging.getLogger(__name__)
 
-#: How often masters are asked which CAs they have: an administrator who replaces theirs waits for it.
+#: How often the masters are asked for their CAs. An administrator who replaces the CA has to wait this long.
 LOOK_S = 600.0
-#: It is renewed when a third of its life is left, or so little.
+#: The certificate is renewed when a third of its lifetime is left, or at the latest this much.
 LEAST_LEFT_S = 7 * 86_400.0
 WARN_S = 14 * 86_400.0
 _ASK_S = 10.0
@@ -37,7 +37,7 @@ _FIRST_AGAIN_S = 1.0
 
 
 class HostCertificate:
-    """Renews the certificate of one agent. `trust` shows it on new connections."""
+    """Renews the client certificate of one agent, which `trust` presents on new connections."""
 
     def __init__(self, trust: Trust, http: aiohttp.ClientSession, finder: LeaderFinder, host: str) -> None:
         assert trust.own is not None
@@ -47,15 +47,17 @@ class HostCertificate:
         self._host = host
 
     async def look(self) -> tuple[float, float]:
-        """Returns for how long it is still valid, and was in all. An expired one is not shown: masters would hang
-        up."""
+        """Reloads the certificate, and returns its remaining and its total lifetime in seconds.
+
+        An expired certificate is not presented, because the masters would close the connection.
+        """
         left_s, life_s = await asyncio.to_thread(_times, self._file)
         self._trust.show_own = left_s > 0
         await asyncio.to_thread(self._trust.refresh)
         return left_s, life_s
 
     async def watch(self) -> None:
-        """Renews it in time, for ever."""
+        """Renews the certificate when it is due, and otherwise refreshes the masters' CAs, until cancelled."""
         pause_s = _FIRST_AGAIN_S
         while True:
             try:
@@ -72,6 +74,7 @@ class HostCertificate:
             await asyncio.sleep(pause_s)
 
     async def _renew(self) -> bool:
+        """Has a master sign a new key, and stores key, certificate and CAs. Returns whether that worked."""
         key, asked = await asyncio.to_thread(host_request, self._host)
         told = await self._ask("POST", "/v1/agent/certificate", msgspec.json.encode(CertificateRequest(asked.decode())))
         if told is None:
@@ -92,13 +95,13 @@ class HostCertificate:
         return True
 
     async def _take(self, ca: str) -> None:
-        """Those who told it have proven to be masters by a CA that we believed until now."""
+        """Stores the CAs that a master has sent. They are trusted because that master was verified by a current CA."""
         file = self._trust.authority
         if ca not in ("", self._trust.pem) and await asyncio.to_thread(keep_secret, file, ca):
             log.info("the CAs of the masters are others now: %s", file)
 
     async def _ask(self, method: str, path: str, body: bytes) -> bytes | None:
-        """Returns what the first master says that answers."""
+        """Sends a request to each HTTPS master in turn, and returns the first successful body; None if all fail."""
         headers = {"Content-Type": "application/json"} if body else {}
         for url in self._finder.ordered():
             if not url.startswith("https:"):
@@ -122,11 +125,14 @@ class HostCertificate:
 
 
 async def keeping(trust: Trust | None, http: aiohttp.ClientSession, finder: LeaderFinder, host: str) -> list[Work]:
-    """Returns the work of keeping a host's certificate, if it has one; what has ended is not shown from now on."""
+    """Returns the coroutine that renews the host's certificate, in a list that is empty if the host has none.
+
+    The certificate is checked first, so that an expired one is not presented on the first connection.
+    """
     if trust is None or trust.own is None:
         return []
     own = HostCertificate(trust, http, finder, host)
-    with contextlib.suppress(ConfigError):  # its watch says so
+    with contextlib.suppress(ConfigError):  # `watch` logs the error.
         await own.look()
     return [own.watch()]
 

@@ -15,7 +15,7 @@ _MOST_CHARACTERS = 200
 
 
 class CheckProgram:
-    """A command of the shell. It is no child of the monitor: it has to run without a lease and without a disk."""
+    """A shell command. The monitor does not start it, since it has to run without a lease and without a disk."""
 
     def __init__(self, command: str, environment: Mapping[str, str], timeout_s: float) -> None:
         self._command = command
@@ -24,10 +24,10 @@ class CheckProgram:
         self._process: subprocess.Popen[bytes] | None = None
 
     async def run(self) -> str:
-        """Returns what is wrong, with the last line that it printed; empty if it ended with 0."""
+        """Runs the check with a timeout. Returns its last line or other reason if it fails; empty if it succeeds."""
         late = f"no answer within {self._timeout_s:g} s"
         if not self._reap():
-            return late  # not even SIGKILL has ended the last one: more of them would pile up
+            return late  # Not even SIGKILL has ended the last run, and further ones would pile up.
         try:
             process = self._process = self._start()
         except OSError as error:
@@ -64,7 +64,7 @@ class CheckProgram:
         )
 
     def _reap(self) -> bool:
-        """Returns whether all of the last run is gone. Its orphans are children of the agent."""
+        """Reaps the last run's process group, and returns whether all of it is gone. The agent inherits its orphans."""
         if self._process is None:
             return True
         try:

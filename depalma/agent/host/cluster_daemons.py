@@ -16,7 +16,7 @@ _MODULES = (b"depalma.master", b"depalma.remote", b"chaos.small_master")
 _PROGRAMS = (b"depalma-master", b"depalma-agent")
 _AGENTS = (b"depalma.remote", b"depalma-agent")
 _MONITOR = b"/depalma/monitor.py"
-#: How often new ones are looked for; that takes at most this share of one CPU.
+#: How often /proc is scanned for new daemons, and the largest share of one CPU that scanning may take.
 _SCAN_S = 2.0
 _SHARE = 0.005
 #: Most scans read only the command lines of young processes. An old one may still execute another program.
@@ -47,7 +47,10 @@ class ClusterDaemons:
         self._old: set[str] = set()  #: those that the scan before it has seen too
 
     def used(self, *, without: int = 0) -> CpuTicks:
-        """Returns what they have used since the last call. The agent `without`, and what is below it, do not count."""
+        """Returns the CPU ticks that daemons and their tasks have used since the last call.
+
+        The agent with the process id `without`, and everything below it, are left out.
+        """
         self._scan()
         before, self._used = self._used, {}
         own = below = 0
@@ -58,6 +61,7 @@ class ClusterDaemons:
                 continue
             if without in (process.pid, int(words[1])):
                 continue
+            # These are the fields utime and stime of /proc/PID/stat.
             now = (int(words[11]) + int(words[12]), _below(process.pid, words) if is_agent else 0)
             then = before.get(process, now)
             self._used[process] = now
@@ -66,6 +70,7 @@ class ClusterDaemons:
         return CpuTicks(own, below)
 
     def _scan(self) -> None:
+        """Looks for new daemons in /proc, unless the last scan was too recent."""
         if time.monotonic() < self._scan_s:
             return
         began_cpu_s = time.thread_time()  # CPU time: waiting for a processor costs nothing
@@ -81,7 +86,7 @@ class ClusterDaemons:
 
 
 def _kind(words: list[bytes]) -> str:
-    """Returns what a command line is of: `agent`, `master`, `monitor`, or nothing."""
+    """Classifies a command line as `agent`, `master` or `monitor`; an empty string for any other program."""
     for place, word in enumerate(words[:4]):
         if word.endswith(_MONITOR):
             return "monitor"
@@ -94,7 +99,10 @@ def _kind(words: list[bytes]) -> str:
 
 
 def _below(pid: int, words: list[bytes]) -> int:
-    """Returns the ticks of everything below an agent, monitors aside: they are counted as what they are."""
+    """Returns the CPU ticks of an agent's descendants, live or reaped. `words` are the agent's `stat` fields.
+
+    A monitor's own ticks are left out, since it is counted as a daemon.
+    """
     used = int(words[13]) + int(words[14])
     for child, _ in descendants(pid):
         found = stat_fields(f"/proc/{child}/stat")

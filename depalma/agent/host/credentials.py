@@ -52,12 +52,14 @@ class HostCredentials:
         self.trace.on_request_exception.append(self._failed)
 
     async def _answered(self, _session: object, _context: object, end: aiohttp.TraceRequestEndParams) -> None:
+        """Notes a refused token (401), and resets the back-off when a WebSocket has been accepted (101)."""
         if end.response.status == 401:
             self._note(end.url, None)
         elif end.response.status == 101:
             self._pause_s = _FIRST_PAUSE_S
 
     async def _failed(self, _session: object, _context: object, end: aiohttp.TraceRequestExceptionParams) -> None:
+        """Notes a failed request whose cause may be the master's certificate or this host's."""
         error = end.exception
         # With TLS 1.3 a master refuses our certificate after we are done with the handshake: it just hangs up.
         hung_up = isinstance(error, aiohttp.ClientError) and not isinstance(error, aiohttp.ClientConnectorError)
@@ -72,7 +74,7 @@ class HostCredentials:
         self._refused.set()
 
     async def watch(self) -> None:
-        """Answers refusals, for ever."""
+        """Tries to repair the credentials after each refusal by a master, with back-off, until cancelled."""
         while True:
             await self._refused.wait()
             url = next(iter(self._refusals))
@@ -86,6 +88,11 @@ class HostCredentials:
             self._pause_s = min(_LONGEST_PAUSE_S, self._pause_s * 1.3)
 
     async def _mend(self, url: str, error: BaseException | None) -> None:
+        """Reacts to one refusal by the master at `url`. `error` is None for a refused token, and else a TLS failure.
+
+        If the master's certificate is unknown, it tries to follow a change of the CA. Otherwise it takes a new token
+        from the file, or asks the master for new credentials.
+        """
         if isinstance(error, aiohttp.ClientConnectorCertificateError) and self._trust is not None:
             await asyncio.to_thread(self._trust.follow, url)
             return
@@ -95,11 +102,11 @@ class HostCredentials:
             if error is not None:
                 with contextlib.suppress(aiohttp.ClientError):
                     async with http.get(f"{url}/healthz", ssl=verifying(self._trust)):
-                        return  # it was not about our certificate
+                        return  # The master accepts this host's certificate, so the failure had another cause.
             await self._fetch(http, url)
 
     async def _take_token_of_file(self) -> bool:
-        """Returns whether somebody has brought another token."""
+        """Switches to the token in the secrets file if that has changed, and returns whether it has."""
         with contextlib.suppress(ConfigError):
             token = await asyncio.to_thread(read_agent_token, self._directory)
             if token != self._token_in_file:
@@ -110,6 +117,7 @@ class HostCredentials:
         return False
 
     async def _fetch(self, http: aiohttp.ClientSession, url: str) -> None:
+        """Asks a master for a new token and certificate, proving this host by its host key, and stores them."""
         trust, own = self._trust if url.startswith("https:") else None, self._own_file(url)
         private, asked = await asyncio.to_thread(host_request, self._host) if own else (b"", b"")
         body = msgspec.json.encode(CredentialsRequest(self._host, self._key, asked.decode()))

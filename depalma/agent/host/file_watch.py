@@ -18,7 +18,11 @@ _WRITTEN, _MOVED, _CREATED, _DELETED = 0x8, 0xC0, 0x100, 0x200
 
 @contextlib.contextmanager
 def watching(file: Path, on_change: Callable[[], None]) -> Iterator[bool]:
-    """Yields whether it works: a user has few watches. What other machines do to a shared directory is not seen."""
+    """Calls `on_change` when a file changes, and yields whether the inotify watch could be set up.
+
+    That can fail, since an account has few watches. Changes that other machines make in a shared directory are not
+    seen.
+    """
 
     def read() -> None:
         if os.fsencode(file.name) + b"\0" in os.read(fd, 65536):

@@ -12,29 +12,30 @@ from depalma.agent.monitor import process_tree
 from depalma.agent.sampler import Sampler
 from depalma.model import AttemptRef
 
-#: Looks in a row at which a task has not moved.
+#: A task hangs if it has been blocked, without a context switch, in so many checks in a row.
 _STILL_LOOKS = 2
-#: A task that still moves after so many looks has work to lose, and rather waits for its server.
+#: A task that still makes progress after so many checks has work to lose, so it is left to wait for its server.
 _YOUNG_LOOKS = 3
 
 
 class HangingTasks(AttemptListener):
-    """Compares the processes of young attempts from look to look."""
+    """Finds young attempts whose processes stay blocked on a file system from one check to the next."""
 
     def __init__(self, sampler: Sampler, interval_s: float) -> None:
         self.found: tuple[AttemptRef, ...] = ()
         self._sampler = sampler
         self._interval_s = interval_s
-        self._seen: dict[AttemptRef, tuple[int, int, int | None]] = {}  #: looks with and without a move, switches
+        #: (checks with progress, checks in a row without, context switches)
+        self._seen: dict[AttemptRef, tuple[int, int, int | None]] = {}
 
     async def sampled(self, running: list[Running]) -> None:
-        """Looks once in each interval of the health checks."""
+        """Updates `found`, and then sleeps so that this happens once in each interval of the health checks."""
         tasks = {ref: pids.own for ref, pids in (await self._sampler.processes()).items()} if running else {}
         self.found = await asyncio.to_thread(self._look, tasks) if tasks else ()
         await asyncio.sleep(self._interval_s - 1)  # The next sample comes within a second.
 
     def _look(self, tasks: Mapping[AttemptRef, Sequence[int]]) -> tuple[AttemptRef, ...]:
-        """Takes the processes of all attempts that run; returns those that hang (blocks)."""
+        """Returns the attempts that hang, given the process ids of all running ones. Blocks."""
         before, self._seen = self._seen, {}
         for ref, pids in tasks.items():
             moves, still, last = before.get(ref, (0, 0, None))
@@ -45,7 +46,10 @@ class HangingTasks(AttemptListener):
 
 
 def _switches_if_blocked(pids: Sequence[int]) -> int | None:
-    """Returns how often the threads have gone to sleep, if all of them sleep and one of them for a file system."""
+    """Returns the threads' voluntary context switches, if all sleep and one waits for a file system; else None.
+
+    If the number is the same at the next check, no thread has woken up in between.
+    """
     threads: list[int] = []
     for pid in pids:
         with contextlib.suppress(OSError):

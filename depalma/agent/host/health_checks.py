@@ -24,7 +24,8 @@ from depalma.model.health import HealthReport, HostProblem
 
 log = logging.getLogger(__name__)
 
-#: Times the least free space: below the first, files are removed; above the second, a full disk is one no more.
+#: Multiples of the minimum free space. Below the first, files are removed. Above the second, a full disk counts as
+#: recovered.
 _CLEAN_MARGIN, _RECOVER_MARGIN = 2.0, 1.5
 _WRITING = "disk", ""
 _LOOK_S = 1.0
@@ -70,7 +71,10 @@ class HealthChecks:
         self._answered = {key: asyncio.Event() for key in commands}
 
     def report(self, hanging: tuple[AttemptRef, ...]) -> HealthReport:
-        """Returns what the leader is to know. Each heartbeat asks, so the disk is watched without a timer."""
+        """Returns the health report for a heartbeat.
+
+        It also wakes `watch` if the disk is short, which saves a timer.
+        """
         with contextlib.suppress(OSError):
             if self._problems or self._gpu_problem() or self._is_short():
                 self._wake.set()
@@ -78,20 +82,23 @@ class HealthChecks:
         return HealthReport(time.time(), problems, hanging)
 
     async def start(self, spawn: Callable[[Coroutine[None, None, None]], object]) -> None:
-        """Starts the programs, and waits a moment for their first answers: a bad host gets no first task either."""
+        """Starts the check programs, and briefly awaits their first results, so that a bad host gets no task at all."""
         self._look(writes=True)
         for key in self._programs:
             spawn(self._watch_program(key))
         await asyncio.gather(*(_wait(answered, _FIRST_ANSWER_S) for answered in self._answered.values()))
 
     def note_failure(self) -> None:
-        """Checks at once, so that the leader hears of a problem before it hears of the failure."""
+        """Runs the checks after a task has failed, so that the leader hears of a host's problem before the failure."""
         for event in self._task_failed.values():
             event.set()
         self._look(writes=True)
 
     async def watch(self, reserve: Ballast, make_room: Callable[[Callable[[], bool]], Awaitable[None]]) -> None:
-        """Checks for ever. `make_room` removes files while its argument is true."""
+        """Repeats the checks until cancelled, and frees space when the disk runs short.
+
+        `make_room` removes files for as long as the function that it is given returns True.
+        """
         due_s = clean_s = 0.0
         while True:
             await asyncio.sleep(_LOOK_S)
@@ -102,7 +109,7 @@ class HealthChecks:
                     reserve.fill()
                     clean_s = 0.0
                 elif now >= clean_s:
-                    self._look(writes=False)  # removing may take long
+                    self._look(writes=False)  # The problem is reported first, since removing files may take long.
                     await make_room(self._is_short)
                     clean_s = time.monotonic() + _CLEAN_S
             except OSError as error:
@@ -113,11 +120,13 @@ class HealthChecks:
                 due_s = now + self._interval_s
 
     def _is_short(self) -> bool:
+        """Returns whether files should be removed: free space is low, or a write fails for lack of space or quota."""
         if _WRITING in self._problems and (problem := write_problem(self._root)):
             return problem.endswith((os.strerror(errno.EDQUOT), os.strerror(errno.ENOSPC)))
         return bool(shortage(self._root, _CLEAN_MARGIN))
 
     def _look(self, *, writes: bool) -> None:
+        """Runs the built-in checks of disks, Python and GPUs. `writes` forces a test write to the agent's disk."""
         temporary = os.environ.get("TMPDIR") or "/tmp"
         with contextlib.suppress(OSError):  # then it cannot be written either
             self._look_at_space(str(self._root))
@@ -146,6 +155,7 @@ class HealthChecks:
             await _wait(self._task_failed[key], self._interval_s - _LEAST_PAUSE_S)
 
     def _note(self, key: tuple[str, str], text: str) -> None:
+        """Records the result of one check, where no text means a pass, and announces a change between pass and fail."""
         before = self._problems.get(key, "")
         if text:
             self._problems[key] = printable(text)

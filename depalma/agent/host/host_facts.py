@@ -49,7 +49,7 @@ def python_version() -> str:
 
 
 def printable(text: str) -> str:
-    """Returns the text with everything escaped that is not Unicode: file names may be any bytes, frames may not."""
+    """Escapes the surrogates that stand for undecodable bytes: file names may contain them, but frames may not."""
     return text if text.isascii() else text.encode(errors="backslashreplace").decode()
 
 

@@ -25,8 +25,11 @@ _LOCALLY_ADMINISTERED = 0x02
 
 
 def hardware_id(system: Path = Path("/")) -> str:
-    """Returns the burnt-in address of a built-in network card; empty in a virtual machine, whose clone may have the
-    same, and in a container. Serial numbers would be better, but only root can read them."""
+    """Returns the permanent MAC address of a built-in network card, as an id that a copy of the disk lacks.
+
+    It is empty in a container, and in a virtual machine, whose clone may have the same address. Serial numbers would be
+    better, but only root can read them.
+    """
     if " hypervisor" in _text(system / "proc/cpuinfo") or _text(system / "sys/hypervisor/type"):
         return ""
     found = []
@@ -37,12 +40,16 @@ def hardware_id(system: Path = Path("/")) -> str:
         permanent = _text(card / "addr_assign_type") == "0" and address.strip("0:")
         if built_in and permanent and not int(address[:2], 16) & _LOCALLY_ADMINISTERED:
             found.append((device, address))
-    return min(found)[1] if found else ""  # by the place on the bus: a dock, which moves between laptops, comes later
+    # The first on the bus is taken: a dock, which moves between laptops, comes later.
+    return min(found)[1] if found else ""
 
 
 def incarnations_of(root: Path, lock: int, hardware: str) -> Incarnations:
-    """Returns the record of a directory whose lock is held. A copy has another lock, which proves nothing about the
-    agents of the original."""
+    """Returns the record of the incarnations of an agent's directory. `lock` is the file descriptor of its lock.
+
+    The lock's inode is part of the recorded place, because the lock of a copied directory proves nothing about the
+    agents of the original.
+    """
     held = os.fstat(lock)
     machine = f"{machine_id()}/{hardware}/{held.st_ino}" if hardware else ""
     return Incarnations(root, machine, f"{boot_id()}/{held.st_dev}/{held.st_ino}")
@@ -62,7 +69,10 @@ def host_key(root: Path, host: str) -> str:
 
 
 def identity_of(directory: Path, cluster_file: Path, hardware: str, key: str) -> HostIdentity:
-    """Returns what the agent says of itself. `directory`: its own, or the one above if its name is that of the host."""
+    """Returns the identity by which a leader tells this agent's machine and installation from others.
+
+    `directory` is the agent's directory, or its parent if it is named after the host.
+    """
     machine = hardware or f"{boot_id()}/{_network_namespace()}"
     return HostIdentity(
         machine=token_hash(machine)[:16],
@@ -74,7 +84,10 @@ def identity_of(directory: Path, cluster_file: Path, hardware: str, key: str) ->
 
 
 def _network_namespace() -> str:
-    """Tells containers on one kernel apart. The cookie (Linux 5.14) is never used again; the inode is."""
+    """Returns an id of the network namespace, to tell containers on one kernel apart.
+
+    The namespace's cookie (Linux 5.14) is preferred because it is never reused, while its inode is.
+    """
     with contextlib.suppress(OSError), socket.socket(socket.AF_UNIX) as probe:
         return probe.getsockopt(socket.SOL_SOCKET, _SO_NETNS_COOKIE, 8).hex()
     with contextlib.suppress(OSError):

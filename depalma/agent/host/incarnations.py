@@ -1,8 +1,9 @@
-"""Records the incarnations of an agent's directory, and knows of which nothing lives any more.
+"""Records the incarnations of an agent's directory, and knows which of them have no process left.
 
-An agent that holds the lock of the directory, and has killed what was left there, knows this of all that were recorded
-in it on this machine. Only from it does a leader believe that a host's earlier agent is over: the earlier one may be
-another machine of the same name that goes on.
+A leader may give a host's tasks away early only if the earlier agent is certainly dead. A new agent of the same name
+does not prove that, since it may be on another machine while the earlier one goes on. But an agent that holds the lock
+of the directory, and has killed what was left there, can vouch for all incarnations that were recorded in it on this
+machine.
 """
 
 from __future__ import annotations
@@ -37,12 +38,14 @@ class Incarnations:
 
     @property
     def over(self) -> tuple[str, ...]:
-        """Incarnations of which nothing lives, oldest first."""
+        """The earlier incarnations of which no process is left, oldest first."""
         return tuple(incarnation for incarnation, _, _ in self._known[:-1])
 
     def begin(self, incarnation: str) -> str:
-        """Records that all earlier ones are over and this one begins; to be called before a leader knows it. Returns
-        it."""
+        """Records that an incarnation begins and all earlier ones are over, and returns its id.
+
+        It has to be called before a leader learns of the incarnation.
+        """
         self._known = [*self._known, (incarnation, *self._place)][-_KEPT:]
         temporary = self._path.with_name(f".{NAME}.new")
         try:
@@ -60,7 +63,10 @@ class Incarnations:
         return [(words[0], words[1], words[2]) for line in lines if len(words := line.split()) == 3]
 
     def _is_over(self, incarnation: str, machine: str, boot: str) -> bool:
-        """Returns whether an incarnation is over: the lock proves it in this boot, and a restart of this machine
-        does. Records of release 0.1 name the boot alone, without the lock."""
+        """Returns whether a recorded incarnation is certainly dead.
+
+        In the same boot, holding the same lock proves that. So does a reboot of the same machine. Records of release
+        0.1 name the boot alone, without the lock.
+        """
         own_machine, own_boot = self._place
         return boot in (own_boot, own_boot.partition("/")[0]) or (machine == own_machine != "-")

@@ -76,7 +76,7 @@ async def join(invitation: JoinString, directory: Path, *, patience_s: float = P
         ("secrets/agent.token", answer.agent_token + "\n"),
         ("secrets/ca.crt", answer.authority),
         *([(OWN_FILE, answer.certificate + key.decode())] if answer.certificate else []),
-        (CLUSTER_FILE, answer.cluster_file + note),  # the last one: when it is there, all is
+        (CLUSTER_FILE, answer.cluster_file + note),  # Written last, since it marks the join as complete.
     ):
         replace_file(directory / name, text.encode())
     (directory / _REQUEST).unlink(missing_ok=True)
@@ -85,7 +85,7 @@ async def join(invitation: JoinString, directory: Path, *, patience_s: float = P
 
 
 def _request_id(file: Path) -> str:
-    """Returns the id of this machine's joining: the same after a crash, so that the secret is not spent for nothing."""
+    """Returns the id of the join request, kept in a file so that a retry after a crash can reuse the invitation."""
     if not file.exists():
         replace_file(file, secrets.token_hex(16).encode())
     return file.read_text()
@@ -124,7 +124,10 @@ async def _ask_by_tls(
     request: JoinRequest,
     named: Callable[[str], object],
 ) -> JoinAnswer:
-    """The handshake ends with whoever is no master of that CA, before the secret is sent."""
+    """Posts the join request over HTTPS, and passes a leader that a follower names to `named`.
+
+    The TLS handshake fails, before the secret is sent, unless the server has a certificate of the invitation's CA.
+    """
     try:
         async with http.post(f"{url}/v1/join", data=msgspec.json.encode(request), ssl=context) as response:
             if response.status == 421 and (leader := response.headers.get("Depalma-Leader", "")):
@@ -142,6 +145,10 @@ async def _ask(
     request: JoinRequest,
     named: Callable[[str], object],
 ) -> JoinAnswer:
+    """Fetches the CA from a master, verifies it against the invitation, and sends the join request over TLS.
+
+    With a plain HTTP master, TLS is tunnelled through a WebSocket. `named` is told the leader that a follower names.
+    """
     # Whoever answers this may be anybody: it is told nothing, and what it says is compared with the string's hash.
     async with http.get(f"{url}/v1/authority", ssl=False) as response:
         response.raise_for_status()

@@ -31,6 +31,7 @@ def cpu_ticks_below(pid: int) -> int:
 
 
 def _stat_ticks(pid: int) -> tuple[int, int]:
+    """Returns the CPU ticks of a process itself, and those of the children that it has reaped."""
     words = stat_fields(f"/proc/{pid}/stat")[11:15]
     if len(words) < 4:
         return 0, 0
@@ -49,7 +50,7 @@ def memory_bytes() -> dict[bytes, int]:
 
 
 def disk_bytes() -> tuple[int, int]:
-    """Returns the bytes read from and written to disks: of hardware only, or a write to a volume would count twice."""
+    """Returns the bytes read from and written to physical disks. Volumes are left out, or they would count twice."""
     got = put = 0
     for line in read("/proc/diskstats").splitlines():
         words = line.split()

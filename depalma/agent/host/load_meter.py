@@ -37,8 +37,10 @@ class _Counters(NamedTuple):
 
 
 class LoadMeter:
-    """Has the newest sample and the last hour. `tasks_below` returns the process above all tasks, 0 if there is
-    none."""
+    """Keeps the newest sample of the host's load, and the last hour.
+
+    `tasks_below` returns the id of the process above all tasks, or 0 if there is none.
+    """
 
     def __init__(self, directory: str, tasks_below: Callable[[], int], gpus: GpuMeter | None = None) -> None:
         self.latest = Load()
@@ -61,7 +63,7 @@ class LoadMeter:
         self._thread.start()
 
     def stop(self) -> None:
-        """Ends it soon."""
+        """Tells the measuring threads to stop, without waiting for them."""
         self._stop.set()
         self.gpus.stop()
 
@@ -148,14 +150,14 @@ class _TasksCpu:
         busy, ticks = kernel_counters.cpu_ticks()
         used = kernel_counters.cpu_ticks_below(above) if above else 0
         all_busy = max(0, busy - self._busy)
-        # With a new process above them there is nothing to compare with. One that dies meanwhile counts the next time.
+        # A new parent process has no earlier reading to compare with. A task that dies meanwhile counts the next time.
         mine = min(max(0, used - self._used), all_busy) if above == self._above else 0
         self.tasks_percent = _percent(mine, ticks - self._ticks)
         self.foreign_percent = _percent(all_busy - mine - self._daemons.used().daemons, ticks - self._ticks)
         self._above, self._used = above, used
         # Read again: what tasks use while this thread is paused within a measurement must not count as foreign.
         self._busy, self._ticks = kernel_counters.cpu_ticks()
-        # By wall time, a pause of half a second would mean no measurement for the next 50.
+        # The cost is measured in CPU time. By wall time, a stall of half a second would stop measuring for 50 s.
         self._next_s = time.monotonic() + (time.thread_time() - began_cpu_s) / _MEASURING_SHARE
 
 
@@ -170,6 +172,6 @@ def _percent(part: float, whole: float) -> float:
 
 
 def _rates(before: tuple[int, int], now: tuple[int, int], seconds: float) -> tuple[float, float]:
-    """Returns rates per second; a removed device takes its count along, which is no negative rate."""
+    """Returns the rates per second of two counters. A counter that falls, as when a device is removed, gives 0."""
     first, second = (round(max(0, new - old) / seconds, 1) for old, new in zip(before, now, strict=True))
     return first, second

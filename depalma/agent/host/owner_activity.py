@@ -21,7 +21,7 @@ import psutil
 from depalma.agent.host.cluster_daemons import ClusterDaemons
 from depalma.agent.monitor import process_tree
 
-#: Foreign load is averaged over so long: over less, every cron job would be a user.
+#: Foreign load is averaged over this time. With a shorter one, every cron job would look like the owner.
 _WINDOW_S = 5.0
 _RESCAN_S = 10.0
 #: After a change of terminals, the processes that have one are looked up for so long: a task first makes a terminal,
@@ -99,6 +99,7 @@ class InputActivity:
         return self._latest[0][:2] if self._latest else (0.0, "")
 
     def _of_devices(self, wall: float, now: float) -> tuple[float, str]:
+        """Drains the input devices, and returns when and on which of them an event was last seen."""
         if now >= self._rescan_s:
             self._rescan_s = now + _RESCAN_S
             self._reopen()
@@ -149,14 +150,16 @@ def _own_terminals() -> set[int]:
         words = process_tree.stat_fields(f"/proc/{pid}/stat")
         # The terminals of a sandbox are numbered anew: its first one is not the owner's first one.
         if words and (number := int(words[4])) > 0 and len(process_tree.namespace_pids(pid)) <= depth:
+            # This decodes the field tty_nr of /proc/PID/stat into the major and the minor number.
             found.add(os.makedev((number >> 8) & 0xFFF, (number & 0xFF) | ((number >> 12) & 0xFFF00)))
     return found
 
 
 def desktop_idle(places: str = _SESSIONS, *, reads_devices: bool = False) -> tuple[float, str] | None:
-    """Returns the last input that logind knows from desktops; 0 = in use now; None = it knows none (blocks).
+    """Returns the time of the last desktop input that logind knows, and a name for its source. Blocks.
 
-    Some desktops never report, and seem in use for ever. They count so only if the agent cannot see input itself.
+    The time is 0 if a desktop is in use at this moment, and the result is None if logind knows nothing. Some desktops
+    never report idleness, and so always seem in use. They count as in use only unless the agent `reads_devices`.
     """
     sessions = [name for name, said in _user_sessions(places).items() if said.get("TYPE") in _DESKTOPS]
     if not sessions or shutil.which("loginctl") is None:
@@ -237,7 +240,7 @@ class ForeignCpu:
         self._others_ticks = 0
 
     def percent(self) -> float | None:
-        """Takes a sample; returns the share since the oldest one of the window, None at first."""
+        """Takes a sample, and returns the foreign share of all CPUs since the window's oldest one; None at first."""
         now = time.monotonic()
         before = machine_ticks()
         samples = self._samples
@@ -246,14 +249,13 @@ class ForeignCpu:
         while len(samples) > 2 and now - samples[1].at_s >= _WINDOW_S:
             samples.popleft()
         first, last = samples[0], samples[-1]
-        # The span of `busy` lies within that of `own`: own load must not count as foreign if this process was paused
-        # between.
+        # `busy` is measured over a span within that of `own`, so that own load never counts as foreign if this process
+        # was paused between the two readings.
         total, busy = last.before[0] - first.after[0], last.before[1] - first.after[1]
         if total <= 0 or last.at_s - first.at_s > 4 * _WINDOW_S:
             self._samples = deque([last])  # this is the first sample, or the others are too old
             return None
-        # When a task does not wait for its children, their time is lost: own load may seem to shrink, so it is at least
-        # 0.
+        # The time of children that a task does not wait for is lost, so the own ticks may seem to shrink.
         return max(0.0, 100.0 * (busy - max(0, last.own - first.own)) / total)
 
 

@@ -70,12 +70,12 @@ class OwnerWatch:
         self._wake.set()
 
     def monitor_messages(self) -> list[msg.ToMonitor]:
-        """Returns the messages that a new monitor needs."""
+        """Returns the messages that make a new monitor lower or suspend tasks, as the owner's presence requires."""
         lower: list[msg.ToMonitor] = [msg.Lower(True)] if self._state.lower else []
         return lower + ([msg.Suspend(None, OWNER)] if self._state.suspend else [])
 
     async def watch(self) -> None:
-        """Watches for ever."""
+        """Applies the owner's policy until cancelled. It polls fast only while a change could otherwise be missed."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._repeat(_LOOK_S, self._read_desktop))
             group.create_task(self._repeat(_GPU_S, self._read_gpu))
@@ -103,6 +103,7 @@ class OwnerWatch:
         self._apply(self._rules.look(self._policy, seen, pause, now))
 
     def _read(self, now: float) -> OwnerReading:
+        """Measures what the policy needs: the last input on terminals, devices and desktops, and foreign load."""
         wall, local, policy = time.time(), time.localtime(), self._policy
         input_at, where = None, ""
         if policy.idle_s:
@@ -123,6 +124,7 @@ class OwnerWatch:
         )
 
     def _apply(self, state: OwnerChanged) -> None:
+        """Tells the core and the leader the owner's state, each only if it has changed for them."""
         if state != self._state:
             if state.reason != self._state.reason or state.step != self._state.step:
                 there = f"is there: {state.reason}; tasks: {state.step or 'no new ones'}"

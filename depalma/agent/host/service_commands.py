@@ -81,7 +81,7 @@ def _plain_unit(config: Path, host: str, *, to_stdout: bool) -> None:
 
 
 def _start(directory: ServiceDirectory, config: Path, host: HostConfig) -> int:
-    """Returns the exit code: 1 if the agent does not run, or nothing will start it again."""
+    """Installs and starts the agent's service. Returns 1 if the agent does not run or will not be restarted, else 0."""
     installation.remove_plain_unit(host.name, config)
     before = directory.definition()
     wanted = Definition(
@@ -113,7 +113,7 @@ def _start(directory: ServiceDirectory, config: Path, host: HostConfig) -> int:
 
 
 def _add_for_logins(directory: ServiceDirectory, definition: Definition) -> bool:
-    """Returns whether there is a unit now, although the user's systemd runs only during logins."""
+    """Adds a systemd user unit that runs during logins only, for want of a start at boot. Returns whether it did."""
     if not (autostart.is_account_home() and systemd.runs()):
         return False
     try:

@@ -24,7 +24,7 @@ _HOLDER = ("systemd-inhibit", "--what=idle", "--mode=block", "--who=Depalma", "-
 
 
 async def keep_awake(has_tasks: Callable[[], bool]) -> None:
-    """Runs until cancelled, or until it turns out that this account gets no lock."""
+    """Holds logind's idle inhibitor while tasks run, until cancelled or until logind refuses it."""
     refusal = ""
     while os.path.isdir(_SEATS) and not refusal:
         await asyncio.sleep(until_wakeup_s(_LOOK_S))
@@ -37,7 +37,10 @@ async def keep_awake(has_tasks: Callable[[], bool]) -> None:
 
 
 async def _hold_while(has_tasks: Callable[[], bool]) -> str:
-    """Returns logind's refusal, or nothing. A holder that was killed, as by an agent that is cut off, is no refusal."""
+    """Holds the idle inhibitor for as long as `has_tasks()`. Returns logind's refusal, or an empty string.
+
+    A holder that was killed, as by an agent that is cut off, does not count as a refusal.
+    """
     holder = await asyncio.create_subprocess_exec(*_HOLDER, stdin=subprocess.PIPE, stderr=subprocess.PIPE)
     assert holder.stdin is not None
     try:

@@ -51,7 +51,11 @@ class HubVerifier:
         self._differences: dict[tuple[Path, int, str], str] = {}
 
     async def files_in(self, tree: Path, repository: Repository, pin: HubPin) -> HubFiles:
-        """Errors: ArchiveError if the tree does not have exactly the files of the pinned commit; OSError."""
+        """Verifies an unpacked tree against the hashes of the pinned commit, and returns where its files are.
+
+        The verdict is cached until the tree is unpacked again. Errors: ArchiveError if the tree does not have exactly
+        the files of the commit; OSError.
+        """
         key = tree, tree.stat().st_ctime_ns, pin.listing
         if key not in self._differences:
             found = await self._tasks.run(key, lambda: asyncio.to_thread(hub_listing.difference, tree, pin.listing))
@@ -66,7 +70,7 @@ class HubVerifier:
 
 
 def write_cache(commits: Sequence[HubFiles], scratch: Path) -> None:
-    """Makes the cache in a new directory. Errors: OSError."""
+    """Builds the hub cache of an attempt in its scratch directory, with links to the commits. Errors: OSError."""
     refs: dict[Path, str] = {}
     snapshots: dict[Path, list[Path]] = {}  # Two addresses may be the same commit, or parts of it.
     for files in commits:
@@ -82,6 +86,7 @@ def write_cache(commits: Sequence[HubFiles], scratch: Path) -> None:
 
 
 def _write_snapshot(snapshot: Path, directories: Sequence[Path]) -> None:
+    """Links a commit into the hub cache, whole or file by file, and writes the list of all its files."""
     listings = {directory: hub_listing.read(directory.parent) for directory in directories}
     if whole := next((directory for directory, listing in listings.items() if not listing.left_out), None):
         _with_parents(snapshot).symlink_to(whole)
@@ -96,6 +101,7 @@ def _write_snapshot(snapshot: Path, directories: Sequence[Path]) -> None:
 
 
 def _tree_entry(file: ListedFile) -> dict[str, object]:
+    """Returns a file's entry in `trees/COMMIT.json`. For an LFS file, the blob id is Git's hash of its pointer."""
     if not file.is_in_lfs:
         return {"size": file.size_bytes, "blob_id": file.hash}
     pointer = f"version https://git-lfs.github.com/spec/v1\noid sha256:{file.hash}\nsize {file.size_bytes}\n".encode()

@@ -20,7 +20,7 @@ _CACHE = "HF_DATASETS_CACHE"
 
 
 def variables(repositories: Sequence[DataVersion], given: Mapping[str, str]) -> dict[str, str]:
-    """Returns what gives these data sets a directory of their own, within the cache that the `given` variables mean.
+    """Returns HF_DATASETS_CACHE for these data sets: a directory of their own in the cache that `given` names.
 
     It outlasts the attempt, because preparing a large data set takes long.
     """

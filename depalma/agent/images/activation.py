@@ -42,6 +42,7 @@ def _processes_to_command(pid: int) -> list[int]:
 
 
 def _is_wrapper(pid: int, child: int) -> bool:
+    """Returns whether a process is a known wrapper, or has started the end of its own command line as `child`."""
     words, of_child = _strings(pid, "cmdline"), _strings(child, "cmdline")
     names = [os.path.basename(word) for word in words]
     has_started_its_arguments = 0 < len(of_child) < len(words) and words[-len(of_child) :] == of_child

@@ -76,7 +76,10 @@ class ApplicationFiles:
         self.may_be_written = bool(self.named or self._job_paths or self._changes_directory)
 
     def link_here(self, outputs: Collection[str]) -> None:
-        """Links the entries that are needed, unless the job has them or is to write them. Errors: OSError."""
+        """Links the image's needed entries into the working directory, unless the job has them or will write them.
+
+        An empty directory is created instead where a link could go wrong. Errors: OSError.
+        """
         written = {os.path.normpath(path) for path in outputs if os.path.isfile(f"{self._directory}/{path}")}
         absent = self._entries - set(os.listdir()) - written
         named = absent & set(map(_entry, self.named))
@@ -139,7 +142,7 @@ class ApplicationFiles:
         return not self._code or self._is_command(first_word, shell_code)
 
     def _code_in(self, text: str) -> set[str]:
-        """Returns the application's code that a text names. Shell scripts and `.venv/bin/python` are none."""
+        """Returns the application's programs and modules that a text names, except shell scripts and interpreters."""
         words = re.findall(_PATH, text)
         programs = {
             os.path.normpath(word)
@@ -159,6 +162,7 @@ class ApplicationFiles:
         return word != "test" and not any(map(self._code_in, chosen[:1])) and _is_code(self._find(word))
 
     def _modules(self, text: str) -> set[str]:
+        """Returns the files of those of the application's Python modules that a text imports or runs."""
         names = ["".join(groups).replace(".", "/") for groups in re.findall(_MODULE, text)]
         paths = (name + end for name in names for end in (".py", "/__init__.py", "/__main__.py"))
         return set(filter(self._has, paths))
@@ -176,6 +180,10 @@ class ApplicationFiles:
         return next(filter(os.path.isfile, paths), "")
 
     def _resolved(self, words: list[str], position: int) -> str:
+        """Returns one word of the image's command line, with relative paths of the image's programs made absolute.
+
+        In the text of `sh -c`, only what comes before the first `cd` is changed.
+        """
         word = words[position]
         if position != text_position(words):
             before = os.path.basename(words[position - 1])
@@ -185,6 +193,7 @@ class ApplicationFiles:
         return re.sub(_PLAIN_WORD, lambda match: shlex.quote(self._program(match[0])), text) + word[len(text) :]
 
     def _program(self, word: str, *, is_run: bool = False) -> str:
+        """Returns the absolute path of a word that names a program of the image, and notes it; else the word."""
         path = os.path.normpath(os.path.join(self._directory, word))
         if os.path.isabs(word) or not os.path.isfile(path):  # The image may expect the job to bring it.
             return word
@@ -200,7 +209,7 @@ def left_behind(directory: str, host_paths: Collection[str]) -> str:
 
 
 def _own_entries(directory: str, host_paths: Collection[str]) -> set[str]:
-    """Leaves out the entries that any image has, and those that only lead to the host's paths."""
+    """Returns the entries of the image's working directory, without the system's and the host's mount points."""
     mount_points = {_entry(os.path.relpath(os.path.realpath(path), directory)) for path in host_paths}
     names = _entries_of(directory) - mount_points
     return {name for name in names if directory != "/" or not re.fullmatch(_IN_ANY_ROOT, name)}
@@ -225,7 +234,7 @@ def _entry(path: str) -> str:
 
 
 def _telling_first(names: Collection[str]) -> list[str]:
-    """A warning has room for few names, so those like `.gitignore` and `LICENSE` come last."""
+    """Sorts names so that those like `.gitignore` and `LICENSE` come last, since a warning has room for few."""
     return sorted(names, key=lambda name: (not name[0].islower(), name))
 
 

@@ -38,6 +38,7 @@ def _version(name: str) -> list[int]:
 
 
 def _initializes(library: str, python: str) -> bool:
+    """Returns whether `cuInit` succeeds with this libcuda. A child process tries it, with a time limit."""
     of_cuda = {name: value for name, value in os.environ.items() if name.startswith("CUDA_")}
     silent = [(os.POSIX_SPAWN_OPEN, descriptor, os.devnull, os.O_RDWR, 0) for descriptor in range(3)]
     pid = os.posix_spawn(python, [python, "-I", "-c", _PROBE, library], of_cuda, file_actions=silent)

@@ -26,7 +26,10 @@ _ELF_CLASS_BYTES = 5
 
 
 class HostDriver:
-    """Is made before the root changes. The driver's files appear in the image's directory `inside`."""
+    """The NVIDIA driver of the host, to appear in the image's directory `inside`.
+
+    It has to be created before the root changes, since it reads the host's files.
+    """
 
     def __init__(self, inside: str) -> None:
         self._inside = inside

@@ -37,7 +37,7 @@ def _shell_options(words: list[str]) -> list[str]:
 
 
 def ignores_arguments(entry_point: list[str]) -> bool:
-    """Returns whether it is `sh -c TEXT` that reads no arguments, as Docker makes it of `ENTRYPOINT python app.py`."""
+    """Returns whether an entry point is `sh -c TEXT` with no use of its arguments, as of `ENTRYPOINT python app.py`."""
     return text_position(entry_point) == len(entry_point) - 1 and not re.search(r"\$\{?[@*0-9]", entry_point[-1])
 
 
@@ -47,7 +47,7 @@ def is_shell_line(command: list[str]) -> bool:
 
 
 def _words_in_starter(command: list[str]) -> int:
-    """Returns how many of the first words are hidden from the entry point; 0 if they run no shell line or script.
+    """Returns how many leading words of a shell line or script go into the starter; 0 for any other command.
 
     An entry point may read its arguments, so few are hidden. But `exec $@` or `eval "$@"` would tear apart the text
     of a line, and the values of a map that follow it.
@@ -84,6 +84,9 @@ def arguments_for(entry_point: list[str], command: list[str]) -> list[str]:
 
 
 def _write_starter(line: str) -> None:
-    """No rule can tell whether a program runs its arguments. So the line leaves a mark, for which the monitor looks."""
+    """Writes the starter script, which leaves a mark and then executes `line`.
+
+    No rule can tell whether an entry point runs its arguments, so the monitor looks for the mark.
+    """
     with open(STARTER, "wb") as starter:
         starter.write(os.fsencode(f"echo $$ >{STARTED}\nexec {line}\n"))

@@ -9,7 +9,7 @@ _COPIED = ("/etc/hosts", "/etc/resolv.conf")
 
 
 class EtcFiles:
-    """It has to be made before the root changes, as it reads the host's files. Errors: OSError."""
+    """The host's part of an image's `/etc`. It has to be created before the root changes. Errors: OSError."""
 
     def __init__(self) -> None:
         self._copies = {path: _read(path) for path in _COPIED}
@@ -49,7 +49,7 @@ def _rows(path: str) -> list[list[str]]:
 
 
 def _add_account(name: str, home: str) -> None:
-    """Gives the task's ids a name. Many programs, PyTorch among them, fail without one."""
+    """Adds the task's uid and gid to the image's passwd and group. Many programs, such as PyTorch, need a name."""
     uid, gid = str(os.getuid()), str(os.getgid())
     new_rows = {"/etc/passwd": [name, "x", uid, gid, "", home, "/bin/sh"], "/etc/group": [name, "x", gid, ""]}
     for path, new in new_rows.items():

@@ -61,6 +61,7 @@ class ImageFeature(Feature):
             variables.set(Source.DEFAULT, {"PYTHONPATH": variables.inherited["PYTHONPATH"]})
 
     def _in_image(self, plan: LaunchPlan, image: Image, process: Process) -> Process:
+        """Returns a process that runs the launcher, which enters the image and then starts the original `process`."""
         spec = plan.spec
         # The launcher is a program of the host, and looks for the GPU driver on the agent's own library path.
         of_loader = {name: value for name, value in process.variables.items() if name.startswith("LD_")}

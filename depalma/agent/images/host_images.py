@@ -72,7 +72,7 @@ class HostImages:
     async def install(
         self, order: protocol.InstallImage, task_directories: TaskDirectories, network: Mapping[str, str]
     ) -> None:
-        """Errors: as `ImageInstallation.run`."""
+        """Installs an image, and records its layers. Errors: as `ImageInstallation.run`."""
         key, directory = order.key, self._directory
         of_user = EnvironmentDirectory(self._root, user_of(key))
         of_user.create()
@@ -115,7 +115,7 @@ class HostImages:
         return self._directory.root_of(key).is_dir()
 
     def mark_used(self, key: str) -> None:
-        """Errors: OSError."""
+        """Records that an image was used, in the time of its `ready` file. Errors: OSError."""
         os.utime(self._directory.ready / key)
 
     def sizes(self) -> dict[str, int]:

@@ -51,7 +51,11 @@ class NotInstalled(DepalmaError):
 
 
 class ImageInstallation:
-    """`work` is hidden from the user, who can write to `own`. `network` has the variables for downloads."""
+    """One installation of an image.
+
+    The directory `work` is hidden from the image's user, who can write to `own`. `network` has the variables for
+    downloads.
+    """
 
     def __init__(
         self,
@@ -88,7 +92,10 @@ class ImageInstallation:
         return self._percent
 
     async def run(self) -> None:
-        """Errors: NotInstalled, Interrupted, BlobUnavailable, OSError."""
+        """Installs the image, and always removes its temporary files.
+
+        Errors: NotInstalled, Interrupted, BlobUnavailable, OSError.
+        """
         try:
             await self._install()
         finally:
@@ -137,6 +144,7 @@ class ImageInstallation:
         return True
 
     async def _unpack(self) -> None:
+        """Runs the unpacker, which downloads missing layers and merges all, and puts the result in place."""
         directory, work = self._directory, self._work
         order = UnpackOrder(self._image.reference, str(directory.layers), str(directory.locks), self.layers)
         (work / ORDER).write_bytes(msgspec.json.encode(order))
@@ -149,7 +157,7 @@ class ImageInstallation:
         (work / ROOT).rename(directory.root_of(self._order.key))
 
     async def _try(self) -> None:
-        """Enters the image, so that a host which cannot do that never gets its tasks."""
+        """Runs a test program in the image, so that a host that cannot enter it, or run its Python, gets no tasks."""
         image = self._image
         if not (image.python or image.packages):
             await self._run_inside([tools.UV, "--version"], _TRY_FOR_S)
@@ -163,6 +171,7 @@ class ImageInstallation:
             raise NotInstalled("lock", problem)
 
     async def _install_packages(self, archive: Path) -> None:
+        """Installs the job's packages inside the image, and writes the changed files to `archive` as a layer."""
         image = self._image
         arguments = [tools.UV, image.interpreter, f"/{REPLACED_PACKAGES}", *image.packages]
         command = [tools.PYTHON, "-I", "-m", "depalma.agent.images.package_installer", *arguments]
@@ -179,6 +188,7 @@ class ImageInstallation:
         await asyncio.to_thread(_copy_untrusted, packed, archive)
 
     async def _run_inside(self, command: list[str], timeout_s: float) -> HostCommandResult:
+        """Runs a program inside the image. Errors: NotInstalled if the image cannot be entered or nothing starts."""
         launch = self._runtime.launch(self._image, self._user, self._stem, self._network)._replace(cwd="/")
         if authorities := os.environ.get("SSL_CERT_FILE"):
             inside = f"{HOST}/authorities.pem"
@@ -201,5 +211,6 @@ class ImageInstallation:
 
 
 def _copy_untrusted(path: str, target: Path) -> None:
+    """Copies a file that a user's code could have replaced, provided that it is a regular file."""
     with open_regular(path) as original, target.open("xb") as copy:
         shutil.copyfileobj(original, copy)

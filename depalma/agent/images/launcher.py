@@ -1,5 +1,11 @@
 """The program that enters an image and then becomes the task's program. Standard library only.
 
+A task needs the image as its root, but agents have no root, and sandboxes disable the set-uid programs that Podman
+needs. So the launcher mounts the image in a new user and mount namespace, and then executes the task's program in its
+own place. No process stays between the monitor and the task, so leases, limits, signals and ports need no code for
+images. Runtimes such as crun and bubblewrap were rejected because they have no wheels, and so would not reach hosts
+together with Depalma (docs/adr/0057).
+
 It is started as `start_launcher.py COMMAND...`, with a `Launch` in a variable. Nothing can be imported once the root
 has changed, and each import delays every start.
 """
@@ -78,7 +84,10 @@ class Launch(NamedTuple):
         return [sys.executable, "-I", "-S", f"{os.path.dirname(__file__)}/start_launcher.py", *words]
 
     def environment(self) -> dict[str, str]:
-        """Returns the launcher's own variable. On a command line, everybody could read the image's variables."""
+        """Returns the variable that carries this `Launch`.
+
+        On a command line, anybody could read the image's variables.
+        """
         return {LAUNCH: json.dumps(self, ensure_ascii=False)}
 
 
@@ -140,7 +149,10 @@ def _create(launch: Launch) -> None:
 
 
 def _mount(source: int, path: str, access: str) -> None:
-    """Mounts something of the host where a task may write beside it. A new mount point must not pass for a result."""
+    """Mounts a host path where a task may write beside it.
+
+    A new mount point gets a fixed time, so that it is not taken for a result of the task.
+    """
     if os.path.isdir(source) and not os.path.exists(path):
         os.makedirs(path)
         os.utime(path, (MOUNT_POINT_TIME, MOUNT_POINT_TIME))
@@ -148,7 +160,11 @@ def _mount(source: int, path: str, access: str) -> None:
 
 
 def _outside_directories(launch: Launch, shared: list[str]) -> dict[str, str]:
-    """Returns those to be mounted. An unrelated directory at the path of the submit directory must not pass for it."""
+    """Returns the host's directories to mount below `OUTSIDE`, by their paths inside the image.
+
+    If this host does not share the submit directory, it may have an unrelated one at the same path. Directories below
+    that are left out, unless the task sees them anyway.
+    """
     wanted = dict(launch.outside_directories)
     if not (wanted and launch.submit_directory):
         return wanted
@@ -178,7 +194,10 @@ def _note(launch: Launch, name: str, text: str) -> None:
 
 
 def _make_new(changes: str) -> None:
-    """What an earlier process has left there is moved inside, and so is thrown away with the new changes."""
+    """Creates an empty directory for the overlay's changes.
+
+    What an earlier process has left at that path is moved inside, to be deleted with the new changes.
+    """
     new = f"{changes}.{os.urandom(8).hex()}"
     os.mkdir(new, 0o700)
     if os.path.lexists(changes):
@@ -221,7 +240,10 @@ def _with_entry_point(launch: Launch, command: list[str], variables: dict[str, s
 def _with_application_files(
     launch: Launch, words: list[str], job_command: list[str], variables: dict[str, str]
 ) -> list[str]:
-    """Returns words of the image so that they find their files from here. It may extend PYTHONPATH."""
+    """Returns the image's command words, adapted to a task that starts outside the image's working directory.
+
+    It makes paths of programs absolute, and links the application's files here or extends PYTHONPATH.
+    """
     directory = _application_directory(launch)
     here, scratch = os.getcwd(), os.path.realpath(launch.changes.removesuffix(ROOT_SUFFIX))
     if here == directory:  # crun too starts `./start.sh` by an absolute path, which the script finds in $0.
@@ -240,7 +262,10 @@ def _with_application_files(
 
 
 def _warn_of_other_start(launch: Launch) -> None:
-    """Names the files among which Docker would start. Any program may read them, whatever the command's words are."""
+    """Warns a command that starts outside the image's working directory, and names the files that are there.
+
+    Any program may expect those files, whatever the words of its command are.
+    """
     is_elsewhere = launch.is_command and not _is_in_image(".")
     if is_elsewhere and (names := left_behind(_application_directory(launch), [*launch.shared, os.getcwd()])):
         directory = launch.working_directory
@@ -263,6 +288,7 @@ def _enter_directory(directory: str) -> None:
 
 
 def _variables(launch: Launch) -> dict[str, str]:
+    """Returns the task's variables: the image's, then the job's and Depalma's. Those of the host are dropped."""
     variables = {"HOME": home_of(launch.user), **launch.variables}
     for name, value in os.environ.items():
         if name in launch.passed_on or name.startswith("DEPALMA_"):
@@ -271,7 +297,10 @@ def _variables(launch: Launch) -> dict[str, str]:
 
 
 def _warn(text: str) -> None:
-    """Writes to stderr, and leaves a copy for a Slurm script, which opens its log only later. It needs the image."""
+    """Writes a warning to stderr, and a copy for a Slurm script, which opens its log only later.
+
+    The image must be the root already.
+    """
     line = os.fsencode(f"depalma: {text}\n")
     os.write(2, line)
     with open(_WARNINGS, "ab") as copy:

@@ -99,7 +99,10 @@ def _members(plain: IO[bytes]) -> Iterator[tuple[tarfile.TarFile, tarfile.TarInf
 
 
 def _decompressed(archive: IO[bytes]) -> IO[bytes]:
-    """Goes by the contents and not by a media type, so that one digest gives all users the same files."""
+    """Returns a reader of the archive's plain bytes, detecting gzip and zstd by their magic numbers.
+
+    The media type is ignored, so that one digest gives all users the same files.
+    """
     magic = archive.read(_MAGIC_BYTES)
     archive.seek(0)
     if magic.startswith(_GZIP_MAGIC):

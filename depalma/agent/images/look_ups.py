@@ -52,6 +52,7 @@ class ImageLookUps:
 
 
 def _confirmed_digest(registry: Registry) -> str:
+    """Returns the digest of the image, after the registry has confirmed that it is available without a login."""
     digest = registry.pin()
     if registry.is_named_by_digest:  # Then `pin` has asked nothing, but the image may have become private.
         with suppress(Throttled):  # All that the cache holds was public when it came.

@@ -1,7 +1,10 @@
 """Applies layers to each other in memory, and writes the result as a directory of hard links to their files.
 
-Symbolic links are resolved here, as if the image were the root. The writer descends only into directories that it has
-just made, so nothing can be written outside, whatever the layers hold.
+Layers are untrusted, and one may hold a symbolic link through which a later entry is written. So symbolic links are
+resolved in memory, as if the image were the root. The writer descends only into directories that it has just made, so
+nothing can be written outside, whatever the layers hold. One overlay directory for each layer would save making the
+links, but the paths of layers would then be looked up on the disk, and a hard link could not lead into a lower layer
+(docs/adr/0057).
 """
 
 from __future__ import annotations
@@ -59,6 +62,7 @@ class MergedLayers:
                 self._add(entry, layer)
 
     def _white_out(self, directory: _Directory | None, name: str) -> None:
+        """Applies an OCI whiteout: `.wh.NAME` deletes one entry of lower layers, and the opaque marker all of them."""
         if directory is not None and name == _OPAQUE:
             directory.children.clear()
         elif directory is not None:

@@ -77,6 +77,7 @@ class PackageInstaller:
         return True
 
     def _install_with_pins(self, texts: Sequence[str]) -> None:
+        """Installs requirements while the image's vendor builds stay pinned, unless the user names other versions."""
         of_image = self._versions()
         requirements = {text: _requirement(text) for text in texts if self._applies(text)}
         # These ask for a version that the image does not have, and overrule its pins and constraints.

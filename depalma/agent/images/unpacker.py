@@ -54,7 +54,10 @@ class Unpacker:
         self._done_bytes = dict.fromkeys(self._missing, 0)
 
     def run(self) -> None:
-        """Errors: ImageError, OSError, MemoryError."""
+        """Gets and unpacks the missing layers in parallel, and merges all into the image's root.
+
+        Errors: ImageError, OSError, MemoryError.
+        """
         threads = ThreadPoolExecutor(_LAYERS_AT_ONCE)
         largest_first = sorted(self._missing, key=lambda name: -self._missing[name].size_bytes)
         pending = {threads.submit(self._have, name, self._missing[name]) for name in largest_first}
@@ -71,6 +74,7 @@ class Unpacker:
         self._lend_depalma(merged.write(self._work / ROOT))
 
     def _have(self, name: str, layer: Layer) -> None:
+        """Downloads and unpacks a layer unless it is there, under a lock that other unpackers take too."""
         with open(f"{self._order.locks_directory}/{name}", "wb") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)  # The installation of another image may be at the same layer.
             if not (self._layers / name).exists():
@@ -100,6 +104,7 @@ class Unpacker:
             Registry(self._order.reference).copy_layer(layer, file, lambda done: self._done_bytes.update({name: done}))
 
     def _unpack(self, name: str, layer: Layer) -> None:
+        """Unpacks a layer's archive in the work directory, and renames the result into the shared layers."""
         directory = self._work / f"{name}.files"
         directory.mkdir()
         with (self._work / name).open("rb") as archive:

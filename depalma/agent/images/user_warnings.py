@@ -33,7 +33,7 @@ class ImageWarnings(AttemptListener):
             self._deliver(ev.WarnUser(attempt.ref, topic, text))
 
     def ended(self, attempts: dict[ev.LocalAttempt, float]) -> None:
-        """Also gives them to attempts that were too short for `started`, as one with a failing import is."""
+        """Adds the image's warnings to attempts that ended too soon for `started`, as on a failing import."""
         by_job: dict[tuple[int, bool], dict[str, str]] = {}  # A batch may have thousands of calls of one job.
         for attempt in attempts:
             if attempt.job.spec.image is not None:
@@ -54,7 +54,10 @@ class ImageWarnings(AttemptListener):
 
 
 def _replacement_warning(report: Path) -> str:
-    """The code of packages may have changed the report, so only printable ASCII is passed on."""
+    """Returns the warning about the image's replaced packages from the installer's report; empty if there is none.
+
+    The code of packages may have changed the report, so only printable ASCII is passed on.
+    """
     try:
         with open_regular(report) as file:
             text = re.sub(rb"[^ -~]", b"?", file.read(_MOST_BYTES + 1)).decode()

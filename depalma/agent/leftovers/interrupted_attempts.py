@@ -66,7 +66,10 @@ class InterruptedAttempts:
 
 
 def _move_unless_empty(parent: Path, name: str, target: Path) -> None:
-    """Follows no link that a task has made. An empty directory stays, because the monitor gives it to the next task."""
+    """Moves the scratch directory `parent/name` to `target`, without following a link that a task has made.
+
+    An empty directory stays, because the monitor gives it to the next task.
+    """
     try:
         with opened_directory(str(parent)) as above, opened_directory(f"{above}/{name}") as directory:
             os.chmod(directory, 0o700)

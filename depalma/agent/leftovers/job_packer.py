@@ -57,7 +57,10 @@ class JobPacker:
         remove_recursively(self._root)
 
     async def reply_to(self, order: _Order) -> Reply:
-        """Starts the work unless it is under way or done, and says how far it is."""
+        """Starts a packing order unless it is under way or done.
+
+        Returns its result, or `pending` after a short wait.
+        """
         if order not in self._works:
             pins = contextlib.ExitStack()
             self._works[order] = _Work(asyncio.create_task(self._carry_out(order, pins)), pins)
@@ -88,6 +91,7 @@ class JobPacker:
                 work.pins.close()
 
     async def _carry_out(self, order: _Order, pins: contextlib.ExitStack) -> Reply:
+        """Packs or uploads a job's files. The new blob stays pinned in `pins`, and errors become the reply's code."""
         try:
             if isinstance(order, UploadPacked):
                 await self._blobs.upload(order.digest)
@@ -119,6 +123,10 @@ class JobPacker:
             await asyncio.to_thread(remove_recursively, place)
 
     def _restore(self, left: Iterable[LeftBy], top: Path) -> dict[str, str]:
+        """Links the attempts' leftover files below `top` under their names.
+
+        Returns what was never kept, with reasons.
+        """
         top.mkdir()
         left_out: dict[str, str] = {}
         for attempt, directory in left:
@@ -126,6 +134,7 @@ class JobPacker:
         return left_out
 
     async def _pack_data_set(self, order: PackDataSet, place: Path, warning: str) -> Packed:
+        """Merges a job's output archives and leftover files, later over earlier, into a data set in the cache."""
         for digest, directory in order.archives:
             with self._blobs.cache.pinned(digest):
                 archive = await self._blobs.have(digest, FETCH_FOR_S)

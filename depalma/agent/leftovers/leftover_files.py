@@ -96,7 +96,7 @@ def keep(
 
 
 def _named_first(scratch: str, named: Collection[str]) -> Iterator[tuple[Found, bool]]:
-    """Yields the files and the empty directories, each with whether users are told of it.
+    """Yields the files and empty directories, named outputs first, each with whether users are told of it.
 
     In this order the other files can be removed later without shifting the bytes under a user who is reading.
     """
@@ -111,7 +111,7 @@ def _named_first(scratch: str, named: Collection[str]) -> Iterator[tuple[Found, 
 
 
 def _is_file(entry: Found) -> bool:
-    """A directory that cannot be entered stands for its files."""
+    """Returns whether an entry counts as a file. A directory that cannot be entered stands for its files."""
     return bool(entry.problem) or not entry.is_directory
 
 
@@ -192,6 +192,7 @@ def describe(entry: Found, former_path: str) -> LeftoverFile:
 
 
 def _move(entry: Found, target: Path, number: int, former_path: str) -> LeftoverFile:
+    """Moves one leftover file to `target/number`, and returns its index entry, which notes any failure."""
     file, path = describe(entry, former_path), f"{target}/{number}"
     try:
         if not number:
@@ -264,6 +265,10 @@ def read(directory: Path, stream: str, offset: int, limit_bytes: int) -> tuple[b
 
 @lru_cache(maxsize=4)
 def _starts(directory: Path, _written_ns: int) -> list[int]:
+    """Returns where each kept file begins when all are read in a row, and the total size.
+
+    `_written_ns` is only part of the cache's key, so that a rewritten index is read again.
+    """
     return list(accumulate((file.size_bytes for file in _index(directory)), initial=0))
 
 

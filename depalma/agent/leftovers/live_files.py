@@ -61,6 +61,6 @@ def read(scratch: str, name: str, offset: int, limit_bytes: int) -> tuple[bytes,
 
 
 def _real_path(scratch: str) -> str:
-    """The last name is not resolved, since the task may have put a link there."""
+    """Resolves the links above a scratch directory, but not its own name, where the task may have put a link."""
     above, slot = os.path.split(scratch)
     return f"{os.path.realpath(above)}/{slot}"

@@ -68,8 +68,10 @@ class _LeftFiles(NamedTuple):
 
 
 class OutputRetention:
-    """Keeps the directory `output` within its limits. `days_of_tag`: retention times of tags, instead of
-    `keep_days`."""
+    """Keeps the directory `output` within its limits of age and size.
+
+    `days_of_tag` has the retention times of tags, which take the place of `keep_days` for jobs with those tags.
+    """
 
     def __init__(
         self, output: OutputFiles, keep_days: float, keep_bytes: int, days_of_tag: Mapping[str, float]
@@ -84,7 +86,7 @@ class OutputRetention:
             output.gone.update(_gone.decode(self._file.read_bytes()))
 
     async def watch(self, kept_bytes: Callable[[], int]) -> None:
-        """Sweeps, for ever; earlier when `kept_bytes`, the sum of the files that tasks have left, grows fast."""
+        """Removes old output periodically, and sooner if `kept_bytes`, the size of leftover files, grows fast."""
         while True:
             begin_s, due_bytes = time.monotonic(), kept_bytes() + min(_SPARE_BYTES, self._keep_bytes) // 4
             try:
@@ -98,7 +100,7 @@ class OutputRetention:
                     break
 
     def noted(self, attempts: tuple[LocalAttempt, ...]) -> tuple[LocalAttempt, ...]:
-        """Keeps those tags of the jobs that have a retention time. Returns the attempts."""
+        """Writes down those tags of the attempts' jobs that have a retention time, and returns `attempts` as is."""
         if self._days_of_tag:
             for attempt in attempts:
                 if attempt.job.spec.tags and attempt.job.id not in self._noted:
@@ -119,7 +121,7 @@ class OutputRetention:
             log.warning("the tags of job %d cannot be noted, its output is kept as any other: %s", job, error)
 
     def sweep(self) -> int:
-        """Removes old output; returns how many files (blocks)."""
+        """Removes output and leftover files that are too old or too large. Returns the output files removed. Blocks."""
         now = time.time()
         removed = 0
         directories: list[_Directory] = []
@@ -219,6 +221,7 @@ class OutputRetention:
         return removed
 
     def _remember(self, gone: dict[int, str]) -> None:
+        """Records on disk which jobs have lost output and why, keeping the newest `_REMEMBERED` of them."""
         if not gone:
             return
         known = self._output.gone
@@ -260,6 +263,7 @@ def _remove(paths: list[str]) -> int:
 
 
 def _drop_idle(directory: Path, now: float) -> None:
+    """Removes a job's directory that has no output left, unless it has changed lately and a task may write there."""
     with contextlib.suppress(OSError):
         if directory.stat().st_mtime < now - _IDLE_S:
             (directory / "tags").unlink(missing_ok=True)

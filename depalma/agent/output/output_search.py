@@ -14,7 +14,10 @@ _SEARCH_S = 0.1
 
 
 def search_output(output: SavedOutput, offset: int, wanted: output_lines.Search) -> tuple[list[tuple[int, str]], int]:
-    """Returns the next lines that have the text, and how far it has searched. Errors: OSError."""
+    """Returns the next matching lines, and the offset at which to go on.
+
+    It stops after `_SEARCH_S`. Errors: OSError.
+    """
     text, case, most = wanted
     hits: list[tuple[int, str]] = []
     deadline = time.monotonic() + _SEARCH_S

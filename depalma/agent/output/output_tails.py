@@ -38,8 +38,10 @@ class OutputTails:
         self._problem = ""  #: why the last upload failed: the next ones are tried only once
 
     async def keep(self, ref: AttemptRef) -> OutputTail:
-        """Returns where the end of an attempt's output is, once a majority of masters has it; or why they do not, after
-        `HAND_OVER_S`."""
+        """Uploads the end of an ended attempt's output to a majority of masters, and returns where it is stored.
+
+        If that fails for `HAND_OVER_S`, the result says why instead.
+        """
         kept: asyncio.Future[OutputTail] = asyncio.get_running_loop().create_future()
         self._waiting.append((ref, kept))
         async with self._uploading:
@@ -49,6 +51,7 @@ class OutputTails:
         return kept.result()
 
     async def _upload(self, some: list[_Waiting]) -> None:
+        """Uploads some attempts' tails as one blob, and resolves all their futures, even if it is cancelled."""
         reason = "the agent was cut off"
         digest = ""
         data: list[bytes] = []

@@ -106,6 +106,7 @@ class SavedOutput:
         return _line_feeds(attempt, self._stdout, position.stdout) + _line_feeds(attempt, self._stderr, position.stderr)
 
     def _position_at(self, offset: int) -> Position:
+        """Translates an offset in the merged stream into the offsets in stdout and stderr."""
         here = _START
         for position in self._positions_from(max(0, self._turns_up_to(offset) - 1), most_turns=2):
             there = position.at_least(here)
@@ -149,5 +150,8 @@ def _line_feeds(attempt: AttemptRef, path: Path, size_bytes: int) -> int:
 
 @lru_cache(maxsize=4096)
 def _line_feeds_in_block(attempt: AttemptRef, path: Path, block: int) -> int:
-    """The attempt is part of the cache's key, because one attempt after another writes to a slot's path."""
+    """Counts the line feeds in one block of an output file, with a cache.
+
+    `attempt` is only part of the cache's key, because one attempt after another writes to a slot's path.
+    """
     return _read(path, block * _BLOCK_BYTES, _BLOCK_BYTES).count(b"\n")

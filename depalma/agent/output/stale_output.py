@@ -31,7 +31,7 @@ class StaleOutput:
         self._jobs: set[int] = set()
 
     def discard_for(self, frame: Assign) -> None:
-        """Throws away the files that have the names of the new attempts."""
+        """Moves old output files that have the names of newly assigned attempts to the trash."""
         self._jobs.update(each.job for each in frame.jobs if os.path.exists(f"{self._output.root}/{each.job}"))
         for task in frame.tasks:
             if task.job in self._jobs and self._is_new(ref := (task.job, task.task, task.attempt)):

@@ -19,8 +19,8 @@ from depalma.streams.stream import Stream
 _LOOPBACK = ((socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::1"))
 #: A connection waits only while the server's backlog is full.
 _CONNECT_S = 60.0
-#: The socket of a dead server gives its rest at once, so one that is silent for so many looks belongs to a program
-#: outside the task. They are counted, not timed, as the agent may have been stopped itself.
+#: The socket of a dead server delivers its remaining data at once, so one that stays silent for so many polls belongs
+#: to a program outside the task. Polls are counted, not timed, as the agent may have been stopped itself.
 _SILENT_LOOKS, _LOOK_S = 100, 0.05
 
 
@@ -73,7 +73,7 @@ async def finish_after_last_answers(stream: Stream, channels: Channels, reason: 
 
 
 async def _connect(port: int) -> socket.socket:
-    """Errors: the OSError of IPv4, since a host need not have IPv6."""
+    """Connects to a port on localhost, by IPv4 or else IPv6. Errors: the OSError of IPv4, as IPv6 may be absent."""
     errors = []
     for family, address in _LOOPBACK:
         try:

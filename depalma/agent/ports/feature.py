@@ -25,7 +25,7 @@ class PortsFeature(Feature):
             plan.wrappers.append(self._with_numbers)
 
     def _ports_of(self, attempt: LocalAttempt) -> dict[str, int]:
-        """Chooses them when they are first asked for. Errors: OSError."""
+        """Returns an attempt's ports by name, and allocates them on the first call. Errors: OSError."""
         if not attempt.ports:
             taken = {port for other in self._attempts.values() for port in other.ports.values()}
             attempt.ports = {name: free_port(taken) for name in attempt.job.spec.ports}

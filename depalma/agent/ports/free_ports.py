@@ -31,6 +31,7 @@ def free_port(taken: Container[int] = ()) -> int:
 
 @cache
 def _candidates() -> Iterator[int]:
+    """Returns the endless cycle of ports to try, shared by all calls, outside the kernel's ephemeral range."""
     try:
         low, high = map(int, _EPHEMERAL_RANGE.read_text().split())
     except OSError:  # Some containers hide it.

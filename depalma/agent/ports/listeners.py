@@ -25,6 +25,7 @@ def is_listening(port: int) -> bool:
 
 
 def _takes_localhost(digits: str) -> bool:
+    """Returns whether an address in the hexadecimal form of /proc/net/tcp is localhost or the wildcard."""
     words = (int(digits[start : start + 8], 16) for start in range(0, len(digits), 8))
     address = ipaddress.ip_address(b"".join(struct.pack("=I", word) for word in words))
     return address.is_unspecified or str(address) in ("127.0.0.1", "::1")

@@ -45,7 +45,10 @@ def read_lines(path: Path, record: AttemptRecord) -> bytes:
 
 
 def free_read_lines(path: Path, record: AttemptRecord) -> None:
-    """Frees the disk space of the lines that were taken. A hole does not race with the writer."""
+    """Frees the disk space of the progress lines that have been read.
+
+    It punches a hole, because that does not race with the task's appends as truncation does.
+    """
     with suppress(OSError), _opened(path) as fd:
         if not punch_hole(fd, 0, record.read_bytes) and record.read_bytes > _LARGEST_BYTES:
             os.ftruncate(fd, 0)

@@ -36,7 +36,10 @@ class AttemptRecord(Struct):
         return tuple(self.values.items())
 
     def take(self, lines: bytes, at: float, running_s: float) -> None:
-        """Takes whole lines that were written between `read_at` and `at`, when it has run for `running_s`."""
+        """Adds reported lines to the last values and the curves.
+
+        The lines were written between `read_at` and `at`, and the attempt had run for `running_s` at the latter time.
+        """
         since = min(at, self.read_at)
         split_lines = lines.splitlines()
         columns = _parse(split_lines)
@@ -63,7 +66,7 @@ class AttemptRecord(Struct):
         self.last_progress = running_s, fraction
 
     def total_s(self) -> float | None:
-        """Returns the running time at which it will be done at its mean speed; None until its progress has grown."""
+        """Estimates the attempt's total running time from its mean speed; None until its progress has grown."""
         if self.first_progress is None or self.last_progress is None:
             return None
         (first_s, first), (last_s, last) = self.first_progress, self.last_progress

@@ -69,7 +69,7 @@ class ProgressTracker(AttemptListener):
     # ------------------------------------------------------------ while attempts run
 
     def welcomed(self, welcome: Welcome) -> None:
-        """Has the warnings sent again."""
+        """Forgets which warnings were sent, so that the next sample sends them to the new leader."""
         self._warnings = {}
 
     async def sampled(self, running: list[Running]) -> None:
@@ -80,7 +80,9 @@ class ProgressTracker(AttemptListener):
         cost_s = 0.0
         for attempt, _, running_s in running:
             cost_s += self._read(attempt.ref, running_s)
-            self._has_news |= attempt.idle_in_gang_s is not None  # Use of one member has to save the others at once.
+            # While a gang member is idle, samples are always sent: one member's activity has to save the others at
+            # once.
+            self._has_news |= attempt.idle_in_gang_s is not None
             await asyncio.sleep(0)
         warnings = {ref: tuple(each.warnings.values()) for ref, each in self._core.attempts.items() if each.warnings}
         if (self._has_news or warnings != self._warnings) and self._core.feature_level >= Capability.PROGRESS:
@@ -94,6 +96,7 @@ class ProgressTracker(AttemptListener):
             await asyncio.sleep(cost_s / _READ_SHARE)
 
     def _follow(self, attempt: ev.LocalAttempt, running_s: float) -> _Followed:
+        """Returns what is tracked of an attempt, and starts tracking it on the first call."""
         if attempt.ref not in self._followed:
             now = time.time()
             # Only a command that outlives its agent can have been followed by an earlier agent.
@@ -126,7 +129,8 @@ class ProgressTracker(AttemptListener):
         record.take(lines, now, running_s)
         record.read_at = now
         self._has_news |= bool(lines)
-        gpu_peak = record.gpu.peak_memory_bytes if record.gpu else None  # the next agent may never see it again
+        # A new GPU peak is saved at once: the next agent may never see it again.
+        gpu_peak = record.gpu.peak_memory_bytes if record.gpu else None
         # Lines are freed only when their record is saved, and the next agent can read the rest at once.
         if (
             abs(now - followed.saved_at) > _SAVE_S
@@ -139,6 +143,7 @@ class ProgressTracker(AttemptListener):
         return time.thread_time() - began_s
 
     async def _measure(self) -> None:
+        """Adds the current CPU and memory use of each tracked attempt to its curves."""
         measured = await asyncio.to_thread(_uses, await self._sampler.processes())
         for ref in measured.keys() & self._followed.keys():
             followed, use = self._followed[ref], measured[ref]
@@ -162,6 +167,7 @@ class ProgressTracker(AttemptListener):
         return {card.uuid: use.busy_percent for card, use in uses if use.busy_percent is not None}
 
     def _samples(self) -> Iterable[TaskSample]:
+        """Yields the leader's sample of each running attempt, and of each other attempt that has warnings."""
         now = time.time()
         followed = {each.attempt.ref: each for each in self._sampler.running() if each.attempt.ref in self._followed}
         for ref in self._warnings.keys() - followed.keys():  # These wait for their inputs, or for their upload.
@@ -209,10 +215,11 @@ class ProgressTracker(AttemptListener):
                 attempt.last_values, attempt.gpu_use = record.last_values, record.gpu.total() if record.gpu else None
 
     def _finish(self, ref: AttemptRef) -> AttemptRecord:
+        """Stops tracking an attempt: saves its record if it has any data, and deletes its file of progress lines."""
         followed = self._followed.pop(ref)
         if followed.record.values or followed.record.series.cpus:
             files.save(self._runner.output.root, ref, followed.record)
-            self._has_news = True  # the leader forgets its sample
+            self._has_news = True  # The next frame makes the leader forget this attempt's sample.
         with suppress(OSError):
             followed.lines_file.unlink()
         return followed.record

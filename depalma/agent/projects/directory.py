@@ -111,6 +111,7 @@ class EnvironmentDirectory:
         return (self._ready / digest).read_bytes() == self._contents(digest)
 
     def _contents(self, digest: str) -> bytes:
+        """Returns a fingerprint of an environment: the names of its installed packages and of two key files."""
         environment = self.own / digest
         names = glob.glob("lib/python*/site-packages/*.dist-info", root_dir=environment)
         names += [name for name in (FILE_LIST, "bin/python") if os.path.exists(environment / name)]
@@ -140,7 +141,10 @@ class EnvironmentDirectory:
             move(str(path), f"{self._trash}/environment.{secrets.token_hex(8)}")
 
     def delete_discarded(self) -> None:
-        """Deletes the environments in the trash (blocks). From 0.14 on, uv prunes no file that has another link."""
+        """Deletes the environments in the trash. Blocks.
+
+        It has to precede pruning, because uv from 0.14 on prunes no cached file that has another hard link.
+        """
         for path in self._trash.glob("environment.*"):
             remove_recursively(path)
 

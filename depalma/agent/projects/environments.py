@@ -105,7 +105,7 @@ class ProjectEnvironments:
         self._used_at = images.recover()  #: of each complete environment
         self._installations: dict[str, asyncio.Task[Failure | None]] = {}
         self._wanted_at: dict[str, float] = {}  #: of each installation
-        self._checked: set[str] = set()  #: environments that the core takes to be here, without asking
+        self._checked: set[str] = set()  #: environments that were verified, and that the core treats as prepared
         self._size_bytes: dict[str, int] = {}  #: by user
         self._prune_at: dict[str, float] = {}  #: by user
         self._pruning: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)  #: by user
@@ -123,7 +123,7 @@ class ProjectEnvironments:
     # ------------------------------------------------------------ the leader
 
     def welcomed(self, welcome: protocol.Welcome) -> None:
-        """Tells a new leader what is here."""
+        """Tells a new leader which environments and images this host has or is installing."""
         self._leader_level = welcome.feature_level
         self._connections += 1
         self._told_of_images = _NO_IMAGES
@@ -173,6 +173,7 @@ class ProjectEnvironments:
     # ------------------------------------------------------------ installing
 
     async def _install_and_tell(self, order: protocol.InstallEnvironment | protocol.InstallImage) -> None:
+        """Installs an environment or image unless it is here or under way, and reports progress and outcome."""
         key, user = order.key, user_of(order.key)
         if key in self._used_at or key in self._installations:
             self._tell_leader()
@@ -220,6 +221,7 @@ class ProjectEnvironments:
         return None
 
     async def _install(self, order: protocol.InstallEnvironment) -> Failure | None:
+        """Fetches an environment's inputs and runs the installer in the user's sandbox. Returns None on success."""
         user, digest = user_of(order.key), digest_of(order.key)
         directory = self._directory(user)
         given = directory.given / digest
@@ -299,6 +301,7 @@ class ProjectEnvironments:
         )
 
     def _note_need(self, key: str) -> None:
+        """Marks an environment or its installation as needed, which delays its eviction or cancellation."""
         if key in self._wanted_at:
             self._wanted_at[key] = time.time()
         elif key in self._used_at:
@@ -358,7 +361,7 @@ class ProjectEnvironments:
             self._directory(user_of(key)).remove(digest_of(key))
 
     async def watch(self) -> None:
-        """Removes what is unused and measures what stays, for ever."""
+        """Evicts unused environments, measures the others for the disk budget, and prunes caches, until cancelled."""
         while True:
             self._drop_unneeded()
             for user in set(map(user_of, self._used_at)) - self._size_bytes.keys():
@@ -372,6 +375,7 @@ class ProjectEnvironments:
             await asyncio.sleep(_UPKEEP_S)
 
     def _drop_unneeded(self) -> None:
+        """Cancels installations that no job waits for, and evicts environments that are too old or too many."""
         for key in self._keys_in_use():
             self._note_need(key)
         while self._checked:  # The next task asks for its environment again, which records a use of it.
@@ -410,6 +414,7 @@ class ProjectEnvironments:
 
 
 def _network_variables() -> dict[str, str]:
+    """Returns the agent's proxy and index settings that an installation may see."""
     # An address with an `@` holds credentials, which the code of a package could read.
     return {
         name: value for name, value in os.environ.items() if _NETWORK_VARIABLES.fullmatch(name) and "@" not in value

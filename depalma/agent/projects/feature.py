@@ -76,6 +76,7 @@ class ProjectFeature(Feature):
         activation.apply(activated, plan.variables)
 
     def _add_project_files(self, plan: LaunchPlan, project: Project, digest: str) -> None:
+        """Makes a task start in its copy of the project snapshot, and import the project's modules from there."""
         variables, workers_copy = plan.variables, plan.scratch + COPY_SUFFIX
         variables.set(Source.TASK, {SOURCE_TREE: f"{self._root}/trees/{plan.user or '-'}/{digest}"})
         variables.withhold(SUBMIT_DIR_ID)  # The snapshot is used even where the original is shared.

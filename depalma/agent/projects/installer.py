@@ -87,7 +87,10 @@ class Installation:
         self._used: list[Path] = []  #: what another host needs to make the same environment
 
     def run(self, runtime: Path) -> None:
-        """Errors: PackageProblem, OSError."""
+        """Creates the environment, installs its packages, and lets it import Depalma from `runtime`.
+
+        Errors: PackageProblem, OSError.
+        """
         remove_recursively(self._path)
         if self._wanted.conda:
             self._create_with_micromamba()
@@ -172,6 +175,7 @@ class Installation:
     # ------------------------------------------------------------ the packages
 
     def _install_packages(self) -> None:
+        """Installs the lock's wheels as they are downloaded, and then builds and installs its source packages."""
         version = run_tool(self._python, "-I", "-S", "-c", _PRINT_VERSION)
         files = package_files.files_of(self._wanted.pylock, version, self._platform)
         with _download_threads() as threads:
@@ -186,6 +190,7 @@ class Installation:
             self._used.append(wheel)
 
     def _install_wheels(self, wheels: dict[Path, PackageFile]) -> None:
+        """Installs wheels with uv. After a failure it verifies the files, replaces damaged ones, and retries once."""
         requirements = [
             f"{path.as_uri()} --hash=sha256:{file.sha256}" if file.sha256 else path.as_uri()
             for path, file in wheels.items()
@@ -206,7 +211,10 @@ class Installation:
             run_tool(uv_program(), "pip", "install", *options, "--python", self._python, "-r", path)
 
     def _have(self, file: PackageFile) -> Path:
-        """Returns where a file is. The path is always the same, so uv unpacks it only once for all environments."""
+        """Returns the path of a package file, after copying or downloading it if it is missing.
+
+        The path is always the same, so uv unpacks the file only once for all environments.
+        """
         path = self._directory_of(file) / file.name
         if not path.exists() and not self._given.copy(file, path.parent):
             package_downloads.download_file(file, path)
@@ -296,14 +304,14 @@ def _disk_error(error: Exception) -> str:
 
 
 def kind_of(error: Exception) -> FailureKind:
-    """Returns whose fault a failure is."""
+    """Classifies an installation's failure as the fault of this host, the network or the lock."""
     if isinstance(error, OSError) or _disk_error(error):
         return "host"
     return "network" if isinstance(error, Unreachable) else "lock"
 
 
 def main(command: str, *arguments: str) -> int:
-    """Returns the exit code."""
+    """Installs an environment or prunes the user's files, prints any failure, and returns the exit code."""
     own = Path(os.environ["PWD"])  # Unlike `getcwd`, this is the path that tasks use, with its links.
     os.environ.update(UV_CACHE_DIR=f"{own}/cache", UV_PYTHON_INSTALL_DIR=f"{own}/pythons", TMPDIR=f"{own}/tmp")
     tempfile.tempdir = f"{own}/tmp"  # Files are renamed from there, so no other directory would do.

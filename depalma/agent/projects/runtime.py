@@ -67,7 +67,7 @@ def lent_packages() -> dict[str, str]:
 
 
 def replace_link(path: Path, target: str) -> None:
-    """Makes a symbolic link in one step, because commands of an earlier agent may be using it. Errors: OSError."""
+    """Creates or replaces a symbolic link atomically, as commands of an earlier agent may use it. Errors: OSError."""
     path.parent.mkdir(parents=True, exist_ok=True)
     new = path.with_name(".new")
     new.unlink(missing_ok=True)

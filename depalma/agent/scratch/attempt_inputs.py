@@ -78,6 +78,7 @@ class AttemptInputs:
     async def _prepare(
         self, need: Need, attempt: ev.LocalAttempt | None, fetch: Callable[[ev.LocalAttempt], Awaitable[object]]
     ) -> None:
+        """Runs `fetch` for an attempt, and tells the core the outcome. Unusable files fail the need for good."""
         try:
             if attempt is None:
                 raise _Unavailable("the attempt has ended")
@@ -92,6 +93,7 @@ class AttemptInputs:
         self._blobs.cache.evict()
 
     async def _snapshot_of(self, attempt: ev.LocalAttempt) -> Path | None:
+        """Returns the unpacked project snapshot of an attempt's job, fetched if necessary; None if it has none."""
         project = attempt.job.spec.project
         if project is None or project.source is None:
             return None
@@ -101,6 +103,7 @@ class AttemptInputs:
             )
 
     async def _stage(self, attempt: ev.LocalAttempt) -> None:
+        """Fetches all files that an attempt starts with, lays out its scratch directory, and passes on warnings."""
         spec, template = attempt.job.spec, attempt.job.template
         files = InputFiles(
             source=await self._snapshot_of(attempt),
@@ -158,6 +161,7 @@ class AttemptInputs:
         self._deliver(ev.WarnUser(ref, topic, printable(f"job:{output.source}: {text}")))
 
     async def _add_data(self, files: InputFiles, attempt: ev.LocalAttempt) -> None:
+        """Unpacks the job's data sets, verifies those from the hub, and adds their directories to `files`."""
         claims, user = data_claims(attempt.job.spec), attempt.job.template.proven_user
         for data in attempt.job.spec.data:
             digest = data.tree.digest if data.tree else ""
@@ -203,7 +207,10 @@ def with_parts(template: JobTemplate) -> Iterator[JobOutput]:
 
 @contextlib.contextmanager
 def _errors_about(what: str, digest: str) -> Iterator[None]:
-    """Errors: ArchiveError if no host could use the files; otherwise _Unavailable."""
+    """Prefixes the block's errors with `what`, and sorts them into permanent and temporary ones.
+
+    Errors: ArchiveError if no host could use the files; otherwise _Unavailable.
+    """
     try:
         yield
     except ArchiveError as error:

@@ -40,13 +40,17 @@ class LeftFileFetcher:
         return packed
 
     async def _keep_asking(self, wanted: LeftFilesWanted) -> None:
-        """Keeps the archive pinned on its host, and gets a new leader's permission to fetch it."""
+        """Repeats the request for an archive of leftover files while it is being fetched.
+
+        That keeps the archive pinned on its host, and gets a new leader's permission to fetch it.
+        """
         while True:
             await asyncio.sleep(min(PACKED_FOR_S, FETCH_FOR_S) / 3)
             with contextlib.suppress(ArchiveError, BlobUnavailable):  # The transfer fails by itself if it has to.
                 await self._have_packed(wanted)
 
     async def _have_packed(self, wanted: LeftFilesWanted) -> Packed:
+        """Asks the leader to have a job's leftover files packed, and polls until the archive is ready."""
         answered_s = time.monotonic()
         while True:
             try:

@@ -122,6 +122,7 @@ class ScratchLayout:
         self._merge(path_claims.input_claim("."))  # With a script, the inputs reach beyond the start directory.
 
     def _add_job_output(self, output: OutputsOfJob) -> None:
+        """Unpacks another job's files into the scratch directory, and sets its checkpoint aside on a clash."""
         task_files.unpack(output.archive, self._spare / output.claim.path)
         claim = output.claim
         # The left files of such a job move too: they hold what it wrote after its last commit.
@@ -134,7 +135,7 @@ class ScratchLayout:
         self._merge(claim)
 
     def _remove_outdated(self, claim: Claim) -> None:
-        """Where two parts of the same task have a path, leaves only the newer one. That is no clash of claims."""
+        """Where two parts of another job's task have the same path, keeps the newer and reports no clash."""
         for path in list(merging.overlaps(self._spare, self._top)):
             name = str(path.relative_to(self._top))
             owner = self._owners.get(name, PROJECT_CLAIM)
@@ -254,12 +255,16 @@ def remove_entry(path: Path) -> None:
 
 
 def _is_left_without_files(claim: Claim, path: Path) -> bool:
-    """Programs make directories such as `data` just in case. If another job has left one empty, it claims nothing."""
+    """Returns whether `path` is a directory without files among another job's leftover files.
+
+    Programs make directories such as `data` just in case, so such a directory must not clash with other inputs.
+    """
     is_left_directory = claim.part is Part.LEFT and path.is_dir() and not path.is_symlink()
     return is_left_directory and all(found.is_directory for found in walker.walk(str(path)))
 
 
 def _leads_out(found: walker.Found) -> bool:
+    """Returns whether an entry is a symbolic link whose target is outside the walked directory."""
     return bool(found.link) and links.target_of(found.name, found.link) is None
 
 

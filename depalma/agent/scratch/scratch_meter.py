@@ -20,14 +20,14 @@ ScratchDirectories = dict[AttemptRef, tuple[str, str]]
 
 
 class ScratchMeter(AttemptListener):
-    """Knows the most that was seen in the directory of each attempt."""
+    """Tracks the peak size of each running attempt's scratch directory."""
 
     def __init__(self, running: Callable[[], ScratchDirectories]) -> None:
         self._running = running
         self.peaks: dict[AttemptRef, int] = {}
 
     async def sampled(self, running: list[Running]) -> None:
-        """Measures, and then rests in proportion to what that has cost."""
+        """Measures the scratch directories, and then sleeps in proportion to the CPU time that this took."""
         refs = {each.attempt.ref for each in running if each.running_s >= _YOUNG_S}
         lasting = {ref: paths for ref, paths in self._running().items() if ref in refs}
         sizes, took_s = await asyncio.to_thread(_measure, lasting) if lasting else ({}, 0.0)

@@ -32,7 +32,7 @@ def walk(path: str, real_path: str, unlock: int = 0) -> Iterator[Found]:
 
 
 def files(path: str, real_path: str, unlock: int = 0) -> Iterator[Found]:
-    """Does the same, but yields a directory only if its contents cannot be reached."""
+    """Walks like `walk`, but yields a directory only if its contents cannot be reached."""
     return (found for found in walk(path, real_path, unlock) if found.problem or not found.is_directory)
 
 
@@ -57,6 +57,7 @@ def readable(path: str) -> Iterator[Found]:
 
 
 def _stays_locked(path: str) -> bool:
+    """Tries to give the owner read permission on a file, and returns whether it is still unreadable."""
     try:
         fd = os.open(path, os.O_PATH | os.O_NOFOLLOW)
     except FileNotFoundError:

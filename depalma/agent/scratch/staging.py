@@ -164,7 +164,7 @@ class StagingDirectory:
         return committed is not None and committed.versions == _versions(name, files)
 
     def is_committed(self, ref: AttemptRef, directory: CheckpointDirectory, files: Iterable[FileState]) -> bool:
-        """Returns whether the contents are those of that version too. Errors: CheckpointFailed."""
+        """Returns whether the files equal the attempt's last checkpoint, in contents too. Errors: CheckpointFailed."""
         hashes = self._committed.get(ref, _NOTHING_COMMITTED).hashes
         return self.looks_committed(ref, directory.name, files) and directory.has_contents(hashes)
 
@@ -207,7 +207,7 @@ class StagingDirectory:
         return outputs
 
     def note_outputs_stored(self, ref: AttemptRef) -> None:
-        """Notes that the cluster has that archive. Otherwise its files are kept here, as leftover files."""
+        """Notes that the cluster has an attempt's packed outputs, so that they need not be kept as leftover files."""
         self._stored[ref] = self._packed.pop(ref, set())
 
     def keep_rest(self, ref: AttemptRef, known: DirectoryReport, globs: tuple[str, ...] = ()) -> DirectoryReport:
@@ -248,6 +248,11 @@ class StagingDirectory:
             return set()
 
     def _clear(self, ref: AttemptRef, named: set[str]) -> DirectoryReport:
+        """Keeps an ended attempt's leftover files, and deletes the rest of its scratch directory.
+
+        Unchanged inputs and stored outputs are not kept, and neither are committed checkpoint files that are not
+        `named`.
+        """
         directory = self.ended(ref)
         checkpoint = self._committed.pop(ref, _NOTHING_COMMITTED)
         hashes = {f"{checkpoint.directory}/{name}": digest for name, digest in checkpoint.hashes.items()}
@@ -290,7 +295,10 @@ class StagingDirectory:
 
 
 def _hash_inputs(scratch: Path, snapshot: Path | None) -> Hashes:
-    """Hashes what is not of the project. Reading its thousands of source files twice would slow every short task."""
+    """Hashes an attempt's input files, to detect writes that leave size and time unchanged.
+
+    Files of the project snapshot are skipped: reading thousands of them twice would slow every short task.
+    """
     entries = walker.walk(str(scratch))
     return content_hashes.of_files(
         one for one in entries if not (snapshot and os.path.lexists(f"{snapshot}/{one.name}"))
@@ -308,7 +316,7 @@ def _versions(directory: str, files: Iterable[FileState]) -> set[_Version]:
 
 
 def name_of(ref: AttemptRef) -> str:
-    """Returns `42.7.1`."""
+    """Returns an attempt's name in files, such as `42.7.1` for job, task and attempt."""
     return ".".join(map(str, ref))
 
 

@@ -59,7 +59,7 @@ class TaskData:
         self._deliver = deliver
 
     async def fetch_blob(self, need: BlobNeed) -> None:
-        """Answers with Prepared or Unprepared."""
+        """Fetches a blob that attempts need, and tells the core by Prepared or Unprepared."""
         digest = need.digest
         try:
             await self._blobs.have(digest, _FETCH_FOR_S)
@@ -76,7 +76,7 @@ class TaskData:
             self.evict()
 
     async def build_code_tree(self, need: CodeNeed) -> None:
-        """Answers with Prepared or Unprepared."""
+        """Completes the code tree that attempts need, and tells the core by Prepared or Unprepared."""
         try:
             digest = await self._code.have(need.index, _FETCH_FOR_S)
         except _FETCH_ERRORS as error:
@@ -102,6 +102,7 @@ class TaskData:
             self.evict()
 
     async def _upload(self, action: ev.Upload, checkpoint_problem: str, pins: contextlib.ExitStack) -> None:
+        """Stores an ended attempt's outputs, result and output tail, keeps its other files, and tells the core."""
         problem, code = "", ""
         outputs: Payload | None = None
         result: Payload | None = None
@@ -144,7 +145,10 @@ class TaskData:
     async def _store(
         self, action: ev.Upload, pins: contextlib.ExitStack, packed_outputs: Path | None
     ) -> tuple[Payload | None, Payload | None]:
-        """Returns the output files and the result. Errors: ArchiveError, BlobUnavailable, OSError."""
+        """Moves the packed outputs and the result into the cache, uploads what must be durable, and returns both.
+
+        Errors: ArchiveError, BlobUnavailable, OSError.
+        """
         durable = []
         outputs = await self._blobs.adopt(packed_outputs) if packed_outputs else None
         if outputs is not None:
@@ -161,7 +165,10 @@ class TaskData:
         return outputs, result
 
     async def _make_durable(self, action: ev.Upload, digests: list[str]) -> None:
-        """Waits while the store is full. Each try offers all blobs, which renews the grace period of the first."""
+        """Uploads an attempt's blobs, and waits, with a warning for the user, while the store is full.
+
+        Each try offers all blobs again, which renews the grace period of those that were stored first.
+        """
         has_warned = False
         try:
             while True:
@@ -199,7 +206,7 @@ class TaskData:
         return self._blobs.cache.directory.with_name("out") / action.digest
 
     async def _adopt_result(self, action: ev.Upload) -> Payload:
-        """Errors: BlobUnavailable, OSError."""
+        """Moves an attempt's result file into the cache. Errors: BlobUnavailable if it is too large; OSError."""
         if action.size_bytes > self._max_blob_bytes and not self._blobs.cluster_takes_chunks:
             raise BlobUnavailable(
                 f"the result has {action.size_bytes} bytes pickled; allowed: {self._max_blob_bytes} (the setting "
@@ -209,5 +216,5 @@ class TaskData:
 
 
 def _reason(subject: str, error: Exception) -> str:
-    """Older leaders know the kind of fault by how this text begins (model/old_wording.py)."""
+    """Formats why a need is unprepared. Older leaders parse the start of this text (model/old_wording.py)."""
     return printable(f"{subject}: {str(error) or type(error).__name__}")

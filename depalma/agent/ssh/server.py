@@ -62,6 +62,10 @@ class _Files(asyncssh.SFTPServer):
         self._owes_warning = not scp_place
 
     def map_path(self, path: bytes) -> bytes:
+        """Resolves a relative path of scp, which may have begun with `~/` or be meant from the task's directory.
+
+        The client strips `~/`, so `_scp_place` has to say which. If it cannot, the user gets a warning or an error.
+        """
         if os.path.isabs(path):
             return path
         if self._scp_place == SCP_IN_HOME:
@@ -82,7 +86,7 @@ class _Files(asyncssh.SFTPServer):
         return os.path.realpath(self.map_path(path))
 
     def write(self, file_obj: object, offset: int, data: bytes) -> int:
-        """asyncssh would report success for the part that fits on a full disk."""
+        """Writes all of `data` or raises. asyncssh would report success for the part that fits on a full disk."""
         file, rest = cast(BinaryIO, file_obj), memoryview(data)
         file.seek(offset)
         while rest:
@@ -130,7 +134,7 @@ def _pass_output(sock: socket.socket) -> None:
 
 
 def _ensure_home() -> None:
-    """Editors install their server in the home directory, which a service account may lack."""
+    """Makes the scratch directory HOME if that is not writable: editors install their server in the home."""
     if not os.access(os.environ.get("HOME", ""), os.W_OK | os.X_OK):
         os.environ["HOME"] = os.environ["DEPALMA_SCRATCH"]
 

@@ -37,6 +37,7 @@ async def run_session(session: Session) -> None:
 
 
 async def _run(session: Session) -> None:
+    """Runs an SSH session's shell or command, warns of processes that it leaves, and sends its exit status."""
     shell = _shell()
     # No login shell: /etc/profile would replace the task's PATH.
     argv = [shell, "-c", session.command] if session.command else [shell]
@@ -75,6 +76,7 @@ def _shell() -> str:
 
 
 async def _with_pipes(session: Session, argv: list[str], variables: dict[str, str]) -> asyncio.subprocess.Process:
+    """Runs a command with pipes that are copied to and from the SSH session, and returns its ended process."""
     with ExitStack() as files:
         (its_in, stdin), (stdout, its_out), (stderr, its_err) = _pipe(files), _pipe(files), _pipe(files)
         with its_in, its_out, its_err:
@@ -97,6 +99,7 @@ def _pipe(files: ExitStack) -> tuple[FileIO, FileIO]:
 
 
 async def _on_terminal(session: Session, argv: list[str], variables: dict[str, str]) -> asyncio.subprocess.Process:
+    """Runs a command on a new pseudo-terminal that is copied to and from the session. Returns its ended process."""
     near, far = os.openpty()
     with FileIO(near, "r+") as terminal, FileIO(far):
         _resize(terminal, session)
@@ -170,7 +173,7 @@ async def _feed(session: Session, file: FileIO, child: asyncio.subprocess.Proces
 
 
 async def _write(file: FileIO, data: bytes) -> bool:
-    """Returns whether the command still has its input open."""
+    """Writes all of `data` to the command's input, and returns False if the command has closed that."""
     loop, left = asyncio.get_running_loop(), memoryview(data)
     try:
         while left := left[file.write(left) or 0 :]:
@@ -181,6 +184,7 @@ async def _write(file: FileIO, data: bytes) -> bool:
 
 
 async def _ready(file: FileIO, watch: Callable[..., object], unwatch: Callable[[FileIO], object]) -> None:
+    """Waits until a file is ready. `watch` and `unwatch` are the event loop's methods for readers or for writers."""
     is_ready = asyncio.Event()
     watch(file, is_ready.set)
     try:

@@ -20,7 +20,7 @@ _NO_KEY = 255
 
 
 def set_modes(terminal: int, modes: Mapping[int, int]) -> None:
-    """Sets those that Linux has."""
+    """Applies the SSH client's terminal modes to a terminal, and skips those that Linux lacks."""
     attributes = termios.tcgetattr(terminal)
     for field, (first, names) in _NAMES.items():
         for number, name in enumerate(names.split(), first):

@@ -42,7 +42,7 @@ class Viewer:
     """The terminal of a user, and what is still to be shown on it."""
 
     def __init__(self, listener: socket.socket, scrollback: bytes) -> None:
-        """Errors: OSError, ValueError, if the viewer is gone already."""
+        """Accepts a viewer, and receives its terminal's file descriptor. Errors: OSError, ValueError if it is gone."""
         self.socket, _ = listener.accept()
         self.socket.settimeout(_VIEWER_ANSWERS_S)
         _, (self.fd,), _, _ = socket.recv_fds(self.socket, 1, 1)
@@ -60,7 +60,7 @@ class Viewer:
         return keys.removesuffix(self._held)
 
     def dismiss(self, exit_code: int) -> None:
-        """Returns when the viewer has exited with this code."""
+        """Tells the viewer to exit with this code, and waits until it has."""
         with self.socket, contextlib.suppress(OSError):
             self.socket.send(bytes([exit_code]))
             while self.socket.recv(_READ_BYTES):
@@ -82,7 +82,7 @@ class TerminalServer:
         termios.tcsetwinsize(self._terminal, _DEFAULT_SIZE)
 
     def run(self, argv: list[str]) -> int:
-        """Returns the command's exit code, or 128 + n after signal n."""
+        """Runs the command on the terminal, and returns its exit code, or 128 + n after signal n."""
         if self._needs_viewer and select.select([self._listener], [], [], _FIRST_VIEWER_WITHIN_S)[0]:
             self._admit()
         if self._is_deserted():
@@ -105,7 +105,10 @@ class TerminalServer:
         return self._needs_viewer and self._viewer is None
 
     def _copy(self, child_changed: int) -> None:
-        """Waits for something to happen, and handles it."""
+        """Runs one round of `select`: copies output and keystrokes, and admits a new viewer.
+
+        While the viewer has output still to show, the terminal is not read, so a slow viewer makes the command wait.
+        """
         viewer = self._viewer
         reading, writing = [child_changed, self._listener.fileno()], [self._terminal] if self._typed else []
         if viewer is not None and viewer.unshown:
@@ -129,11 +132,11 @@ class TerminalServer:
             except (OSError, EOFError):
                 self._dismiss(ENDED)
         if self._listener.fileno() in readable:
-            self._needs_viewer = False  # whoever attaches expects it to stay
+            self._needs_viewer = False  # A user who attaches later expects the command to outlive that viewer.
             self._admit()
 
     def _serve(self, viewer: Viewer, readable: list[int]) -> None:
-        """Errors: OSError, EOFError, if it is gone."""
+        """Sends the viewer its output, and handles its resizes, keys and detaching. Errors: OSError, EOFError."""
         _write_some(viewer.fd, viewer.unshown)
         if viewer.socket.fileno() in readable:
             _read_some(viewer.socket.fileno())
@@ -146,6 +149,7 @@ class TerminalServer:
                 self._dismiss(DETACHED)
 
     def _read_output(self) -> int:
+        """Copies the command's output to the scrollback, and to the viewer or else the log. Returns its length."""
         data = _read_some(self._terminal)
         self._scrollback += data
         del self._scrollback[:-SCROLLBACK_BYTES]
@@ -157,7 +161,8 @@ class TerminalServer:
         return len(data)
 
     def _admit(self) -> None:
-        # A full one may begin in the middle of a character or of an escape sequence.
+        """Accepts a new viewer in place of the current one, and replays the scrollback to it."""
+        # A full scrollback may begin in the middle of a character or of an escape sequence.
         start = self._scrollback.find(b"\n", 0, _READ_BYTES) + 1 if len(self._scrollback) == SCROLLBACK_BYTES else 0
         try:
             viewer = Viewer(self._listener, _QUESTIONS.sub(b"", self._scrollback[start:]))
@@ -180,6 +185,7 @@ class TerminalServer:
             self._viewer = None
 
     def _show_the_rest(self) -> None:
+        """Passes on the output that the ended command has left in the terminal, and dismisses the viewer."""
         left_bytes = SCROLLBACK_BYTES  # more than a terminal holds; a process that was left behind may write for ever
         while left_bytes > 0 and (size_bytes := self._read_output()):
             left_bytes -= size_bytes
@@ -218,6 +224,7 @@ def _watch_signals() -> int:
 
 
 def _become(argv: list[str], terminal: int) -> NoReturn:
+    """Executes the command in the forked child, on the terminal, with default signals and the original variables."""
     for number in _IGNORABLE:
         signal.signal(number, signal.SIG_DFL)
     os.login_tty(terminal)
@@ -232,14 +239,14 @@ def _become(argv: list[str], terminal: int) -> NoReturn:
 
 
 def _await_exit(pid: int) -> None:
-    """Gives a shell the time to save its history; the monitor kills what is left."""
+    """Waits briefly for a hung-up command, so that a shell can save its history. The monitor kills what is left."""
     give_up_s = time.monotonic() + _HANG_UP_S
     while time.monotonic() < give_up_s and not os.waitpid(pid, os.WNOHANG)[0]:
         time.sleep(0.01)
 
 
 def main(path: str, mode: str, *argv: str) -> int:
-    """Returns the exit code of the task."""
+    """Listens for viewers at `path`, runs the command on a terminal, and returns the task's exit code."""
     with contextlib.suppress(FileNotFoundError):  # of an earlier task in this slot
         os.unlink(path)
     directory = os.open(os.path.dirname(path), os.O_PATH)
