@@ -15,6 +15,7 @@ from depalma.agent.blobs.blob_transfer import BlobTransfer, BlobUnavailable
 from depalma.agent.checkpoints import note_orders
 from depalma.agent.leftovers.job_packer import JobPacker
 from depalma.agent.leftovers.user_files import UserFiles
+from depalma.back_off import pauses
 from depalma.blob_files.chunked_files import RESUMABLE_S
 from depalma.blob_files.errors import BadBlob, UnknownBlob, Unreachable
 from depalma.blob_files.shared_tasks import SharedTasks
@@ -132,19 +133,18 @@ class BlobLink:
                     await self._cache.chunked.is_sound(digest, read_again=is_due)
 
     async def _stay_connected(self) -> None:
-        pause_s = _FIRST_PAUSE_S
+        back_off = pauses(_FIRST_PAUSE_S, _LONGEST_PAUSE_S)
         while True:
             try:
                 async with asyncio.timeout(_REPORT_S):
                     socket = await self._http.ws_connect(
                         self._url, ssl=verifying(self._trust), max_msg_size=protocol.MAX_MESSAGE_BYTES
                     )
-                pause_s = _FIRST_PAUSE_S
+                back_off = pauses(_FIRST_PAUSE_S, _LONGEST_PAUSE_S)
                 await self._serve(socket)
             except (aiohttp.ClientError, OSError, msgspec.DecodeError) as error:
                 log.debug("the connection for blobs has failed: %s", error)
-            await asyncio.sleep(pause_s)
-            pause_s = min(2 * pause_s, _LONGEST_PAUSE_S)
+            await asyncio.sleep(next(back_off))
 
     async def _serve(self, socket: aiohttp.ClientWebSocketResponse) -> None:
         """Reports all blobs on a new connection, and then carries out the leader's orders until it closes."""

@@ -21,6 +21,7 @@ from depalma.agent.blobs.blob_cache import BlobCache, Cost, Derived
 from depalma.agent.blobs.chain_fetch import ChainFetch
 from depalma.agent.blobs.peers import Peers
 from depalma.agent.blobs.plain_blobs import NOT_ADMITTED, BlobUnavailable, PlainBlobs
+from depalma.back_off import pauses
 from depalma.blob_files.chunked_files import Reuse, read_manifest
 from depalma.blob_files.errors import BadBlob, NoRoom, StoreFull, UnknownBlob, Unreachable
 from depalma.blob_files.pulling import REQUESTS_AT_ONCE, HttpBlobs
@@ -147,8 +148,8 @@ class BlobTransfer:
         A new chunk counts as progress, and so does a newly failed holder, since the next try goes to another one.
         """
         failed = {host for host, until_s in self._avoid_until.items() if until_s > time.monotonic()}
-        deadline_s, pause_s, missing = time.monotonic() + for_s, _FIRST_PAUSE_S, self._files.missing_count(digest)
-        while True:
+        deadline_s, missing = time.monotonic() + for_s, self._files.missing_count(digest)
+        for pause_s in pauses(_FIRST_PAUSE_S, _LONGEST_PAUSE_S, growth=1.5):
             failed_before = len(failed)
             try:
                 problem = await self._fetch_once(digest, reuse, failed)
@@ -165,7 +166,6 @@ class BlobTransfer:
             if time.monotonic() + pause_s > deadline_s:
                 raise BlobUnavailable(f"blob {digest[:12]} cannot be fetched: {problem}")
             await asyncio.sleep(pause_s)
-            pause_s = min(_LONGEST_PAUSE_S, pause_s * 1.5)
 
     async def _fetch_once(self, digest: str, reuse: Reuse | None, failed: set[str]) -> str:
         """Tries once to fetch a blob from the holders that the leader names, and returns their errors as text.
@@ -242,11 +242,11 @@ class BlobTransfer:
         Without `awaits_hosts`, the store also counts as full if only hosts that are away may have room.
         Errors: BlobUnavailable if it is gone or damaged, or can never fit into the store; NoRoomYet.
         """
-        pause_s = _FIRST_PAUSE_S
         with self.cache.pinned(digest):
-            while await self.try_upload(digest, patient=pause_s > _FIRST_PAUSE_S, awaits_hosts=awaits_hosts):
+            for pause_s in pauses(_FIRST_PAUSE_S, _LONGEST_PAUSE_S, growth=1.5):
+                if not await self.try_upload(digest, patient=pause_s > _FIRST_PAUSE_S, awaits_hosts=awaits_hosts):
+                    return
                 await asyncio.sleep(pause_s)
-                pause_s = min(_LONGEST_PAUSE_S, pause_s * 1.5)
 
     async def try_upload(self, digest: str, *, patient: bool = True, awaits_hosts: bool = True) -> str:
         """Tries `upload` once. Returns the problem, which is empty after a success. Errors: as `upload`."""

@@ -14,6 +14,7 @@ from pathlib import Path
 import aiohttp
 
 from depalma.agent.directory.disk_space import DISK_ERRORS
+from depalma.back_off import pauses
 from depalma.errors import DepalmaError
 from depalma.security.trust import Trust, verifying
 
@@ -86,9 +87,9 @@ class PlainBlobs:
         """Tries all masters in turn, with back-off, until one has sent the blob. Errors: BlobUnavailable."""
         denials: Counter[str] = Counter()
         end = asyncio.get_running_loop().time() + for_s
-        pause_s, problem = _FIRST_PAUSE_S, "no master is known"
+        problem = "no master is known"
         connect_s, most_bytes = _CONNECT_S, 0
-        while True:
+        for pause_s in pauses(_FIRST_PAUSE_S, _LONGEST_PAUSE_S, growth=1.5):
             for url in self._masters():
                 try:
                     await self._fetch_from(url, digest, target, connect_s)
@@ -107,7 +108,6 @@ class PlainBlobs:
             if asyncio.get_running_loop().time() + pause_s > end or min(denials.values(), default=0) >= _DENIALS:
                 raise BlobUnavailable(f"blob {digest[:12]} cannot be fetched: {problem}")
             await asyncio.sleep(pause_s)
-            pause_s = min(_LONGEST_PAUSE_S, pause_s * 1.5)
 
     async def _fetch_from(self, url: str, digest: str, target: Path, connect_s: float) -> None:
         """Downloads a blob from one master, resuming a partial file, and renames it to `target` once verified."""
@@ -148,12 +148,12 @@ class PlainBlobs:
         """
         end = asyncio.get_running_loop().time() + for_s
         timeout = aiohttp.ClientTimeout(total=_OFFER_S, sock_connect=1)
-        pause_s = _FIRST_PAUSE_S
+        back_off = pauses(_FIRST_PAUSE_S, _LONGEST_PAUSE_S, growth=1.5)
         while problem := await self._put(digest, len(data), lambda: data, timeout):
+            pause_s = next(back_off)
             if asyncio.get_running_loop().time() + pause_s >= end:
                 break
             await asyncio.sleep(pause_s)
-            pause_s = min(_LONGEST_PAUSE_S, pause_s * 1.5)
         return problem
 
     async def offer_file(self, path: Path, digest: str, size_bytes: int, *, patient: bool = True) -> str:
