@@ -12,6 +12,7 @@ from depalma.backup.choice import Tell
 from depalma.backup.over_ssh import install_for, order_all
 from depalma.client.client import Client
 from depalma.client.http.connections import FAILURES, HttpConnection
+from depalma.client.routes import masters as master_routes
 from depalma.config import ClusterConfig
 from depalma.deploy import secret_upkeep
 from depalma.deploy.cluster import Deployment
@@ -112,7 +113,7 @@ def _await_ready(deployment: Deployment, url: str, wait_s: float) -> None:
 def _is_ready(url: str, trust: Trust | None) -> bool:
     connection = HttpConnection.to(url, trust, timeout_s=5.0)
     try:
-        connection.request("GET", "/readyz")
+        connection.request("GET", master_routes.READY_PATH)
         return connection.getresponse().status == 200
     except FAILURES:
         return False

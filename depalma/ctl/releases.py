@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
+from depalma.client.routes import hosts as host_routes
+from depalma.client.routes import masters as master_routes
 from depalma.ctl.render.text_format import listed
 from depalma.ctl.session import CliSession
 
@@ -19,9 +21,13 @@ class Releases(NamedTuple):
 
 def fetch_releases(session: CliSession) -> Releases:
     """Asks any master; it needs no leader. Errors: DepalmaError."""
-    masters = session.get("/v1/masters")
-    hosts = session.get("/v1/hosts", consistency="stale")["hosts"]
-    return Releases(_by_release(masters["masters"], "id"), _by_release(hosts, "name"), masters.get("feature_level"))
+    answer = session.run(master_routes.masters())
+    hosts = session.run(host_routes.hosts(consistency="stale"))
+    return Releases(
+        _by_release((master["id"], master.get("version")) for master in answer["masters"]),
+        _by_release((host["name"], host.get("version")) for host in hosts),
+        answer.get("feature_level"),
+    )
 
 
 def in_words(names_by_release: Mapping[str, list[str]]) -> str:
@@ -30,9 +36,9 @@ def in_words(names_by_release: Mapping[str, list[str]]) -> str:
     return ", ".join(parts) or "none"
 
 
-def _by_release(rows: Iterable[Mapping[str, Any]], name_key: str) -> dict[str, list[str]]:
+def _by_release(names_and_releases: Iterable[tuple[str, str | None]]) -> dict[str, list[str]]:
     found: dict[str, list[str]] = {}
-    for row in rows:
-        if row.get("version"):
-            found.setdefault(row["version"], []).append(row[name_key])
+    for name, release in names_and_releases:
+        if release:
+            found.setdefault(release, []).append(name)
     return found

@@ -4,12 +4,14 @@ and nothing to a stolen machine."""
 from __future__ import annotations
 
 import contextlib
+from functools import partial
 from pathlib import Path
 
-import msgspec
-
+from depalma.client import api_call
+from depalma.client.decoding import decoded
 from depalma.client.http.connections import ConnectionPool
-from depalma.client.http.transport import Endpoints, Request
+from depalma.client.http.transport import Endpoints
+from depalma.client.routes import trust as trust_routes
 from depalma.config import ClusterConfig, MasterConfig
 from depalma.errors import ConfigError, DepalmaError
 from depalma.files import whole_files
@@ -74,10 +76,10 @@ def _ask(config: ClusterConfig, directory: Path) -> TrustView | None:
         endpoints, trust = Endpoints([config.url(master) for master in config.masters]), Trust(directory / CA_FILE)
         pool = ConnectionPool(endpoints, read_secret(directory / "token"), deadline_s=_ASK_S, trust=trust)
         with contextlib.closing(pool):
-            answer = pool.call_once(Request("GET", "/v1/trust"), deadline_s=_ASK_S)
+            answer = api_call.run(trust_routes.trust(), partial(pool.call_once, deadline_s=_ASK_S))
     except (DepalmaError, BadCA):  # it does not run yet, or is of an older release
         return None
-    return msgspec.json.decode(answer.body, type=TrustView)
+    return decoded(answer, TrustView)
 
 
 def _line(master: MasterConfig) -> str:

@@ -21,7 +21,7 @@ from msgspec.structs import replace
 from depalma.client import lifetime
 from depalma.client.client import Client
 from depalma.client.http.connections import FAILURES, HttpConnection
-from depalma.client.methods.cluster import move_master
+from depalma.client.routes import masters as master_routes
 from depalma.config import ClusterConfig, MasterConfig, load
 from depalma.errors import ConfigError, DepalmaError, NoLeader, Rejected
 from depalma.local import directory as cluster_directory
@@ -156,7 +156,7 @@ class LocalCluster:
     def _tell_address(self, master: MasterConfig) -> None:
         """Has the masters' log say where a master is."""
         with self.client() as client:
-            client._run(move_master(master.id, master.host, master.port, master.raft_port))
+            client._run(master_routes.move(master.id, master.host, master.port, master.raft_port))
 
     def _start(self, entry: ProcessEntry) -> None:
         daemon = self._daemons.get(entry.id) or Daemon(entry.id, self.directory / "log" / f"{entry.id}.log")
@@ -216,7 +216,7 @@ class LocalCluster:
         trust = Trust(self._record.ca) if url.startswith("https:") else None
         connection = HttpConnection.to(url, trust, timeout_s=1.0)
         try:
-            connection.request("GET", "/readyz")
+            connection.request("GET", master_routes.READY_PATH)
             return connection.getresponse().status == 200
         except FAILURES:
             return False

@@ -6,16 +6,17 @@ import time
 from collections.abc import Mapping, Sequence
 from typing import Any, TypedDict, Unpack
 
-import msgspec
-
 from depalma.client.api_call import ApiCall, api_method
-from depalma.client.calls import SLICE_S, listed, send, typed
+from depalma.client.calls import SLICE_S
+from depalma.client.decoding import decoded, decoded_rows
 from depalma.client.display import log_warnings
-from depalma.client.http.transport import segment, with_query
 from depalma.client.job_fields import texts
-from depalma.client.login import login_name
+from depalma.client.routes import gpus as gpu_routes
+from depalma.client.routes import groups as group_routes
+from depalma.client.routes import hosts as host_routes
+from depalma.client.routes import load as load_routes
 from depalma.model import HostView
-from depalma.model.card_views import GpuPage, GpuView
+from depalma.model.card_views import GpuView
 from depalma.model.views import GroupView, HostLoad, HostRemoval, Processes
 
 
@@ -31,15 +32,9 @@ class HostOptions(TypedDict, total=False):
     person: str  #: whose workstation it is (of a host that exists); empty = nobody's
 
 
-def all_gpus(**filters: str | None) -> ApiCall[list[GpuView]]:
+def all_gpus(*, host: str | None = None, model: str | None = None, state: str | None = None) -> ApiCall[list[GpuView]]:
     """Returns the GPUs of all pages."""
-    found: list[GpuView] = []
-    while True:
-        params = {name: value for name, value in filters.items() if value}
-        page = yield from typed("/v1/gpus", GpuPage, params | {"offset": str(len(found)), "limit": "1000"})
-        found += page.gpus
-        if len(found) >= page.total:
-            return found
+    return [decoded(gpu, GpuView) for gpu in (yield from gpu_routes.gpus(host=host, model=model, state=state))]
 
 
 class HostMethods:
@@ -48,12 +43,12 @@ class HostMethods:
     @api_method
     def hosts(self) -> ApiCall[list[HostView]]:
         """Returns the hosts."""
-        return (yield from listed("/v1/hosts", "hosts", HostView))
+        return decoded_rows((yield from host_routes.hosts()), HostView)
 
     @api_method
     def host(self, name: str) -> ApiCall[HostView]:
         """Returns one host. Errors: Rejected (unknown_host)."""
-        return (yield from typed(f"/v1/hosts/{segment(name)}", HostView))
+        return decoded((yield from host_routes.host(name)), HostView)
 
     @api_method
     def gpus(self, *, host: str = "", model: str = "", state: str = "") -> ApiCall[list[GpuView]]:
@@ -64,33 +59,31 @@ class HostMethods:
     @api_method
     def add_host(self, name: str, **options: Unpack[HostOptions]) -> ApiCall[HostView]:
         """Adds a host, before or after its agent first connects. Errors: Rejected (name_taken, bad_field)."""
-        return (yield from _changed("POST", "/v1/hosts", {"name": name, **_checked(options)}))
+        return decoded((yield from host_routes.add(name, _checked(options))), HostView)
 
     @api_method
     def set_host(self, name: str, **options: Unpack[HostOptions]) -> ApiCall[HostView]:
         """Changes the given settings, from the next placement on; running tasks are not affected."""
-        return (yield from _changed("PATCH", f"/v1/hosts/{segment(name)}", _checked(options)))
+        return decoded((yield from host_routes.change(name, _checked(options))), HostView)
 
     @api_method
     def remove_host(self, name: str, *, force: bool = False) -> ApiCall[HostRemoval]:
         """Removes a host. Errors: Rejected (host_busy) while it has running tasks, unless `force`: then it gets no more
         tasks, and is removed once those that it has are surely dead; they run again elsewhere."""
-        path = with_query(f"/v1/hosts/{segment(name)}", {"force": force, "by": login_name()})
-        answer = yield from send("DELETE", path, None)
+        answer = yield from host_routes.remove(name, force=force)
         log_warnings(answer)
-        return msgspec.convert(answer, HostRemoval)
+        return decoded(answer, HostRemoval)
 
     @api_method
     def set_owner(self, /, name: str, **fields: float | str | bool | None) -> ApiCall[HostView]:
         """Changes the host's OwnerPolicy, field by field. Errors: Rejected, nothing is changed."""
-        return (yield from _changed("PATCH", f"/v1/hosts/{segment(name)}/owner", fields))
+        return decoded((yield from host_routes.change_owner_policy(name, fields)), HostView)
 
     @api_method
     def drain_host(self, name: str, *, deadline_s: float | None = None, reason: str = "") -> ApiCall[HostView]:
         """Stops new tasks from being placed on the host. Running tasks may finish; those that still run after
         `deadline_s` are stopped and requeued."""
-        body = {"deadline_s": deadline_s, "reason": reason, "by": login_name()}
-        return (yield from _changed("POST", f"/v1/hosts/{segment(name)}/drain", body))
+        return decoded((yield from host_routes.drain(name, deadline_s, reason)), HostView)
 
     @api_method
     def wait_drained(self, name: str, timeout_s: float | None = None) -> ApiCall[HostView]:
@@ -102,8 +95,7 @@ class HostMethods:
         deadline = None if timeout_s is None else time.monotonic() + timeout_s
         while True:
             slice_s = SLICE_S if deadline is None else max(0.0, min(SLICE_S, deadline - time.monotonic()))
-            params = {"wait": f"{slice_s:.3f}s", "until": "drained"}
-            view = yield from typed(f"/v1/hosts/{segment(name)}", HostView, params, slice_s)
+            view = decoded((yield from host_routes.host_when_drained(name, slice_s)), HostView)
             if view.state != "draining" and not view.running:
                 return view
             if deadline is not None and time.monotonic() >= deadline:
@@ -112,28 +104,28 @@ class HostMethods:
     @api_method
     def undrain_host(self, name: str) -> ApiCall[HostView]:
         """Lets tasks be placed on the host again."""
-        return (yield from _changed("POST", f"/v1/hosts/{segment(name)}/undrain", None))
+        return decoded((yield from host_routes.undrain(name)), HostView)
 
     @api_method
     def declare_host_lost(self, name: str) -> ApiCall[None]:
         """Moves the tasks of a silent host at once. Only for a machine that is known to be off: if it is merely cut
         off, its tasks then run twice. Errors: Rejected (wrong_state) if its agent is heard."""
-        yield from send("POST", f"/v1/hosts/{segment(name)}/lost", None)
+        yield from host_routes.declare_lost(name)
 
     @api_method
     def groups(self) -> ApiCall[list[GroupView]]:
         """Returns the groups, with their hosts and slots."""
-        return (yield from listed("/v1/groups", "groups", GroupView))
+        return decoded_rows((yield from group_routes.groups()), GroupView)
 
     @api_method
     def set_group(self, name: str, hosts: Sequence[str]) -> ApiCall[list[str]]:
         """Replaces the hosts of the group; returns them. Errors: Rejected (unknown_host), nothing is changed."""
-        return (yield from _members("PUT", f"/v1/groups/{segment(name)}", hosts))
+        return (yield from group_routes.set_hosts(name, texts("hosts", hosts)))["hosts"]
 
     @api_method
     def add_to_group(self, name: str, hosts: Sequence[str]) -> ApiCall[list[str]]:
         """Adds hosts to the group; returns all of its hosts."""
-        return (yield from _members("POST", f"/v1/groups/{segment(name)}/hosts", hosts))
+        return (yield from group_routes.add_hosts(name, texts("hosts", hosts)))["hosts"]
 
     @api_method
     def remove_group(self, name: str, hosts: Sequence[str] = (), *, force: bool = False) -> ApiCall[list[str]]:
@@ -141,8 +133,7 @@ class HostMethods:
 
         Errors: Rejected (group_in_use) if none would be left and queued jobs name it, unless `force`.
         """
-        query = {"force": force, "hosts": ",".join(texts("hosts", hosts)) or None}
-        return (yield from _members("DELETE", with_query(f"/v1/groups/{segment(name)}", query), None))
+        return (yield from group_routes.remove_hosts(name, texts("hosts", hosts), force=force))["hosts"]
 
     @api_method
     def load(self, host: str | None = None, *, last_s: float | None = None) -> ApiCall[list[HostLoad]]:
@@ -150,22 +141,12 @@ class HostMethods:
 
         `last_s`: also the load history of so many seconds, 3600 at most, which the agents keep.
         """
-        params = {"host": host, "history": None if last_s is None else f"{last_s:g}s"}
-        return (yield from listed("/v1/load", "hosts", HostLoad, params))
+        return decoded_rows((yield from load_routes.load(host, last_s))["hosts"], HostLoad)
 
     @api_method
     def ps(self, job: int | None = None) -> ApiCall[Processes]:
         """Returns the processes of running tasks as their hosts see them."""
-        return (yield from typed("/v1/ps", Processes, {"job": job}))
-
-
-def _members(method: str, path: str, hosts: Sequence[str] | None) -> ApiCall[list[str]]:
-    answer = yield from send(method, path, None if hosts is None else {"hosts": texts("hosts", hosts)})
-    return [str(name) for name in answer["hosts"]]
-
-
-def _changed(method: str, path: str, body: object) -> ApiCall[HostView]:
-    return msgspec.convert((yield from send(method, path, body)), HostView)
+        return decoded((yield from load_routes.processes(job)), Processes)
 
 
 def _checked(options: HostOptions) -> dict[str, Any]:

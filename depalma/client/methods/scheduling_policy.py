@@ -9,8 +9,10 @@ import msgspec
 
 from depalma.client import specs
 from depalma.client.api_call import ApiCall, api_method
-from depalma.client.calls import send, typed
-from depalma.client.http.transport import segment
+from depalma.client.decoding import decoded
+from depalma.client.routes import scheduling_policy as policy_routes
+from depalma.client.routes import storage as storage_routes
+from depalma.client.routes import submissions
 from depalma.client.specs import JobOptions
 from depalma.model.policy_views import OrderView, TrialView
 from depalma.model.storage import StorageView
@@ -22,12 +24,12 @@ class SchedulingPolicyMethods:
     @api_method
     def order(self) -> ApiCall[OrderView]:
         """Returns the limits, the users with their shares, and ageing."""
-        return (yield from typed("/v1/order", OrderView))
+        return decoded((yield from policy_routes.policy()), OrderView)
 
     @api_method
     def storage(self) -> ApiCall[StorageView]:
         """Returns how full the store is, and each user's bytes, quota, and largest jobs and data sets."""
-        return (yield from typed("/v1/storage", StorageView))
+        return decoded((yield from storage_routes.storage()), StorageView)
 
     @api_method
     def set_order(self, *, half_life_s: float | None = None, age_s: float | None = None) -> ApiCall[None]:
@@ -35,8 +37,7 @@ class SchedulingPolicyMethods:
 
         What is None stays. Errors: Rejected.
         """
-        values = {"half_life_s": half_life_s, "age_s": age_s}
-        yield from send("PATCH", "/v1/order", {name: value for name, value in values.items() if value is not None})
+        yield from policy_routes.change(half_life_s=half_life_s, age_s=age_s)
 
     @api_method
     def set_limit(self, kind: str, name: str, limit: int | None) -> ApiCall[None]:
@@ -44,7 +45,7 @@ class SchedulingPolicyMethods:
 
         Errors: Rejected.
         """
-        yield from _put_or_delete(f"/v1/limits/{segment(kind)}/{segment(name)}", "limit", limit)
+        yield from policy_routes.set_limit(kind, name, limit)
 
     @api_method
     def set_quota(self, kind: str, name: str, most: Mapping[str, float] | None) -> ApiCall[None]:
@@ -53,13 +54,12 @@ class SchedulingPolicyMethods:
 
         Errors: Rejected.
         """
-        path = f"/v1/quotas/{segment(kind)}/{segment(name)}"
-        yield from _put_or_delete(path, "most", None if most is None else dict(most))
+        yield from policy_routes.set_quota(kind, name, most)
 
     @api_method
     def set_share(self, user: str, weight: float) -> ApiCall[None]:
         """Sets a user's weight: within a priority, users get slots in proportion to theirs. Errors: Rejected."""
-        yield from send("PUT", f"/v1/shares/{segment(user)}", {"weight": weight})
+        yield from policy_routes.set_share(user, weight)
 
     @api_method
     def dry_run(
@@ -67,8 +67,4 @@ class SchedulingPolicyMethods:
     ) -> ApiCall[TrialView]:
         """Returns where and when such a command would run; nothing is submitted. Errors: Rejected."""
         spec = specs.command_job(argv, indices=array, options=options).spec
-        return msgspec.convert((yield from send("POST", "/v1/trials", msgspec.to_builtins(spec))), TrialView)
-
-
-def _put_or_delete(path: str, name: str, value: object) -> ApiCall[None]:
-    yield from send("DELETE", path, None) if value is None else send("PUT", path, {name: value})
+        return decoded((yield from submissions.trial(msgspec.to_builtins(spec))), TrialView)

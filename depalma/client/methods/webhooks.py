@@ -5,13 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, TypedDict, Unpack
 
-import msgspec
-
 from depalma.client.api_call import ApiCall, api_method
-from depalma.client.calls import listed, send, typed
-from depalma.client.http.transport import segment, with_query
+from depalma.client.decoding import decoded, decoded_rows
 from depalma.client.job_fields import texts
-from depalma.client.login import login_name
+from depalma.client.routes import webhooks as webhook_routes
 from depalma.model import WebhookView
 from depalma.model.views import WebhookSaved
 
@@ -32,44 +29,41 @@ class WebhookMethods:
     @api_method
     def webhooks(self) -> ApiCall[list[WebhookView]]:
         """Returns the webhooks."""
-        return (yield from listed("/v1/webhooks", "webhooks", WebhookView))
+        return decoded_rows((yield from webhook_routes.webhooks()), WebhookView)
 
     @api_method
     def webhook(self, name: str) -> ApiCall[WebhookView]:
         """Returns one webhook, and which events it has delivered."""
-        return (yield from typed(f"/v1/webhooks/{segment(name)}", WebhookView))
+        return decoded((yield from webhook_routes.webhook(name)), WebhookView)
 
     @api_method
     def add_webhook(self, name: str, url: str, **options: Unpack[WebhookOptions]) -> ApiCall[WebhookSaved]:
         """Adds a webhook: events go to `url`, signed with the secret in the answer, which is not shown again."""
-        body = {"name": name, "url": url, "by": login_name(), **_checked(options)}
-        return msgspec.convert((yield from send("POST", "/v1/webhooks", body)), WebhookSaved)
+        return decoded((yield from webhook_routes.add(name, url, _checked(options))), WebhookSaved)
 
     @api_method
     def set_webhook(
         self, name: str, *, url: str | None = None, new_secret: bool = False, **options: Unpack[WebhookOptions]
     ) -> ApiCall[WebhookSaved]:
         """Changes the given settings; event ids continue, and undelivered events stay queued."""
-        body = {"url": url, "new_secret": new_secret, "by": login_name(), **_checked(options)}
-        return msgspec.convert((yield from send("PATCH", f"/v1/webhooks/{segment(name)}", body)), WebhookSaved)
+        settings = {"url": url, **_checked(options)}
+        return decoded((yield from webhook_routes.change(name, settings, new_secret=new_secret)), WebhookSaved)
 
     @api_method
     def remove_webhook(self, name: str) -> ApiCall[None]:
         """Removes a webhook and its undelivered events."""
-        yield from send("DELETE", with_query(f"/v1/webhooks/{segment(name)}", {"by": login_name()}), None)
+        yield from webhook_routes.remove(name)
 
     @api_method
     def replay_webhook(self, name: str, from_id: int, *, skip: bool = False) -> ApiCall[WebhookView]:
         """Delivers events again, from this id on. With `skip`, `from_id` may lie after undelivered events: they are
         left out."""
-        body = {"from": from_id, "skip": skip, "by": login_name()}
-        return msgspec.convert((yield from send("POST", f"/v1/webhooks/{segment(name)}/replay", body)), WebhookView)
+        return decoded((yield from webhook_routes.replay(name, from_id, skip=skip)), WebhookView)
 
     @api_method
     def test_webhook(self, name: str) -> ApiCall[int]:
         """Sends a test event to this webhook only; returns its id."""
-        path = with_query(f"/v1/webhooks/{segment(name)}/test", {"by": login_name()})
-        return int((yield from send("POST", path, None))["id"])
+        return (yield from webhook_routes.send_test_event(name))
 
 
 def _checked(options: WebhookOptions) -> dict[str, Any]:

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import Any
+from typing import TYPE_CHECKING
 
 from depalma.ctl.commands.doctor_finding import Finding
 from depalma.ctl.render.text_format import clean, count, listed, moment, size
 from depalma.ctl.session import CliSession
 from depalma.model.restores import HOLD_DAYS
+
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import HeldDataJson
 
 _MOST_NAMED = 10
 _ROOM_ADVICE = "; no command frees held blobs, so remove other data, or raise master_data_bytes or host_data_bytes"
@@ -28,8 +31,8 @@ def advise_on_hosts(session: CliSession, only_on_hosts: Sequence[str]) -> None:
     session.narrate("hosts that were added after the backup, and are not in the cluster file, have to be added again")
 
 
-def hold_findings(held: dict[str, Any] | None, *, lacks_room: bool) -> Iterator[Finding]:
-    """Yields what is held and until when, given `held_after_restore` of /v1/storage."""
+def hold_findings(held: HeldDataJson | None, *, lacks_room: bool) -> Iterator[Finding]:
+    """Yields findings about the data that is held after a restore, and about when that hold ends."""
     if held is None:
         return
     until = f"until {moment(held['until'])}" if held["until"] else f"for {HOLD_DAYS} days after the first host is back"

@@ -3,23 +3,27 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
+from depalma.client.routes import users as user_routes
 from depalma.ctl.command import command
 from depalma.ctl.csv_option import OUTPUT_WITH_CSV
 from depalma.ctl.render.csv_output import CSV_FORMATS, time_cell, write_csv
-from depalma.ctl.render.output import Column, Row, print_json, show_rows
+from depalma.ctl.render.output import Column, print_json, show_rows
 from depalma.ctl.render.text_format import clean, moment
 from depalma.ctl.session import CliSession
 from depalma.ctl.time_options import PAST
 
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import AuditViewJson
+
 #: The columns of the export: a promise. New ones come at the end.
 _CSV_COLUMNS = ("index", "at", "person", "proven", "token", "address", "action", "target", "detail")
-_COLUMNS = (
+_COLUMNS: Sequence[Column[AuditViewJson]] = (
     Column("INDEX", lambda row: row["index"], right=True, wide=True),
     Column("TIME", lambda row: moment(row["at"])),
     Column("USER", lambda row: row["person"] and row["person"] + ("" if row["proven"] else " (claimed)")),
@@ -49,9 +53,9 @@ def audit(session: CliSession, /, **filters: Any) -> None:
     show_audit_log(session, filters)
 
 
-def show_audit_log(session: CliSession, filters: dict[str, Any], last: int | None = None) -> None:
+def show_audit_log(session: CliSession, filters: Mapping[str, object], last: int | None = None) -> None:
     """Prints the entries that match, or the last ones of them."""
-    pages: Iterable[Iterable[Row]] = _pages(session, filters)
+    pages: Iterable[Iterable[AuditViewJson]] = _pages(session, filters)
     if last is not None:
         pages = [deque(chain.from_iterable(pages), maxlen=last)]
     if session.output in CSV_FORMATS:
@@ -64,10 +68,11 @@ def show_audit_log(session: CliSession, filters: dict[str, Any], last: int | Non
         show_rows(session, [row for page in pages for row in page], _COLUMNS, key="index")
 
 
-def _pages(session: CliSession, filters: dict[str, Any]) -> Iterator[list[Row]]:
-    after, notes = 0, []
+def _pages(session: CliSession, filters: Mapping[str, object]) -> Iterator[list[AuditViewJson]]:
+    after: int | None = 0
+    notes: list[str] = []
     while after is not None:
-        page = session.get("/v1/audit", **filters, after=after, limit=5000)
+        page = session.run(user_routes.audit_page(filters, after))
         yield page["entries"]
         after = page["next"]
         notes += page["notes"]
@@ -75,6 +80,6 @@ def _pages(session: CliSession, filters: dict[str, Any]) -> Iterator[list[Row]]:
         session.warn(clean(note))
 
 
-def _cells(row: Row) -> list[object]:
+def _cells(row: AuditViewJson) -> list[object]:
     cells = {**row, "at": time_cell(row["at"]), "proven": "yes" if row["proven"] else "no"}
     return [cells[name] for name in _CSV_COLUMNS]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -10,14 +11,14 @@ import click
 from depalma.ctl.command import SubGroup
 from depalma.ctl.commands import cluster_machines, recovery
 from depalma.ctl.commands.revoke import rotate
-from depalma.ctl.render.output import Column, show_rows
+from depalma.ctl.render.output import Column, Row, show_rows
 from depalma.ctl.render.text_format import moment
 from depalma.ctl.session import CliSession
 
 if TYPE_CHECKING:
     from depalma.security.secret_files import FileChange
 
-_COLUMNS = (
+_COLUMNS: Sequence[Column[Row]] = (
     Column("FILE", lambda row: row["file"]),
     Column("ACTION", lambda row: row["action"]),
     Column("EXPIRES", lambda row: moment(row["expires_at"])),

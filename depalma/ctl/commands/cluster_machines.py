@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -36,7 +36,7 @@ SSH_CONFIG = click.option(
     metavar="FILE",
     help="Use this ssh configuration file instead of your own.",
 )
-_COLUMNS = (
+_COLUMNS: Sequence[Column[Row]] = (
     Column("MACHINE", lambda row: row["machine"]),
     Column("STATE", lambda row: row["state"]),
     Column("DAEMONS", lambda row: _daemons(row)),

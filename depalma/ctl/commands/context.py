@@ -4,18 +4,19 @@ from __future__ import annotations
 
 import os
 import shlex
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
 import click
 
 from depalma.ctl.command import SubGroup
-from depalma.ctl.render.output import Column, show_rows, show_value
+from depalma.ctl.render.output import Column, Row, show_rows, show_value
 from depalma.ctl.render.text_format import listed
 from depalma.ctl.session import CliSession
 from depalma.model.names import normalised
 
-_COLUMNS = (
+_COLUMNS: Sequence[Column[Row]] = (
     Column("NAME", lambda row: row["name"]),
     Column("CURRENT", lambda row: "*" if row["current"] else ""),
     Column("MASTERS", lambda row: listed(row["masters"]), cut=True),

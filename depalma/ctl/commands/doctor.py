@@ -6,14 +6,18 @@ import http.client
 import json
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from email.utils import parsedate_to_datetime
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 import click
 
 from depalma import __version__
+from depalma.client.routes import code as code_routes
+from depalma.client.routes import hosts as host_routes
+from depalma.client.routes import masters as master_routes
+from depalma.client.routes import users as user_routes
 from depalma.ctl import failures
 from depalma.ctl.command import command
 from depalma.ctl.commands.doctor_backups import backup_findings
@@ -23,7 +27,7 @@ from depalma.ctl.commands.doctor_storage import storage_findings
 from depalma.ctl.commands.doctor_trust import trust_findings
 from depalma.ctl.commands.gpus import gpu_findings
 from depalma.ctl.releases import fetch_releases, in_words
-from depalma.ctl.render.output import Column, show_rows
+from depalma.ctl.render.output import Column, Row, show_rows
 from depalma.ctl.render.text_format import count, listed
 from depalma.ctl.session import CliSession
 from depalma.errors import DepalmaError, Rejected
@@ -32,6 +36,7 @@ from depalma.model.features import (
 )
 
 if TYPE_CHECKING:
+    from depalma.client.routes.json_types import HostViewJson
     from depalma.security.trust import Trust
 
 _PROBE_S = 2.0
@@ -53,7 +58,7 @@ def doctor(session: CliSession) -> None:
     """
     found = list(_findings(session))
     rows = [finding._asdict() for finding in found]
-    columns = (
+    columns: Sequence[Column[Row]] = (
         Column("STATE", lambda row: row["status"]),
         Column("CHECK", lambda row: row["check"]),
         Column("DETAIL", lambda row: row["detail"]),
@@ -100,7 +105,7 @@ def _master(url: str, trust: Trust | None) -> Finding:
 
     connection = HttpConnection.to(url, trust, timeout_s=_PROBE_S)
     try:
-        connection.request("GET", "/readyz")
+        connection.request("GET", master_routes.READY_PATH)
         answer = connection.getresponse()
         body = answer.read()
     except (OSError, http.client.HTTPException) as error:
@@ -129,7 +134,7 @@ def _detail(body: bytes) -> str:
 
 
 def _leader(session: CliSession) -> Iterator[Finding]:
-    masters: list[dict[str, Any]] = session.get("/v1/masters")["masters"]
+    masters = session.run(master_routes.masters())["masters"]
     leaders = [master["id"] for master in masters if master["role"] == "leader"]
     yield Finding(
         "ok" if leaders else "fail", "leader", f"{listed(leaders) or 'none'} of {count(len(masters), 'master')}"
@@ -155,7 +160,7 @@ def _versions(session: CliSession) -> Iterator[Finding]:
 def _hosts(session: CliSession) -> Iterator[Finding]:
     from depalma.model.health import failed_check
 
-    hosts: list[dict[str, Any]] = session.get("/v1/hosts")["hosts"]
+    hosts = session.run(host_routes.hosts())
     # After a restart of all masters, the state calls hosts up that no leader has heard since.
     unheard = [host["name"] for host in hosts if host["state"] == "up" and host.get("last_seen_s") is None]
     up = [host for host in hosts if host["state"] == "up" and host.get("last_seen_s") is not None]
@@ -185,12 +190,12 @@ def _hosts(session: CliSession) -> Iterator[Finding]:
 
 def _has_users(session: CliSession) -> bool:
     try:
-        return bool(session.get("/v1/whoami")["has_people"])
+        return session.run(user_routes.whoami())["has_people"]
     except Rejected:  # masters of a release without users
         return False
 
 
-def isolation_findings(hosts: list[dict[str, Any]], *, has_people: bool, is_local: bool) -> Iterator[Finding]:
+def isolation_findings(hosts: list[HostViewJson], *, has_people: bool, is_local: bool) -> Iterator[Finding]:
     """Judges the accounts of agents, and their sandboxes. As long as all hold the one token, there is nobody to keep
     apart, and nothing fails; `is_local`: the whole cluster is on this machine."""
     from depalma.model.isolation import Isolation
@@ -221,7 +226,7 @@ def isolation_findings(hosts: list[dict[str, Any]], *, has_people: bool, is_loca
 
 
 def _code(session: CliSession) -> Iterator[Finding]:
-    status = session.get("/v1/code/status")
+    status = session.run(code_routes.status())
     lagging = [row["host"] for row in status["hosts"] if row["lag"]]
     detail = f"the log is at {status['index']}"
     yield Finding(

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
+from typing import TYPE_CHECKING
 
 from depalma.ctl.commands.doctor_finding import Finding
 from depalma.ctl.render.text_format import listed
 from depalma.model.isolation import Isolation
+
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import HostViewJson
 
 #: The settings of Ubuntu, of Debian and of all kernels. `sysctl -e` skips those that a kernel lacks.
 _SETTINGS = (
@@ -16,7 +19,7 @@ _SETTINGS = (
 _STEP = f"printf '%s\\n' {_SETTINGS} | sudo tee /etc/sysctl.d/99-depalma.conf | sudo sysctl -e -p -"
 
 
-def image_findings(hosts: list[dict[str, Any]]) -> Iterator[Finding]:
+def image_findings(hosts: list[HostViewJson]) -> Iterator[Finding]:
     """Names the hosts that deny user namespaces, and the step that allows them."""
     names = [host["name"] for host in hosts if Isolation.of(host["limits"] or "").denies_namespaces]
     if names:

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
+from typing import TYPE_CHECKING
 
+from depalma.client.routes import storage as storage_routes
 from depalma.ctl.commands.after_restore import hold_findings
 from depalma.ctl.commands.doctor_finding import Finding
 from depalma.ctl.commands.stored_bytes import next_to_go_text
 from depalma.ctl.render.text_format import count, listed, size
 from depalma.ctl.session import CliSession
-from depalma.errors import Rejected
+
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import HostedBlobJson, StorageViewJson
 
 _MOST_NAMED = 10
 _MOST_USERS = 3
@@ -22,12 +25,9 @@ _LATE_S = 600.0
 
 def storage_findings(session: CliSession) -> Iterator[Finding]:
     """Yields the use of budgets and quotas, and the data that is in no backup or has too few copies."""
-    try:
-        storage = session.get("/v1/storage")
-    except Rejected as error:
-        if error.code in ("not_found", "old_masters"):
-            return
-        raise
+    storage = session.run(storage_routes.storage_if_known())
+    if storage is None:
+        return
     yield from room_findings(storage)
     yield from hold_findings(storage.get("held_after_restore"), lacks_room=bool(storage.get("awaiting_room")))
     for blob in storage["too_few_copies"][:_MOST_NAMED]:
@@ -36,7 +36,7 @@ def storage_findings(session: CliSession) -> Iterator[Finding]:
         yield Finding("warn", "copies", "more blobs have too few copies; the web UI lists them")
 
 
-def room_findings(storage: dict[str, Any]) -> Iterator[Finding]:
+def room_findings(storage: StorageViewJson) -> Iterator[Finding]:
     """Yields how full the store is, who fills it, and what no automatic backup has."""
     budgets = _of_budgets(storage)
     yield budgets
@@ -53,7 +53,7 @@ def room_findings(storage: dict[str, Any]) -> Iterator[Finding]:
     yield from _only_on_hosts(storage)
 
 
-def _only_on_hosts(storage: dict[str, Any]) -> Iterator[Finding]:
+def _only_on_hosts(storage: StorageViewJson) -> Iterator[Finding]:
     def described(number: int, *, awaits_masters: bool) -> str:
         largest = [
             blob for blob in storage.get("only_on_hosts", ()) if blob.get("awaits_masters", False) == awaits_masters
@@ -77,9 +77,11 @@ def _only_on_hosts(storage: dict[str, Any]) -> Iterator[Finding]:
             yield Finding("warn", "backlog", f"{text}; they and their backups have been behind for {waited}")
 
 
-def _of_budgets(storage: dict[str, Any]) -> Finding:
+def _of_budgets(storage: StorageViewJson) -> Finding:
     used_bytes, budget_bytes = storage["master_bytes"], storage["master_budget_bytes"]
-    room_bytes = storage.get("master_room_bytes", max(0, budget_bytes - used_bytes))
+    room_bytes = storage.get("master_room_bytes")
+    if room_bytes is None:  # Masters before 0.5 do not report it.
+        room_bytes = max(0, budget_bytes - used_bytes)
     detail = f"the masters use {size(used_bytes)} of {size(budget_bytes)}"
     if room_bytes < budget_bytes - used_bytes:
         detail += f", and the leader's disk has room for {size(room_bytes)}"
@@ -106,7 +108,7 @@ def _of_budgets(storage: dict[str, Any]) -> Finding:
     return Finding("warn", "data", detail)
 
 
-def _too_few_copies(blob: dict[str, Any], wanted: int) -> Finding:
+def _too_few_copies(blob: HostedBlobJson, wanted: int) -> Finding:
     owners = [f"data set {name}" for name in blob["data_sets"]] + [f"job {job}" for job in blob["jobs"]]
     what = f"blob {blob['id']} of {listed(owners, limit=3) or 'the code log or a schedule'}"
     if not blob["hosts"]:

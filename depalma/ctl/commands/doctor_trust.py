@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator
-from typing import Any
+from typing import TYPE_CHECKING
 
+from depalma.client.routes import trust as trust_routes
 from depalma.ctl.commands.doctor_finding import Finding
 from depalma.ctl.render.text_format import clean, listed, moment
 from depalma.ctl.session import CliSession
 from depalma.errors import Rejected
+
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import MasterCertificateJson, TrustViewJson
 
 _DAY_S = 86_400.0
 #: A master renews with eleven months left: one that has less than this could not.
@@ -20,14 +24,14 @@ _ROTATE = "depalmactl cluster rotate -f FILE"
 def trust_findings(session: CliSession) -> Iterator[Finding]:
     """Asks the leader; one of an older release has nothing to say."""
     try:
-        yield from findings_of(session.get("/v1/trust"), time.time())
+        yield from findings_of(session.run(trust_routes.trust()), time.time())
     except Rejected as error:
         if error.code != "not_found":
             raise
 
 
-def findings_of(view: dict[str, Any], now: float) -> Iterator[Finding]:
-    """Judges an answer of /v1/trust."""
+def findings_of(view: TrustViewJson, now: float) -> Iterator[Finding]:
+    """Yields findings about the masters' certificates, hosts of doubtful identity, and revocations."""
     yield from _certificates(view["certificates"], now)
     for host, address in view["clones"].items():
         advice = "it gets no work; stop it, or give it a name of its own (depalmactl host invite)"
@@ -35,7 +39,7 @@ def findings_of(view: dict[str, Any], now: float) -> Iterator[Finding]:
     for names in view["doubled"]:
         advice = "remove all but one, or divide it (depalmactl host set HOST --slots N)"
         yield Finding("warn", "identity", f"{listed(names)} are one machine and offer it more than once: {advice}")
-    if names := view.get("turned_away"):  # Masters before 0.6 do not say.
+    if names := view.get("turned_away", []):  # Masters before 0.6 do not say.
         text = (
             f"agents were turned away, since the cluster has no host {clean(listed(names, limit=10))}; if the masters "
             "were restored or have begun empty, these may have newer data: `depalmactl host add` them, and start them"
@@ -48,7 +52,7 @@ def findings_of(view: dict[str, Any], now: float) -> Iterator[Finding]:
         yield Finding("ok", "revoked", f"shut out: {listed(names, limit=10)}")
 
 
-def _certificates(masters: list[dict[str, Any]], now: float) -> Iterator[Finding]:
+def _certificates(masters: list[MasterCertificateJson], now: float) -> Iterator[Finding]:
     found = []
     for master in masters:
         left_s = master["expires_at"] - now

@@ -2,21 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING
 
 import click
 
+from depalma.client.routes import gpus as gpu_routes
+from depalma.client.routes import hosts as host_routes
 from depalma.ctl.command import command
 from depalma.ctl.commands.doctor_finding import Finding
 from depalma.ctl.commands.load import percent
 from depalma.ctl.render.gpus import free_text, holders_text, states_text
-from depalma.ctl.render.output import Column, Row, show_rows
+from depalma.ctl.render.output import Column, show_rows
 from depalma.ctl.render.text_format import size
 from depalma.ctl.session import CliSession
-from depalma.errors import Rejected
+
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import GpuPageJson, GpuViewJson, HostViewJson
 
 _SLOW_READING_S = 1.0
-_COLUMNS = (
+_COLUMNS: Sequence[Column[GpuViewJson]] = (
     Column("HOST", lambda gpu: gpu["host"]),
     Column("GPU", lambda gpu: gpu["number"], right=True),
     Column("MODEL", lambda gpu: gpu["model"].removeprefix("NVIDIA "), cut=True, narrowest=16),
@@ -45,23 +50,18 @@ def host_gpus(session: CliSession, /, **filters: str | None) -> None:
 
     from depalma.client.methods.hosts import all_gpus
 
-    show_rows(session, msgspec.to_builtins(session.run(all_gpus(**filters))), _COLUMNS, key="uuid")
+    # The detour through the structs fills in the fields that older masters do not send.
+    gpus: list[GpuViewJson] = msgspec.to_builtins(session.run(all_gpus(**filters)))
+    show_rows(session, gpus, _COLUMNS, key="uuid")
 
 
-def first_gpus(session: CliSession, **params: str) -> Row | None:
-    """Returns the first page of GPUs; None from masters before 0.4."""
-    try:
-        page: Row = session.get("/v1/gpus", **params)
-    except Rejected as error:
-        if error.code in ("not_found", "old_masters"):
-            return None
-        raise
-    return page
+def first_gpus(session: CliSession, consistency: str | None = None) -> GpuPageJson | None:
+    return session.run(gpu_routes.first_page(consistency=consistency))
 
 
 def gpu_findings(session: CliSession) -> Iterator[Finding]:
     """Yields whether GPUs are hidden from tasks that did not ask for them, if the cluster has any."""
-    page = first_gpus(session)
+    page = session.run(gpu_routes.first_page())
     if not page or not page["total"]:
         return
     if page["hides_gpus"]:
@@ -69,11 +69,11 @@ def gpu_findings(session: CliSession) -> Iterator[Finding]:
     else:
         advice = "to hide them, put `hide_gpus: true` under `settings` and run: depalmactl cluster up"
         yield Finding("warn", "gpus", f"tasks that ask for no GPU can use those of other tasks; {advice}")
-    hosts = session.get("/v1/hosts")["hosts"]
+    hosts = session.run(host_routes.hosts())
     if slow := [host["name"] for host in hosts if _answers_slowly(host)]:
         advice = "enable the service nvidia-persistenced there, which keeps idle cards started"
         yield Finding("warn", "gpus", f"the driver answers slowly on {', '.join(slow)}; {advice}")
 
 
-def _answers_slowly(host: Row) -> bool:
+def _answers_slowly(host: HostViewJson) -> bool:
     return any(gpu.get("reading_s", 0) >= _SLOW_READING_S for gpu in (host["load"] or {}).get("gpus", ()))

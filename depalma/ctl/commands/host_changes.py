@@ -3,20 +3,24 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
-from depalma.client.login import login_name
+from depalma.client.routes import groups as group_routes
+from depalma.client.routes import hosts as host_routes
 from depalma.ctl import failures
 from depalma.ctl.commands.host_pause import owner_fields, pause, unpause
-from depalma.ctl.commands.hosts import Row, group, host
+from depalma.ctl.commands.hosts import group, host
 from depalma.ctl.commands.invite import host_invite
 from depalma.ctl.commands.revoke import host_revoke
 from depalma.ctl.option_values import DURATION, Whole, parse_counts
 from depalma.ctl.render.output import show_value
 from depalma.ctl.render.text_format import clean, count, listed
 from depalma.ctl.session import CliSession
+
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import GroupChangedJson, HostViewJson
 
 __all__ = ["group", "host", "host_invite", "pause", "unpause"]
 
@@ -58,13 +62,7 @@ _RESOURCES = click.option(
 _NAME = click.argument("name", metavar="HOST")
 
 
-def _path(name: str, *rest: str) -> str:
-    from depalma.client.http.transport import segment
-
-    return "/".join(["/v1/hosts", segment(name), *rest])
-
-
-def _show(session: CliSession, view: Row, message: str) -> None:
+def _show(session: CliSession, view: HostViewJson, message: str) -> None:
     """Prints the changed host for programs, and one line for humans."""
     if session.structured or session.output == "name":
         show_value(session, view, [], key="name")
@@ -102,11 +100,11 @@ def host_add(
     The host is `down` until its agent connects. Start that on the machine with `depalma-agent --config FILE --name
     HOST`. Any cluster file that lists the masters will do.
     """
-    body = {
-        "name": name, "groups": groups, "labels": labels, "priority": priority or 0, "slots": slots or 0,
-        "gpus": gpus or 0, "resources": resources,
+    settings = {
+        "groups": groups, "labels": labels, "priority": priority or 0, "slots": slots or 0, "gpus": gpus or 0,
+        "resources": resources,
     }  # fmt: skip
-    _show(session, session.send("POST", "/v1/hosts", body), "added")
+    _show(session, session.run(host_routes.add(name, settings)), "added")
 
 
 @host.command(
@@ -180,16 +178,14 @@ def host_set(
     if owner or no_owner:
         if body or (owner and no_owner):
             raise click.UsageError("--owner and --no-owner cannot be combined with other options", ctx)
-        view = (
-            session.send("PATCH", _path(name, "owner"), owner)
-            if owner
-            else session.send("DELETE", _path(name, "owner"))
+        view = session.run(
+            host_routes.change_owner_policy(name, owner) if owner else host_routes.remove_owner_policy(name)
         )
         _show(session, view, f"set {listed(owner)}" if owner else "has no owner policy now")
         return
     if not body:
         raise click.UsageError("nothing to change: give one of the options", ctx)
-    _show(session, session.send("PATCH", _path(name), body), f"set {listed(body)}")
+    _show(session, session.run(host_routes.change(name, body)), f"set {listed(body)}")
 
 
 @host.command(
@@ -214,7 +210,7 @@ def host_remove(session: CliSession, name: str, force: bool) -> None:
     A busy host needs --force. Its tasks start elsewhere when its agent has stopped them, or when their lease has
     expired.
     """
-    answer = session.send("DELETE", _path(name), force=force, by=login_name())
+    answer = session.run(host_routes.remove(name, force=force))
     if session.structured:
         show_value(session, {"name": name, **answer}, [], key="name")
     elif session.output == "name":
@@ -259,8 +255,7 @@ def host_drain(session: CliSession, name: str, deadline_s: float | None, reason:
     """
     from depalma.model.health import HELD_LEFT
 
-    body = {"deadline_s": deadline_s, "reason": reason, "by": login_name()}
-    view = session.send("POST", _path(name, "drain"), body)
+    view = session.run(host_routes.drain(name, deadline_s, reason))
     if wait:
         view = _drained(session, name, view)
     for problem in view.get("problems", ()):
@@ -270,13 +265,13 @@ def host_drain(session: CliSession, name: str, deadline_s: float | None, reason:
     _show(session, view, f"{view['state']}{left}")
 
 
-def _drained(session: CliSession, name: str, view: dict[str, Any]) -> dict[str, Any]:
+def _drained(session: CliSession, name: str, view: HostViewJson) -> HostViewJson:
     """Waits until the host is drained. Errors: Failure if the drain was taken back, or may have left data behind."""
     from depalma.model.health import DATA_LEFT
 
     told = ""
     while view["state"] == "draining" or view["running"]:
-        view = session.get(_path(name), wait=f"{_SLICE_S:.3f}s", until="drained")
+        view = session.run(host_routes.host_when_drained(name, _SLICE_S))
         if view["state"] == "up":
             raise failures.Failure(f"host {name} is up again: somebody has ended the drain", code="undrained")
         if view["state"] == "draining" and not view["running"] and view["reason"] != told:
@@ -294,7 +289,7 @@ def _drained(session: CliSession, name: str, view: dict[str, Any]) -> dict[str, 
 @click.pass_obj
 def host_undrain(session: CliSession, name: str) -> None:
     """Put a drained host back into service."""
-    view = session.send("POST", _path(name, "undrain"))
+    view = session.run(host_routes.undrain(name))
     _show(session, view, view["state"])
 
 
@@ -307,7 +302,7 @@ def host_lost(session: CliSession, name: str) -> None:
     Normally a long task moves only after its deadline, because it may still be running. Be sure that the machine is
     off: if it has only lost its network, its tasks run twice until that deadline.
     """
-    session.send("POST", _path(name, "lost"))
+    session.run(host_routes.declare_lost(name))
     if session.structured or session.output == "name":
         show_value(session, {"name": name, "state": "lost"}, [], key="name")
     session.narrate(f"host {clean(name)}: lost")
@@ -319,13 +314,7 @@ _HOSTS = click.argument("hosts", nargs=-1, required=True, metavar="HOST…")
 _GROUP = click.argument("name", metavar="GROUP")
 
 
-def _group_path(name: str, *rest: str) -> str:
-    from depalma.client.http.transport import segment
-
-    return "/".join(["/v1/groups", segment(name), *rest])
-
-
-def _show_group(session: CliSession, name: str, answer: Row) -> None:
+def _show_group(session: CliSession, name: str, answer: GroupChangedJson) -> None:
     if session.structured or session.output == "name":
         show_value(session, {"name": name, **answer}, [], key="name")
     session.narrate(f"group {clean(name)}: {clean(listed(answer['hosts'], limit=20)) or 'no host'}")
@@ -337,7 +326,7 @@ def _show_group(session: CliSession, name: str, answer: Row) -> None:
 @click.pass_obj
 def group_set(session: CliSession, name: str, hosts: tuple[str, ...]) -> None:
     """Replace the hosts of a group."""
-    _show_group(session, name, session.send("PUT", _group_path(name), {"hosts": hosts}))
+    _show_group(session, name, session.run(group_routes.set_hosts(name, hosts)))
 
 
 @group.command("add", examples=("depalmactl group add render h3", "depalmactl group add night h1 h2 h3"))
@@ -349,7 +338,7 @@ def group_add(session: CliSession, name: str, hosts: tuple[str, ...]) -> None:
 
     A job that asks for a group that does not exist yet waits for it.
     """
-    _show_group(session, name, session.send("POST", _group_path(name, "hosts"), {"hosts": hosts}))
+    _show_group(session, name, session.run(group_routes.add_hosts(name, hosts)))
 
 
 @group.command(
@@ -370,5 +359,4 @@ def group_remove(session: CliSession, name: str, hosts: tuple[str, ...], force: 
     Without HOST the group is removed. If queued jobs need the group, its last host is removed only with --force.
     Running tasks continue.
     """
-    named = ",".join(hosts) or None
-    _show_group(session, name, session.send("DELETE", _group_path(name), force=force, hosts=named))
+    _show_group(session, name, session.run(group_routes.remove_hosts(name, hosts, force=force)))

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from depalma.client.login import login_name
+from depalma.client.routes import hosts as host_routes
 from depalma.ctl import failures
 from depalma.ctl.commands.hosts import host
 from depalma.ctl.option_values import DURATION
@@ -20,6 +21,7 @@ from depalma.ctl.session import CliSession
 from depalma.model.quantities import parse_duration
 
 if TYPE_CHECKING:
+    from depalma.client.routes.json_types import HostViewJson
     from depalma.files.pause_file import LocalAgent
 
 _BOOLEANS = {"yes": True, "true": True, "no": False, "false": False}
@@ -94,10 +96,7 @@ def _remote_host(session: CliSession, name: str | None, directory: Path | None, 
         return None
 
 
-def _ask_masters(session: CliSession, name: str, action: str, body: object = None) -> None:
-    from depalma.client.http.transport import segment
-
-    view = session.post(f"/v1/hosts/{segment(name)}/{action}", body)
+def _show_remote(session: CliSession, name: str, view: HostViewJson) -> None:
     until, state = (view["pause"]["until"], "paused") if view["pause"] else (None, "not paused")
     if session.structured or session.output == "name":
         row = {"host": name, "dir": "", "runs": view["state"] not in ("down", "lost"), "until": until, "state": state}
@@ -146,7 +145,7 @@ def pause(session: CliSession, name: str | None, for_s: float | None, directory:
     from depalma.model.owner_policy import HostPause
 
     if (asked := _remote_host(session, name, directory, remote)) is not None:
-        _ask_masters(session, asked, "pause", {"for_s": for_s, "by": login_name()})
+        _show_remote(session, asked, session.run(host_routes.pause(asked, for_s)))
         return
     now = time.time()
     until = None if for_s is None else now + for_s
@@ -172,7 +171,7 @@ def unpause(session: CliSession, name: str | None, directory: Path | None, remot
     from depalma.files import pause_file
 
     if (asked := _remote_host(session, name, directory, remote)) is not None:
-        _ask_masters(session, asked, "unpause")
+        _show_remote(session, asked, session.run(host_routes.unpause(asked)))
         return
     agents = _agents(name, directory)
     for agent in agents:

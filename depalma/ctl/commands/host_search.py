@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
 
 import click
 
+from depalma.client.routes import hosts as host_routes
 from depalma.ctl.command import command
 from depalma.ctl.option_values import Whole
 from depalma.ctl.render.output import Column, show_rows
 from depalma.ctl.render.text_format import count, listed
 from depalma.ctl.session import CliSession
 
-_COLUMNS = (
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import HostRowJson
+
+_COLUMNS: Sequence[Column[HostRowJson]] = (
     Column("NAME", lambda host: host["name"]),
     Column("STATE", lambda host: host["state"]),
     Column("SLOTS", lambda host: f"{host['running']}/{host['slots']}", right=True),
@@ -36,7 +41,7 @@ _COLUMNS = (
 @click.pass_obj
 def host_search(session: CliSession, /, words: tuple[str, ...], **filters: Any) -> None:
     """Find hosts by words in their name, user, groups or labels."""
-    found = session.get("/v1/search/hosts", q=" ".join(words) or None, **filters)
+    found = session.run(host_routes.search(" ".join(words), filters))
     show_rows(session, found["hosts"], _COLUMNS, key="name")
     if found["total"] > len(found["hosts"]):
         session.warn(f"these are the first {len(found['hosts']):,} of {count(found['total'], 'host')}")

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
 import click
 
+from depalma.client.routes import groups as group_routes
+from depalma.client.routes import hosts as host_routes
+from depalma.client.routes import jobs as job_routes
+from depalma.client.routes import load as load_routes
 from depalma.ctl import ids
 from depalma.ctl.command import SubGroup, command
 from depalma.ctl.commands.gpus import host_gpus
@@ -17,19 +21,20 @@ from depalma.ctl.render.output import Column, show_rows, show_value
 from depalma.ctl.render.text_format import ago, clean, count, duration, listed, moment, size, slots
 from depalma.ctl.session import CliSession
 
-Row = Mapping[str, Any]
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import GroupViewJson, HostViewJson, ProcessViewJson
 
 
-def since_heard(host: Row) -> str:
+def since_heard(host: HostViewJson) -> str:
     """Returns how long ago the leader last heard from the host."""
     return "-" if host["last_seen_s"] is None else f"{duration(host['last_seen_s'])} ago"
 
 
-def _problems(host: Row) -> list[str]:
+def _problems(host: HostViewJson) -> list[str]:
     return [problem["text"] for problem in host.get("problems", ())]
 
 
-_HOST_COLUMNS = (
+_HOST_COLUMNS: Sequence[Column[HostViewJson]] = (
     Column("NAME", lambda host: host["name"]),
     Column("STATE", lambda host: host["state"]),
     Column("SLOTS", lambda host: slots(host["running"], host["slots"])),
@@ -48,7 +53,7 @@ _HOST_COLUMNS = (
     Column("PYTHON", lambda host: host.get("python", ""), wide=True),
     Column("ADDRESS", lambda host: host.get("address", ""), wide=True),
 )
-_PROCESS_COLUMNS = (
+_PROCESS_COLUMNS: Sequence[Column[ProcessViewJson]] = (
     Column("TASK", lambda row: row["task"], right=True),
     Column("HOST", lambda row: row["host"]),
     Column("PID", lambda row: row["pid"], right=True),
@@ -61,7 +66,7 @@ _PROCESS_COLUMNS = (
     Column("TIME", lambda row: duration(row["elapsed_s"]), right=True),
     Column("COMMAND", lambda row: row["command"], cut=True),
 )
-_GPU_COLUMNS = (
+_GPU_COLUMNS: Sequence[Column[ProcessViewJson]] = (
     Column("GPU", lambda row: None if row["gpu_percent"] is None else percent(row["gpu_percent"]), right=True),
     Column("GPU MEMORY", lambda row: size(row["gpu_memory_bytes"]), right=True),
 )
@@ -84,7 +89,7 @@ def host_ls(session: CliSession) -> None:
     """List the hosts with their state and load."""
     from depalma.model.health import AGENT_WAITS
 
-    hosts = session.get("/v1/hosts")["hosts"]
+    hosts = session.run(host_routes.hosts())
     show_rows(session, hosts, _HOST_COLUMNS, key="name")
     for problem in (each for host in hosts for each in host.get("problems", ())):
         if problem["check"] == AGENT_WAITS:  # The column of reasons would cut off the advice.
@@ -101,9 +106,7 @@ host.add_command(host_tasks)
 @click.pass_obj
 def host_show(session: CliSession, name: str) -> None:
     """Show one host."""
-    from depalma.client.http.transport import segment
-
-    view = session.get(f"/v1/hosts/{segment(name)}")
+    view = session.run(host_routes.host(name))
     measured = view["load"]
     lines = [
         ("Host", view["name"]),
@@ -133,7 +136,7 @@ def host_show(session: CliSession, name: str) -> None:
     show_value(session, view, [line for line in lines if line[1] not in (None, "")], key="name")
 
 
-def _owner_rules(view: Row) -> str:
+def _owner_rules(view: HostViewJson) -> str:
     """Returns the owner policy; nothing if there is none."""
     import msgspec
 
@@ -143,7 +146,7 @@ def _owner_rules(view: Row) -> str:
     return "" if policy == OwnerPolicy() else described(policy)
 
 
-def _resources(view: Row) -> str:
+def _resources(view: HostViewJson) -> str:
     """Returns the countable resources of the host, and how much of each is in use."""
     taken = view.get("taken", {})
     has = {**({"gpus": view["gpus"]} if view.get("gpus") else {}), **view.get("resources", {})}
@@ -162,13 +165,13 @@ def group() -> None:
 @click.pass_obj
 def group_ls(session: CliSession) -> None:
     """List the groups with their hosts and free slots."""
-    columns = (
+    columns: Sequence[Column[GroupViewJson]] = (
         Column("NAME", lambda row: row["name"]),
         Column("SIZE", lambda row: len(row["hosts"]), right=True),
         Column("FREE", lambda row: f"{row['free_slots']}/{row['slots']}", right=True),
         Column("HOSTS", lambda row: listed(row["hosts"]), cut=True),
     )
-    show_rows(session, session.get("/v1/groups")["groups"], columns, key="name")
+    show_rows(session, session.run(group_routes.groups()), columns, key="name")
 
 
 @command(
@@ -183,8 +186,8 @@ def ps(session: CliSession, job: str | None) -> None:
     """
     number = None if job is None else ids.job_id(session, job)
     if number is not None:
-        session.get(f"/v1/jobs/{number}")  # an unknown job is an error, not an empty list
-    answer = session.get("/v1/ps", job=number)
+        session.run(job_routes.job(number))  # an unknown job is an error, not an empty list
+    answer = session.run(load_routes.processes(number))
     has_gpus = any(row.get("gpu_memory_bytes") or row.get("gpu_percent") for row in answer["processes"])
     columns = (*_PROCESS_COLUMNS[:-1], *(_GPU_COLUMNS if has_gpus else ()), _PROCESS_COLUMNS[-1])
     show_rows(session, answer["processes"], columns, key="pid")

@@ -6,7 +6,7 @@ import secrets
 
 import click
 
-from depalma.client.login import login_name
+from depalma.client.routes import trust as trust_routes
 from depalma.ctl.commands.hosts import host
 from depalma.ctl.option_values import DURATION
 from depalma.ctl.render.output import show_value
@@ -44,8 +44,7 @@ def host_invite(session: CliSession, name: str, valid_s: float) -> None:
     from depalma.joining import JoinString, hash_of
 
     secret = secrets.token_urlsafe(32)
-    body = {"host": name, "secret_hash": hash_of(secret), "valid_s": valid_s, "by": login_name()}
-    answer = session.post("/v1/invitations", body)
+    answer = session.run(trust_routes.invite(name, hash_of(secret), valid_s))
     invitation = JoinString(
         answer["cluster"], answer["host"], tuple(answer["masters"]), answer["authority_sha256"], secret
     )

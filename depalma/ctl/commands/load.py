@@ -3,18 +3,27 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator, Mapping, Sequence
-from typing import Any
+from collections.abc import Callable, Iterator, Sequence
+from typing import TYPE_CHECKING, Literal
 
 import click
 
+from depalma.client.routes import load as load_routes
 from depalma.ctl.command import command
 from depalma.ctl.option_values import DURATION
-from depalma.ctl.render.output import Column, show_rows
+from depalma.ctl.render.output import Column, Row, show_rows
 from depalma.ctl.render.text_format import clean, duration, listed, moment, size, slots
 from depalma.ctl.session import CliSession
 
-Row = Mapping[str, Any]
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import HostLoadJson, LoadPointJson
+
+#: The keys of `LoadFiguresJson` that are shown over time.
+Figure = Literal[
+    "load1", "cpu_percent", "tasks_cpu_percent", "foreign_cpu_percent", "memory_percent", "swap_used_bytes",
+    "disk_read_bytes_per_s", "disk_written_bytes_per_s", "network_received_bytes_per_s", "network_sent_bytes_per_s",
+    "folder_free_bytes", "gpu_busy_percent", "gpu_memory_used_bytes",
+]  # fmt: skip
 
 _BARS = "▁▂▃▄▅▆▇█"
 _GAP = " "
@@ -35,45 +44,51 @@ def _plain(value: float) -> str:
     return f"{value:.2f}"
 
 
-def _figure(row: Row, name: str) -> float:
-    """Returns one figure; masters of an earlier release do not send all of them."""
-    return float(row["load"].get(name, 0))
-
-
-def _gpus(row: Row) -> str:
+def _gpus(row: HostLoadJson) -> str:
     gpus = row["load"].get("gpus", ())
     return listed(percent(gpu["busy_percent"]) for gpu in gpus)
 
 
-def _free(row: Row, what: str) -> str:
-    return f"{size(_figure(row, f'{what}_free_bytes'))} of {size(_figure(row, f'{what}_total_bytes'))}"
+def _free(free_bytes: int, total_bytes: int) -> str:
+    return f"{size(free_bytes)} of {size(total_bytes)}"
 
 
-_COLUMNS = (
+#: Older masters do not send all figures, and a missing one counts as 0.
+_COLUMNS: Sequence[Column[HostLoadJson]] = (
     Column("HOST", lambda row: row["host"]),
     Column("STATE", lambda row: row["state"]),
     Column("SLOTS", lambda row: slots(row["running"], row["slots"])),
-    Column("LOAD1", lambda row: _plain(_figure(row, "load1")), right=True),
-    Column("LOAD5", lambda row: _plain(_figure(row, "load5")), right=True),
-    Column("LOAD15", lambda row: _plain(_figure(row, "load15")), right=True),
-    Column("CPU", lambda row: percent(_figure(row, "cpu_percent")), right=True),
-    Column("FOREIGN", lambda row: percent(_figure(row, "foreign_cpu_percent")), right=True),
-    Column("MEMORY", lambda row: percent(_figure(row, "memory_percent")), right=True),
-    Column("FREE", lambda row: size(_figure(row, "folder_free_bytes")), right=True),
+    Column("LOAD1", lambda row: _plain(row["load"].get("load1", 0)), right=True),
+    Column("LOAD5", lambda row: _plain(row["load"].get("load5", 0)), right=True),
+    Column("LOAD15", lambda row: _plain(row["load"].get("load15", 0)), right=True),
+    Column("CPU", lambda row: percent(row["load"].get("cpu_percent", 0)), right=True),
+    Column("FOREIGN", lambda row: percent(row["load"].get("foreign_cpu_percent", 0)), right=True),
+    Column("MEMORY", lambda row: percent(row["load"].get("memory_percent", 0)), right=True),
+    Column("FREE", lambda row: size(row["load"].get("folder_free_bytes", 0)), right=True),
     Column("GPUS", lambda row: _gpus(row), cut=True),
-    Column("TASKS", lambda row: percent(_figure(row, "tasks_cpu_percent")), right=True, wide=True),
-    Column("USED", lambda row: size(_figure(row, "memory_used_bytes")), right=True, wide=True),
-    Column("AVAILABLE", lambda row: size(_figure(row, "memory_available_bytes")), right=True, wide=True),
-    Column("SWAP", lambda row: size(_figure(row, "swap_used_bytes")), right=True, wide=True),
-    Column("DIRECTORY", lambda row: _free(row, "folder"), right=True, wide=True),
-    Column("ROOT", lambda row: _free(row, "root"), right=True, wide=True),
-    Column("READ", lambda row: rate(_figure(row, "disk_read_bytes_per_s")), right=True, wide=True),
-    Column("WRITTEN", lambda row: rate(_figure(row, "disk_written_bytes_per_s")), right=True, wide=True),
-    Column("RECEIVED", lambda row: rate(_figure(row, "network_received_bytes_per_s")), right=True, wide=True),
-    Column("SENT", lambda row: rate(_figure(row, "network_sent_bytes_per_s")), right=True, wide=True),
+    Column("TASKS", lambda row: percent(row["load"].get("tasks_cpu_percent", 0)), right=True, wide=True),
+    Column("USED", lambda row: size(row["load"].get("memory_used_bytes", 0)), right=True, wide=True),
+    Column("AVAILABLE", lambda row: size(row["load"].get("memory_available_bytes", 0)), right=True, wide=True),
+    Column("SWAP", lambda row: size(row["load"].get("swap_used_bytes", 0)), right=True, wide=True),
+    Column(
+        "DIRECTORY",
+        lambda row: _free(row["load"].get("folder_free_bytes", 0), row["load"].get("folder_total_bytes", 0)),
+        right=True,
+        wide=True,
+    ),
+    Column(
+        "ROOT",
+        lambda row: _free(row["load"].get("root_free_bytes", 0), row["load"].get("root_total_bytes", 0)),
+        right=True,
+        wide=True,
+    ),
+    Column("READ", lambda row: rate(row["load"].get("disk_read_bytes_per_s", 0)), right=True, wide=True),
+    Column("WRITTEN", lambda row: rate(row["load"].get("disk_written_bytes_per_s", 0)), right=True, wide=True),
+    Column("RECEIVED", lambda row: rate(row["load"].get("network_received_bytes_per_s", 0)), right=True, wide=True),
+    Column("SENT", lambda row: rate(row["load"].get("network_sent_bytes_per_s", 0)), right=True, wide=True),
 )
 #: What is shown over time: field, heading, how a value is said, what fills the whole height (0: the highest mean).
-_OVER_TIME = (
+_OVER_TIME: Sequence[tuple[Figure, str, Callable[[float], str], float]] = (
     ("load1", "load", _plain, 0.0),
     ("cpu_percent", "CPU", percent, 100.0),
     ("tasks_cpu_percent", "CPU of tasks", percent, 100.0),
@@ -88,7 +103,7 @@ _OVER_TIME = (
     ("gpu_busy_percent", "GPUs", percent, 100.0),
     ("gpu_memory_used_bytes", "GPU memory", size, 0.0),
 )
-_HISTORY_COLUMNS = (
+_HISTORY_COLUMNS: Sequence[Column[Row]] = (
     Column("HOST", lambda row: row["host"]),
     Column("WHAT", lambda row: row["what"]),
     Column("NOW", lambda row: row["now"], right=True),
@@ -120,7 +135,7 @@ def load(session: CliSession, name: str | None, last_s: float | None) -> None:
     CPU is 100% when all cores are busy. FOREIGN is the part of it that other programs use. FREE is the free space on
     the agent's disk.
     """
-    answer = session.get("/v1/load", host=name, history=None if last_s is None else f"{last_s:g}s")
+    answer = session.run(load_routes.load(name, last_s))
     rows = answer["hosts"]
     if last_s is None or session.structured or session.output == "name":
         show_rows(session, rows, _COLUMNS, key="host")
@@ -133,10 +148,11 @@ def load(session: CliSession, name: str | None, last_s: float | None) -> None:
         session.warn(f"no history: {clean(listed(answer['missing']))} did not answer in time")
 
 
-def over_time(rows: Sequence[Row]) -> Iterator[Row]:
+def over_time(rows: Sequence[HostLoadJson]) -> Iterator[Row]:
     """Yields a line a host and figure, of the hosts that told their history; what was never above zero is left out."""
     for row in rows:
-        points = (row.get("history") or {}).get("points", ())
+        history = row.get("history") or {}
+        points = history.get("points", [])
         for field, what, format_value, full in _OVER_TIME if points else ():
             highest = max(point["max"][field] for point in points)
             if highest <= 0 and field not in ("cpu_percent", "load1"):
@@ -149,11 +165,11 @@ def over_time(rows: Sequence[Row]) -> Iterator[Row]:
                 "now": format_value(points[-1]["mean"][field]),
                 "mean": format_value(mean),
                 "max": format_value(highest),
-                "line": sparkline(points, field, row["history"]["step_s"], full),
+                "line": sparkline(points, field, history["step_s"], full),
             }
 
 
-def sparkline(points: Sequence[Row], field: str, step_s: float, full: float) -> str:
+def sparkline(points: Sequence[LoadPointJson], field: Figure, step_s: float, full: float) -> str:
     """Returns one character a step, the newest at the end; steps without a point are empty."""
     newest = points[-1]["at"]
     full = full or max(point["mean"][field] for point in points) or 1.0
@@ -164,7 +180,7 @@ def sparkline(points: Sequence[Row], field: str, step_s: float, full: float) -> 
     return "".join(cells[-_WIDTH:])
 
 
-def _warn_of_gap(session: CliSession, row: Row, last_s: float) -> None:
+def _warn_of_gap(session: CliSession, row: HostLoadJson, last_s: float) -> None:
     history = row.get("history")
     if history and history["began_at"] > time.time() - last_s:
         age = duration(time.time() - history["began_at"])

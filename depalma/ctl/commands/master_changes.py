@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from depalma.client.routes import masters as master_routes
 from depalma.ctl.command import command
 from depalma.ctl.option_values import DURATION
 from depalma.ctl.render.output import show_value
@@ -51,8 +52,6 @@ def add(
     First start it with `--join`. It receives the whole state before it may vote, and the cluster keeps working
     meanwhile. Add one master at a time. An odd number is best: four masters survive no more failures than three.
     """
-    from depalma.client.methods.cluster import ClusterMethods
-
     if (file is None) == (host is None):
         raise click.UsageError("give its address with -f FILE, or with --host (and --port, --raft-port)")
     if file is not None:
@@ -64,7 +63,7 @@ def add(
     if sys.stderr.isatty():
         session.narrate(f"waiting for {master_id} to catch up …")
     ports = {"port": port or 7070, "raft_port": raft_port or 7071}
-    _do(session, ClusterMethods.add_master(master_id, host, **ports, timeout_s=wait_s))
+    _do(session, master_routes.add(master_id, host, **ports, timeout_s=wait_s))
 
 
 @command(
@@ -77,11 +76,9 @@ def add(
 @click.pass_obj
 def set_(session: CliSession, master_id: str, host: str | None, port: int | None, raft_port: int | None) -> None:
     """Tell the cluster that a master has a new address."""
-    from depalma.client.methods.cluster import move_master
-
     if host is None and port is None and raft_port is None:
         raise click.UsageError("nothing to change: give --host, --port or --raft-port")
-    _do(session, move_master(master_id, host, port, raft_port))
+    _do(session, master_routes.move(master_id, host, port, raft_port))
 
 
 @command("remove", examples=("depalmactl master remove m2                       # also when m2 is dead, or leads",))
@@ -93,9 +90,7 @@ def remove(session: CliSession, master_id: str) -> None:
     If it is the leader, another master takes over first. It then stops and does not rejoin. You can delete its
     directory.
     """
-    from depalma.client.methods.cluster import ClusterMethods
-
-    _do(session, ClusterMethods.remove_master(master_id))
+    _do(session, master_routes.remove(master_id))
 
 
 @command("transfer", examples=("depalmactl master transfer m2",))
@@ -106,17 +101,13 @@ def transfer(session: CliSession, master_id: str) -> None:
 
     No request is lost, but writes wait for a few milliseconds.
     """
-    from depalma.client.methods.cluster import ClusterMethods
-
-    session.run(ClusterMethods.transfer(master_id))
+    session.run(master_routes.transfer(master_id))
     show_value(session, {"leader": master_id}, [("Leader", master_id)], key="leader")
 
 
-def _do(session: CliSession, call: ApiCall[None]) -> None:
-    from depalma.client.methods.cluster import ClusterMethods
-
+def _do(session: CliSession, call: ApiCall[object]) -> None:
     session.run(call)
-    ids = [master.id for master in session.run(ClusterMethods.masters())]
+    ids = [master["id"] for master in session.run(master_routes.masters())["masters"]]
     show_value(session, {"masters": ids}, [("Masters", listed(ids))], key="masters")
     if len(ids) % 2 == 0:
         session.narrate(f"{len(ids)} masters survive no more failures than {len(ids) - 1}: add or remove one")

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
+from depalma.client.routes import masters as master_routes
 from depalma.ctl import failures
 from depalma.ctl.command import SubGroup
 from depalma.ctl.commands import master_changes, recovery
@@ -17,9 +19,10 @@ from depalma.ctl.session import CliSession
 
 if TYPE_CHECKING:
     from depalma.backup.master_directories import RecoverResult
+    from depalma.client.routes.json_types import MasterViewJson
     from depalma.config import ClusterConfig
 
-_COLUMNS = (
+_COLUMNS: Sequence[Column[MasterViewJson]] = (
     Column("ID", lambda row: row["id"]),
     Column("ROLE", lambda row: row["role"]),
     Column("TERM", lambda row: row["term"], right=True),
@@ -50,7 +53,7 @@ def master() -> None:
 @click.pass_obj
 def master_ls(session: CliSession) -> None:
     """List the masters, their roles, and how up to date they are."""
-    show_rows(session, session.get("/v1/masters", consistency="stale")["masters"], _COLUMNS, key="id")
+    show_rows(session, session.run(master_routes.masters(consistency="stale"))["masters"], _COLUMNS, key="id")
 
 
 for _change in (master_changes.add, master_changes.set_, master_changes.remove, master_changes.transfer):

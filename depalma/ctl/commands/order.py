@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from math import isfinite
-from typing import Any
+from typing import TYPE_CHECKING
 
 import click
 
+from depalma.client.routes import hosts as host_routes
+from depalma.client.routes import scheduling_policy as policy_routes
 from depalma.ctl.command import SubGroup
 from depalma.ctl.commands.stored_bytes import STORAGE_COLUMNS, tell_largest, with_storage
 from depalma.ctl.option_values import DURATION, Number
@@ -16,23 +19,27 @@ from depalma.ctl.session import CliSession
 from depalma.model.quantities import parse_size
 from depalma.model.storage import STORAGE
 
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import LimitViewJson, QuotaViewJson
+    from depalma.ctl.commands.stored_bytes import UserRow
+
 _KIND = click.argument("kind", metavar="tag|user|group", type=click.Choice(["tag", "user", "group"]))
 _NAME = click.argument("name", metavar="NAME")
 #: The amounts of a quota that are sizes, each with its name in the API.
 _SIZES = {"memory": "memory_bytes", "storage": STORAGE}
-_LIMITS = (
+_LIMITS: Sequence[Column[LimitViewJson]] = (
     Column("KIND", lambda row: row["kind"]),
     Column("NAME", lambda row: row["name"]),
     Column("LIMIT", lambda row: row["limit"], right=True),
     Column("TASKS", lambda row: row["tasks"], right=True),
 )
-_QUOTAS = (
+_QUOTAS: Sequence[Column[QuotaViewJson]] = (
     Column("KIND", lambda row: row["kind"]),
     Column("NAME", lambda row: row["name"]),
     Column("QUOTA", lambda row: _listed(row["most"])),
     Column("IN USE", lambda row: _listed(row["used"]) if row["name"] != "*" else "-"),
 )
-_USERS = (
+_USERS: Sequence[Column[UserRow]] = (
     Column("USER", lambda row: row["user"] or "-"),
     Column("WEIGHT", lambda row: f"{row['weight']:g}", right=True),
     Column("USAGE", lambda row: f"{row['usage_s']:.0f}", right=True),
@@ -40,7 +47,7 @@ _USERS = (
     Column("TASKS", lambda row: row["tasks"], right=True),
     Column("WAITING", lambda row: row["waiting"], right=True),
 )
-_USERS_AT_TERMINAL = (
+_USERS_AT_TERMINAL: Sequence[Column[UserRow]] = (
     Column("USER", lambda row: row["user"]),
     Column("CPUS NOW", lambda row: f"{row['slots']:g}", right=True),
     Column("RUNNING TASKS", lambda row: row["tasks"], right=True),
@@ -70,7 +77,7 @@ def order() -> None:
 @click.pass_obj
 def order_show(session: CliSession) -> None:
     """Show the settings of the scheduling policy."""
-    view = session.get("/v1/order")
+    view = session.run(policy_routes.policy())
     ageing = (
         f"a low priority may start one task after it has waited for {view['age_s']:g} s" if view["age_s"] else "off"
     )
@@ -91,7 +98,7 @@ def order_users(session: CliSession) -> None:
 
     USAGE is in slot seconds, and older use counts less.
     """
-    rows = with_storage(session, session.get("/v1/order")["users"])
+    rows = with_storage(session, session.run(policy_routes.policy())["users"])
     columns = _USERS_AT_TERMINAL if is_read_at_terminal(session) else _USERS
     show_rows(session, rows, (*columns, *STORAGE_COLUMNS), key="user")
     tell_largest(session, rows)
@@ -101,7 +108,7 @@ def order_users(session: CliSession) -> None:
 @click.pass_obj
 def order_limits(session: CliSession) -> None:
     """List the limits, and how many tasks count towards each."""
-    show_rows(session, session.get("/v1/order")["limits"], _LIMITS, key="name")
+    show_rows(session, session.run(policy_routes.policy())["limits"], _LIMITS, key="name")
 
 
 @order.command(
@@ -122,13 +129,10 @@ def order_limit(session: CliSession, kind: str, name: str, limit: str) -> None:
     Tasks that are already running continue. `user '*'` sets the default for each user. A job counts towards a group if
     it was submitted with `--group`.
     """
-    from depalma.client.http.transport import segment
-
-    path = f"/v1/limits/{kind}/{segment(name)}"
     if limit == "none":
-        session.send("DELETE", path, None)
+        session.run(policy_routes.set_limit(kind, name, None))
     elif limit.isdecimal():
-        session.send("PUT", path, {"limit": int(limit)})
+        session.run(policy_routes.set_limit(kind, name, int(limit)))
     else:
         raise click.BadParameter(f"{limit!r} is not a number, or none", param_hint="'N|none'")
     if session.structured or session.output == "name":
@@ -143,7 +147,7 @@ def order_limit(session: CliSession, kind: str, name: str, limit: str) -> None:
 @click.pass_obj
 def order_quotas(session: CliSession) -> None:
     """List the quotas, and how much of each is in use."""
-    show_rows(session, session.get("/v1/order").get("quotas", []), _QUOTAS, key="name")
+    show_rows(session, session.run(policy_routes.policy()).get("quotas", []), _QUOTAS, key="name")
 
 
 @order.command(
@@ -165,11 +169,8 @@ def order_quota(session: CliSession, kind: str, name: str, amounts: tuple[str, .
     WHAT is slots, gpus, memory, storage, or a resource of the hosts. The new quota replaces the old one. What it does
     not name is unlimited, except that a user then gets half of the store. Tasks that are already running continue.
     """
-    from depalma.client.http.transport import segment
-
-    path = f"/v1/quotas/{kind}/{segment(name)}"
     most = None if amounts == ("none",) else _amounts(session, amounts)
-    session.send("DELETE" if most is None else "PUT", path, None if most is None else {"most": most})
+    session.run(policy_routes.set_quota(kind, name, most))
     if session.structured or session.output == "name":
         show_value(session, {"kind": kind, "name": name, "most": most}, [], key="name")
     message = "no quota" if most is None else f"at most {', '.join(amounts)} at once"
@@ -178,7 +179,7 @@ def order_quota(session: CliSession, kind: str, name: str, amounts: tuple[str, .
 
 def _is_size(session: CliSession, what: str, text: str) -> bool:
     if what == "storage" and not text[-1:].isalpha():  # Hosts may offer a resource of this name.
-        return not any(what in host.get("resources", ()) for host in session.get("/v1/hosts")["hosts"])
+        return not any(what in host.get("resources", ()) for host in session.run(host_routes.hosts()))
     return what in _SIZES
 
 
@@ -211,9 +212,7 @@ def order_share(session: CliSession, user: str, weight: float) -> None:
 
     Among jobs of equal priority, users get slots in proportion to their weights. The default weight is 1.
     """
-    from depalma.client.http.transport import segment
-
-    session.send("PUT", f"/v1/shares/{segment(user)}", {"weight": weight})
+    session.run(policy_routes.set_share(user, weight))
     if session.structured or session.output == "name":
         show_value(session, {"user": user, "weight": weight}, [], key="user")
     session.narrate(f"user {user}: weight {weight:g}")
@@ -232,11 +231,11 @@ def order_set(ctx: click.Context, half_life: float | None, age: float | None) ->
     """Change how past use and waiting time affect the order of jobs."""
     session = ctx.find_object(CliSession)
     assert session is not None
-    values: dict[str, Any] = {"half_life_s": half_life, "age_s": age}
+    values = {"half_life_s": half_life, "age_s": age}
     body = {name: value for name, value in values.items() if value is not None}
     if not body:
         raise click.UsageError("nothing to change: give one of the options", ctx)
-    session.send("PATCH", "/v1/order", body)
+    session.run(policy_routes.change(**body))
     if session.structured:
         show_value(session, body, [], key="half_life_s")
     session.narrate("changed the scheduling policy")

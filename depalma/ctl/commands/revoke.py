@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import socket
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
-from urllib.parse import quote, urlsplit
+from typing import TYPE_CHECKING
+from urllib.parse import urlsplit
 
 import click
 
+from depalma.client.routes import hosts as host_routes
+from depalma.client.routes import masters as master_routes
+from depalma.client.routes import trust as trust_routes
 from depalma.ctl.command import command
 from depalma.ctl.render.output import show_value
 from depalma.ctl.render.text_format import clean, listed
@@ -16,6 +19,7 @@ from depalma.ctl.session import CliSession
 from depalma.errors import ConfigError, DepalmaError, Rejected
 
 if TYPE_CHECKING:
+    from depalma.client.routes.json_types import HostRevokedJson
     from depalma.config import ClusterConfig
 
 _FILE = click.option("-f", "--file", required=True, type=click.Path(exists=True, dir_okay=False, path_type=Path),
@@ -44,8 +48,8 @@ def host_revoke(session: CliSession, name: str, force: bool) -> None:
         show_value(session, answer, [], key="host")
 
 
-def _revoke_host(session: CliSession, name: str, *, force: bool = False) -> Any:
-    answer = session.send("POST", f"/v1/hosts/{quote(name, safe='')}/revoke", force=force)
+def _revoke_host(session: CliSession, name: str, *, force: bool = False) -> HostRevokedJson:
+    answer = session.run(trust_routes.revoke_host(name, force=force))
     session.narrate(f"host {clean(name)}: revoked" + "; the agents' token is replaced" * answer["token_replaced"])
     _warn_left_behind(session, answer["left_behind"])
     if names := answer["changed_lately"]:
@@ -63,7 +67,6 @@ def master_revoke(session: CliSession, master_id: str, file: Path) -> None:
     This removes it, revokes the hosts on its machine, and replaces every secret that it had. The cluster keeps working.
     Personal tokens stay valid, but users of the shared token need the new one.
     """
-    from depalma.client.methods.cluster import ClusterMethods
     from depalma.deploy import rotation, secret_upkeep
 
     config, directory = _load(file)
@@ -75,7 +78,7 @@ def master_revoke(session: CliSession, master_id: str, file: Path) -> None:
         address = urlsplit(url).hostname or config.master(master_id).host
         planned = rotation.plan(config, directory, urls, all_secrets=True)
         if url:
-            session.run(ClusterMethods.remove_master(master_id))
+            session.run(master_routes.remove(master_id))
         for master in config.masters:
             if master.id == master_id:
                 secret_upkeep.note_revoked(directory, master)
@@ -146,12 +149,12 @@ def _connect(
         raise ConfigError(f"{without} is the only master; {advice}")
     session.connect_to(resolve(urls, token=read_secret(directory / "token"), ca=directory / CA_FILE))
     try:
-        old_agents = session.get("/v1/trust")["without_key"]
+        old_agents = session.run(trust_routes.trust())["without_key"]
     except Rejected as error:
         if error.code != "not_found":
             raise
         raise DepalmaError("this needs a newer release on the masters; upgrade them: depalmactl cluster up") from error
-    return {master["id"]: master["url"] for master in session.get("/v1/masters")["masters"]}, old_agents
+    return {master["id"]: master["url"] for master in session.run(master_routes.masters())["masters"]}, old_agents
 
 
 def _hosts_at(session: CliSession, config: ClusterConfig, master_id: str, address: str) -> list[str]:
@@ -160,7 +163,7 @@ def _hosts_at(session: CliSession, config: ClusterConfig, master_id: str, addres
     if any(master.host == address for master in config.masters if master.id != master_id):
         return []  # a cluster on one machine, which is still here
     by_ssh = {host.name for host in config.hosts if host.ssh.rpartition("@")[2] in places}
-    hosts = session.get("/v1/hosts")["hosts"]
+    hosts = session.run(host_routes.hosts())
     return [host["name"] for host in hosts if host["name"] in by_ssh or _addresses(host["address"]) & places]
 
 

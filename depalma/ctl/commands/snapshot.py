@@ -12,10 +12,12 @@ from typing import TYPE_CHECKING, Any, BinaryIO
 
 import click
 
+from depalma.client.routes import code as code_routes
+from depalma.client.routes import snapshot as snapshot_routes
 from depalma.ctl import failures
 from depalma.ctl.command import SubGroup
 from depalma.ctl.commands.after_restore import advise_on_hosts
-from depalma.ctl.render.output import Column, show_rows, show_value
+from depalma.ctl.render.output import Column, Row, show_rows, show_value
 from depalma.ctl.render.text_format import count, listed, moment, size
 from depalma.ctl.session import CliSession
 from depalma.files.durable import sync_to_disk
@@ -23,16 +25,15 @@ from depalma.files.durable import sync_to_disk
 if TYPE_CHECKING:
     from depalma.backup.master_directories import RestoreResult
     from depalma.backup.snapshot_inspection import Inspection
+    from depalma.client.http.transport import Request
     from depalma.config import ClusterConfig
 
-#: How long the leader may take to write its snapshot.
-_WRITE_S = 120.0
-#: And how long a read of its answer may wait.
+#: The timeout of each read during a download.
 _READ_S = 60.0
 
 _FILE = click.Path(dir_okay=False, path_type=Path)
 _FILE_OR_DIRECTORY = click.Path(path_type=Path)
-_BACKUP_COLUMNS = (
+_BACKUP_COLUMNS: Sequence[Column[Row]] = (
     Column("SAVED", lambda row: moment(row["saved_at"])),
     Column("CLUSTER", lambda row: row["cluster"]),
     Column("MASTER", lambda row: row["master"]),
@@ -40,7 +41,7 @@ _BACKUP_COLUMNS = (
     Column("SIZE", lambda row: size(row["size_bytes"]), right=True),
     Column("FILE", lambda row: row["file"]),
 )
-_MASTER_COLUMNS = (
+_MASTER_COLUMNS: Sequence[Column[Row]] = (
     Column("MASTER", lambda row: row["id"]),
     Column("DIRECTORY", lambda row: row["directory"]),
     Column("MOVED ASIDE", lambda row: row["moved_aside"]),
@@ -84,11 +85,11 @@ def save(session: CliSession, file: Path, blobs: bool, for_others: bool, force: 
     from depalma.backup.secrets_removal import remove_secrets
     from depalma.backup.snapshot_inspection import inspect
 
-    session.get("/v1/code/status")  # says at once if there is no leader; the next request may take its time
+    session.run(code_routes.status())  # says at once if there is no leader; the next request may take its time
     unknown: list[str] = []
     with _replacing(file) as temporary:
         with temporary.open("r+b") as opened:
-            _download(session, "/v1/snapshot", opened, wait_s=_WRITE_S)
+            _download(session, snapshot_routes.download_request(), opened)
         if for_others:
             remove_secrets(temporary)
         found = inspect(temporary)
@@ -121,11 +122,8 @@ def _replacing(file: Path) -> Iterator[Path]:
         temporary.unlink(missing_ok=True)
 
 
-def _download(session: CliSession, path: str, into: BinaryIO, *, wait_s: float) -> int:
+def _download(session: CliSession, request: Request, into: BinaryIO) -> int:
     """Appends the answer's body to a file; returns its length. Errors: Rejected, Failure when it breaks off."""
-    from depalma.client.http.transport import BYTES, Request
-
-    request = Request("GET", path, accept=BYTES, stream=True, wait_s=wait_s)
     stream = session.connections.open_stream(request, deadline_s=session.timeout_s)
     try:
         stream.read_timeout(_READ_S)
@@ -137,7 +135,7 @@ def _download(session: CliSession, path: str, into: BinaryIO, *, wait_s: float) 
         stream.close()
     if got != wanted:
         raise failures.Failure(
-            f"the download of {path} broke off after {got} of {wanted} bytes; try again", code="broken_off"
+            f"the download of {request.path} broke off after {got} of {wanted} bytes; try again", code="broken_off"
         )
     return got
 
@@ -158,7 +156,7 @@ def _append_blobs(session: CliSession, file: Path, digests: Sequence[str]) -> No
             with tempfile.TemporaryFile(dir=file.parent) as blob:
                 try:
                     manifest = session.run(blobs.manifest(digest)).encoded if is_chunked(digest) else b""
-                    length = _download(session, f"/v1/blobs/{digest}", blob, wait_s=_READ_S)
+                    length = _download(session, snapshot_routes.blob_request(digest, _READ_S), blob)
                 except Rejected as refusal:
                     if refusal.code != "unknown_blob":
                         raise

@@ -3,32 +3,41 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
 import msgspec
 
-from depalma.ctl.render.output import Column, Row
+from depalma.client.routes import storage as storage_routes
+from depalma.ctl.render.output import Column
 from depalma.ctl.render.text_format import clean, size
 from depalma.ctl.session import CliSession
-from depalma.errors import Rejected
 from depalma.model.storage import StoredItem
 
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import OldJobJson, ShareViewJson, StorageViewJson, UserStorageJson
+
+    class UserRow(ShareViewJson, UserStorageJson):
+        """A user's share of the hosts, and what the user stores."""
+
+
 #: The scheduler forgets users who have run nothing for long, but their data stays.
-_IDLE = {"weight": 1.0, "usage_s": 0.0, "slots": 0.0, "tasks": 0, "waiting": 0}
-STORAGE_COLUMNS = (
+_IDLE: UserRow = {"weight": 1.0, "usage_s": 0.0, "slots": 0.0, "tasks": 0, "waiting": 0}
+_NOTHING_STORED: UserStorageJson = {}
+STORAGE_COLUMNS: Sequence[Column[UserRow]] = (
     Column("STORED", lambda row: size(row.get("stored_bytes")), right=True),
     Column("QUOTA", lambda row: size(row.get("quota_bytes")), right=True, optional=True),
 )
 
 
-def with_storage(session: CliSession, shares: Sequence[Row]) -> list[Row]:
+def with_storage(session: CliSession, shares: Sequence[ShareViewJson]) -> list[UserRow]:
     """Returns the rows of the users' shares together with what they store, if the masters can say that."""
-    rows = {row["user"]: row for row in shares}
+    rows: dict[str, UserRow] = {share["user"]: {**share, **_NOTHING_STORED} for share in shares}
     for stored in _storage(session).get("users", ()):
         rows[stored["user"]] = {**rows.get(stored["user"], _IDLE), **stored}
     return [rows[user] for user in sorted(rows)]
 
 
-def tell_largest(session: CliSession, rows: Sequence[Row]) -> None:
+def tell_largest(session: CliSession, rows: Sequence[UserRow]) -> None:
     """Names the largest things of each user, with the commands that free them."""
     if session.structured:
         return
@@ -53,7 +62,7 @@ def tell_next_to_go(session: CliSession) -> None:
         session.narrate(next_to_go_text(jobs))
 
 
-def next_to_go_text(jobs: Sequence[Row]) -> str:
+def next_to_go_text(jobs: Sequence[OldJobJson]) -> str:
     """Returns a sentence that names old jobs, and how to save them."""
     named = [f"job {job['id']} ({', '.join(filter(None, [job['name'], size(job['size_bytes'])]))})" for job in jobs]
     return clean(
@@ -61,11 +70,6 @@ def next_to_go_text(jobs: Sequence[Row]) -> str:
     )
 
 
-def _storage(session: CliSession) -> Row:
-    """Returns the state of the store; nothing if the masters are too old to tell."""
-    try:
-        return dict(session.get("/v1/storage"))
-    except Rejected as error:
-        if error.code not in ("not_found", "old_masters"):
-            raise
-        return {}
+def _storage(session: CliSession) -> StorageViewJson:
+    """Returns the state of the store, which is empty if the masters are too old to report it."""
+    return session.run(storage_routes.storage_if_known()) or {}

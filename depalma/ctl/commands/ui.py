@@ -10,6 +10,7 @@ from urllib.parse import quote
 
 import click
 
+from depalma.client.routes import users as user_routes
 from depalma.ctl.command import command
 from depalma.ctl.failures import Failure
 from depalma.ctl.option_values import Whole
@@ -41,15 +42,12 @@ def ui(session: CliSession, page: str, only_print: bool, tunnel: bool, port: int
     ca.crt. With --tunnel that is not needed: this command checks the certificates, and switches to another master if
     one fails.
     """
-    from depalma.client.http.transport import Request
-
     try:
-        answer = session.call(Request("POST", "/v1/sign-ins"))
+        signed, leader_url = session.run(user_routes.sign_in())
     except Rejected as error:
         if error.code != "not_found":
             raise
         raise Failure("these masters have no web UI yet: upgrade them", code="not_found") from error
-    signed = answer.json()
 
     def show(origin: str) -> None:
         url = f"{origin}/ui/{quote(page.lstrip('/').removeprefix('ui/'), safe='/?&=,%+:')}#code={signed['code']}"
@@ -60,7 +58,7 @@ def ui(session: CliSession, page: str, only_print: bool, tunnel: bool, port: int
         if not only_print and not open_in_browser(url):
             session.narrate("no browser could be started here; open the link within two minutes")
 
-    masters = list(dict.fromkeys([*session.connection.masters, answer.headers.get("depalma-leader", "")]))
+    masters = list(dict.fromkeys([*session.connection.masters, leader_url]))
     if tunnel or port:
         from depalma.ctl.commands import ui_tunnel
 

@@ -3,15 +3,24 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
 import click
 
+from depalma.client.routes import users as user_routes
 from depalma.ctl.command import SubGroup, command
 from depalma.ctl.option_values import DURATION
 from depalma.ctl.render.output import Column, Row, print_document, show_rows, show_value
 from depalma.ctl.render.text_format import ago, count, listed, moment
 from depalma.ctl.session import CliSession
 from depalma.ctl.standard_streams import protect_stdout
+
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import NewTokenJson, TokenViewJson, UserViewJson
+
+    class TokenRow(UserViewJson, TokenViewJson):
+        """A line of `user ls`: a user, with one of the user's tokens if there is any."""
 
 
 def _names(_ctx: click.Context, _parameter: click.Parameter, text: str | None) -> list[str] | None:
@@ -46,7 +55,7 @@ _FOR = click.option(
     callback=_names,
     help="Allow this user to submit jobs for these other users.",
 )
-_COLUMNS = (
+_COLUMNS: Sequence[Column[TokenRow]] = (
     Column("NAME", lambda row: row["name"]),
     Column("ROLE", lambda row: row["role"]),
     Column("TOKEN", lambda row: row.get("id")),
@@ -58,13 +67,7 @@ _COLUMNS = (
 )
 
 
-def _path(name: str, rest: str = "") -> str:
-    from depalma.client.http.transport import segment
-
-    return f"/v1/users/{segment(name)}{rest}"
-
-
-def _show_token(session: CliSession, made: Row) -> None:
+def _show_token(session: CliSession, made: NewTokenJson) -> None:
     protect_stdout(session.warn)
     if session.structured:
         print_document(session, made)
@@ -103,8 +106,7 @@ def user_add(session: CliSession, name: str, role: str, valid_s: float, submits_
     The token is shown only once. A viewer can only look. A user can also submit and control their own jobs. An admin
     can do everything.
     """
-    body = {"name": name, "role": role, "valid_s": valid_s, "submits_for": submits_for or []}
-    _show_token(session, session.post("/v1/users", body))
+    _show_token(session, session.run(user_routes.add(name, role, valid_s, submits_for or [])))
 
 
 @user.command("ls", examples=("depalmactl user ls",))
@@ -114,10 +116,12 @@ def user_ls(session: CliSession) -> None:
 
     Only administrators see other users.
     """
-    rows = session.get("/v1/users")["users"]
+    users = session.run(user_routes.users())
     if session.output in ("table", "wide"):
-        rows = [{**user, **token} for user in rows for token in user["tokens"] or [{}]]
-    show_rows(session, rows, _COLUMNS, key="name")
+        rows: list[TokenRow] = [{**user, **token} for user in users for token in user["tokens"] or [{}]]
+        show_rows(session, rows, _COLUMNS, key="name")
+    else:
+        show_rows(session, users, (), key="name")
 
 
 @user.command("set", examples=("depalmactl user set ann --role admin", "depalmactl user set ci --for ''"))
@@ -132,7 +136,7 @@ def user_set(session: CliSession, name: str, role: str | None, submits_for: list
     """
     if role is None and submits_for is None:
         raise click.UsageError("nothing to change: give --role or --for")
-    view = session.send("PATCH", _path(name), {"role": role, "submits_for": submits_for})
+    view = session.run(user_routes.change(name, role, submits_for))
     _show_change(session, view, f"role {view['role']}, submits for {listed(view['submits_for']) or 'nobody else'}")
 
 
@@ -145,7 +149,7 @@ def user_token(session: CliSession, name: str, valid_s: float) -> None:
 
     It is shown only once. The user's other tokens stay valid.
     """
-    _show_token(session, session.post(_path(name, "/tokens"), {"valid_s": valid_s}))
+    _show_token(session, session.run(user_routes.add_token(name, valid_s)))
 
 
 @user.command("revoke", examples=("depalmactl user revoke ann", "depalmactl user revoke ann 5f0c81d2a9e4"))
@@ -157,7 +161,7 @@ def user_revoke(session: CliSession, name: str, token_id: str | None) -> None:
 
     Their open connections and shells are closed. Their jobs continue.
     """
-    revoked = session.send("DELETE", _path(name, "/tokens"), id=token_id)["revoked"]
+    revoked = session.run(user_routes.revoke_tokens(name, token_id))
     _show_change(session, {"name": name, "revoked": revoked}, f"{count(len(revoked), 'token')} revoked")
 
 
@@ -169,7 +173,7 @@ def user_remove(session: CliSession, name: str) -> None:
 
     Their jobs continue, and the ids are printed.
     """
-    left = session.send("DELETE", _path(name))
+    left = session.run(user_routes.remove(name))
     _show_change(session, {"name": name, **left}, "removed")
     if left["schedules"]:
         session.warn(f"schedules of {name} were removed too: {listed(left['schedules'], limit=20)}")
@@ -181,7 +185,7 @@ def user_remove(session: CliSession, name: str) -> None:
 @click.pass_obj
 def whoami(session: CliSession) -> None:
     """Show your user name, your role, and when your token expires."""
-    me = session.get("/v1/whoami")
+    me = session.run(user_routes.whoami())
     lines = [
         ("Name", me["name"] if me["proven"] else f"{me['name'] or 'any'} (unauthenticated)"),
         ("Role", me["role"]),

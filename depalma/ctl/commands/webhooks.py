@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import time
-from collections.abc import Callable, Mapping
-from typing import Any, TypeVar
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-from depalma.client.login import login_name
+from depalma.client.routes import webhooks as webhook_routes
 from depalma.ctl import failures
 from depalma.ctl.command import SubGroup
 from depalma.ctl.option_values import DURATION, Whole
@@ -18,28 +17,29 @@ from depalma.ctl.session import CliSession
 from depalma.ctl.standard_streams import protect_stdout
 from depalma.model.webhooks import DROPPED
 
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import WebhookSavedJson, WebhookViewJson
+
 F = TypeVar("F", bound=Callable[..., Any])
-Row = Mapping[str, Any]
-#: One blocking read; waiting goes on with another one.
-_SLICE_S = 5.0
 
 
-def _state(webhook: Row) -> str:
+def _state(webhook: WebhookViewJson) -> str:
     return "failing" if webhook["error"] else "ok"
 
 
-def _of(webhook: Row) -> str:
+def _of(webhook: WebhookViewJson) -> str:
     """Returns, in words, whose events it gets."""
-    parts = [f"{field[:-1]} {listed(webhook[field])}" for field in ("jobs", "tags", "users") if webhook[field]]
+    filters = (("job", webhook["jobs"]), ("tag", webhook["tags"]), ("user", webhook["users"]))
+    parts = [f"{noun} {listed(values)}" for noun, values in filters if values]
     return "; ".join(parts) or "all"
 
 
-def _missing(webhook: Row) -> str:
+def _missing(webhook: WebhookViewJson) -> str:
     missing = webhook["missing"]
     return "unknown" if missing is None else str(missing)
 
 
-_COLUMNS = (
+_COLUMNS: Sequence[Column[WebhookViewJson]] = (
     Column("NAME", lambda webhook: webhook["name"]),
     Column("STATE", _state),
     Column("KINDS", lambda webhook: listed(webhook["kinds"]), cut=True),
@@ -71,12 +71,6 @@ def webhook() -> None:
 
     Events are signed, and they arrive in order and at least once.
     """
-
-
-def _path(name: str, *rest: str) -> str:
-    from depalma.client.http.transport import segment
-
-    return "/".join(["/v1/webhooks", segment(name), *rest])
 
 
 def _filters(function: F) -> F:
@@ -121,7 +115,7 @@ def _given(**values: Any) -> dict[str, Any]:
     return {key: value for key, value in values.items() if value not in (None, ())}
 
 
-def _show_saved(session: CliSession, answer: Row, message: str) -> None:
+def _show_saved(session: CliSession, answer: WebhookSavedJson, message: str) -> None:
     """Prints the webhook for programs; for humans a line, and the secret if it is new."""
     name, secret = answer["webhook"]["name"], answer["secret"]
     if secret:
@@ -152,8 +146,7 @@ def webhook_add(session: CliSession, /, name: str, url: str, **given: Any) -> No
     By default it gets job.finished, from now on. If you combine --job, --tag and --user, an event must match each of
     them. Events without a job, such as host.lost, match none of these filters.
     """
-    body = {"name": name, "url": url, "by": login_name(), **_given(**given)}
-    _show_saved(session, session.post("/v1/webhooks", body), "added")
+    _show_saved(session, session.run(webhook_routes.add(name, url, _given(**given))), "added")
 
 
 @webhook.command(
@@ -190,15 +183,14 @@ def webhook_set(ctx: click.Context, /, name: str, new_secret: bool, **given: Any
     if not body and not new_secret:
         raise click.UsageError("nothing to change: give one of the options", ctx)
     message = f"set {listed([*body, *(['secret'] if new_secret else [])])}"
-    body |= {"new_secret": new_secret, "by": login_name()}
-    _show_saved(session, session.send("PATCH", _path(name), body), message)
+    _show_saved(session, session.run(webhook_routes.change(name, body, new_secret=new_secret)), message)
 
 
 @webhook.command("ls", examples=("depalmactl webhook ls", "depalmactl webhook ls -o wide"))
 @click.pass_obj
 def webhook_ls(session: CliSession) -> None:
     """List the webhooks with their deliveries and problems."""
-    show_rows(session, session.get("/v1/webhooks")["webhooks"], _COLUMNS, key="name")
+    show_rows(session, session.run(webhook_routes.webhooks()), _COLUMNS, key="name")
 
 
 @webhook.command("show", examples=("depalmactl webhook show ci",))
@@ -206,7 +198,7 @@ def webhook_ls(session: CliSession) -> None:
 @click.pass_obj
 def webhook_show(session: CliSession, name: str) -> None:
     """Show a webhook."""
-    view = session.get(_path(name))
+    view = session.run(webhook_routes.webhook(name))
     since, error = view["failing_since"], view["error"]
     ids = f"{view['last']} made, {view['delivered']} delivered, {view['waiting']} waiting, {_missing(view)} missing"
     lines = [
@@ -224,7 +216,7 @@ def webhook_show(session: CliSession, name: str) -> None:
 @click.pass_obj
 def webhook_remove(session: CliSession, name: str) -> None:
     """Remove a webhook and its undelivered events."""
-    session.send("DELETE", _path(name), by=login_name())
+    session.run(webhook_routes.remove(name))
     if session.structured or session.output == "name":
         show_value(session, {"name": name}, [], key="name")
     session.narrate(f"webhook {clean(name)}: removed")
@@ -248,8 +240,7 @@ def webhook_replay(session: CliSession, name: str, from_id: int, skip: bool) -> 
 
     `webhook show` says how far back they are kept.
     """
-    body = {"from": from_id, "skip": skip, "by": login_name()}
-    view = session.post(_path(name, "replay"), body)
+    view = session.run(webhook_routes.replay(name, from_id, skip=skip))
     if session.structured or session.output == "name":
         show_value(session, view, [], key="name")
     session.narrate(f"webhook {clean(name)}: sending {count(view['waiting'], 'event')}, starting with id {from_id}")
@@ -273,12 +264,8 @@ def webhook_test(session: CliSession, name: str, wait_s: float) -> None:
     Events that already wait are sent first. If it is not delivered in time, the reason is printed and the exit code is
     1.
     """
-    number = session.send("POST", _path(name, "test"), by=login_name())["id"]
-    deadline = time.monotonic() + wait_s
-    answer = session.ask(_path(name))
-    while (view := answer.json())["delivered"] < number and (left_s := deadline - time.monotonic()) > 0:
-        index = answer.headers.get("depalma-index", "0")
-        answer = session.ask(_path(name), wait=f"{min(_SLICE_S, left_s):.3f}s", index=index)
+    number = session.run(webhook_routes.send_test_event(name))
+    view = session.run(webhook_routes.webhook_when_delivered(name, number, wait_s))
     if view["delivered"] < number or view["error"].startswith(f"{DROPPED} {number}:"):
         why = view["error"] or f"the receiver has not answered yet ({count(view['waiting'], 'event')} waiting)"
         raise failures.Failure(f"webhook {name}: id {number} is not delivered: {why}", code="not_delivered")

@@ -7,8 +7,11 @@ import json
 import statistics
 import time
 
-from depalma.client.http.transport import JSON, Request
+from depalma.client.api_call import ApiCall, run
+from depalma.client.http.transport import JSON
 from depalma.client.job import JobHandle
+from depalma.client.routes import submissions
+from depalma.client.routes.blobs import Body
 from depalma.ctl.render.text_format import count
 from depalma.ctl.selftest.context import Failed, Result, Selftest, only_task
 from depalma.ctl.session import CliSession
@@ -55,9 +58,13 @@ def hosts(test: Selftest) -> Result:
 def repeated_request(test: Selftest, session: CliSession) -> Result:
     """A request that is sent again, as after a lost answer, takes effect once."""
     options = test.options("once")
-    body = json.dumps({"kind": "command", "argv": ["true"], **options}).encode()
+
+    def make_body(_is_repeat: bool) -> ApiCall[Body]:
+        yield from ()  # The job has no blobs to upload.
+        return Body(json.dumps({"kind": "command", "argv": ["true"], **options}).encode(), JSON)
+
     for _ in range(3):
-        session.call(Request("POST", "/v1/jobs", body, content_type=JSON, key=test.mark))
+        run(submissions.submit(make_body), lambda request: session.call(request._replace(key=test.mark)))
     made = len(test.client.jobs(tag=test.mark, name=options["name"]))
     return Result("ok" if made == 1 else "fail", f"a submission that was sent 3 times made {count(made, 'job')}")
 

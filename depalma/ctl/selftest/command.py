@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import contextlib
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
 
+from depalma.client.routes import hosts as host_routes
 from depalma.ctl.command import command
 from depalma.ctl.failures import FAILED, Failure
 from depalma.ctl.interruptions import signals_raise
@@ -24,7 +25,7 @@ if TYPE_CHECKING:
     from depalma.ctl.selftest.daemons import Daemons
 
 _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
-_COLUMNS = (
+_COLUMNS: Sequence[Column[Row]] = (
     Column("STATE", lambda row: row["status"]),
     Column("CHECK", lambda row: row["check"]),
     Column("DETAIL", lambda row: row["detail"]),
@@ -64,7 +65,7 @@ def selftest(
     from depalma.ctl.selftest.context import Selftest
 
     config = _connect_by(session, file) if file else None
-    session.get("/v1/hosts")  # a cluster that does not answer is reported as by every command
+    session.run(host_routes.hosts())  # a cluster that does not answer is reported as by every command
     connection = session.connection
     ca = connection.trust.authority if connection.trust else None
     with signals_raise(), contextlib.ExitStack() as stack:

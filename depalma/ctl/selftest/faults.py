@@ -7,6 +7,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 from depalma.client.job import JobHandle
+from depalma.client.routes import masters as master_routes
 from depalma.ctl.render.text_format import count
 from depalma.ctl.selftest import checks
 from depalma.ctl.selftest.context import Failed, Result, Selftest, only_task
@@ -97,7 +98,7 @@ def end_agent(test: Selftest, daemons: Daemons, host: str) -> Result:
 
 def _ends_with_agent(test: Selftest, host: str) -> dict[str, float]:
     """Returns the option that keeps the next agent from taking a command over; releases before 0.4 need none."""
-    cluster_level = test.client.get("/v1/masters").get("feature_level", LEVEL_0_1)
+    cluster_level = test.client._run(master_routes.masters()).get("feature_level", LEVEL_0_1)
     agent_level = level_of_release(test.client.host(host).version)
     return {"survive_s": 0.0} if min(cluster_level, agent_level) >= Capability.ATTEMPT_LEASES else {}
 

@@ -12,7 +12,7 @@ import click
 import pytest
 from click.testing import CliRunner, Result
 
-from depalma.client.methods import cluster
+from depalma.client.routes import masters as master_routes
 from depalma.ctl.main import COMMANDS, cli
 from depalma.ctl.reference import leaves, markdown
 from tests.command_line import root_context
@@ -369,7 +369,7 @@ def test_script_directive_error_names_its_line(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("name", NEEDS_CLUSTER)
 def test_without_any_master_it_ends_soon_and_says_why(name: str, closed: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(cluster, "WAIT_S", 0.2)  # how long a change of the masters itself may take
+    monkeypatch.setattr(master_routes, "_WAIT_S", 0.2)  # how long a change of the masters itself may take
     arguments, code = NEEDS_CLUSTER[name]
     result = ctl("--timeout", "0.2", "--masters", closed, *name.split(), *arguments)
     assert result.exit_code == code
