@@ -47,8 +47,6 @@ def task_returned(state: ClusterState, job: Job, report: Report, at: float) -> S
     """Blocks a task that came back unstarted until its arguments exist, and has lost results computed again.
 
     Returns the jobs that compute them again. The caller settles these and the task's own job.
-
-    Returns the jobs of these. Settle them and the task's own job afterwards.
     """
     changed: dict[int, Job] = {}
     number = job.sources.group_of(report.task - job.first) if job.sources else None

@@ -20,7 +20,7 @@ from depalma.state.queue.resource_requests import ResourceRequest, held, needs_o
 
 
 def deadlock_lines(state: ClusterState, job: Job) -> list[str]:
-    """Returns a line if the job, or one below it, cannot start before a task ends that waits; else none."""
+    """Returns a warning if the job or a descendant needs resources that its waiting ancestors hold; else no lines."""
     if not any(each.needs for each in job.request.variants):
         return []
     stuck = _stuck(state)
@@ -39,7 +39,10 @@ def deadlock_lines(state: ClusterState, job: Job) -> list[str]:
 
 
 def _stuck(state: ClusterState) -> list[WaitingTask]:
-    """Returns the waiting tasks none of whose children could go on, even if all other tasks ended."""
+    """Returns the waiting tasks none of whose children could go on, even if all other tasks ended.
+
+    Starts with all waiting tasks, and drops those that can go on until no more can be dropped.
+    """
     stuck = state.nested.waiting(state.jobs, state.hosts)
     while len(fewer := _blocked_by_each_other(state, stuck)) < len(stuck):
         stuck = fewer
@@ -47,6 +50,7 @@ def _stuck(state: ClusterState) -> list[WaitingTask]:
 
 
 def _blocked_by_each_other(state: ClusterState, tasks: list[WaitingTask]) -> list[WaitingTask]:
+    """Returns those of these waiting tasks whose children all depend on these same tasks to end or free resources."""
     refs: set[AttemptRef] = {task.ref for task in tasks}
     taken: dict[str, Counter[str | int]] = defaultdict(Counter)
     for task in tasks:
@@ -69,7 +73,7 @@ def _request(task: WaitingTask) -> ResourceRequest:
 
 
 def _suits(request: ResourceRequest, host: Host) -> bool:
-    """Also a host that is away or in its owner's use: it may come back."""
+    """Returns whether the host could run the request when empty. Its state is ignored, since it may come back."""
     return (
         request.on_host in ("", host.name)
         and (not request.group or request.group in host.groups)

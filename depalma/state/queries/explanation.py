@@ -54,11 +54,14 @@ def needs_line(job: Job) -> str:
 
 
 def changes(state: ClusterState, job: Job, index: int | None) -> Iterator[str]:
-    """Yields what happened to it, the latest first; while it waits also what happened to hosts and to the order."""
+    """Yields lines about the latest events of a job or task, newest first. While it waits, changes of hosts, limits and
+    shares are included.
+    """
     waits = not job.is_final and (job.queued > 0 if index is None else index not in job.running)
     around = _AROUND if waits else frozenset[str]()
     told, since, own = 0, job.submitted_at, job.id
-    for record in reversed(state.events.records):  # up to 50,000 while a leader works: hardly anything for most of them
+    # This may scan 50,000 records on a working leader, so an irrelevant record must cost very little.
+    for record in reversed(state.events.records):
         if record.at < since:
             return
         if record.job == own:
@@ -77,7 +80,7 @@ def changes(state: ClusterState, job: Job, index: int | None) -> Iterator[str]:
 
 
 def _place_of(refs: tuple[AttemptRef, ...], job: int, index: int) -> int:
-    """Returns where a task is among these; -1 if it is not."""
+    """Returns the position in `refs` of an attempt of this task; -1 if there is none."""
     for place, ref in enumerate(refs):
         if ref[1] == index and ref[0] == job:
             return place
@@ -101,7 +104,7 @@ def _detail_text(name: str, value: object) -> str:
 
 
 def _details(record: EventRecord, *, zeros: bool = False) -> str:
-    """Returns what there is to say; with `zeros` also that a number is 0, or that there is none any more."""
+    """Formats an event's details in parentheses. Empty values are left out, except 0 and None if `zeros` is set."""
     words = [
         _detail_text(name, value)
         for name, value in (record.detail or {}).items()

@@ -41,7 +41,9 @@ class FailureGroups:
         self._by_message: dict[_Key, Group] = {}
 
     def add(self, index: int, record: FinishedTask | None, stderr: str = "", argument: str = "") -> None:
-        """Adds a task; `record` is None if it runs again by now."""
+        """Adds a failed task to the group with the same ending and a similar message. Without a `record`, the task was
+        retried meanwhile, and is only counted.
+        """
         self.count += 1
         if record is None:
             return

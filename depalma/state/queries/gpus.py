@@ -29,7 +29,9 @@ class GpuStatus(NamedTuple):
 
 
 def statuses(host: Host, busy: Container[int] = (), problem: str = "") -> Iterator[GpuStatus]:
-    """Yields the GPUs of a host. Only the leader knows which other programs keep `busy`, and the driver's `problem`."""
+    """Yields the status of each GPU of a host. The leader supplies those that other programs keep `busy`, and any
+    `problem` with the driver.
+    """
     offered = host.offered_gpus
     if not problem and not host.takes_work:
         problem = "its owner uses the host" if host.shown_state == "owner" else f"the host is {host.shown_state}"
@@ -71,6 +73,7 @@ def gpu_view(state: ClusterState, status: GpuStatus, load: Load) -> GpuView:
 
 
 def _holders(state: ClusterState, host: Host, gpu: int) -> Iterator[GpuHolder]:
+    """Yields the tasks and kept workers that hold a GPU of the host, with their measured use."""
     for ref, attempt in host.attempts.items():
         if gpu in attempt.gpus and attempt.worker is None:
             job = state.jobs[ref[0]]

@@ -86,7 +86,9 @@ class JobMatches:
         return len(self._places) + len(self.stale)
 
     def update(self) -> Generator[None, None, None]:
-        """Looks at the stale jobs; yields between slices."""
+        """Matches the stale jobs again, and moves them in the sorted lists. Yields regularly, so that other work can
+        run.
+        """
         state, fits, value_of = self.state, self._search.fits, SORTS[self._search.sort]
         while self.stale:
             number = self.stale.pop()

@@ -26,12 +26,12 @@ _SMALL_RUN = 500
 _NO_SPAN = (inf, -inf)
 _NOT_MEASURED = array("f", [-1.0]).tobytes()
 _LEAST_STEP_S = 2.0**-10
-#: Reads moments once more from where they came, which spares a copy.
+#: Reads a run's timestamps again from the job's columns, so that the run need not keep a copy.
 _Source = Callable[[], Iterable[float]]
 
 
 class _Run:
-    """Some moments, as seconds after an origin. Most runs lie within one bin, and only their sum is needed."""
+    """A batch of timestamps, relative to an origin. Most batches lie within one bin, where count and sum suffice."""
 
     def __init__(self, moments: list[float], origin: float, source: _Source | None = None) -> None:
         self.count = len(moments)
@@ -43,21 +43,24 @@ class _Run:
 
     @cached_property
     def in_order(self) -> tuple[array[float], array[float]]:
-        """The moments, and the sums of those before each."""
+        """The sorted timestamps relative to the origin, and their prefix sums. Needed only if the run spans several
+        bins.
+        """
         origin = self._origin
         ordered = sorted([at - origin for at in self.moments()])
         return array("d", ordered), array("d", list(accumulate(ordered, initial=0.0)))
 
 
 class Times:
-    """Many moments, for counting them in bins whose edges are seconds after an origin."""
+    """A collection of timestamps that can be counted in bins, whose edges are seconds after an origin."""
 
     def __init__(self, origin: float) -> None:
         self._origin = origin
         self._runs: list[_Run] = []
 
     def add(self, moments: Iterable[float], source: _Source | None = None) -> tuple[float, float]:
-        """Adds moments, in seconds since the epoch; returns the first and the last of them."""
+        """Adds timestamps in seconds since the epoch, and returns the earliest and the latest. Small runs
+        are merged."""
         if not (column := list(moments)):
             return _NO_SPAN
         run = new = _Run(column, self._origin, source)
@@ -73,7 +76,11 @@ class Times:
         return made
 
     def binned(self, edges: Sequence[float]) -> Generator[None, None, tuple[list[int], list[float]]]:
-        """Returns for each bin between rising edges: the moments in it, and the mean number of those passed."""
+        """Returns two lists with an item for each bin between the rising `edges`.
+
+        The first has the number of timestamps in the bin. The second has the number of timestamps that have passed,
+        averaged over the bin's duration.
+        """
         if not self._runs:
             return [0] * (len(edges) - 1), [0.0] * (len(edges) - 1)
         counts, sums = [0] * len(edges), [0.0] * len(edges)  # of what is before each edge, and not before the last
@@ -95,6 +102,8 @@ class Times:
 
 
 class _Figure:
+    """The count, sum and maximum of one measurement over tasks. Negative and NaN values mean not measured."""
+
     def __init__(self) -> None:
         self._count, self._total, self._max, self._max_task = 0, 0.0, -1.0, 0
 
@@ -134,11 +143,13 @@ class JobFigures:
         self._spans: dict[int, tuple[float, float]] = {}  #: first row of a slice → its first start and last end
 
     def is_of(self, job: Job) -> bool:
-        """Returns whether what was read still holds: a retry takes ends back."""
+        """Returns whether these cached figures are still valid for the job. A retry invalidates them by withdrawing
+        rows.
+        """
         return job is self.job and self._withdrawn == len(job.done) - job.done.ended
 
     def update(self) -> Generator[None, None, None]:
-        """Reads the tasks that have ended since."""
+        """Adds the tasks that have ended since the last update, in slices of `ROWS` rows."""
         rows = self.job.done.rows
         while self.rows < rows:
             first = self.rows - self.rows % ROWS
@@ -150,6 +161,7 @@ class JobFigures:
             yield
 
     def _read_outcomes(self, stop: int) -> None:
+        """Adds the disk use, GPU use and error codes of the unread rows up to `stop`."""
         outcomes = self.job.done.outcomes_in(self.rows, stop)
         if any(one.directory or one.error_code or one.gpu for one in outcomes):
             ends = {index: one for index, one, _, _ in self.job.done.attempts(self.rows, stop)}
@@ -160,6 +172,9 @@ class JobFigures:
             self._gpu_memory.add(list(uses), [use.peak_memory_bytes or -1 for use in uses.values()])
 
     def _read(self, first: int, columns: Callable[[], Columns]) -> None:
+        """Adds the run times, usage, starts and ends of some rows, which belong to the slice that begins at row
+        `first`.
+        """
         if not (rows := columns()).tasks:
             return
         job, started, finished = self.job, list(rows.started), list(rows.finished)
@@ -202,7 +217,11 @@ class JobFigures:
         return [first for first, (begin, end) in self._spans.items() if begin <= at < end]
 
     def timeline(self, since: float, until: float, bins: int, now: float) -> Generator[None, None, Timeline]:
-        """Returns at most `bins` bins (2 or more) over the part of a period in which the job was there."""
+        """Returns how many of the job's tasks waited, ran, started and ended over time, in at most `bins` (2 or more)
+        bins.
+
+        The period is cut to the job's lifetime. Waiting and running tasks are differences of cumulative counts.
+        """
         job, origin = self.job, self.job.submitted_at
         begun, returned, retried, dropped = Times(origin), Times(origin), Times(origin), Times(origin)
         histories = list(job.histories.values())
@@ -240,7 +259,10 @@ class JobFigures:
 
 
 def _edges(since: float, until: float, bins: int) -> tuple[float, list[float]]:
-    """Steps are powers of two, and edges their multiples: bins stay as they are while the job goes on."""
+    """Returns the width and the edges of at most `bins` bins from `since` to `until`.
+
+    The width is a power of two and the edges are its multiples, so that bins do not shift while the job goes on.
+    """
     if until <= since:
         return _LEAST_STEP_S, [since]
     step_s = 2.0 ** ceil(log2(max(_LEAST_STEP_S, (until - since) / (bins - 1))))

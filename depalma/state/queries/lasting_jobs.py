@@ -108,7 +108,10 @@ def exempt_jobs(state: ClusterState) -> Steps[set[int]]:
 
 
 def ended_jobs(state: ClusterState, rule: HistoryRule) -> Steps[EndedJobs]:
-    """Sorts the jobs by their ends, so that a job that ran for weeks keeps its results as long as any other."""
+    """Returns the ended jobs that may be forgotten, oldest first, and which of them have results that last.
+
+    Age counts from a job's end, so that a job that ran for weeks keeps its results as long as any other.
+    """
     exempt = yield from exempt_jobs(state)
     ended = EndedJobs()
     for jobs in batches(list(state.jobs.values())):
@@ -133,13 +136,13 @@ def ended_jobs(state: ClusterState, rule: HistoryRule) -> Steps[EndedJobs]:
 
 
 def old_results(ended: EndedJobs, rule: HistoryRule, now: float) -> list[Job]:
-    """Returns the jobs that stay only while there is room, in the order in which they go."""
+    """Returns the jobs that are past the age limit and stay only for their results, in the order of eviction."""
     before = now - rule.days * DAY_S
     return [job for job in ended.jobs if job.id in ended.lasting and ended.since[job.id] < before]
 
 
 def due_jobs(ended: EndedJobs, rule: HistoryRule, now: float) -> Steps[DueJobs]:
-    """Returns what age and the limits of the masters' memory remove."""
+    """Returns the ended jobs to forget now, by reason: age, too many jobs, or too many tasks in old jobs."""
     before = now - rule.days * DAY_S
     expired = [job for job in ended.jobs if ended.since[job.id] < before and job.id not in ended.lasting]
     yield
@@ -171,7 +174,10 @@ def beyond_count(oldest_first: list[Job], lasting: set[int], most: int) -> list[
 
 
 def _largest_beyond(jobs: list[Job], most_tasks: int) -> list[Job]:
-    """The largest go first. By age, one huge map would push out every older model, and then go itself."""
+    """Returns the jobs to evict, largest first, so that at most `most_tasks` tasks remain.
+
+    Evicting by age would let one huge map push out every older job, and then be evicted itself.
+    """
     excess = sum(job.total for job in jobs) - most_tasks
     going = []
     for job in sorted(jobs, key=lambda job: -job.total) if excess > 0 else ():

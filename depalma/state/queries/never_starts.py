@@ -75,11 +75,12 @@ def no_host_cause(state: ClusterState, request: ResourceRequest) -> str:
 
 @lru_cache(maxsize=1)
 def _known_causes(index: HostIndex, version: int) -> dict[ResourceRequest, str]:
-    """Keeps the answers until a host changes: a list of jobs must not compare each job with each host."""
+    """Returns the cache of `no_host_cause`. A change of any host raises `version`, which starts an empty cache."""
     return {}
 
 
 def _find_cause(hosts: list[Host], request: ResourceRequest) -> str:
+    """Returns why no host could run the request even when idle, naming the nearest miss; empty if one could or may."""
     if not hosts:
         return ""  # the cluster is being set up
     if request.on_host:
@@ -110,6 +111,7 @@ def _find_cause(hosts: list[Host], request: ResourceRequest) -> str:
 
 
 def _shortfalls(request: ResourceRequest, host: Host) -> list[_Shortfall]:
+    """Returns everything that the request needs and the host lacks even when idle."""
     found = []
     if request.group and request.group not in host.groups:
         found.append(_Shortfall(f"group {request.group}", "is not in it"))

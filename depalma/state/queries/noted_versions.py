@@ -35,6 +35,7 @@ def note_of(job: Job, index: int, version: Version) -> CommitNote:
 
 
 def _identity(job: Job, index: int) -> str:
+    """Returns a hash of a task's submission time and arguments, so that a note matches no other task of that number."""
     payload, place = job.argument_of(index)
     arguments = None if payload is None else payload.digest or payload.inline
     return hashlib.blake2b(msgspec.msgpack.encode((job.submitted_at, arguments, place)), digest_size=16).hexdigest()
@@ -47,7 +48,9 @@ def job_of(state: ClusterState, note: CommitNote) -> Job | None:
 
 
 def whole_versions(job: Job, index: int, notes: Iterable[CommitNote]) -> list[WholeVersion]:
-    """Returns the versions of a task's gang, of the state or the notes, that lack no member. The highest is first."""
+    """Returns the checkpoint versions, from the state or from `notes`, for which every committing member of the task's
+    gang has an archive. The highest comes first.
+    """
     members = committing_members(job, index)
     known = list(notes)
     for member in members:
@@ -92,6 +95,6 @@ def own_number(job: Job, index: int) -> int:
 
 
 def is_unused(state: ClusterState, note: CommitNote) -> bool:
-    """Returns whether a noted version is further on than all that the state has of its task, or has given up."""
+    """Returns whether a noted checkpoint is newer than any that its task has, or belongs to no task of the state."""
     job = job_of(state, note)
     return job is None or (not job.removed and note.version > own_number(job, note.task))

@@ -47,17 +47,18 @@ _BEHIND = "behind the code log"
 
 
 def public_reason(host: Host) -> str:
-    """Returns why a host is as it is, for everybody: why it lags may quote a command or its output."""
+    """Returns the reason for a host's state that everybody may read. That of a lag may quote a command, so
+    is hidden."""
     return _BEHIND if host.shown_state in ("lagging", "kicked") else host.shown_reason
 
 
 def obstacles(
     state: ClusterState, request: ResourceRequest, reduced: Mapping[str, int], failing: Mapping[str, str] | None = None
 ) -> Generator[None, None, list[Obstacle]]:
-    """Returns the groups, each host by the alternative that comes nearest; yields between hosts.
+    """Groups all hosts by the first obstacle that keeps the request from each. Yields between hosts.
 
-    `reduced`: the slots that may be used of hosts that other programs keep busy. `failing`: why the job is kept from
-    hosts.
+    Each host is judged by the alternative that comes nearest. `reduced` has the usable slots of hosts that other
+    programs keep busy. `failing` says, by host, why the job is paused there.
     """
     counts = dict.fromkeys(OBSTACLES, 0)
     named: dict[str, list[HostObstacle]] = {name: [] for name in OBSTACLES}
@@ -82,6 +83,8 @@ def obstacles(
 
 
 def _first(request: ResourceRequest, host: Host, slots: float) -> str:
+    """Returns the key in `OBSTACLES` of the first thing that keeps the request from the host; `free` if
+    nothing does."""
     if not misfit(request, host, host.slots):
         if not host.has_room(request, host.taken):
             return "taken"

@@ -119,8 +119,10 @@ def next_attempt(job: Job) -> str:
 
 
 def telling_task(job: Job) -> int:
-    """Returns the task whose end says why the job did not succeed: of those that ended badly the first, else, unless
-    the job itself was cancelled, one that was; -1 if there is none."""
+    """Returns the index of the task that best explains why the job did not succeed; -1 if there is none.
+
+    That is the first task that failed. If none did and the job ended without being cancelled, it is a cancelled task.
+    """
     if job.first_bad >= 0 or job.cancelled or not job.is_final:
         return job.first_bad
     position = job.states.find(CANCELLED)
@@ -128,7 +130,10 @@ def telling_task(job: Job) -> int:
 
 
 def _job_lines(state: ClusterState, job: Job) -> list[str]:
-    """Of a job of one task all that can be said of the task is said."""
+    """Returns the lines of `explain` for a whole job: its counts, and why it waits or failed.
+
+    A job with a single task also gets all the lines about that task.
+    """
     counts = job.counts()
     alone = job.total == 1 and not job.open
     if job.is_final:
@@ -183,7 +188,7 @@ def _waiting_lines(state: ClusterState, job: Job) -> list[str]:
 
 
 def _gang_room(state: ClusterState, job: Job) -> str:
-    """Returns whether there is room for the next gang, and what is missing."""
+    """Returns a line that says whether the hosts have room for the job's next gang, and what is missing."""
     request = job.request
     size, weight = request.gang, request.slots
     now, empty = room_of_gang(request, state.hosts.values())
@@ -198,7 +203,7 @@ def _gang_room(state: ClusterState, job: Job) -> str:
 
 
 def _fit(state: ClusterState, job: Job, host: Host) -> str:
-    """Returns what stands between the job and the host, for each of its alternatives."""
+    """Returns a line that says, for each of the job's alternatives, whether the host has room or what it lacks."""
     lent = state.nested.lent_slots(state.jobs, host)
     if not job.request.alternatives:
         return fit_of(job.request, host, lent)
@@ -207,7 +212,7 @@ def _fit(state: ClusterState, job: Job, host: Host) -> str:
 
 
 def fit_of(request: ResourceRequest, host: Host, lent: float) -> str:
-    """Returns what stands between a task with this request and the host, where waiting tasks have `lent` slots."""
+    """Returns a line that says whether a task can start on the host, or why not. `lent` slots count as free."""
     problem = misfit(request, host, host.slots)
     if problem:
         return problem
@@ -234,6 +239,8 @@ def fit_of(request: ResourceRequest, host: Host, lent: float) -> str:
 
 
 def _kept(host: Host, need: str) -> str:
+    """Returns a clause that names the jobs whose kept workers hold the resource `need` on the host; empty
+    if none do."""
     jobs = sorted({worker.job for worker in host.workers.values() if need in dict(worker.needs)})
     return f"; workers of job {', '.join(map(str, jobs))} keep theirs between calls" if jobs else ""
 

@@ -53,7 +53,10 @@ def job_progress(state: ClusterState, job: Job) -> Progress | None:
 
 
 def _estimated_end(job: Job, samples: list[TaskSample]) -> float | None:
-    """Assumes that waiting tasks take as long as the running ones, and follow them on the same slots."""
+    """Estimates when a job ends from the progress that its running tasks report; None if that cannot be told.
+
+    Queued tasks are assumed to take as long as the running ones, and to follow them on the same slots.
+    """
     ends = sorted(sample.ends_at for sample in samples if sample.ends_at is not None)
     if not ends or (job.queued and job.held) or job.waits_for_storage:
         return None

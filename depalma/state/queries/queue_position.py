@@ -52,7 +52,10 @@ def _competition_of(state: ClusterState, job: Job) -> Callable[[JobClass], bool]
 
 
 def jobs_ahead(state: ClusterState, job: Job, tried: Job, most: int) -> tuple[int, list[int]]:
-    """Returns how many competing jobs come before a job if it asks for what `tried` does, and the first of them."""
+    """Returns how many competing jobs precede `job`, and the ids of the first `most` of them.
+
+    The priority and the request are those of `tried`, which may be a changed copy of the job.
+    """
     usage = state.shares.by_user.get(job.spec.user)
     own_share = (usage.key, usage.number) if usage is not None else (0.0, inf)
     own_turn = (-tried.spec.priority, *own_share)
@@ -74,7 +77,7 @@ def jobs_ahead(state: ClusterState, job: Job, tried: Job, most: int) -> tuple[in
 
 
 def position_lines(state: ClusterState, job: Job) -> list[str]:
-    """Returns what stands before a job that is ready."""
+    """Returns lines that say how many competing jobs precede a ready job, and which users come first by fair share."""
     usage, competes = state.shares.usage(job.spec.user), _competition_of(state, job)
     higher = older = 0
     rivals = []

@@ -10,7 +10,8 @@ from depalma.state.task_states import WORDS
 
 
 def task_map(job: Job, first: int, count: int, cells: int) -> Generator[None, None, TaskMap]:
-    """Returns the map of up to `count` tasks from index `first` on, as they are now; yields between slices."""
+    """Counts the states of up to `count` tasks from index `first` on, in at most `cells` cells. Yields
+    between slices."""
     start = min(max(0, first - job.first), job.total)
     states = job.states[start : start + count]
     per_cell = max(1, -(-len(states) // cells))

@@ -40,9 +40,10 @@ class Verdict(NamedTuple):
 
 
 def verdict_of(state: ClusterState, job: Job, withheld: Mapping[str, str], missing_data: str = "") -> Steps[Verdict]:
-    """Returns the verdict, with two things that only the leader knows.
+    """Returns one line on why a job waits or how it ended, and the running jobs that are in its way.
 
-    `withheld` says why it does not use hosts on which the state sees room, and `missing_data` what tasks wait for.
+    The leader supplies what the state lacks: `withheld` says why it does not use a host that seems to have room, and
+    `missing_data` says which data the tasks wait for.
     """
     if job.is_final or job.cancelled:
         return Verdict(_ending(job))
@@ -117,6 +118,9 @@ def _under_same_limits(state: ClusterState, job: Job) -> Steps[tuple[int, ...]]:
 
 
 def _by_hosts(state: ClusterState, job: Job, withheld: Mapping[str, str]) -> Steps[Verdict]:
+    """Returns the verdict on a job that only lacks a host: it waits for its turn, for what others hold, or for a usable
+    host.
+    """
     scarce: Counter[str] = Counter()  #: what is lacking, in words, and on how many hosts
     tasks: Counter[int] = Counter()
     room, unusable, size = 0, "", job.request.gang or 1
@@ -163,7 +167,10 @@ def _why_unusable(request: ResourceRequest, host: Host) -> str:
 
 
 def _scarcest(request: ResourceRequest, host: Host, tasks: int) -> str:
-    """Returns what keeps so many tasks from a host. Fewer jobs hold GPUs or memory than CPUs, so those come first."""
+    """Returns the resource that keeps `tasks` tasks with the request from a host.
+
+    GPUs and memory are named before slots, since fewer jobs hold them.
+    """
     for name, needed in request.needs:
         if host.free(request, name, host.taken) < tasks * needed:
             return name

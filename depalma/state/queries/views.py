@@ -112,7 +112,7 @@ def job_cause(job: Job) -> str:
 
 
 def _why(record: FinishedTask) -> str:
-    """Returns the short cause of an ending, with a colon before it."""
+    """Returns a finished task's last error line, signal or exit code, after a colon; empty if it has none."""
     if error := _last_line(record.error):
         return f": {error}"
     if record.signal:
@@ -298,7 +298,7 @@ def task_views(
 
 
 def _indices(job: Job, state_filter: TaskState | None, after: int) -> Iterator[int]:
-    """Yields the indices of tasks in a state, at the cost of a byte search."""
+    """Yields the indices above `after` of the tasks that are shown in a state, or of all. Searches the state bytes."""
     start = max(0, after + 1 - job.first)
     if state_filter is None:
         yield from range(job.first + start, job.first + job.total)
@@ -307,7 +307,7 @@ def _indices(job: Job, state_filter: TaskState | None, after: int) -> Iterator[i
     if job.suspension is not None and state_filter not in FINAL_STATES:
         states, code = states.translate(UNENDED), QUEUED if state_filter == "suspended" else -1
     elif state_filter in WAITING_WORDS:
-        # Of a held job all that waits is held, of one that waits for whole jobs all that waits is blocked.
+        # All waiting tasks are shown as held in a held job, and as blocked in a job that waits as a whole.
         if job.held:
             whole = "held"
         elif job.waits:
@@ -360,12 +360,14 @@ def host_view(state: ClusterState, host: Host, load: Load, last_seen_s: float | 
 
 
 def is_awaited(host: Host) -> bool:
-    """Returns whether a new entry of the code log waits for the host: one that is live and not kicked out."""
+    """Returns whether a new entry of the code log waits for this host's acknowledgement: it is live and not
+    kicked out."""
     return host.state not in ("down", "lost") and not (host.lag is not None and host.lag.kicked)
 
 
 def code_view(state: ClusterState, entry: CodeEntry) -> CodeView:
-    """Returns the entry with the hosts that have it, and the live ones that do not."""
+    """Returns the view of an entry of the code log, with the hosts that have acknowledged it and those that
+    have not."""
     hosts = sorted(state.hosts.values(), key=lambda host: host.name)
     behind = [host for host in hosts if host.code_index < entry.index]
     return CodeView(

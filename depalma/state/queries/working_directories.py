@@ -13,7 +13,7 @@ _NAMED = 3
 
 
 def directories_of(job: Job) -> Generator[None, None, JobDirectories]:
-    """Sums up the final attempts, in slices."""
+    """Summarises where a job's finished tasks ran, and which files or processes they left. Yields between slices."""
     submit_dir = job.spec.env.get(SUBMIT_DIR, "") if SUBMIT_DIR_ID in job.spec.env else ""
     hosts: set[str] = set()
     first: dict[str, LeftoverFiles] = {}

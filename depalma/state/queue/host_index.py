@@ -134,8 +134,10 @@ class HostIndex:
         )
 
     def of(self, job_class: Any, hosts: Mapping[str, Host]) -> int:
-        """Returns the bits of the hosts that fit a job class as any of its alternatives, or one alternative, if their
-        slots do."""
+        """Returns the bit mask of the hosts that fit a job class, or one alternative of it, without regard to slots.
+
+        The mask is cached on `job_class` until a host changes. A class fits the hosts of any of its alternatives.
+        """
         if job_class.fitting_version != self.version:
             if job_class.alternatives:
                 job_class.fitting = 0
@@ -149,6 +151,7 @@ class HostIndex:
             bits, whole = -1, getattr(job_class, "whole", job_class.request)
             for requirement in requirements:
                 fewer = bits & self._bits(requirement, hosts)
+                # If no host has the job's Python, its tasks go to other hosts, which fail them with a clear message.
                 if fewer != bits and requirement.request.python and no_host_has_python(whole, hosts.values()):
                     continue
                 bits = fewer
@@ -159,6 +162,10 @@ class HostIndex:
         return int(job_class.fitting)
 
     def _bits(self, requirement: Requirement, hosts: Mapping[str, Host]) -> int:
+        """Returns the bit mask of the hosts that meet a requirement, rechecking only those that have changed since.
+
+        All hosts are rechecked if the log of changes does not reach back that far.
+        """
         if requirement.seen == self.version:
             return requirement.bits
         if requirement.seen < self._first:

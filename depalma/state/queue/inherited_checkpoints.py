@@ -25,7 +25,7 @@ class NoCheckpoint(Exception):
 
 
 def inherit(job: Job, dependency: Dependency, source: Job) -> None:
-    """Gives the tasks their first versions, unless a retry or a restore has left them some. Errors: NoCheckpoint."""
+    """Gives a job's tasks the source's newest checkpoints, unless they have their own already. Errors: NoCheckpoint."""
     if job.resumption is None or len(job.resumption.checkpoints) < job.spec.count // (job.spec.hosts or 1):
         versions, origins = versions_for(job.spec, dependency, source), _origins(job.spec, dependency, source)
         for index, version in versions.items():
@@ -35,7 +35,10 @@ def inherit(job: Job, dependency: Dependency, source: Job) -> None:
 
 
 def versions_for(spec: JobSpec, dependency: Dependency, source: Job) -> dict[int, Version]:
-    """Returns the versions by the tasks that get them; none while the source has not ended. Errors: NoCheckpoint."""
+    """Returns, by task index, the source's checkpoint that each task of `spec` starts from.
+
+    The result is empty while the source has not ended. Errors: NoCheckpoint.
+    """
     if source.removed:
         raise NoCheckpoint(f"the files of job {source.id} were removed")
     if not source.spec.checkpoint:
@@ -47,7 +50,11 @@ def versions_for(spec: JobSpec, dependency: Dependency, source: Job) -> dict[int
 
 
 def _origins(spec: JobSpec, dependency: Dependency, source: Job) -> dict[int, int]:
-    """Pairs the tasks that own checkpoints. In a job over several hosts, only each rank 0 does."""
+    """Maps each task of `spec` to the task of the source whose checkpoint it inherits. Errors: NoCheckpoint.
+
+    All inherit from the task that was named, or from the source's only one; otherwise tasks are paired by array index.
+    In a job over several hosts, only rank 0 has a checkpoint.
+    """
     positions, source_step = range(0, spec.count, spec.hosts or 1), source.spec.hosts or 1
     chosen = dependency.checkpoint_task
     if chosen is None and source.total == source_step:

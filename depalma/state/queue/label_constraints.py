@@ -38,7 +38,7 @@ def rule_of(text: str) -> LabelConstraint:
     text = text.strip()
     if match := _COMPARED.fullmatch(text):
         key, operator, value = match.groups()
-        # What is not ASCII is refused where it is submitted; before, it depended on the Python.
+        # Numbers that are not ASCII are refused at submission instead: whether they parse depends on the Python.
         if operator in "<>" and value.isascii() and _number(value) is None:
             raise ValueError(f"{text!a}: {value!a} is no number")
         return LabelConstraint(key, operator, (value.strip(),))
@@ -67,7 +67,7 @@ def holds(rule: LabelConstraint, labels: Mapping[str, str]) -> bool:
 
 
 def broken(rules: Iterable[str], labels: Mapping[str, str]) -> str:
-    """Returns in words the first rule that does not hold; empty when all do."""
+    """Returns a message about the first rule that a host with these labels violates; empty if it meets all."""
     for text in rules:
         rule = rule_of(text)
         if not holds(rule, labels):

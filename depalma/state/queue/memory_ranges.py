@@ -21,8 +21,11 @@ from depalma.state.task_states import FINAL_CODES, QUEUED
 
 
 def grow(job: Job, index: int, attempt: Attempt, hosts: Iterable[Host], quotas: Quotas) -> bool:
-    """Moves a task to the step after that of its attempt. Returns False at the end of the range, and if hosts or quotas
-    never allow so much: the task would wait for ever, and the rest of its job behind it."""
+    """Moves a task that was killed for memory to the next step of its job's range. Returns whether it did.
+
+    It does not at the end of the range, nor if no host or quota allows that much: the task would wait for ever, and the
+    rest of its job behind it.
+    """
     had_bytes = job.spec_of(attempt.alternative).memory_bytes  # the range may have been changed since
     step = next((step for step, each in enumerate(requests_of(job.spec)) if each.memory_bytes > had_bytes), None)
     if not job.spec.memory_max_bytes or step is None:
@@ -38,7 +41,7 @@ def grow(job: Job, index: int, attempt: Attempt, hosts: Iterable[Host], quotas: 
 
 
 def follow_queued_tasks(job: Job, resumption: Resumption, ready: ReadyJobs) -> None:
-    """Makes the job ask for what its queued tasks need. The caller puts it back among the ready jobs."""
+    """Sets the job's request to the most memory that a queued task needs. The caller then refreshes the ready index."""
     needed = 0
     for index, step in list(resumption.memory_steps.items()):
         code = job.states[index - job.first]

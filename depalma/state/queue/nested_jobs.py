@@ -36,13 +36,15 @@ class WaitingTask(NamedTuple):
 
 
 class NestedJobs:
-    """The jobs that name a parent. That is a claim: it counts while that attempt lives, and is the same user's."""
+    """An index of child jobs by their parent task. A job only claims its parent, so the claim counts only while that
+    attempt is live, with the same fence and user.
+    """
 
     def __init__(self) -> None:
         self._by_parent: dict[AttemptRef, dict[tuple[int, str], Children]] = {}  #: then by fence and user
 
     def refresh(self, job: Job) -> None:
-        """Follows up a change of a job."""
+        """Updates the entry of a changed job among its parent's children, if it names a parent."""
         parent = parent_of(job.spec.env[PARENT]) if PARENT in job.spec.env else None
         if parent is None or parent[0][0] >= job.id:
             return
@@ -61,7 +63,8 @@ class NestedJobs:
                 del self._by_parent[ref]
 
     def waiting(self, jobs: Mapping[int, Job], hosts: Mapping[str, Host]) -> list[WaitingTask]:
-        """Returns the tasks that wait, oldest job first. It costs nothing without nested jobs."""
+        """Returns the live attempts that have unfinished child jobs, oldest job first. Without nested jobs
+        it is free."""
         found = []
         for host in hosts.values() if self._by_parent else ():
             for ref in host.attempts.keys() & self._by_parent.keys():
@@ -72,7 +75,7 @@ class NestedJobs:
         return sorted(found)
 
     def lent_slots(self, jobs: Mapping[int, Job], host: Host) -> float:
-        """Returns the slots of the tasks that wait on one host."""
+        """Returns how many slots of a host are held by tasks that wait for their children, and so can be lent."""
         return sum(task.slots for task in self.waiting(jobs, {host.name: host}))
 
 

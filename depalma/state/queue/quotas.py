@@ -47,8 +47,10 @@ class Quotas:
         return self.most.get(holder, {})
 
     def at_most(self, request: ResourceRequest) -> ResourceRequest:
-        """Returns what a task that has no host yet may come to take: GPU memory as a part of the smallest card that
-        would do."""
+        """Returns the most that a task can count against quotas before it has a host.
+
+        A request by GPU memory is sized as a fraction of the smallest card that would do.
+        """
         if not request.cards.shares:
             return request
         if request.cards not in self._largest_parts:
@@ -59,14 +61,16 @@ class Quotas:
         return request.sized(self._largest_parts[request.cards])
 
     def forget_cards(self) -> None:
-        """Call this when hosts may offer other cards than before."""
+        """Invalidates the cache of `at_most`. Call it when the cards of any host may have changed."""
         self._largest_parts.clear()
 
     def room(
         self, holders: Iterable[Holder], request: ResourceRequest, placed: dict[Holder, Amounts] | None = None
     ) -> int:
-        """Returns how many more tasks with the request may start now. `placed`: what has been given since it was
-        counted."""
+        """Returns how many more tasks with the request the quotas of these holders allow.
+
+        `placed` is what a planning round has given out, but the state has not counted yet.
+        """
         room = MAX_TASKS
         for holder in holders:
             for name, most in self.of(holder).items():
@@ -78,7 +82,7 @@ class Quotas:
         return room
 
     def count(self, job: Job, request: ResourceRequest, tasks: int) -> None:
-        """Notes that so many more tasks of the job are on hosts, that take what the request says."""
+        """Adds `tasks`, which may be negative, with this request to the use of each quota that the job is under."""
         if not self.most:
             return
         for holder in holders_of(job):
@@ -93,19 +97,19 @@ class Quotas:
 
 
 def holders_of(job: Job) -> list[Holder]:
-    """Returns under whose quotas the tasks of a job are."""
+    """Returns the user, the tags and the group whose quotas apply to a job."""
     spec = job.spec
     holders = [("user", spec.user), *(("tag", tag) for tag in tags_of(job))]
     return [*holders, ("group", spec.group)] if spec.group else holders
 
 
 def amount(request: ResourceRequest, name: str) -> float:
-    """Returns how much of something a task with the request takes, hundredths of GPUs."""
+    """Returns how much of the resource `name` a task with the request takes. GPUs are counted in hundredths."""
     return request.slots if name == SLOTS else dict(request.needs).get(name, 0)
 
 
 def add(used: dict[Holder, Amounts], holder: Holder, request: ResourceRequest, tasks: int) -> None:
-    """Adds what so many tasks take; nothing is left behind at zero."""
+    """Adds what `tasks` tasks with the request take to a holder's use, deleting the entries that reach zero."""
     amounts = used.setdefault(holder, {})
     for name, number in ((SLOTS, request.slots), *request.needs):
         amounts[name] = amounts.get(name, 0) + number * tasks
@@ -116,7 +120,7 @@ def add(used: dict[Holder, Amounts], holder: Holder, request: ResourceRequest, t
 
 
 def in_units(name: str, most: float) -> float:
-    """Returns what a quota says as it is counted: of GPUs in hundredths, which are whole numbers."""
+    """Converts a quota to the units in which use is counted: whole hundredths for GPUs, else unchanged."""
     return int(most * WHOLE * (1 + 1e-12)) if name == GPUS else most  # 0.29 * 100 is a little less than 29
 
 

@@ -40,7 +40,7 @@ class AlternativeHosts:
     """The hosts that fit one of several alternatives of a job class."""
 
     __slots__ = ("fitting", "fitting_version", "request", "requirements", "whole")
-    alternatives: tuple[AlternativeHosts, ...] = ()  #: a way has none of its own
+    alternatives: tuple[AlternativeHosts, ...] = ()  #: always empty; lets `HostIndex.of` treat this like a `JobClass`
 
     def __init__(self, request: ResourceRequest, whole: ResourceRequest) -> None:
         self.request = request
@@ -63,7 +63,7 @@ class JobClass:
         self.requirements: tuple[Requirement, ...] | None = None  #: kept by `HostIndex`, as the next two
         self.fitting = 0
         self.fitting_version = -1
-        #: of jobs with alternatives: each way to run their tasks by itself; empty = there is one
+        #: One entry for each variant of the request; empty if the jobs have no alternatives.
         self.alternatives = tuple(AlternativeHosts(each, request) for each in request.variants if request.alternatives)
 
 
@@ -79,7 +79,7 @@ class UserQueues:
         self.heads: list[tuple[int, JobQueue]] = []  #: each queue by its oldest job, oldest first
 
     def put(self, queue: JobQueue, head: int) -> None:
-        """Puts a queue where its oldest job says; 0: it has none any more."""
+        """Sorts a queue in again by `head`, the id of its oldest job. With 0 the queue is empty, and is removed."""
         heads = self.heads
         if queue.head and len(heads) == 1:
             heads.clear()
@@ -115,7 +115,7 @@ class PriorityLevel:
         del self.order[bisect_left(self.order, (user_queues.key, user_queues.usage.number))]
 
     def move(self, user_queues: UserQueues) -> None:
-        """Moves a user to where their share says."""
+        """Sorts a user in again after their fair-share key has changed."""
         number, key = user_queues.usage.number, user_queues.usage.key
         if key == user_queues.key:
             return
@@ -127,14 +127,14 @@ class PriorityLevel:
         user_queues.key = key
 
     def sort(self) -> None:
-        """Makes the order anew."""
+        """Sorts all users anew by their fair-share keys."""
         for user_queues in self.queues_by_user.values():
             user_queues.key = user_queues.usage.key
         self.order = sorted((user_queues.key, number) for number, user_queues in self.queues_by_user.items())
 
 
 class ReadyJobs:
-    """All ready jobs. `fed_at` is replicated: since when the jobs of a priority, if there are any, got nothing."""
+    """The index of all ready jobs. Only `fed_at` is replicated: since when each priority has had no task started."""
 
     def __init__(self, limits: ConcurrencyLimits, shares: FairShares, quotas: Quotas) -> None:
         self._limits = limits
@@ -152,7 +152,7 @@ class ReadyJobs:
         return bool(self.levels)
 
     def refresh(self, job: Job, at: float) -> None:
-        """Puts the job in, or takes it out, as its tasks now ask."""
+        """Adds a job to the index if it has a task that may start, and removes it otherwise."""
         if not job.wants_host:
             self.withdraw(job)
         elif not job.ready:
@@ -160,12 +160,14 @@ class ReadyJobs:
             self._put(job, at)
 
     def withdraw(self, job: Job) -> None:
-        """Takes the job out; `refresh` puts it back, in the place that it then has."""
+        """Removes a job from the index. Call it before changing what the job is filed under, and `refresh`
+        afterwards."""
         if job.ready:
             job.ready = False
             self._take(job)
 
     def _put(self, job: Job, at: float) -> None:
+        """Files a job under its priority, job class and user, creating each of these on demand."""
         priority, gates = job.spec.priority, self._limits.gates(job, self._quotas.most)
         level = self.levels.get(priority)
         if level is None:
@@ -190,6 +192,8 @@ class ReadyJobs:
         self.jobs += 1
 
     def _take(self, job: Job) -> None:
+        """Removes a job from its queue, and then the queue, job class, user and priority level that this
+        leaves empty."""
         queue: JobQueue = job.queue
         job.queue = None
         queue.jobs.remove(job.id)
@@ -215,17 +219,17 @@ class ReadyJobs:
             del self._priorities[bisect_left(self._priorities, -level.priority)]
 
     def fed(self, priority: int, at: float) -> None:
-        """Notes that a task of the priority was given to a host."""
+        """Records that a task of the priority was given to a host, which resets the clock that `starved` reads."""
         if priority in self.fed_at:
             self.fed_at[priority] = at
 
     def used(self, usage: UserUsage) -> None:
-        """Notes that the usage of a user has changed."""
+        """Marks a user whose usage has changed, so that `put_in_order` sorts them in again."""
         if usage.number in self._queues_by_user:
             self._moved.add(usage)
 
     def put_in_order(self) -> None:
-        """Puts users where their shares now say: to be called before the order is looked at."""
+        """Sorts the users whose usage has changed. That is done lazily, so call this before reading the order."""
         if self._shares.rebased:
             self._shares.rebased = False
             self._moved.clear()
@@ -246,13 +250,14 @@ class ReadyJobs:
         return -self._priorities[0]
 
     def starved(self, now: float, age_s: float) -> list[int]:
-        """Returns the priorities of which jobs are ready and that got nothing for so long; `age_s` 0: none."""
+        """Returns the ready priorities that have had no task started for `age_s`, highest first; none if
+        `age_s` is 0."""
         if not age_s:
             return []
         return sorted((each for each, at in self.fed_at.items() if now - at >= age_s), reverse=True)
 
     def trim(self, user: str, at: float) -> None:
-        """Drops the usage of a user who has nothing here and has used nothing that counts."""
+        """Drops a user's usage record if they have no ready job and their usage has decayed to nothing."""
         usage = self._shares.by_user.get(user)
         if usage is not None and usage.number not in self._queues_by_user:
             self._moved.discard(usage)
@@ -265,7 +270,7 @@ class ReadyJobs:
                 yield queue
 
     def reclassify(self, job: Job, at: float) -> None:
-        """Takes a ready job out and in again: the limits that it is under have changed."""
+        """Moves a ready job to another job class after its limits have changed, keeping its priority's `fed_at`."""
         fed_at = self.fed_at[job.spec.priority]
         self._take(job)
         self._put(job, at)

@@ -48,7 +48,7 @@ class ResourceRequest(NamedTuple):
     pool: str = ""  #: whose kept workers may run its tasks; empty = it keeps none
 
     def sized(self, gpu_parts: int) -> ResourceRequest:
-        """Returns what a task holds whose GPU memory came to so many hundredths of its card. 0 changes nothing."""
+        """Returns a request by GPU memory with the hundredths that it takes of its chosen card. 0 changes nothing."""
         if not gpu_parts:
             return self
         needs = tuple((name, gpu_parts if name == GPUS else number) for name, number in self.needs)
@@ -63,7 +63,7 @@ class ResourceRequest(NamedTuple):
 
     @property
     def variants(self) -> tuple[ResourceRequest, ...]:
-        """Returns all that a task may take, the best first."""
+        """Returns this request and its alternatives, the preferred one first."""
         return (self, *self.alternatives) if self.alternatives else (self,)
 
     @property
@@ -101,7 +101,7 @@ def gang_size(spec: JobSpec) -> int:
 
 
 def within(limit_s: float) -> float:
-    """Returns the limit rounded up to a power of two, so that there are few different ones."""
+    """Rounds a time limit up to a power of two, so that jobs with similar limits have equal requests."""
     mantissa, exponent = frexp(limit_s)
     return ldexp(1.0, exponent - 1 if mantissa == 0.5 else exponent)
 
@@ -127,7 +127,7 @@ def needs_of_host(request: ResourceRequest) -> str:
 
 
 def shown(name: str, number: float) -> float:
-    """Returns a number of something that is counted as users count it."""
+    """Converts a counted amount to the units that users see: GPUs instead of their hundredths."""
     return gpus_of(int(number)) if name == GPUS else number
 
 
@@ -142,7 +142,7 @@ def gpu_share(request: ResourceRequest) -> float:
 
 
 def held(needs: Needs, gpus: tuple[int, ...]) -> Iterable[tuple[str | int, int]]:
-    """Returns what an attempt with these needs takes: sums by name, and of each of its GPUs by number."""
+    """Returns what an attempt adds to `Host.taken`: its needs by name, and its hundredths of each GPU by number."""
     if not gpus:
         return needs
     each = min(WHOLE, dict(needs)[GPUS])

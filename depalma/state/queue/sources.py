@@ -1,5 +1,10 @@
 """Tasks that wait for the results of other tasks, which are their arguments (model/sources.py). [pure]
 
+A pipeline must go on when its client or any master dies, so the replicated state does the waiting, and a blocked task
+holds no slot. Passing values through the client would stop the pipeline with that client. A source is always older than
+its task, so there are no cycles. A result that was only on its host is computed again when somebody misses it, and not
+when the host is lost, since most are never needed again (ADR 0043).
+
 A group of tasks is blocked while one of its sources has not ended, and is cancelled when one did not succeed. The
 reason of that cancellation names the first cause, however many tasks lie in between.
 
@@ -79,7 +84,7 @@ class ResultWaiters:
         self.seen.setdefault(source.id, len(source.finished_order))
 
     def add_job(self, state: ClusterState, job: Job) -> None:
-        """Notes all that a job from a snapshot waits for."""
+        """Indexes the missing sources of a job that was loaded from a snapshot."""
         if job.sources is None:
             return
         for number, places in job.sources.missing.items():
@@ -132,6 +137,7 @@ def sources_problem(
 
 
 def _is_earlier_call(state: ClusterState, source: Source, group: SourceGroup, earlier: Sequence[JobSpec]) -> bool:
+    """Returns whether a source is a task of a function job that is older than the group's tasks."""
     if source.job == SAME_SUBMISSION:
         return 0 <= source.task < group.first
     if source.job < -len(earlier):
@@ -141,7 +147,7 @@ def _is_earlier_call(state: ClusterState, source: Source, group: SourceGroup, ea
         return spec.kind == "function" and 0 <= source.task - spec.first_index < spec.count
     job = state.jobs.get(source.job)
     if job is None:
-        # One that was forgotten cancels the tasks that need it, and not the others of their submission.
+        # A forgotten source is accepted: it cancels only the tasks that need it, not their whole submission.
         return source.job < state.next_job and source.task >= 0
     return job.spec.kind == "function" and job.has(source.task)
 
@@ -156,7 +162,9 @@ def in_graph(groups: Sequence[SourceGroup], first_job: int) -> tuple[SourceGroup
 
 
 def add_sources(state: ClusterState, job: Job, groups: Sequence[SourceGroup], position: int, at: float) -> Steps[None]:
-    """Gives the new tasks from a position on their sources, which were checked. Settle the job afterwards."""
+    """Attaches validated sources to the new tasks from `position` on, and blocks those that must wait. The caller
+    settles the job.
+    """
 
     def resolved(source: Source) -> Source:
         if source.job != SAME_SUBMISSION:
@@ -170,7 +178,8 @@ def add_sources(state: ClusterState, job: Job, groups: Sequence[SourceGroup], po
         job.sources.groups.append(SourceGroup(position + group.first, group.count, tuple(sources)))
         yield from watch(state, job, len(job.sources.groups) - 1, at)
     if not job.spec.sources:
-        # An open job has got its first ones. It is the spec that keeps a job from agents that are too old for it.
+        # These are an open job's first sources. They go into the spec, which keeps the job from agents that are too
+        # old.
         state.ready.withdraw(job)
         job.change_spec({"sources": (job.sources.groups[0],)})
         job.request = job.request_at(job.memory_step)
@@ -186,7 +195,10 @@ def outcome_of(state: ClusterState, source: Source | TaskId) -> FinishedTask | N
 
 
 def watch(state: ClusterState, job: Job, number: int, at: float) -> Steps[None]:
-    """Looks at the sources of a group, and blocks or cancels its tasks if need be. Settle the job afterwards."""
+    """Blocks the tasks of group `number` while a source has not ended, or cancels them if one cannot give a result.
+
+    The caller settles the job.
+    """
     assert job.sources is not None
     group = job.sources.groups[number]
     for place, source in enumerate(group.sources):
@@ -211,7 +223,7 @@ def watch(state: ClusterState, job: Job, number: int, at: float) -> Steps[None]:
 
 
 def follow_results(state: ClusterState, source: Job, at: float) -> Steps[dict[int, None]]:
-    """Applies the tasks that have ended in a job to the tasks that wait for them. Returns the jobs of these."""
+    """Releases or cancels the tasks that wait for newly ended tasks of `source`. Returns the ids of their jobs."""
     index = state.dependents.results
     told: dict[int, None] = {}
     if source.id not in index.seen:
@@ -230,6 +242,7 @@ def follow_results(state: ClusterState, source: Job, at: float) -> Steps[dict[in
 
 
 def _source_ended(state: ClusterState, waiter: Waiter, at: float) -> Steps[None]:
+    """Cancels a waiter's group if its source has not succeeded, or unblocks the group if that was the last one."""
     job = state.jobs[waiter.job]
     assert job.sources is not None
     missing = job.sources.missing.get(waiter.group)
@@ -290,6 +303,9 @@ def as_verb(word: str) -> str:
 
 
 def _first_cause(source: Source, outcome: FinishedTask) -> Cancellation:
+    """Returns why tasks are cancelled for a source without a result. A source that was itself cancelled for lack of a
+    result passes its reason on, so that the original failure is named.
+    """
     if outcome.unmet_need is not None and outcome.unmet_need.kind == "result":
         return Cancellation(outcome.error, outcome.unmet_need)
     return depends_on(source, f"which {as_verb(outcome.state)}")
@@ -316,8 +332,10 @@ def awaited_results(job: Job) -> str:
 
 
 def needed_jobs(state: ClusterState) -> Steps[dict[int, int]]:
-    """Returns the jobs that must not be forgotten: unfinished jobs get their results, or could lose a result that
-    would have to be computed from theirs. Each comes with one such unfinished job."""
+    """Returns the jobs that must not be forgotten, each with an unfinished job that needs its files or results.
+
+    If a needed job's results are not durable, its own sources are needed too, to compute them again.
+    """
     readers: list[Job] = []
     for jobs in batches(list(state.jobs.values())):
         readers += [job for job in jobs if job.finished_at is None]

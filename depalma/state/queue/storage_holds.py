@@ -13,7 +13,7 @@ from depalma.state.task_states import QUEUED
 
 
 def follow_holds(job: Job, holds: frozenset[StorageHold]) -> None:
-    """Brings up to date what the holds mean for a job. Refresh the index of ready jobs afterwards."""
+    """Derives a job's storage hold, and whether tasks that ran before may go on. Refresh the ready index afterwards."""
     job.storage_hold = hold = hold_of(job, holds)
     job.resumes_despite_hold = hold is not None and hold.cause == OVER_QUOTA and any(_begun_gangs(job))
 
@@ -36,6 +36,7 @@ def resuming_positions(job: Job) -> list[int]:
 
 
 def _begun_gangs(job: Job) -> Iterator[range]:
+    """Yields the positions of each queued task that has run before, together with the rest of its gang."""
     for position, history in job.histories.items():
         if job.states[position] == QUEUED:
             index = job.first + position

@@ -32,13 +32,13 @@ class UserUsage:
         self.number = number  #: users in the order in which they came: decides between equals
         self.weight = DEFAULT_WEIGHT
         self.units = 0.0
-        self.accrued_at = 0.0  #: until when its tasks are in `usage`
+        self.accrued_at = 0.0  #: the time up to which its running tasks are included in `units`
         self.slots: float = 0
         self.tasks = 0
 
     @property
     def key(self) -> float:
-        """Returns the place among users: the smallest comes first. Without what has accrued since."""
+        """Returns usage divided by weight, as of the last accrual. The user with the smallest key comes first."""
         return self.units / self.weight
 
 
@@ -59,7 +59,7 @@ class FairShares:
         self.base_at = 0.0  #: when a unit of usage was a slot second
         self.by_user: dict[str, UserUsage] = {}
         self.next_number = 1
-        self.rebased = False  #: all keys are others now; whoever keeps an order of them makes it anew
+        self.rebased = False  #: all keys have changed, so `ReadyJobs` must sort its users anew
 
     def usage(self, name: str) -> UserUsage:
         """Returns the record of a user; a new one if there is none yet."""
@@ -70,13 +70,13 @@ class FairShares:
         return usage
 
     def forget(self, name: str) -> None:
-        """Drops the newest record again: it was only tried."""
+        """Removes the record of the newest user, which was made only for a trial, and frees its number."""
         usage = self.by_user.pop(name, None)
         if usage is not None:
             self.next_number = usage.number
 
     def trim(self, name: str, at: float) -> None:
-        """Drops a record that says nothing any more; a user who comes back gets a new one."""
+        """Drops the record of a user with no running task, the default weight and negligible usage."""
         usage = self.by_user.get(name)
         if usage is None or usage.tasks or usage.weight != DEFAULT_WEIGHT:
             return
@@ -84,13 +84,17 @@ class FairShares:
             del self.by_user[name]
 
     def factor(self, at: float) -> float:
-        """Returns how many units a slot second of that time is."""
+        """Returns how many units of usage a slot second at time `at` is worth.
+
+        The factor doubles each half-life, which makes older usage count less without updating any record. It grows
+        linearly in between, since `pow` does not give the same bits on all machines.
+        """
         halves = (at - self.base_at) / self.half_life_s
         whole = floor(halves)
         return ldexp(1.0 + (halves - whole), max(-1000, min(1000, whole)))
 
     def accrue(self, usage: UserUsage, at: float) -> None:
-        """Adds what the user's tasks have used until now."""
+        """Adds what the user's running tasks have used since the last accrual. A clock that went back adds nothing."""
         passed_s = at - usage.accrued_at
         if usage.slots and passed_s > 0:
             if (at - self.base_at) > _REBASE * self.half_life_s:
@@ -110,9 +114,9 @@ class FairShares:
         return self.key_at(usage, at) * usage.weight / self.factor(at)
 
     def rebase(self, at: float, half_life_s: float | None = None) -> None:
-        """Begins the units anew at a time, with another half-life if one is given.
+        """Rescales all usage so that a slot second at `at` is one unit again, which keeps the numbers from overflowing.
 
-        Never at an earlier one: a clock that was ahead and is right again would make all usage as large as can be.
+        The base never moves back: after a clock that was ahead is corrected, that would inflate all usage.
         """
         at = max(at, self.base_at)
         factor = self.factor(at)
@@ -127,7 +131,7 @@ class FairShares:
         return [UserUsageRecord(each.name, each.weight, each.units, each.accrued_at) for each in self.by_user.values()]
 
     def restore(self, records: list[UserUsageRecord]) -> None:
-        """Takes users over from a snapshot, what is on hosts left out."""
+        """Loads the users' usage from a snapshot. Their running tasks are counted later, with the jobs."""
         for record in records:
             usage = self.usage(record.name)
             usage.weight, usage.units, usage.accrued_at = record.weight, record.usage, record.accrued_at

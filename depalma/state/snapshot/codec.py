@@ -144,7 +144,7 @@ class DataSetsPiece(_Piece, tag="data_sets"):
 
 
 class SchedulesPiece(_Piece, tag="schedules"):
-    """Only there if there are some: older versions do not know it."""
+    """The schedules. Written only if there are some, since older releases cannot read this piece."""
 
     schedules: list[Schedule]
 
@@ -164,19 +164,19 @@ class InvitationsPiece(_Piece, tag="invitations"):
 
 
 class RevocationsPiece(_Piece, tag="revocations"):
-    """Only there if there are some: it stops older versions, which would let the revoked in."""
+    """The revocations, if there are any. Older releases stop at this piece instead of admitting revoked hosts."""
 
     revocations: list[Revocations]
 
 
 class FeatureLevelPiece(_Piece, tag="feature_level"):
-    """Only there once the level was raised. It stops releases before 0.4, which would skip fields that matter."""
+    """The feature level, once it was raised. Releases before 0.4 stop at it instead of skipping fields that matter."""
 
     levels: list[int]
 
 
 class EndPiece(_Piece, tag="end"):
-    """The last one: without it something is missing."""
+    """The last piece, with the number of those before it, by which a truncated snapshot is detected."""
 
     pieces: int
 
@@ -210,7 +210,10 @@ _piece: msgspec.msgpack.Decoder[AnyPiece] = msgspec.msgpack.Decoder(AnyPiece)
 
 
 def encode(state: ClusterState, state_hash: str, *, version: bool = True) -> Iterator[bytes]:
-    """Yields the pieces of a snapshot; equal states give equal ones. `version=False` leaves its number out."""
+    """Yields the pieces of a snapshot. Equal states give equal bytes.
+
+    With `version=False`, all state versions in the first piece are 0, so that states can be compared apart from them.
+    """
     yield _encode(
         StatePiece(
             FORMAT,
@@ -259,7 +262,8 @@ def _audit(entries: list[AuditEntry]) -> Iterator[bytes]:
 
 
 def _jobs(jobs: Iterable[Job]) -> Iterator[bytes]:
-    """Small jobs share a piece; a large one ends it, and goes on in pieces of its own."""
+    """Yields the encoded jobs. Small jobs share a piece; what a large one has beyond `ROWS` follows in
+    further pieces."""
     batch: list[bytes] = []
     size = 0
     for job in jobs:
@@ -283,6 +287,7 @@ def _jobs(jobs: Iterable[Job]) -> Iterator[bytes]:
 def _further(
     job: Job, done: Iterator[CompletionsRecord] | None, histories: list[tuple[int, AttemptHistory]]
 ) -> Iterator[bytes]:
+    """Yields the pieces with those completions, histories and chunks of a job that its `JobRecord` has no room for."""
     for record in done or ():
         yield _encode(DonePiece(job.id, record))
     for start in range(ROWS, len(histories), ROWS):
@@ -292,6 +297,7 @@ def _further(
 
 
 def _batches(tag: str, items: Iterable[object]) -> Iterator[bytes]:
+    """Encodes the items into pieces with this tag, each of about `PIECE_BYTES`. No items give no piece."""
     batch: list[bytes] = []
     size = 0
     for item in items:
@@ -409,7 +415,8 @@ class _Reader:
 
 
 def _settle(state: ClusterState, job: Job) -> None:
-    """Derives what is not stored of a job that is complete."""
+    """Rebuilds what a snapshot does not store of a fully loaded job: counts, indexes, timers and its hosts'
+    attempts."""
     if len(job.done) != sum(job.tally):
         job.done.recount(lambda index: job.states[index - job.first] in FINAL_CODES)
     if job.is_final:

@@ -28,9 +28,10 @@ JOBS_LOST_AT_MOST = 500_000
 
 
 def begin_anew(state: ClusterState, reason: str) -> int:
-    """Ends every attempt and every agent's incarnation and skips numbers; returns how many attempts were lost.
+    """Turns a restored state into the start of a new cluster, and returns how many attempts were lost.
 
-    Depends on nothing but the state, so that masters which each do it for themselves agree.
+    All attempts and incarnations end. Versions, job ids and event numbers jump, so that none given out since the
+    snapshot is used again. The result depends on the state alone, so masters that each do this agree.
     """
     at = state.events.records[-1].at if state.events.records else 0.0
     state.version += NUMBERS_JUMP
@@ -40,7 +41,7 @@ def begin_anew(state: ClusterState, reason: str) -> int:
     state.webhooks.jump(NUMBERS_JUMP, state.version)
     detail: Detail = {"reason": reason, "version": state.version, "next_job": state.next_job}
     state.events.add("cluster.restored", at, detail=detail)
-    state.masters.clear()  # those of the other cluster: its first leader records its own
+    state.masters.clear()  # They were the old cluster's. The first leader records the new ones.
     state.invitations = {}  # they name the other cluster's masters
     lost = 0
     for host in list(state.hosts.values()):
@@ -79,7 +80,7 @@ def blobs_of_code(state: ClusterState) -> set[str]:
 
 
 def blobs_of_job(job: Job) -> Iterator[str]:
-    """Yields the digests of the blobs that a job names; empty ones among them."""
+    """Yields the digests of the blobs that a job refers to. Some are empty strings, which the caller must skip."""
     if job.removed:
         yield from printed_blobs_of_job(job)
         return
@@ -104,7 +105,7 @@ def _printed_by_past_attempts(job: Job) -> Iterator[str]:
 
 
 def blobs_of_schedules(state: ClusterState) -> Iterator[str]:
-    """Yields the digests of the blobs that jobs to come will name; empty ones among them."""
+    """Yields the digests of the blobs that the schedules' future jobs need. Some may be empty strings."""
     for schedule in state.schedules.values():
         yield from blobs_of_spec(schedule.spec)
 
@@ -115,7 +116,7 @@ def blobs_of_data_sets(state: ClusterState) -> list[str]:
 
 
 def blobs_of_spec(spec: JobSpec) -> Iterator[str]:
-    """Yields the digests of the blobs that a spec names; empty ones among them."""
+    """Yields the digests of the blobs that a spec refers to. An inline payload yields an empty string."""
     payloads = [spec.arguments, spec.function_pickle, spec.inputs, spec.stdin, *trees_of(spec)]
     if spec.project is not None:
         payloads += [spec.project.environment, spec.project.wheels]

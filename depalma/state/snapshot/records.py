@@ -171,7 +171,10 @@ def job_record(
 
 
 def job_of(record: JobRecord, seen: dict[Payload, Payload]) -> Job:
-    """Returns the job of a record; `seen` makes equal results one object. What else is derived is not there yet."""
+    """Builds a job from its snapshot record. `seen` interns the results, so that equal ones are one object.
+
+    The codec adds the job to the state's indexes and counts later.
+    """
     job = Job(record.id, record.spec, record.code_index, record.submitted_at)
     job.started_at, job.finished_at = record.started_at, record.finished_at
     job.paused_s, job.paused_since, job.counts_pauses = record.paused_s, record.paused_since, record.counts_pauses
@@ -243,7 +246,7 @@ def host_record(host: Host) -> HostRecord:
 
 
 def host_of(record: HostRecord) -> Host:
-    """Returns the host of a record, without its attempts: these are the jobs' to tell."""
+    """Builds a host from its snapshot record. Its attempts are added later, from the jobs."""
     host = Host(record.name, record.groups, record.labels, record.priority, record.slots, record.gpus, record.added_at)
     host.set_state(record.state, record.reason, record.since)
     host.incarnation, host.over = record.incarnation, record.over
@@ -260,7 +263,7 @@ def host_of(record: HostRecord) -> Host:
 
 
 def order_record(state: ClusterState) -> SchedulingPolicyRecord:
-    """Returns the order of jobs as it is stored."""
+    """Returns the snapshot record of the scheduling policy: shares, limits, quotas, ageing and storage holds."""
     shares, limits = state.shares, state.limits
     return SchedulingPolicyRecord(
         shares.half_life_s,
@@ -277,7 +280,7 @@ def order_record(state: ClusterState) -> SchedulingPolicyRecord:
 
 
 def restore_order(state: ClusterState, record: SchedulingPolicyRecord) -> None:
-    """Takes the order over into a state that has no jobs yet."""
+    """Loads the scheduling policy from its snapshot record. Call it before any job is restored."""
     shares, limits = state.shares, state.limits
     shares.half_life_s, state.age_s, shares.base_at = record.half_life_s, record.age_s, record.base_at
     shares.restore(record.users)
@@ -290,7 +293,7 @@ def restore_order(state: ClusterState, record: SchedulingPolicyRecord) -> None:
 
 
 def recount(state: ClusterState, job: Job) -> None:
-    """Counts what a restored job has on hosts; no time passes by that."""
+    """Counts a restored job's live attempts against shares, limits and quotas, without accruing any usage."""
     job.awaiting_room = sum(attempt.awaits_room for attempt in job.running.values())
     job.counted = len(job.running) - job.awaiting_room
     if job.counted:
