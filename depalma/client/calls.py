@@ -5,29 +5,28 @@ from __future__ import annotations
 import sys
 import time
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 import msgspec
 from msgspec import Struct
 
 from depalma.client import deadlocks
 from depalma.client.api_call import ApiCall
+from depalma.client.decoding import decoded, decoded_rows
 from depalma.client.display import Rows
-from depalma.client.http.transport import BYTES, JSON, Request, refusal, segment, with_query
-from depalma.client.login import login_name
-from depalma.errors import Rejected
+from depalma.client.http.transport import JSON, Request, with_query
+from depalma.client.routes import history as history_routes
+from depalma.client.routes import job_control, job_output
+from depalma.client.routes import jobs as job_routes
+from depalma.client.routes.jobs import PAGE
 from depalma.model import FINAL_STATES, JobView, TaskView
 from depalma.model.accounting import AccountingPage
 from depalma.model.views import EventPage
-
-if TYPE_CHECKING:
-    pass
 
 T = TypeVar("T")
 
 #: Long waits are split into requests of this length, so that a master that froze is noticed.
 SLICE_S = 2.0
-PAGE = 1000
 #: Most jobs or tasks that one request cancels.
 CANCEL_AT_ONCE = 10_000
 #: Code of a refusal: not all masters can do this yet.
@@ -85,55 +84,32 @@ def _seconds(wait: object) -> float:
 
 def cancel(jobs: list[int]) -> ApiCall[list[int]]:
     """Cancels jobs and returns those that were not over."""
-    answer = yield from send("POST", "/v1/jobs/cancel", {"jobs": jobs, "by": login_name()})
-    return [int(job) for job in answer["cancelled"]]
+    return job_control.cancel(jobs)
 
 
 def cancel_tasks(tasks: Sequence[str]) -> ApiCall[list[str]]:
     """Cancels tasks, named like `42.7`, and returns those that were not over."""
-    try:
-        answer = yield from send("POST", "/v1/tasks/cancel", {"tasks": tasks, "by": login_name()})
-    except Rejected as error:
-        if error.code not in ("not_found", "method_not_allowed"):
-            raise
-        message = "a master is too old to cancel single tasks: upgrade the masters, or cancel the whole job"
-        raise Rejected(message, code=OLD_MASTERS) from None
-    return [str(task) for task in answer["cancelled"]]
+    return job_control.cancel_tasks(tasks)
 
 
-def change(action: str, jobs: list[int], changes: Mapping[str, object] | None = None) -> ApiCall[list[int]]:
-    """Holds, releases, retries or sets jobs and returns those that changed; `action` is the last part of the path."""
-    given = {name: value for name, value in (changes or {}).items() if value is not None}
-    answer = yield from send("POST", f"/v1/jobs/{action}", {"jobs": jobs, "by": login_name(), **given})
-    return [int(job) for job in answer["changed"]]
+def change(action: str, jobs: list[int], changes: Mapping[str, object] = {}) -> ApiCall[list[int]]:
+    """Holds, releases, suspends, resumes or retries jobs, and returns the ids of those that changed."""
+    return (yield from job_control.change(action, jobs, changes))["changed"]
 
 
 def job(job_id: int | str) -> ApiCall[JobView]:
-    """Returns one job."""
-    return (yield from typed(f"/v1/jobs/{segment(job_id)}", JobView))
+    return decoded((yield from job_routes.job(job_id)), JobView)
 
 
 def job_as_known(job_id: int) -> ApiCall[JobView]:
-    """Returns one job as the master knows it that is asked, also while there is no leader."""
-    return (yield from typed(f"/v1/jobs/{job_id}", JobView, {"consistency": "stale"}))
+    """Returns a job from the state of whichever master answers. That works without a leader, but may be stale."""
+    return decoded((yield from job_routes.job(job_id, stale=True)), JobView)
 
 
 def jobs(params: Mapping[str, object]) -> ApiCall[list[JobView]]:
-    """Returns jobs, newest first; all, unless `limit` is given."""
-
-    class _Page(Struct):
-        jobs: list[JobView]
-        next: int | None = None
-
-    found: list[JobView] = Rows()
+    """Returns the jobs that match the filters in `params`, newest first; all, unless `params` has a `limit`."""
     limit = int(str(params.get("limit") or sys.maxsize))
-    while True:
-        size = min(PAGE, limit - len(found))
-        page = yield from typed("/v1/jobs", _Page, {**params, "limit": size})
-        found += page.jobs
-        if page.next is None or len(found) >= limit:
-            return found
-        params = {**params, "before": page.next}
+    return decoded_rows((yield from job_routes.job_list(params, limit))["jobs"], JobView)
 
 
 def wait_job(job_id: int, timeout_s: float | None) -> ApiCall[JobView]:
@@ -142,8 +118,7 @@ def wait_job(job_id: int, timeout_s: float | None) -> ApiCall[JobView]:
     deadline = None if timeout_s is None else time.monotonic() + timeout_s
     while True:
         slice_s = SLICE_S if deadline is None else max(0.0, min(SLICE_S, deadline - time.monotonic()))
-        params = {"wait": f"{slice_s:.3f}s", "until": "final"}
-        view = yield from typed(f"/v1/jobs/{job_id}", JobView, params, slice_s)
+        view = decoded((yield from job_routes.job_when_over(job_id, slice_s)), JobView)
         if view.state in FINAL_STATES:
             return view
         if deadline is not None and time.monotonic() >= deadline:
@@ -154,30 +129,22 @@ def wait_job(job_id: int, timeout_s: float | None) -> ApiCall[JobView]:
 
 def tasks(job_id: int, state: str | None = None, limit: int | None = None) -> ApiCall[list[TaskView]]:
     """Returns the tasks of a job, by index."""
-
-    class _Page(Struct):
-        tasks: list[TaskView]
-        more: bool = False
-
     found: list[TaskView] = Rows()
-    after = -1
+    after: int | None = -1
     while True:
         size = PAGE if limit is None else min(PAGE, limit - len(found))
-        params = {"state": state, "after": after, "limit": size}
-        page = yield from typed(f"/v1/jobs/{job_id}/tasks", _Page, params)
-        found += page.tasks
-        if not page.more or not page.tasks or (limit is not None and len(found) >= limit):
+        page = yield from job_routes.task_page(job_id, {"state": state, "after": after, "limit": size})
+        found += decoded(page["tasks"], list[TaskView])
+        after = job_routes.next_after(page)
+        if after is None or (limit is not None and len(found) >= limit):
             return found
-        after = page.tasks[-1].index
 
 
 def output_chunk(
     task: str, stream: str, offset: int = 0, wait_s: float = 0.0, attempt: int | None = None, limit: int | None = None
 ) -> ApiCall[OutputChunk]:
     """Returns output of a task from `offset` on, waiting up to `wait_s` for some. Errors: Rejected(log_unavailable)."""
-    wait = f"{wait_s:g}s" if wait_s else None
-    params = {"stream": stream, "offset": offset, "attempt": attempt, "limit": limit, "wait": wait}
-    answer = yield Request("GET", with_query(f"/v1/tasks/{segment(task)}/logs", params), accept=BYTES, wait_s=wait_s)
+    answer = yield from job_output.logs(task, stream, attempt=attempt, offset=offset, limit=limit, wait_s=wait_s)
     return OutputChunk(
         data=answer.body,
         next_offset=int(answer.headers.get("depalma-next-offset", offset + len(answer.body))),
@@ -195,16 +162,9 @@ def events_page(after: int | None, wait_s: float = 0.0, limit: int = PAGE) -> Ap
 
     Errors: Rejected(events_gone) if events after that index are no longer kept.
     """
-    params = {"after": after or 0, "limit": limit, "wait": f"{wait_s:g}s" if wait_s else None}
-    answer = yield Request("GET", with_query("/v1/events", params), wait_s=wait_s, raw=True)
-    if answer.status < 400:
-        return msgspec.json.decode(answer.body, type=EventPage)
-    problem = answer.problem()
-    if after is None and problem.get("code") == "events_gone":
-        return (yield from events_page(int(problem["oldest"]) - 1, wait_s, limit))
-    raise refusal(answer)
+    return decoded((yield from history_routes.event_page(after, limit, wait_s=wait_s)), EventPage)
 
 
 def accounting_page(params: Mapping[str, object]) -> ApiCall[AccountingPage]:
-    """Returns one page; its `next` is `before` of the following one."""
-    return (yield from typed("/v1/accounting", AccountingPage, params))
+    """Returns one page of what jobs have used. Its `next` is the filter `before` of the following page."""
+    return decoded((yield from history_routes.accounting_page(params)), AccountingPage)

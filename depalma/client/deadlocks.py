@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Container
 
 from depalma.client.api_call import ApiCall
-from depalma.client.http.transport import Request
+from depalma.client.routes import jobs as job_routes
 from depalma.errors import DepalmaError
 from depalma.model import JobSpec
 from depalma.model.jobs import wants_gpus
@@ -42,8 +42,8 @@ class DeadlockWatch:
         self._asked_s = time.monotonic()
         for job in [job for job in at_risk.copy() if job in awaited]:
             self._pause_s = min(2 * self._pause_s, _LONGEST_PAUSE_S)
-            answer = yield Request("GET", f"/v1/jobs/{job}/explain", raw=True)
-            lines = answer.json()["lines"] if answer.status == 200 else ()
+            answer = yield from job_routes.explanation_unless_refused(job)
+            lines = answer["lines"] if answer else []
             line = next((line for line in lines if line.startswith(f"{DEADLOCK}job {job} ")), None)
             if line is None:
                 break  # a task is not stuck while one of its jobs can go on

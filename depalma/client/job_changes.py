@@ -13,14 +13,10 @@ from depalma.client.display import log_warnings
 from depalma.client.freed_blobs import send_with_blobs
 from depalma.client.http.transport import MSGPACK, Request
 from depalma.client.job_fields import as_changes, fields_of
-from depalma.client.login import login_name
 from depalma.client.named_jobs import find_task, spare, spare_sources, with_ids
-from depalma.client.old_masters import masters_lack, unknown_field
 from depalma.client.options import ChangeOptions
 from depalma.client.project.request import paths_from_top
-from depalma.errors import Rejected
-from depalma.model import JobView
-from depalma.model.features import Capability
+from depalma.client.routes import job_control
 
 
 def changes_of(options: Mapping[str, Any]) -> dict[str, Any]:
@@ -31,29 +27,15 @@ def changes_of(options: Mapping[str, Any]) -> dict[str, Any]:
     return as_changes(fields_of(options))
 
 
-def for_old_masters(body: Mapping[str, Any], error: Rejected) -> dict[str, Any]:
-    """Returns a refused retry as masters before 0.4 take it. Errors: Rejected, if they cannot or are not the cause."""
-    if error.code != "bad_field" or not unknown_field(str(error)):
-        raise error
-    if "changes" in body:
-        raise masters_lack(Capability.JOB_CHANGES, "this change") from None
-    return {name: value for name, value in body.items() if name != "cancelled"}
-
-
 def change(action: str, jobs: list[int], options: Mapping[str, Any], **fields: Any) -> ApiCall[list[int]]:
     """Sets or retries jobs with `ChangeOptions` and further fields, and returns the jobs that have changed."""
-    given = {"jobs": jobs, "by": login_name(), "changes": changes_of(options) or None, **fields}
-    body = {name: value for name, value in given.items() if value is not None}
-    try:
-        answer = yield from calls.send("POST", f"/v1/jobs/{action}", body)
-    except Rejected as error:
-        answer = yield from calls.send("POST", f"/v1/jobs/{action}", for_old_masters(body, error))
+    answer = yield from job_control.change(action, jobs, {"changes": changes_of(options) or None, **fields})
     log_warnings(answer)
     if action == "retry":
         from depalma.client.outdated_projects import notes_on_edits
 
         log_warnings({"warnings": (yield from notes_on_edits(answer["changed"]))})
-    return [int(job) for job in answer["changed"]]
+    return answer["changed"]
 
 
 def submit_like(earlier: int | str, options: Mapping[str, Any]) -> ApiCall[int]:
@@ -72,7 +54,7 @@ def submit_like(earlier: int | str, options: Mapping[str, Any]) -> ApiCall[int]:
     files = {name: options[name] for name in ("inputs", "stdin") if options.get(name) is not None}
     with_files = specs.command_job(["true"], options=files)
     if "outputs" in changes or "checkpoint" in changes:
-        asked = (yield from calls.typed(f"/v1/jobs/{job}", JobView)).asked
+        asked = (yield from calls.job(job)).asked
         directory = asked.project.directory if asked and asked.project else ""
         changes |= paths_from_top(directory, changes.get("outputs", ()), changes.get("checkpoint", ""))
 

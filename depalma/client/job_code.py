@@ -13,15 +13,12 @@ from functools import partial
 from pathlib import Path
 
 from depalma.client.api_call import ApiCall
-from depalma.client.http.transport import BYTES, Request
-from depalma.client.old_masters import masters_lack
-from depalma.errors import ArchiveError, Rejected
+from depalma.client.routes import job_output
+from depalma.errors import ArchiveError
 from depalma.files import merging, sparse
 from depalma.files.writer import Attributes, BadEntry, DirectoryWriter
-from depalma.model.features import Capability
 
 _PIECE_BYTES = 1 << 20
-_DOWNLOAD_S = 120.0
 
 
 def fetch_code(job: int, directory: str | os.PathLike[str] | None, *, force: bool = False) -> ApiCall[Path]:
@@ -32,19 +29,14 @@ def fetch_code(job: int, directory: str | os.PathLike[str] | None, *, force: boo
     """
     if directory is not None:
         _check_is_free(Path(directory), force=force)
-    try:
-        answer = yield Request("GET", f"/v1/jobs/{job}/code", accept=BYTES, wait_s=_DOWNLOAD_S)
-    except Rejected as error:
-        if error.code != "not_found":
-            raise
-        raise masters_lack(Capability.JOB_CODE, "fetching code") from None
+    archive = yield from job_output.code_archive(job)
     target = Path(tempfile.mkdtemp(prefix="depalma-code-") if directory is None else directory)
     _check_is_free(target, force=force)  # The download has taken a while.
     fetched = merging.hidden_place_for(target, "code")
     shutil.rmtree(fetched, ignore_errors=True)  # A program that was killed may have left it.
     fetched.mkdir(parents=True)
     try:
-        unpack(answer.body, fetched)
+        unpack(archive, fetched)
         merging.replace_files(fetched, target.resolve())
     finally:
         shutil.rmtree(fetched, ignore_errors=True)

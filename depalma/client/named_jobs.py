@@ -10,15 +10,16 @@ import contextlib
 import os
 import re
 from collections.abc import Iterable
-from urllib.parse import urlencode
 
-import msgspec
 from msgspec.structs import asdict, replace
 
 from depalma.client.api_call import ApiCall
-from depalma.client.http.transport import JSON, Request, segment
 from depalma.client.job_fields import NamedDependency
 from depalma.client.login import login_name
+from depalma.client.routes import jobs as job_routes
+from depalma.client.routes import masters as master_routes
+from depalma.client.routes import storage as storage_routes
+from depalma.client.routes import users as user_routes
 from depalma.errors import Rejected
 from depalma.model.features import LEVEL_0_1, Capability
 from depalma.model.job_names import is_job_name
@@ -28,7 +29,7 @@ from depalma.model.nesting import JOB_USER
 
 def newest_named(name: str) -> ApiCall[int | None]:
     """Returns the id. Jobs of others do not count, or anybody could redirect a command by submitting a namesake."""
-    caller = (yield Request("GET", "/v1/whoami")).json()
+    caller = yield from user_routes.whoami()
     user = caller["name"] if caller["proven"] else os.environ.get(JOB_USER, login_name())
     literal = re.sub(r"[*?[]", r"[\g<0>]", name)  # The list takes a pattern.
     return (yield from _newest(name=literal, user=user))
@@ -36,9 +37,9 @@ def newest_named(name: str) -> ApiCall[int | None]:
 
 def _last_job() -> ApiCall[int]:
     user = os.environ.get(JOB_USER, login_name())
-    answer = (yield Request("GET", "/v1/jobs/last")).json()
+    answer = yield from job_routes.job("last")
     if answer["user"] == user or (yield from _master_knows_caller()):
-        return int(answer["id"])
+        return answer["id"]
     job = yield from _newest(user=user)
     if job is None:
         raise Rejected(f"last: there is no job of yours ({user}) yet; see: depalmactl jobs --all", code="unknown_job")
@@ -46,25 +47,21 @@ def _last_job() -> ApiCall[int]:
 
 
 def _master_knows_caller() -> ApiCall[bool]:
-    identity = yield Request("GET", "/v1/whoami", raw=True)  # Masters of 0.1 lack the route.
-    if identity.status == 200 and identity.json()["kind"] != "shared":
+    identity = yield from user_routes.whoami_if_known()  # Masters of 0.1 lack the route.
+    if identity is not None and identity["kind"] != "shared":
         return True
     return (yield from _cluster_has(Capability.JOB_LOGINS))
 
 
 def _cluster_has(capability: int) -> ApiCall[bool]:
     """Returns whether all masters have a feature level."""
-    masters = (yield Request("GET", "/v1/masters")).json()
-    return bool(masters.get("feature_level", LEVEL_0_1) >= capability)
+    masters = yield from master_routes.masters()
+    return masters.get("feature_level", LEVEL_0_1) >= capability
 
 
 def _newest(**filters: str) -> ApiCall[int | None]:
-    query = {**filters, "all": 1, "limit": 1}
-    while True:  # The archive is searched in parts, so a page may be empty without being the last.
-        page = (yield Request("GET", f"/v1/jobs?{urlencode(query)}")).json()
-        if page["jobs"] or page.get("next") is None:
-            return int(page["jobs"][0]["id"]) if page["jobs"] else None
-        query["before"] = page["next"]
+    found = (yield from job_routes.job_list({**filters, "all": 1}, limit=1))["jobs"]
+    return found[0]["id"] if found else None
 
 
 def find_job(text: str) -> ApiCall[int]:
@@ -72,7 +69,7 @@ def find_job(text: str) -> ApiCall[int]:
     if text == "last":
         return (yield from _last_job())
     if not is_job_name(text):
-        return int(text if text.isdecimal() else (yield Request("GET", f"/v1/jobs/{segment(text)}")).json()["id"])
+        return int(text) if text.isdecimal() else (yield from job_routes.job(text))["id"]
     job = yield from newest_named(text)
     if job is None:
         raise _unknown(text)
@@ -95,7 +92,7 @@ def find_task(text: str) -> ApiCall[tuple[int, int | None]]:
 def spare(jobs: list[int]) -> ApiCall[None]:
     """Tells the leader not to delete these jobs to make room for the uploads that follow."""
     if jobs:  # Masters before 0.6 lack the route, and never make room.
-        yield Request("POST", "/v1/storage/spare", msgspec.json.encode({"jobs": jobs}), JSON, raw=True)
+        yield from storage_routes.spare(jobs)
 
 
 def spare_sources(after: Iterable[Dependency]) -> ApiCall[None]:

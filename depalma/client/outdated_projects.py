@@ -4,13 +4,17 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Mapping, Sequence
-from typing import Any
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
-from depalma.client import calls
 from depalma.client.api_call import ApiCall
+from depalma.client.routes import jobs as job_routes
 from depalma.errors import ArchiveError, DepalmaError
 from depalma.model.advice import command_with_edits
+
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import JobViewJson, ProjectJson
+
 
 #: Of many jobs that are retried together, only the first are looked at.
 _CHECKED_JOBS = 10
@@ -26,11 +30,11 @@ def notes_on_edits(jobs: Sequence[int], task: int | None = None) -> ApiCall[list
     for job_id in jobs[:_CHECKED_JOBS]:
         digest = ""
         try:
-            job = yield from calls.get(f"/v1/jobs/{job_id}", {})
+            job = yield from job_routes.job(job_id)
             project = (job.get("asked") or {}).get("project") or {}
-            digest = project["source"]["digest"] if project.get("source") and project.get("name") else ""
+            digest = source["digest"] if (source := project.get("source")) and project.get("name") else ""
             if digest and digest not in notes:
-                notes[digest] = yield from _note(job, task, project["name"], digest)
+                notes[digest] = yield from _note(job, task, project, digest)
         except (ArchiveError, DepalmaError, OSError) as error:  # The job runs already, so this must not fail the call.
             if digest:
                 notes[digest] = f"this runs the snapshot of job {job_id}, which may lack your edits ({error})"
@@ -38,15 +42,15 @@ def notes_on_edits(jobs: Sequence[int], task: int | None = None) -> ApiCall[list
     return list(filter(None, notes.values()))
 
 
-def _note(job: Mapping[str, Any], task: int | None, name: str, digest: str) -> ApiCall[str]:
+def _note(job: JobViewJson, task: int | None, project: ProjectJson, digest: str) -> ApiCall[str]:
     from depalma.client.project.edits import changed_files, local_root  # Most jobs have no project.
 
-    root = local_root(name)
+    root = local_root(project["name"])
     if root is None or not (changed := (yield from changed_files(root, digest))):
         return ""
     files = ", ".join(changed[:_NAMED_FILES]) + (", …" if changed[_NAMED_FILES:] else "")
     submitted = time.strftime("%Y-%m-%d %H:%M", time.localtime(job["submitted_at"]))
-    start = os.path.relpath(root / job["asked"]["project"].get("directory", ""))
+    start = os.path.relpath(root / project.get("directory", ""))
     how = command_with_edits(job, start, task) if job["kind"] == "command" else "run your program again"
     return (
         f"this runs the snapshot of job {job['id']} ({submitted}), and the project has changed since ({files}); "

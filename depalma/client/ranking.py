@@ -7,8 +7,9 @@ from collections.abc import Iterable, Sequence
 
 from msgspec.structs import replace
 
-from depalma.client import calls
 from depalma.client.api_call import ApiCall
+from depalma.client.decoding import decoded
+from depalma.client.routes import job_reports
 from depalma.errors import Rejected
 from depalma.model.id_lists import ids_text
 from depalma.model.ranking import (
@@ -41,7 +42,7 @@ def fetch_ranking(jobs: Iterable[int], sort: str, limit: int | None, *, with_all
     def page(order: str, offset: int) -> ApiCall[RankedTasks]:
         rows = min(limit or MAX_RANKED_ROWS, MAX_RANKED_ROWS)
         query = {"jobs": ids, "all": int(with_all), "sort": order or None, "offset": offset, "limit": rows}
-        return (yield from calls.typed("/v1/ranking", RankedTasks, query, RANKING_WAIT_S))
+        return decoded((yield from job_reports.ranking_page(query, extra_time_s=RANKING_WAIT_S)), RankedTasks)
 
     first = yield from page(sort, 0)
     if len(first.tasks) in (first.total, limit):

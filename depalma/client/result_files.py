@@ -6,14 +6,16 @@ import os
 import shutil
 import tempfile
 import warnings
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from itertools import chain, islice
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING
 
-from depalma.client import calls, host_files
+from depalma.client import host_files
 from depalma.client.api_call import ApiCall
+from depalma.client.decoding import decoded
 from depalma.client.host_files import Loss, Warn
+from depalma.client.routes import jobs as job_routes
 from depalma.client.task_archives import fetch_archive
 from depalma.errors import Rejected
 from depalma.files import merging
@@ -22,16 +24,17 @@ from depalma.model.arrays import MAX_LISTED_INDICES
 from depalma.model.task_parts import Part, parts_of, place_of, slurm_index, task_directories
 from depalma.model.working_directory import ALL_REMOVED
 
-_Task = dict[str, Any]
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import JobViewJson, TaskViewJson
 
 
 def fetch(
     task: str, directory: str | os.PathLike[str] | None, *, everything: bool, attempt: int | None, force: bool
 ) -> ApiCall[Path]:
     """Does `save` for a Python program. Errors: those of `save`; Rejected (no_outputs)."""
-    view = yield from calls.get(f"/v1/tasks/{task}", {})
+    view = yield from job_routes.task(task)
     target = Path(tempfile.mkdtemp(prefix="depalma-outputs-") if directory is None else directory)
-    job = (yield from calls.get(f"/v1/jobs/{view['job']}", {})) if view.get("checkpoint") else {}
+    job: JobViewJson = (yield from job_routes.job(view["job"])) if view.get("checkpoint") else {}
     saving = save(
         view,
         target,
@@ -48,18 +51,18 @@ def fetch(
     return target
 
 
-def checkpoint_directory_of(job: Mapping[str, Any]) -> str:
+def checkpoint_directory_of(job: JobViewJson) -> str:
     """Returns that directory from the view of a job; empty if the job has none."""
-    return str((job.get("asked") or {}).get("checkpoint", ""))
+    return (job.get("asked") or {}).get("checkpoint", "")
 
 
 def with_directories(
-    job: Mapping[str, Any], tasks: Iterator[_Task], top: Path, *, is_alone: bool
-) -> Iterator[tuple[_Task, Path]]:
+    job: JobViewJson, tasks: Iterator[TaskViewJson], top: Path, *, is_alone: bool
+) -> Iterator[tuple[TaskViewJson, Path]]:
     """Pairs the views of one task, or of all tasks of a job, with the directories for their files."""
     # An array that lists its indices has at most so many tasks. Other jobs may have too many to hold them all.
     first_tasks = list(islice(tasks, MAX_LISTED_INDICES))
-    indices = tuple(task["array_index"] for task in first_tasks if task.get("array_index") is not None)
+    indices = tuple(index for task in first_tasks if (index := task.get("array_index")) is not None)
     first = first_tasks[0]["index"] if first_tasks else 0
     numbers, tags = range(first, first + job["tasks"]["total"]), tuple(job["tags"])
     if all(task.get("array_index") == slurm_index(numbers, tags, task["index"]) for task in first_tasks):
@@ -69,7 +72,7 @@ def with_directories(
         yield task, top if is_alone else top / directory_of(task["index"])
 
 
-def helping_ranks(members: Sequence[tuple[_Task, Path]]) -> set[str]:
+def helping_ranks(members: Sequence[tuple[TaskViewJson, Path]]) -> set[str]:
     """Returns the ids of the members of a gang that have succeeded, and have left the outputs to another member."""
     gangs_with_outputs = {directory.parent for task, directory in members if task.get("outputs")}
     return {
@@ -80,7 +83,7 @@ def helping_ranks(members: Sequence[tuple[_Task, Path]]) -> set[str]:
 
 
 def save(
-    task: Mapping[str, Any],
+    task: TaskViewJson,
     target: Path,
     warn: Warn,
     *,
@@ -134,8 +137,8 @@ def save(
         merging.replace_files(fetched, target)
     finally:
         shutil.rmtree(workplace, ignore_errors=True)
-    if Part.CHECKPOINT in parts:
-        for warning in task["checkpoint"].get("warnings", ()):
+    if Part.CHECKPOINT in parts and (checkpoint := task["checkpoint"]):
+        for warning in checkpoint.get("warnings", ()):
             warn(f"task {task['id']}: {warning}")
     if is_running:
         warn(f"task {task['id']} is still running: these are its files as they are now")
@@ -146,7 +149,7 @@ def save(
     return True
 
 
-def _archives_of(task: Mapping[str, Any], attempt: int | None) -> dict[Part, Payload]:
+def _archives_of(task: TaskViewJson, attempt: int | None) -> dict[Part, Payload]:
     """Returns what the cluster keeps of a task. Of an earlier attempt it keeps nothing."""
     if attempt not in (None, task["attempt"]):
         return {}
@@ -154,13 +157,11 @@ def _archives_of(task: Mapping[str, Any], attempt: int | None) -> dict[Part, Pay
     if checkpoint := task.get("checkpoint"):
         archives[Part.CHECKPOINT] = Payload(digest=checkpoint["digest"], size_bytes=checkpoint["size_bytes"])
     if outputs := task.get("outputs"):
-        archives[Part.OUTPUTS] = Payload(**outputs)
+        archives[Part.OUTPUTS] = decoded(outputs, Payload)
     return archives
 
 
-def _fetch_left(
-    task: Mapping[str, Any], attempt: int, directory: Path, warn: Warn, *, may_be_gone: bool
-) -> ApiCall[bool]:
+def _fetch_left(task: TaskViewJson, attempt: int, directory: Path, warn: Warn, *, may_be_gone: bool) -> ApiCall[bool]:
     """Returns False, after a warning, if the host does not hand out files that the caller can do without."""
     name, left = task["id"], task.get("left_files")
     has_only_directories = attempt == task["attempt"] and left and not (left["names"] or left["size_bytes"])
@@ -178,7 +179,7 @@ def _fetch_left(
     return True
 
 
-def _has_left_files(task: Mapping[str, Any], number: int, asked_for: int | None) -> ApiCall[bool]:
+def _has_left_files(task: TaskViewJson, number: int, asked_for: int | None) -> ApiCall[bool]:
     """Returns False if an attempt is known to have left nothing on its host."""
     if task.get("left_files") or asked_for not in (None, task["attempt"]):
         return True

@@ -11,11 +11,10 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import IO
 
-import msgspec
-
 from depalma.client import blobs, host_files
 from depalma.client.api_call import ApiCall
-from depalma.client.http.transport import Request, segment
+from depalma.client.decoding import decoded
+from depalma.client.routes import jobs as job_routes
 from depalma.client.transfer_bar import TransferBar
 from depalma.errors import ArchiveError, Rejected
 from depalma.files import merging, names, task_files
@@ -85,8 +84,7 @@ def fetch_checkpoint(task: str, directory: str | os.PathLike[str] | None, *, for
 
 
 def _view_of(task: str) -> ApiCall[TaskView]:
-    answer = yield Request("GET", f"/v1/tasks/{segment(task)}")
-    return msgspec.json.decode(answer.body, type=TaskView)
+    return decoded((yield from job_routes.task(task)), TaskView)
 
 
 def fetch_archive(

@@ -11,11 +11,17 @@ import re
 import time
 from collections import deque
 from collections.abc import Callable
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from depalma.client.api_call import ApiCall
-from depalma.client.http.transport import Request, Response, with_query
+from depalma.client.http.transport import Response
+from depalma.client.routes import job_output
+from depalma.client.routes import jobs as job_routes
 from depalma.errors import Rejected
+
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import AttemptViewJson, OutputWindowJson, TaskViewJson
+
 
 Say = Callable[[str], None]
 BOTH = "both"
@@ -62,12 +68,7 @@ def tell_missing(answer: Response, warn: Say) -> None:
         warn(f"{int(cut[1]):,} bytes in the middle of the output are missing; --stdout FILE has no limit")
 
 
-def _get(path: str, wait_s: float = 0.0, **query: Any) -> Request:
-    query["wait"] = f"{wait_s:g}s" if wait_s else None
-    return Request("GET", with_query(f"/v1/tasks/{path}", query), wait_s=wait_s)
-
-
-def _attempt_of(view: dict[str, Any], number: int | None) -> dict[str, Any]:
+def _attempt_of(view: TaskViewJson, number: int | None) -> AttemptViewJson:
     """Returns what a task's view says about one attempt; nothing if that is forgotten."""
     return next((attempt for attempt in view.get("attempts", ()) if attempt["number"] == number), {})
 
@@ -92,8 +93,9 @@ class AttemptOutput:
         return True
 
     def _piece(self, stream: str, wait_s: float) -> ApiCall[bytes]:
-        query = {"stream": stream, "attempt": self.attempt, "offset": self._offsets[stream], "limit": _MOST_BYTES}
-        answer = yield _get(f"{self._task}/logs", wait_s, **query)
+        answer = yield from job_output.logs(
+            self._task, stream, attempt=self.attempt, offset=self._offsets[stream], limit=_MOST_BYTES, wait_s=wait_s
+        )
         self.attempt = int(answer.headers.get("depalma-attempt", 0)) or self.attempt
         tell_missing(answer, self._warn)
         if answer.headers.get("depalma-ended") == "true" or not (answer.body or wait_s):
@@ -133,35 +135,36 @@ class AttemptOutput:
 
     def _wait_for_host(self, error: Rejected) -> ApiCall[None]:
         """Waits a moment, since the host may be on its way to a new leader. Raises the error if it stays away."""
-        answer = yield _get(self._task)
-        view = answer.json()
+        view, index = yield from job_routes.task_when_changed(self._task, None, 0.0)
         has_ended = view["attempt"] != self.attempt or view["state"] in _FINAL
         if has_ended and self._give_up_at is None:
             is_lost = _attempt_of(view, self.attempt).get("state") == "lost"
             self._give_up_at = time.monotonic() + (_LOST_S if is_lost else _UNREACHABLE_S)
         if self._give_up_at is not None and time.monotonic() >= self._give_up_at:
             raise error
-        yield _get(self._task, _RETRY_S, index=answer.headers.get("depalma-index"))
+        yield from job_routes.task_when_changed(self._task, index, _RETRY_S)
 
-    def _view(self, path: str, **query: Any) -> ApiCall[dict[str, Any]]:
-        found: dict[str, Any] = (yield _get(f"{self._task}/{path}", attempt=self.attempt, **query)).json()
-        self.attempt = self.attempt or found.get("attempt") or None
-        if found["note"] and "before" not in query:
-            self._warn(found["note"])
-        return found
+    def _window(self, stream: str, limit_bytes: int, before: int | None = None) -> ApiCall[OutputWindowJson]:
+        window = yield from job_output.window(self._task, stream, self.attempt, limit_bytes, before)
+        self.attempt = self.attempt or window.get("attempt") or None
+        if window["note"] and before is None:
+            self._warn(window["note"])
+        return window
 
     def find(self, search: Search) -> ApiCall[list[Line]]:
         """Returns the next lines that have a text; none at the end. The host searches, so only these are sent."""
         while self._offsets:
             stream, offset = next(iter(self._offsets.items()))
             try:
-                found = yield from self._view(
-                    "output/search", stream=stream, q=search.text, case=search.match_case, offset=offset, limit=1000
+                found = yield from job_output.search(
+                    self._task, stream, self.attempt, search.text, match_case=search.match_case, offset=offset
                 )
             except Rejected as error:
                 if self._split_streams(error):
                     continue
                 raise
+            if found["note"]:
+                self._warn(found["note"])
             if found["next"] is None:
                 del self._offsets[stream]
             else:
@@ -190,11 +193,11 @@ class AttemptOutput:
     def _last_lines(self, stream: str, count: int) -> ApiCall[tuple[list[Line], int]]:
         """Returns at least so many lines if the stream has them, and the offset of its end."""
         limit_bytes = _WINDOW_BYTES
-        window = yield from self._view("output", stream=stream, limit=limit_bytes)
+        window = yield from self._window(stream, limit_bytes)
         lines, end = window["lines"], window["end"]
         while len(lines) < count and window["offset"] > window["first"]:
             limit_bytes = min(2 * limit_bytes, _MOST_BYTES)
-            window = yield from self._view("output", stream=stream, before=window["offset"], limit=limit_bytes)
+            window = yield from self._window(stream, limit_bytes, before=window["offset"])
             lines[:0] = window["lines"]
         return [Line(stream, *line) for line in lines], end
 
@@ -269,14 +272,12 @@ class OutputFollower:
         """Waits for a further attempt, and returns whether there is one."""
         if self._is_last_attempt:
             return False
-        answer = yield _get(self._task)
-        view = answer.json()
+        view, index = yield from job_routes.task_when_changed(self._task, None, 0.0)
         is_joining = not self.attempt and view["attempt"] > 0
         while view["attempt"] <= self.attempt:
             if view["state"] in _FINAL:
                 return False
-            answer = yield _get(self._task, _WAIT_S, index=answer.headers.get("depalma-index"))
-            view = answer.json()
+            view, index = yield from job_routes.task_when_changed(self._task, index, _WAIT_S)
         if self.attempt:
             how = _how_it_ended(_attempt_of(view, self.attempt))
             self._note(f"{self._task}: attempt {self.attempt} has ended ({how}); attempt {self.attempt + 1} follows")
@@ -313,7 +314,7 @@ def read_text(task: str, stream: str, tail: int | None, search: Search | None, w
     return "".join(f"{line.text}\n" for line in lines)
 
 
-def _how_it_ended(attempt: dict[str, Any]) -> str:
+def _how_it_ended(attempt: AttemptViewJson) -> str:
     if not attempt:
         return "the details are no longer kept"
     reason = f": {attempt['reason']}" if attempt.get("reason") else ""

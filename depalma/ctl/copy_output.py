@@ -5,8 +5,10 @@ from __future__ import annotations
 import threading
 from collections.abc import Mapping
 from contextlib import suppress
-from typing import Any, BinaryIO
+from typing import TYPE_CHECKING, BinaryIO
 
+from depalma.client.routes import job_output
+from depalma.client.routes import jobs as job_routes
 from depalma.client.task_output import tell_missing
 from depalma.ctl.follow_output import cleaned, follow_task
 from depalma.ctl.render.job_ending import FINAL
@@ -14,6 +16,10 @@ from depalma.ctl.render.text_format import clean
 from depalma.ctl.session import CliSession
 from depalma.ctl.waiting import WaitingNotice
 from depalma.errors import DepalmaError
+
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import JobViewJson
+
 
 #: A job that ends within this time needs no threads and no further connections.
 _AT_ONCE_S = 0.05
@@ -23,9 +29,9 @@ _SHORT_BYTES = 4096
 _SLICE_S = 1.0
 
 
-def copy_until_final(session: CliSession, job: int, sinks: Mapping[str, BinaryIO], task: int = 0) -> dict[str, Any]:
+def copy_until_final(session: CliSession, job: int, sinks: Mapping[str, BinaryIO], task: int = 0) -> JobViewJson:
     """Returns the job's last view. `sinks` are by stream, and `unbuffered`. Errors: OSError of a sink, DepalmaError."""
-    view = _await_end(session, job, _AT_ONCE_S)
+    view = session.run(job_routes.job_when_over(job, _AT_ONCE_S))
     if view["state"] in FINAL and _copy_if_short(session, f"{job}.{task}", sinks):
         return view
     pumps = [_Pump(session, f"{job}.{task}", stream, sink) for stream, sink in sinks.items()]
@@ -33,7 +39,7 @@ def copy_until_final(session: CliSession, job: int, sinks: Mapping[str, BinaryIO
         pump.start()
     notice = WaitingNotice(session)
     while view["state"] not in FINAL:
-        view = _await_end(session, job, _SLICE_S)
+        view = session.run(job_routes.job_when_over(job, _SLICE_S))
         notice.tell(view)
         if any(isinstance(pump.error, BrokenPipeError) for pump in pumps):
             raise BrokenPipeError
@@ -47,16 +53,11 @@ def copy_until_final(session: CliSession, job: int, sinks: Mapping[str, BinaryIO
     return view
 
 
-def _await_end(session: CliSession, job: int, wait_s: float) -> dict[str, Any]:
-    view: dict[str, Any] = session.get(f"/v1/jobs/{job}", wait=f"{wait_s:g}s", until="final")
-    return view
-
-
 def _copy_if_short(session: CliSession, task: str, sinks: Mapping[str, BinaryIO]) -> bool:
     """Copies all output of an ended job, or nothing if it is long, of several attempts, or out of reach."""
     answers = []
     for stream in sinks:
-        answer = session.ask(f"/v1/tasks/{task}/logs", raw=True, stream=stream, limit=_SHORT_BYTES)
+        answer = session.run(job_output.logs(task, stream, limit=_SHORT_BYTES, raw=True))
         if (answer.headers.get("depalma-attempt"), answer.headers.get("depalma-ended")) != ("1", "true"):
             return False
         answers.append(answer)

@@ -7,11 +7,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from http import HTTPStatus
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
+from depalma.client.routes import jobs as job_routes
 from depalma.ctl.option_values import AnyType
 from depalma.model.id_lists import parse_ids
 from depalma.model.job_names import is_job_name
@@ -19,11 +19,11 @@ from depalma.model.job_names import is_job_name
 if TYPE_CHECKING:
     from click.shell_completion import CompletionItem
 
+    from depalma.client.routes.json_types import TaskViewJson
     from depalma.ctl.session import CliSession
 
 _JOB = r"^(?:last|[1-9][0-9]{0,17})$"
 _TASK = r"^(last|[1-9][0-9]{0,17})\.([0-9]{1,9})$"
-_PAGE = 1000
 
 #: A job (`42` or `last`) and perhaps the index of one task.
 Target = tuple[str, int | None]
@@ -149,25 +149,22 @@ def warn_of_other_index(session: CliSession, job: int, task: int | None) -> None
     """In an array with gaps, tasks count from 0, while their directories carry the indices."""
     if task is None:
         return
-    answer = session.ask(f"/v1/tasks/{job}.{task}", raw=True)
-    if answer.status != HTTPStatus.OK:
-        return
-    index = answer.json().get("array_index")
+    view = session.run(job_routes.task_unless_refused(f"{job}.{task}"))
+    index = view.get("array_index") if view else None
     if index not in (None, task):
         session.warn(f"task {job}.{task} has the array index {index}, not {task}; see: depalmactl show {job}")
 
 
 def tasks(
-    session: CliSession, job: int, index: int | None, *, state: str | None = None, page_size: int = _PAGE
-) -> Iterator[dict[str, Any]]:
+    session: CliSession, job: int, index: int | None, *, state: str | None = None, page_size: int = job_routes.PAGE
+) -> Iterator[TaskViewJson]:
     """Yields one task of a job, or all of them (no `index`), or all in a state, in order."""
     if index is not None:
-        yield session.get(f"/v1/tasks/{job}.{index}")
+        yield session.run(job_routes.task(f"{job}.{index}"))
         return
-    after = -1
-    while True:
-        page = session.get(f"/v1/jobs/{job}/tasks", state=state, after=after, limit=min(page_size, _PAGE))
+    after: int | None = -1
+    while after is not None:
+        filters = {"state": state, "after": after, "limit": min(page_size, job_routes.PAGE)}
+        page = session.run(job_routes.task_page(job, filters))
         yield from page["tasks"]
-        if not page["more"] or not page["tasks"]:
-            return
-        after = page["tasks"][-1]["index"]
+        after = job_routes.next_after(page)

@@ -13,7 +13,7 @@ from types import FrameType
 import click
 
 from depalma.client.ctrl_c import plain_ctrl_c
-from depalma.client.login import login_name
+from depalma.client.routes import job_control
 from depalma.ctl.session import CliSession
 from depalma.ctl.waiting import wait_for
 from depalma.errors import DepalmaError, NoLeader
@@ -79,7 +79,7 @@ def _cancel(session: CliSession, job: int) -> None:
         if not session.quiet:
             _say(f"cancelling job {job} (press Ctrl-C again to stop waiting)")
         with plain_ctrl_c():
-            session.post("/v1/jobs/cancel", {"jobs": [job], "by": login_name()})
+            session.run(job_control.cancel([job]))
             taken = True
             wait_for(session, job)
     except KeyboardInterrupt:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import click
 from click.shell_completion import CompletionItem
 
+from depalma.client.routes import jobs as job_routes
 from depalma.ctl.session import CliSession
 from depalma.errors import DepalmaError
 
@@ -17,7 +18,7 @@ def job_ids(ctx: click.Context, incomplete: str) -> list[CompletionItem]:
     session = ctx.ensure_object(CliSession)
     session.timeout_s = _PATIENCE_S
     try:
-        rows = session.get("/v1/jobs", limit=50, consistency="stale")["jobs"]
+        rows = session.run(job_routes.job_page({"limit": 50, "consistency": "stale"}))["jobs"]
     except DepalmaError:
         return []
     items = [CompletionItem(str(row["id"]), help=f"{row['state']} {row['name']}") for row in rows]

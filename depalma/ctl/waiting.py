@@ -4,12 +4,17 @@ from __future__ import annotations
 
 import re
 import time
-from collections.abc import Callable, Mapping
-from typing import Any
+from collections.abc import Callable
+from typing import TYPE_CHECKING
 
+from depalma.client.routes import jobs as job_routes
 from depalma.ctl.render.job_ending import FINAL
 from depalma.ctl.render.text_format import clean
 from depalma.ctl.session import CliSession
+
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import JobViewJson
+
 
 #: One blocking read; waiting goes on with another one. Short, as a frozen leader looks like a long wait.
 SLICE_S = 5.0
@@ -18,19 +23,19 @@ _DRAW_S = 0.5
 _QUIET_S = 0.9
 
 
-def _verdict(view: Mapping[str, Any]) -> str:
+def _verdict(view: JobViewJson) -> str:
     """Returns why a job waits. Masters before 0.4 give no verdict."""
     reason = view["reason"] or f"see: depalmactl why {view['id']}"
     return clean(view.get("verdict") or f"job {view['id']} is {view['state']}; {reason}")
 
 
-def _waits(view: Mapping[str, Any]) -> bool:
+def _waits(view: JobViewJson) -> bool:
     return view["state"] in ("queued", "held", "blocked", "assigned")
 
 
 def say_why_it_waits(session: CliSession, job: int) -> None:
     """Prints why a job waits, if it does."""
-    view = session.get(f"/v1/jobs/{job}")
+    view = session.run(job_routes.job(job))
     if _waits(view) and not session.structured:
         session.narrate(_verdict(view))
 
@@ -44,18 +49,18 @@ class WaitingNotice:
         self._text = ""
         self._told = ""
 
-    def text(self, view: Mapping[str, Any]) -> str:
+    def text(self, view: JobViewJson) -> str:
         """Returns the reason, or nothing."""
         if not _waits(view):
             self._text = ""
         elif time.monotonic() >= self._ask_at:
             self._ask_at = time.monotonic() + SLICE_S
-            view = self._session.get(f"/v1/jobs/{view['id']}")
+            view = self._session.run(job_routes.job(view["id"]))
             is_starting = view["state"] == "assigned" and not view.get("verdict")
             self._text = _verdict(view) if _waits(view) and not is_starting else ""
         return self._text
 
-    def tell(self, view: Mapping[str, Any]) -> None:
+    def tell(self, view: JobViewJson) -> None:
         """Prints the reason if it is a new one. A change of numbers alone, as in a countdown, is not new."""
         if self._session.quiet or self._session.structured:
             return
@@ -74,12 +79,12 @@ def wait_for(
     job: int,
     *,
     deadline: float | None = None,
-    watcher: Callable[[Mapping[str, Any]], None] | None = None,
-) -> dict[str, Any]:
+    watcher: Callable[[JobViewJson], None] | None = None,
+) -> JobViewJson:
     """Returns the job's view once it is over, or as it is at the deadline (monotonic seconds)."""
     slice_s = SLICE_S if watcher is None else _DRAW_S
     # The first look does not block: a blocking read is tried for as long as it may block, even when nobody is there.
-    view: dict[str, Any] = session.get(f"/v1/jobs/{job}")
+    view = session.run(job_routes.job(job))
     session.be_patient(deadline)
     while True:
         if watcher is not None:
@@ -88,4 +93,4 @@ def wait_for(
         if view["state"] in FINAL or (deadline is not None and now >= deadline):
             return view
         left_s = slice_s if deadline is None else min(slice_s, deadline - now)
-        view = session.get(f"/v1/jobs/{job}", wait=f"{left_s:.3f}s", until="final")
+        view = session.run(job_routes.job_when_over(job, left_s))

@@ -13,6 +13,7 @@ import msgspec
 
 from depalma.client import calls, display, job_changes, specs, submitting
 from depalma.client.api_call import ApiCall, api_method, file_method
+from depalma.client.decoding import decoded
 from depalma.client.http.transport import segment
 from depalma.client.job_fields import bad_option, several, texts
 from depalma.client.job_results import JobResults
@@ -20,6 +21,8 @@ from depalma.client.login import login_name
 from depalma.client.named_jobs import find_job
 from depalma.client.options import ChangeOptions
 from depalma.client.ranking import fetch_ranking, flat_table
+from depalma.client.routes import job_control, job_reports
+from depalma.client.routes import jobs as job_routes
 from depalma.client.task_output import OutputFollower, Search, read_text
 from depalma.model import FINAL_STATES, JobView, ScheduleView, TaskView
 from depalma.model.job_names import is_job_name
@@ -81,7 +84,7 @@ class JobMethods:
     def cancel(self, *jobs: int | str | HasId) -> ApiCall[list[int]]:
         """Cancels jobs; returns the ids of those that were not over. Errors: Rejected (unknown_job), nothing is
         cancelled."""
-        return (yield from calls.cancel((yield from find_ids(jobs))))
+        return (yield from job_control.cancel((yield from find_ids(jobs))))
 
     @api_method
     def remove_jobs(self, *jobs: int | str | HasId, dry_run: bool = False) -> ApiCall[JobsRemoved]:
@@ -90,8 +93,7 @@ class JobMethods:
         With `dry_run` it only says what it would free.
         Errors: Rejected (unknown_job, not_finished, job_needed, not_authorised), and nothing is removed.
         """
-        body = {"jobs": (yield from find_ids(jobs)), "by": login_name(), "dry_run": dry_run}
-        return msgspec.convert((yield from calls.send("POST", "/v1/jobs/remove", body)), JobsRemoved)
+        return decoded((yield from job_control.remove((yield from find_ids(jobs)), dry_run=dry_run)), JobsRemoved)
 
     @api_method
     def compare(
@@ -122,7 +124,7 @@ class JobMethods:
         for task in several("tasks", tasks, str):
             job, _, index = task.rpartition(".")
             found.append(f"{(yield from find_job(job))}.{index}" if job == "last" or is_job_name(job) else task)
-        return (yield from calls.cancel_tasks(found))
+        return (yield from job_control.cancel_tasks(found))
 
     @api_method
     def hold(self, *jobs: int | str | HasId) -> ApiCall[list[int]]:
@@ -287,30 +289,28 @@ class JobHandleMethods:
 
         `sort="loss"` puts the lowest loss first, and `"-loss"` the highest. `tasks()` has the values of all tasks.
         """
-        return (yield from calls.typed(f"/v1/jobs/{self.id}/progress", Sweep, {"sort": sort, "limit": limit})).tasks
+        return decoded((yield from job_reports.progress_page(self.id, sort, limit)), Sweep).tasks
 
     @api_method
     def curves(self, *indices: int) -> ApiCall[JobCurves]:
         """Returns what up to 20 tasks have reported and used over time; by default the first that report or run."""
-        tasks = ",".join(map(str, indices)) or None
-        return (yield from calls.typed(f"/v1/jobs/{self.id}/curves", JobCurves, {"tasks": tasks}))
+        return decoded((yield from job_reports.curves(self.id, indices)), JobCurves)
 
     @api_method
     def why(self) -> ApiCall[str]:
         """Returns in one line why the job waits, or how it ended."""
-        answer = yield from calls.get(f"/v1/jobs/{self.id}/why", {})
-        return str(answer.get("verdict") or answer["reason"] or answer["state"])
+        answer = yield from job_routes.why_waiting(self.id)
+        return answer.get("verdict") or answer["reason"] or answer["state"]
 
     @api_method
     def explain(self, index: int | None = None) -> ApiCall[list[str]]:
         """Returns lines that say why the job (or one task) waits, ran where it ran, or failed."""
-        path = f"/v1/jobs/{self.id}" if index is None else f"/v1/tasks/{self.id}.{index}"
-        return [str(line) for line in (yield from calls.get(f"{path}/explain", {}))["lines"]]
+        return (yield from job_routes.explanation(self.id, index))["lines"]
 
     @api_method
     def cancel(self) -> ApiCall[bool]:
         """Cancels the job; its running tasks are stopped. Returns False if it was over already."""
-        return self.id in (yield from calls.cancel([self.id]))
+        return self.id in (yield from job_control.cancel([self.id]))
 
     @api_method
     def add(self, items: Iterable[Any]) -> ApiCall[int]:

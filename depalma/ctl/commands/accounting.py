@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import date
 from typing import TYPE_CHECKING, Any
 
@@ -11,7 +11,7 @@ import click
 from depalma.ctl.command import command
 from depalma.ctl.csv_option import OUTPUT_WITH_CSV
 from depalma.ctl.render.csv_output import CSV_FORMATS, time_cell, write_csv
-from depalma.ctl.render.output import Column, print_json, show_rows
+from depalma.ctl.render.output import Column, Row, print_json, show_rows
 from depalma.ctl.render.text_format import clean, duration, moment
 from depalma.ctl.session import CliSession
 from depalma.ctl.time_options import PAST
@@ -29,7 +29,7 @@ JOB_COLUMNS = (
     "job", "name", "user", "tags", "group", "state", "submitted_at", "started_at", "finished_at", *_NUMBERS, "hosts",
     "gpu_busy_s",
 )  # fmt: skip
-_USED = (
+_USED: Sequence[Column[Row]] = (
     Column("TASKS", lambda row: row["tasks"], right=True),
     Column("OK", lambda row: row["succeeded"], right=True),
     Column("FAILED", lambda row: row["failed"] + row["timed_out"], right=True),
@@ -44,7 +44,7 @@ _USED = (
     Column("GPU TIME", lambda row: duration(row["gpu_s"]), right=True, wide=True),
     Column("GPU BUSY", lambda row: duration(row["gpu_busy_s"]), right=True, wide=True),
 )
-_OF_JOB = (
+_OF_JOB: Sequence[Column[Row]] = (
     Column("JOB", lambda row: row["job"], right=True),
     Column("STATE", lambda row: row["state"]),
     Column("NAME", lambda row: row["name"], cut=True),
@@ -139,7 +139,7 @@ def _print_groups(session: CliSession, pages: Iterable[list[JobUse]], by: Any) -
         names = (by, "jobs", *_NUMBERS, "gpu_busy_s")
         write_csv(session.output, names, [[[row[name] for name in names] for row in rows]])
         return
-    columns = (
+    columns: Sequence[Column[Row]] = (
         Column(by.upper(), lambda row: row[by] or "(none)"),
         Column("JOBS", lambda row: row["jobs"], right=True),
         *_USED,

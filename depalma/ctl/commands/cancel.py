@@ -8,7 +8,8 @@ from typing import Any
 
 import click
 
-from depalma.client.login import login_name
+from depalma.client.routes import job_control
+from depalma.client.routes import jobs as job_routes
 from depalma.ctl import ids
 from depalma.ctl.command import command
 from depalma.ctl.render.output import show_ids, show_value
@@ -53,7 +54,7 @@ def cancel(session: CliSession, jobs: tuple[list[ids.Target], ...], yes: bool) -
     if len(whole) > _MANY and not yes and sys.stdin.isatty():
         click.confirm(f"Cancel {len(whole)} jobs?", abort=True, err=True)
     cancelled_tasks = _cancel_tasks(session, tasks, whole) if tasks else []
-    cancelled = session.post("/v1/jobs/cancel", {"jobs": whole, "by": login_name()})["cancelled"] if whole else []
+    cancelled = session.run(job_control.cancel(whole)) if whole else []
     done = {*cancelled, *cancelled_tasks}
     over = [name for name in (*sorted(whole), *tasks) if name not in done]
     if session.structured:
@@ -66,11 +67,9 @@ def cancel(session: CliSession, jobs: tuple[list[ids.Target], ...], yes: bool) -
 
 
 def _cancel_tasks(session: CliSession, tasks: list[str], whole: list[int]) -> list[str]:
-    from depalma.client import calls
-
     for job in whole:  # these go in a request of their own: an unknown one must be found before anything is done
-        session.get(f"/v1/jobs/{job}")
-    return session.run(calls.cancel_tasks(tasks))
+        session.run(job_routes.job(job))
+    return session.run(job_control.cancel_tasks(tasks))
 
 
 def _say_cancelled(session: CliSession, names: Sequence[object], what: str) -> None:

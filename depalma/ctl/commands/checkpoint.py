@@ -2,18 +2,29 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 
+from depalma.client.routes import jobs as job_routes
 from depalma.ctl import ids
 from depalma.ctl.command import command
 from depalma.ctl.failures import Failure
-from depalma.ctl.render.output import Column, Row, show_rows
+from depalma.ctl.render.output import Column, show_rows
 from depalma.ctl.render.text_format import ago, clean, size
 from depalma.ctl.session import CliSession
 
-_COLUMNS = (
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import CheckpointViewJson, JobViewJson, TaskViewJson
+
+    class _SavedCheckpoint(CheckpointViewJson, total=False):
+        task: str
+        directory: str
+
+
+_COLUMNS: Sequence[Column[_SavedCheckpoint]] = (
     Column("TASK", lambda row: row["task"]),
     Column("VERSION", lambda row: row["version"], right=True),
     Column("COMMITTED", lambda row: ago(row["committed_at"])),
@@ -49,9 +60,9 @@ def fetch_checkpoints(
     from depalma.errors import ArchiveError
     from depalma.model import Payload
 
-    view = session.get(f"/v1/jobs/{job}")
+    view = session.run(job_routes.job(job))
     is_single = index is not None or view["tasks"]["total"] == 1
-    rows = []
+    rows: list[_SavedCheckpoint] = []
     for task, target in with_directories(view, ids.tasks(session, job, index), directory, is_alone=is_single):
         newest = task.get("checkpoint")
         if newest is None:
@@ -62,7 +73,7 @@ def fetch_checkpoints(
         except (ArchiveError, OSError) as error:
             raise Failure(f"{task['id']}: {error}", code="not_unpacked") from error
         if newest.get("is_last_state") is False:
-            session.warn(clean(_not_last_text(task)))
+            session.warn(clean(_not_last_text(task, newest["version"])))
         for warning in newest.get("warnings", ()):
             session.warn(clean(f"task {task['id']}: {warning}"))
         rows.append({"task": task["id"], "directory": str(target), **newest})
@@ -72,13 +83,13 @@ def fetch_checkpoints(
     show_rows(session, rows, _COLUMNS, key="task")
 
 
-def _not_last_text(task: Row) -> str:
+def _not_last_text(task: TaskViewJson, version: int) -> str:
     why = task.get("error") or task.get("reason")
-    version, state = task["checkpoint"]["version"], f"{task['state']}: {why}" if why else task["state"]
+    state = f"{task['state']}: {why}" if why else task["state"]
     return f"version {version} is not the last state of task {task['id']}, which went on after that commit ({state})"
 
 
-def checkpoint_text(view: Row) -> str | None:
+def checkpoint_text(view: JobViewJson | TaskViewJson) -> str | None:
     """Returns version, size and age of the checkpoint of a job or a task; None if it has none."""
     newest = view.get("checkpoint")
     if newest is None:

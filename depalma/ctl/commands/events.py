@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from itertools import chain
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
+from depalma.client.routes import history as history_routes
+from depalma.client.routes import jobs as job_routes
 from depalma.ctl import ids
 from depalma.ctl.command import command, refuse_other_options, refuse_without
 from depalma.ctl.commands import history
@@ -22,13 +24,16 @@ from depalma.ctl.session import CliSession
 from depalma.ctl.time_options import PAST
 from depalma.errors import Rejected
 
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import EventViewJson
+
+
 _PAGE = 1000
 _DEFAULT_LAST = 50
 #: How long one read may block. Short, as a frozen leader looks like a long wait.
 _WAIT_S = 5
 #: Above every event number: asks for none, and so learns the latest.
 _AFTER_ALL = 10**15
-Row = Mapping[str, Any]
 
 
 @command(
@@ -83,7 +88,7 @@ def events(ctx: click.Context, /, job: str | None, last: int | None, **given: An
         filters = {name: given[name] for name in ("counts", "host", "kind", "since", "until")}
         ctx.invoke(history.history, limit=min(last or _DEFAULT_LAST, _PAGE), **filters)
     else:
-        number = session.get(f"/v1/jobs/{job}")["id"] if job else None
+        number = session.run(job_routes.job(job))["id"] if job else None
         wanted = _Filter(number, given["kind"], given["host"], **period)
         if last is None and wanted.since is None:
             last = _DEFAULT_LAST
@@ -99,7 +104,7 @@ class _Filter(NamedTuple):
     since: float | None = None
     until: float | None = None
 
-    def matches(self, event: Row) -> bool:
+    def matches(self, event: EventViewJson) -> bool:
         return (
             self.job in (None, event.get("job"))
             and self.host in (None, event.get("host"))
@@ -110,7 +115,7 @@ class _Filter(NamedTuple):
 
 
 def _show_recent(session: CliSession, wanted: _Filter, after: int | None, last: int | None, *, follow: bool) -> None:
-    found: Iterable[Row] = ()
+    found: Iterable[EventViewJson] = ()
     if after is None:
         found, after = _last_events(session, wanted, last)
         session.be_patient()
@@ -125,12 +130,12 @@ def _show_recent(session: CliSession, wanted: _Filter, after: int | None, last: 
             _print(session, event)
 
 
-def _last_events(session: CliSession, wanted: _Filter, last: int | None) -> tuple[list[Row], int]:
+def _last_events(session: CliSession, wanted: _Filter, last: int | None) -> tuple[list[EventViewJson], int]:
     """Returns the last events that match, and the number of the latest event. It reads backwards, page by page."""
-    answer = session.get("/v1/events", after=_AFTER_ALL, limit=1)
+    answer = session.run(history_routes.event_page(_AFTER_ALL, 1))
     latest = end = answer["latest"]
     page_size = min(last, _PAGE) if last and wanted == _Filter() else _PAGE
-    newest_first: list[Row] = []
+    newest_first: list[EventViewJson] = []
     while end >= max(1, answer["oldest"]) and (last is None or len(newest_first) < last):
         start = max(end - page_size, answer["oldest"] - 1, 0)
         try:
@@ -141,7 +146,7 @@ def _last_events(session: CliSession, wanted: _Filter, last: int | None) -> tupl
         except Rejected as error:
             if error.code != "events_gone":
                 raise
-            answer = session.get("/v1/events", after=_AFTER_ALL, limit=1)  # the oldest ones were dropped meanwhile
+            answer = session.run(history_routes.event_page(_AFTER_ALL, 1))  # the oldest ones were dropped meanwhile
             continue
         newest_first += filter(wanted.matches, reversed(page))
         if page and wanted.since is not None and page[0]["at"] < wanted.since:
@@ -152,10 +157,10 @@ def _last_events(session: CliSession, wanted: _Filter, last: int | None) -> tupl
     return newest_first[:last][::-1], latest
 
 
-def _until_now(session: CliSession, after: int, latest: int | None = None) -> Iterator[dict[str, Any]]:
+def _until_now(session: CliSession, after: int, latest: int | None = None) -> Iterator[EventViewJson]:
     """Yields the events after `after`, up to `latest` or else to the latest one at the time of the first answer."""
     while True:
-        answer = session.get("/v1/events", after=after, limit=_PAGE)
+        answer = session.run(history_routes.event_page(after, _PAGE))
         latest = answer["latest"] if latest is None else latest
         for event in answer["events"]:
             if event["index"] > latest:
@@ -166,17 +171,17 @@ def _until_now(session: CliSession, after: int, latest: int | None = None) -> It
             return
 
 
-def _follow(session: CliSession, after: int) -> Iterator[dict[str, Any]]:
-    wait: str | None = None  # the first look does not block, so that a cluster that is not there is noticed soon
+def _follow(session: CliSession, after: int) -> Iterator[EventViewJson]:
+    wait_s = 0  # the first look does not block, so that a cluster that is not there is noticed soon
     while True:
-        for event in session.get("/v1/events", after=after, limit=_PAGE, wait=wait)["events"]:
+        for event in session.run(history_routes.event_page(after, _PAGE, wait_s=wait_s))["events"]:
             yield event
             after = event["index"]
         session.be_patient()
-        wait = f"{_WAIT_S}s"
+        wait_s = _WAIT_S
 
 
-def event_text(event: Row) -> str:
+def event_text(event: EventViewJson) -> str:
     """Returns the event as `task.finished 42.7 h1 state=succeeded`."""
     parts = [event["kind"]]
     if event.get("job") is not None:
@@ -184,8 +189,8 @@ def event_text(event: Row) -> str:
     if event.get("host"):
         parts.append(event["host"])
     parts += [f"{key}={value}" for key, value in event.get("detail", {}).items() if value not in (None, "")]
-    if event.get("failure"):
-        parts.append(f"({failure_line(event['failure'])})")
+    if failure := event.get("failure"):
+        parts.append(f"({failure_line(failure)})")
     return clean(" ".join(parts))
 
 
@@ -194,7 +199,7 @@ def clock(at: float) -> str:
     return time.strftime("%H:%M:%S", time.localtime(at)) + f".{int(at % 1 * 1000):03d}"
 
 
-def _print(session: CliSession, event: Row) -> None:
+def _print(session: CliSession, event: EventViewJson) -> None:
     if session.structured:
         print_json(event)
     elif session.output == "name":

@@ -3,25 +3,31 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Sequence
 from operator import itemgetter
-from typing import Any
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from depalma.client.routes import history as history_routes
 from depalma.ctl.command import command
 from depalma.ctl.option_values import Whole
-from depalma.ctl.render.output import Column, show_rows, show_value
+from depalma.ctl.render.output import Column, Row, show_rows, show_value
 from depalma.ctl.render.text_format import clean, count, duration, listed, moment
 from depalma.ctl.session import CliSession
 from depalma.ctl.time_options import PAST
 
-_COUNTS = ("running", "queued", "finished", "failed", "slots", "hosts_up")
-_MARK_COLUMNS = (
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import MarkJson, PastTaskJson
+
+
+_COUNTS: Final = ("running", "queued", "finished", "failed", "slots", "hosts_up")
+_MARK_COLUMNS: Sequence[Column[MarkJson]] = (
     Column("TIME", lambda mark: moment(mark["at"])),
     Column("KIND", lambda mark: mark["kind"]),
     Column("WHAT", lambda mark: mark["text"], cut=True),
 )
-_TASK_COLUMNS = (
+_TASK_COLUMNS: Sequence[Column[PastTaskJson]] = (
     Column("TASK", lambda task: task["id"]),
     Column("ATTEMPT", lambda task: task["attempt"], right=True),
     Column("HOST", lambda task: task["host"]),
@@ -53,21 +59,22 @@ def history(session: CliSession, /, counts: bool, **filters: Any) -> None:
             raise click.UsageError("--counts is about the whole cluster: leave out --host and --kind")
         _show_counts(session, **filters)
         return
-    found = session.get("/v1/history/marks", **filters)
+    found = session.run(history_routes.marks(filters))
     show_rows(session, found["marks"], _MARK_COLUMNS, key="kind")
     if found["more"]:
         session.narrate("there is more; --until shows earlier entries")
 
 
 def _show_counts(session: CliSession, since: float | None, until: float | None, limit: int) -> None:
-    found = session.get("/v1/history", since=since, until=until, bins=max(2, limit))
+    found = session.run(history_routes.counts(since, until, bins=max(2, limit)))
     rows = [
         {"at": found["since"] + place * found["step_s"], **{name: found[name][place] for name in _COUNTS}}
         for place, running in enumerate(found["running"])
         if running is not None
     ]
-    columns = [Column(name.upper().replace("_", " "), itemgetter(name), right=True) for name in _COUNTS]
-    show_rows(session, rows[::-1][:limit], [_MARK_COLUMNS[0], *columns], key="at")
+    columns: list[Column[Row]] = [Column("TIME", lambda row: moment(row["at"]))]
+    columns += [Column(name.upper().replace("_", " "), itemgetter(name), right=True) for name in _COUNTS]
+    show_rows(session, rows[::-1][:limit], columns, key="at")
     session.narrate(f"each row covers {duration(found['step_s'])}; FINISHED and FAILED are totals, the rest averages")
 
 
@@ -77,7 +84,7 @@ def _show_counts(session: CliSession, since: float | None, until: float | None, 
 @click.pass_obj
 def rewind(session: CliSession, at: float, host: str | None) -> None:
     """Show the leader, the hosts and the running tasks at a time in the past."""
-    found = session.get("/v1/history/moment", at=at, host=host)
+    found = session.run(history_routes.cluster_at(at, host))
     states = Counter(each["state"] for each in found["hosts"])
     lines = [
         ("Time", moment(found["at"])),

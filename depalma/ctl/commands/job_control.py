@@ -8,14 +8,14 @@ from typing import Any
 import click
 
 from depalma.client.job_fields import as_changes, fields_of
-from depalma.client.login import login_name
+from depalma.client.routes import job_control, job_reports
+from depalma.client.routes import jobs as job_routes
 from depalma.ctl import ids
 from depalma.ctl.command import command
 from depalma.ctl.render.output import show_ids, show_value
 from depalma.ctl.render.text_format import clean, listed
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.flags import OPTION_GROUPS, ExtraSeconds, change_options, given_values, main_change_options
-from depalma.errors import Rejected
 
 _JOBS = click.argument("jobs", nargs=-1, required=True, type=ids.JOBS, metavar="JOB…")
 
@@ -32,7 +32,7 @@ def _common_time_limit_s(session: CliSession, jobs: Sequence[int]) -> float:
     """Returns the limit to add to. One request changes all jobs alike, so they must agree. Errors: click.UsageError."""
     limits: set[float] = set()
     for job in jobs:
-        asked = session.get(f"/v1/jobs/{job}").get("asked") or {}  # Masters before 0.4 do not tell.
+        asked = session.run(job_routes.job(job)).get("asked") or {}  # Masters before 0.4 do not tell.
         if not asked.get("timeout_s"):
             raise click.UsageError(f"job {job} shows no time limit to add to; give the whole limit, without the +")
         limits.add(asked["timeout_s"])
@@ -154,7 +154,7 @@ def set_command(
     done = "changed (tasks that already run keep their resources)" if only_new_tasks else "changed"
     changed = _control(session, "set", jobs, done, "already finished; use `retry` or `submit --like`", fields)
     for job in changed if options["keep"] else ():
-        files = session.get(f"/v1/jobs/{job}/folders")
+        files = session.run(job_reports.directories(job))
         if files["tasks_with_files"] and not files["has_outputs"]:
             session.warn(
                 f"the files that job {job} has left on hosts expire even with --keep; "
@@ -172,15 +172,8 @@ def _control(
 ) -> Sequence[int]:
     """Applies an action to all of the jobs, or to none if one is unknown. Prints and returns those that changed."""
     numbers = ids.resolve(session, jobs)
-    body = {"jobs": numbers, "by": login_name()}
-    body |= {name: value for name, value in (fields or {}).items() if value is not None}
-    try:
-        answer = session.post(f"/v1/jobs/{action}", body)
-    except Rejected as error:
-        from depalma.client.job_changes import for_old_masters
-
-        answer = session.post(f"/v1/jobs/{action}", for_old_masters(body, error))
-    changed: Sequence[int] = answer["changed"]
+    answer = session.run(job_control.change(action, numbers, fields or {}))
+    changed = answer["changed"]
     unchanged = sorted(set(numbers) - set(changed))
     for warning in answer.get("warnings", ()):
         session.warn(clean(warning))

@@ -5,11 +5,13 @@ from __future__ import annotations
 import sys
 import time
 from collections.abc import Iterator, Mapping
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from depalma.client.login import login_name
+from depalma.client.routes import jobs as job_routes
+from depalma.client.routes import users as user_routes
 from depalma.ctl.command import command, refuse_other_options
 from depalma.ctl.commands import search
 from depalma.ctl.option_values import Parsed, Whole
@@ -19,10 +21,13 @@ from depalma.ctl.render.text_format import clean
 from depalma.ctl.session import CliSession
 from depalma.ctl.time_options import PAST
 
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import JobViewJson
+
+
 #: `jobs -w` looks at most so often, however much happens in the cluster.
 _WATCH_PAUSE_S = 0.25
-_PAGE = 1000
-#: How far /v1/jobs looks back by default.
+#: How far the list of jobs looks back by default.
 _RECENT_S = 3600
 _WATCH_OPTIONS = ("--me", "--failed", "--state", "--since", "--until", "--all", "--user", "--name", "--tag", "--limit")
 #: What other tools call our states.
@@ -110,20 +115,20 @@ def jobs(ctx: click.Context, /, waiting: bool, watch: bool, action: str | None, 
         raise click.UsageError("--waiting and --watch cannot search for words")
     filters = _filters(session, given)
     if waiting:
-        search.show_jobs(session, "/v1/queue", limit, only_of=filters["user"])
+        search.show_queue(session, limit, only_of=filters["user"])
     elif watch:
         for row in _changes(session, filters, limit):
             _print_change(session, row)
     elif action:
         search.act_on_all(ctx, action, _search_query(filters, given), yes=yes)
     elif any(given[name] for name in ("words", "group", "host", "sort")):
-        search.show_jobs(session, "/v1/search/jobs", limit, **_search_query(filters, given))
+        search.show_found(session, limit, _search_query(filters, given))
     else:
         _list(session, filters, limit)
 
 
 def _filters(session: CliSession, given: Mapping[str, Any]) -> dict[str, Any]:
-    """Returns the query for /v1/jobs. Errors: click.UsageError."""
+    """Returns the filters for the list of jobs. Errors: click.UsageError."""
     filters = {name: given[name] for name in ("state", "tag", "name", "user", "since", "until")}
     if given["failed"]:
         if given["state"]:
@@ -139,12 +144,12 @@ def _filters(session: CliSession, given: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _own_name(session: CliSession) -> str:
-    answer = session.ask("/v1/whoami", raw=True)  # 0.1 has no users
-    return str(answer.json()["name"]) if answer.status == 200 and answer.json()["proven"] else login_name()
+    caller = session.run(user_routes.whoami_if_known())  # 0.1 has no users
+    return caller["name"] if caller and caller["proven"] else login_name()
 
 
 def _search_query(filters: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
-    """Returns the query for /v1/search/jobs in which the filters mean what they mean for /v1/jobs."""
+    """Returns the query for a search in which the filters mean what they mean for the list of jobs."""
     query = {name: filters[name] for name in ("state", "tag", "name", "user", "until")}
     query |= {name: given[name] for name in ("group", "host", "sort")}
     query["q"] = " ".join(given["words"]) if given["words"] else None
@@ -154,44 +159,33 @@ def _search_query(filters: Mapping[str, Any], given: Mapping[str, Any]) -> dict[
 
 
 def _list(session: CliSession, filters: Mapping[str, Any], limit: int) -> None:
-    rows, more, notes = _fetch(session, filters, limit)
+    found = session.run(job_routes.job_list(filters, limit))
+    rows = found["jobs"]
     show_job_rows(session, rows)
     failed = next((row["id"] for row in rows if row.get("cause")), None)
     if failed and session.output == "table" and is_read_at_terminal(session):
         session.narrate(f"for the error of a job, and what helps: depalmactl why {failed}")
-    if more:
+    if found.get("next") is not None:
         session.narrate(f"there are more than {limit} jobs; --limit shows more")
     elif not rows and session.output in ("table", "wide"):
         such = " such" if any(value is not None for name, value in filters.items() if name != "all") else ""
         recent = "" if filters["all"] or filters["since"] else " now or in the last hour; --all shows older ones"
         session.narrate(f"there are no{such} jobs{recent}")
-    for note in notes:
+    for note in found.get("notes", ()):
         session.narrate(f"note: {clean(note)}")
 
 
-def _fetch(session: CliSession, filters: Mapping[str, Any], limit: int) -> tuple[list[dict[str, Any]], bool, list[str]]:
-    """Returns jobs, whether there are more, and what is not kept of what was asked for."""
-    rows: list[dict[str, Any]] = []
-    before = None
-    while True:
-        page = session.get("/v1/jobs", **filters, limit=min(_PAGE, limit - len(rows)), before=before)
-        rows += page["jobs"]
-        before = page.get("next")
-        if before is None or len(rows) >= limit:
-            return rows, before is not None, page.get("notes", [])
-
-
-def _changes(session: CliSession, filters: Mapping[str, Any], limit: int) -> Iterator[dict[str, Any]]:
+def _changes(session: CliSession, filters: Mapping[str, Any], limit: int) -> Iterator[JobViewJson]:
     """Yields each job first as it is, then whenever its state or its counts change. Ends never."""
     seen: dict[int, object] = {}
     index: str | None = None
     while True:
-        answer = session.ask("/v1/jobs", **filters, limit=min(limit, _PAGE), wait="5s" if index else None, index=index)
+        query = {**filters, "limit": min(limit, job_routes.PAGE)}
+        page, index = session.run(job_routes.job_page_when_changed(query, index, wait_s=5))
         session.be_patient()
-        index = answer.headers.get("depalma-index")
-        page = answer.json()
-        rows = _fetch(session, filters, limit)[0] if page["more"] and limit > _PAGE else page["jobs"]
-        for row in reversed(rows):
+        if page["more"] and limit > job_routes.PAGE:
+            page = session.run(job_routes.job_list(filters, limit))
+        for row in reversed(page["jobs"]):
             mark = (row["state"], row["tasks"])
             if seen.get(row["id"]) != mark:
                 seen[row["id"]] = mark
@@ -199,7 +193,7 @@ def _changes(session: CliSession, filters: Mapping[str, Any], limit: int) -> Ite
         time.sleep(_WATCH_PAUSE_S)
 
 
-def _print_change(session: CliSession, row: dict[str, Any]) -> None:
+def _print_change(session: CliSession, row: JobViewJson) -> None:
     if session.structured:
         print_json(row)
     elif session.output == "name":

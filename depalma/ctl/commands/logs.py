@@ -5,11 +5,13 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 import click
 
 from depalma.client.api_call import ApiCall
+from depalma.client.routes import job_output
+from depalma.client.routes import jobs as job_routes
 from depalma.client.task_output import BOTH, AttemptOutput, Line, Search
 from depalma.ctl import ids
 from depalma.ctl.command import command
@@ -22,6 +24,10 @@ from depalma.ctl.render.text_format import clean, count, listed
 from depalma.ctl.session import CliSession
 from depalma.ctl.waiting import say_why_it_waits
 from depalma.errors import Rejected
+
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import TaskViewJson
+
 
 T = TypeVar("T")
 _LINES = Whole(0, 10**9)
@@ -144,7 +150,7 @@ class _JobOutput:
         self._unavailable: list[str] = []
 
     def has_several_tasks(self) -> bool:
-        return self._index is None and self._session.get(f"/v1/jobs/{self._job}")["tasks"]["total"] > 1
+        return self._index is None and self._session.run(job_routes.job(self._job))["tasks"]["total"] > 1
 
     def follow(self, last: int | None, search: Search | None) -> None:
         if self._attempt:
@@ -157,7 +163,7 @@ class _JobOutput:
             for chunk in follow_task(self._session, task["id"], self._stream, tail=tail, search=search):
                 self._write(task["id"], chunk.attempt, chunk.data)
             if not (task["attempt"] or self._has_printed or self._never_started):
-                ended = self._session.get(f"/v1/tasks/{task['id']}")
+                ended = self._session.run(job_routes.task(task["id"]))
                 if not ended["attempt"]:
                     self._note_never_started(ended)
 
@@ -210,7 +216,7 @@ class _JobOutput:
         if self._has_printed or task is None or session.quiet or session.structured:
             return
         with suppress(Rejected):
-            if session.ask(f"/v1/tasks/{task}/logs", stream="stderr", attempt=self._attempt, limit=1).body:
+            if session.run(job_output.logs(task, "stderr", attempt=self._attempt, limit=1)).body:
                 session.narrate(f"task {task} wrote only to stderr; add --both or --stderr to print that")
 
     def _started_tasks(self) -> Iterator[tuple[str, AttemptOutput]]:
@@ -223,7 +229,7 @@ class _JobOutput:
             else:
                 self._not_started += 1
 
-    def _note_never_started(self, task: Row) -> None:
+    def _note_never_started(self, task: TaskViewJson) -> None:
         """Prints the error, such as an installer's output, of the first task that has ended without an attempt."""
         if not self._never_started:
             lines = [f"task {task['id']} never started ({task['state']})", *task.get("error", "").splitlines()]

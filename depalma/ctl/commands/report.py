@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from depalma.client.routes import job_reports
+from depalma.client.routes import jobs as job_routes
 from depalma.ctl import ids
 from depalma.ctl.command import SubGroup
 from depalma.ctl.option_values import Whole
@@ -14,6 +16,10 @@ from depalma.ctl.render.output import Column, Row, print_document, show_rows, sh
 from depalma.ctl.render.text_format import count, duration, listed, moment, size
 from depalma.ctl.render.working_directories import offer_of
 from depalma.ctl.session import CliSession
+
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import MeasuredJson
+
 
 _JOB = click.argument("job", type=ids.JOB, metavar="JOB")
 MOST_ROWS = 4_000
@@ -29,11 +35,11 @@ def report() -> None:
     """Summarise all tasks of a job: failures, usage, states, times and files."""
 
 
-def _field(name: str, shown: Callable[[Any], object] = str, heading: str = "", *, right: bool = True) -> Column:
+def _field(name: str, shown: Callable[[Any], object] = str, heading: str = "", *, right: bool = True) -> Column[Row]:
     return Column(heading or name.upper(), lambda row: shown(row[name]), right=right)
 
 
-def _show(session: CliSession, answer: Row, rows: Sequence[Row], columns: Sequence[Column], key: str) -> None:
+def _show(session: CliSession, answer: Row, rows: Sequence[Row], columns: Sequence[Column[Row]], key: str) -> None:
     if session.structured:
         print_document(session, answer)
     else:
@@ -45,12 +51,12 @@ def _show(session: CliSession, answer: Row, rows: Sequence[Row], columns: Sequen
 @click.pass_obj
 def failures(session: CliSession, job: str) -> None:
     """Group the failed tasks by their error message."""
-    path = f"/v1/jobs/{ids.job_id(session, job)}/failures"
-    found = session.get(path)
+    number = ids.job_id(session, job)
+    found = session.run(job_reports.failures(number))
     total = found["total"]
     while found["pending"] and found["total"] - found["pending"] < total:
-        found = session.get(path)
-    columns = (
+        found = session.run(job_reports.failures(number))
+    columns: Sequence[Column[Row]] = (
         _field("count", heading="TASKS"),
         Column("MESSAGE", lambda row: row["message"], cut=True),
         Column("FIRST", lambda row: row["task"]),
@@ -67,8 +73,8 @@ def failures(session: CliSession, job: str) -> None:
 @click.pass_obj
 def usage(session: CliSession, job: str) -> None:
     """Show the run time, processor time, peak memory and disk of the finished tasks."""
-    found = session.get(f"/v1/jobs/{job}/usage")
-    figures: list[tuple[str, Row | None, Callable[[float | None], str], float]] = [
+    found = session.run(job_reports.usage(job))
+    figures: list[tuple[str, MeasuredJson | None, Callable[[float | None], str], float]] = [
         ("run time", found["run_s"], duration, found["timeout_s"]),
         ("processor time", found["cpu_s"], duration, 0),
         ("peak memory", found["peak_memory_bytes"], size, found["memory_bytes"]),
@@ -91,7 +97,7 @@ def usage(session: CliSession, job: str) -> None:
 @click.pass_obj
 def task_map(session: CliSession, job: str, rows: int, first: int | None, most: int | None) -> None:
     """Count the tasks in each state, by ranges of their indices."""
-    found = session.get(f"/v1/jobs/{job}/map", cells=rows, first=first, count=most)
+    found = session.run(job_reports.task_map(job, rows, first, most))
     end, step, states = found["first"] + found["count"], found["per_cell"], found["states"]
     cells = [
         {"tasks": f"{start}-{min(start + step, end) - 1}", **{state: states[state][cell] for state in states}}
@@ -106,8 +112,8 @@ def task_map(session: CliSession, job: str, rows: int, first: int | None, most: 
 @click.pass_obj
 def timeline(session: CliSession, job: str, rows: int) -> None:
     """Show over time how many tasks waited, ran and ended."""
-    found = session.get(f"/v1/jobs/{job}/timeline", bins=rows)
-    names = ("waiting", "running", "started", "succeeded", "failed")
+    found = session.run(job_reports.timeline(job, rows))
+    names: Final = ("waiting", "running", "started", "succeeded", "failed")
     bins = [
         {"time": found["since"] + place * found["step_s"], **{name: found[name][place] for name in names}}
         for place in range(len(found["running"]))
@@ -122,20 +128,16 @@ def files(session: CliSession, target: ids.Target) -> None:
     """List the result files of a job or a task."""
     job, index = ids.job_id(session, target[0]), target[1]
     if index is not None:
-        found = session.get(f"/v1/tasks/{job}.{index}/files")
+        found = session.run(job_reports.task_files(f"{job}.{index}"))
         show_rows(
             session, found["files"], [_field("name", right=False), _field("size_bytes", size, "SIZE")], key="name"
         )
         if found["more"]:
             session.warn(f"these are only the first {len(found['files']):,} files")
-        if offer := offer_of(session, session.get(f"/v1/tasks/{job}.{index}")):
+        if offer := offer_of(session, session.run(job_routes.task(f"{job}.{index}"))):
             session.warn(f"this list lacks what the task has left on its host: {offer}")
         return
-    tasks: list[Row] = []
-    found = {"more": True}
-    while found["more"]:
-        found = session.get(f"/v1/jobs/{job}/files", after=tasks[-1]["index"] if tasks else None, limit=1_000)
-        tasks += found["tasks"]
+    tasks = session.run(job_reports.packed_outputs(job))
     show_rows(session, tasks, [_field("task", right=False), _field("size_bytes", size, "PACKED")], key="task")
 
 
@@ -146,5 +148,5 @@ def argument(session: CliSession, target: ids.Target) -> None:
     """Show the argument of a task, shortened."""
     if target[1] is None:
         raise click.UsageError(f"name a task, such as {target[0]}.0")
-    found = session.get(f"/v1/tasks/{target[0]}.{target[1]}/argument")
+    found = session.run(job_reports.argument(f"{target[0]}.{target[1]}"))
     show_value(session, found, [("Argument", found.get("named_argument") or found["argument"])], key="argument")

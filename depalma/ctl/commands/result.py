@@ -6,11 +6,13 @@ import json
 import os
 import pickle
 import sys
+from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
+from depalma.client.routes import jobs as job_routes
 from depalma.ctl import failures, ids
 from depalma.ctl.command import command
 from depalma.ctl.commands.checkpoint import fetch_checkpoints
@@ -23,6 +25,15 @@ from depalma.ctl.render.working_directories import offer_of, tell_directories
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.job_options import checked_output
 from depalma.errors import Rejected
+
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import TaskViewJson
+
+
+_SAVED_COLUMNS: Sequence[Column[Mapping[str, str]]] = (
+    Column("TASK", lambda row: row["task"]),
+    Column("DIRECTORY", lambda row: row["folder"]),
+)
 
 
 @command(
@@ -73,7 +84,7 @@ def result(
         save_code(session, number, folder, force=force)
         return
     ids.warn_of_other_index(session, number, index)
-    if (checkpoint or folder is not None) and session.get(f"/v1/jobs/{number}").get("removed"):
+    if (checkpoint or folder is not None) and session.run(job_routes.job(number)).get("removed"):
         raise failures.Failure(f"the files and checkpoints of job {number} were removed", code="output_gone")
     if checkpoint:
         if raw or everything or attempt:
@@ -129,7 +140,7 @@ def _get_files(
         session.warn(clean(text))
 
     progress = False if session.quiet else None
-    view = session.get(f"/v1/jobs/{job}")
+    view = session.run(job_routes.job(job))
     if view.get("archived"):
         why = f"the job finished at {moment(view['finished_at'])} and is in the archive only"
         why += "; if it had to make room, this says so: depalmactl events --kind job.expired"
@@ -169,12 +180,11 @@ def _get_files(
         if view["state"] == "running":
             why = "it is running, and has written none into a scratch directory so far"
         raise failures.Failure(f"{where} has no output files: {why}; see: depalmactl show {job}", code="no_outputs")
-    columns = (Column("TASK", lambda row: row["task"]), Column("DIRECTORY", lambda row: row["folder"]))
     if is_read_at_terminal(session):
         whose = f"task {rows[0]['task']}" if len(rows) == 1 else count(len(rows), "task")
         session.narrate(clean(f"saved the files of {whose} in {directory}"))
     else:
-        show_rows(session, rows, columns, key="task")
+        show_rows(session, rows, _SAVED_COLUMNS, key="task")
     if not is_complete:
         sys.exit(failures.FAILED)
 
@@ -182,10 +192,10 @@ def _get_files(
 def _only_task(session: CliSession, job: int, index: int | None) -> str:
     if index is not None:
         return f"{job}.{index}"
-    tasks = session.get(f"/v1/jobs/{job}/tasks", limit=2)["tasks"]
+    tasks = session.run(job_routes.task_page(job, {"limit": 2}))["tasks"]
     if len(tasks) != 1:
         raise click.UsageError(f"job {job} has several tasks: --raw takes one, such as {job}.0")
-    return str(tasks[0]["id"])
+    return tasks[0]["id"]
 
 
 def _fetch(session: CliSession, task: str) -> bytes:
@@ -197,7 +207,7 @@ def _fetch(session: CliSession, task: str) -> bytes:
     except Rejected as error:
         if error.code != "no_result":
             raise
-        view = session.get(f"/v1/tasks/{task}")
+        view = session.run(job_routes.task(task))
         advice = f"what a command wrote is in: depalmactl logs {task}"
         if view.get("outputs"):
             advice = f"get its files with: depalmactl result {view['job']} --output DIR"
@@ -206,7 +216,7 @@ def _fetch(session: CliSession, task: str) -> bytes:
         raise Rejected(f"{error} ({advice})", code=error.code) from error
 
 
-def _entry(session: CliSession, task: dict[str, Any]) -> dict[str, Any]:
+def _entry(session: CliSession, task: TaskViewJson) -> dict[str, Any]:
     entry: dict[str, Any] = {"task": task["id"], "state": task["state"]}
     if task["state"] == "succeeded":
         value = _unpickled(task["id"], _fetch(session, task["id"]))

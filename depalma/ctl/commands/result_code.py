@@ -4,18 +4,21 @@ from __future__ import annotations
 
 import os
 import shlex
-from collections.abc import Mapping
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING
 
 import click
 
+from depalma.client.routes import jobs as job_routes
 from depalma.ctl.command import refuse_other_options
 from depalma.ctl.failures import Failure
 from depalma.ctl.render.output import print_document
 from depalma.ctl.render.text_format import clean
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.job_options import checked_output
+
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import AskedJson
 
 
 def save_code(session: CliSession, job: int, folder: str | None, *, force: bool) -> None:
@@ -25,7 +28,7 @@ def save_code(session: CliSession, job: int, folder: str | None, *, force: bool)
 
     refuse_other_options(click.get_current_context(), "--code", "--output", "--force")
     directory = Path(checked_output(f"code-{job}" if folder is None else folder))
-    asked = session.get(f"/v1/jobs/{job}").get("asked") or {}
+    asked = session.run(job_routes.job(job)).get("asked") or {}
     try:
         session.run(fetch_code(job, directory, force=force))
     except (ArchiveError, OSError) as error:
@@ -39,7 +42,7 @@ def save_code(session: CliSession, job: int, folder: str | None, *, force: bool)
         session.narrate(clean(f"to run it with the packages of job {job}, submit from {start} with: {options}"))
 
 
-def _same_packages(asked: Mapping[str, Any], top: str) -> str:
+def _same_packages(asked: AskedJson, top: str) -> str:
     project, image = asked.get("project") or {}, asked.get("image")
     words = ["--project", top] if project else []
     if image:

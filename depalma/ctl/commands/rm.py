@@ -6,7 +6,8 @@ import sys
 
 import click
 
-from depalma.client.login import login_name
+from depalma.client.routes import job_control
+from depalma.client.routes import jobs as job_routes
 from depalma.ctl import ids
 from depalma.ctl.command import command
 from depalma.ctl.commands.cancel import Targets
@@ -14,9 +15,7 @@ from depalma.ctl.render.output import show_ids, show_value
 from depalma.ctl.render.text_format import clean, listed, size
 from depalma.ctl.session import CliSession
 
-_PATH = "/v1/jobs/remove"
 _CONTENTS = "the files, results and checkpoints"
-_PAGE = 1000
 
 
 @command("rm", examples=("depalmactl rm 42", "depalmactl rm 40-45 last", "depalmactl rm -y 1-500 -o json"))
@@ -34,14 +33,14 @@ def rm(session: CliSession, jobs: tuple[list[ids.Target], ...], yes: bool) -> No
         raise click.UsageError("rm removes whole jobs, not single tasks")
     numbers = list(dict.fromkeys(ids.job_id(session, name) for name, _ in targets))
     if not yes and sys.stdin.isatty():
-        planned = session.post(_PATH, {"jobs": numbers, "dry_run": True})
+        planned = session.run(job_control.remove(numbers, dry_run=True))
         if planned["removed"]:
             owned = _with_owners(session, planned["removed"])
             question = f"Delete {_CONTENTS} of {owned}, to free {size(planned['freed_bytes'])}?"
             if kept := planned.get("kept"):
                 session.warn(f"--keep was meant to protect {_listed_jobs(kept)}")
             click.confirm(question, abort=True, err=True)
-    done = session.post(_PATH, {"jobs": numbers, "by": login_name()})
+    done = session.run(job_control.remove(numbers))
     if session.structured:
         show_value(session, done, [], key="removed")
         return
@@ -65,7 +64,8 @@ def _with_owners(session: CliSession, jobs: list[int]) -> str:
     users: dict[int, str] = {}
     for job in sorted(jobs, reverse=True):
         if job not in users:  # One page of the list covers a whole range of ids.
-            page = session.get("/v1/jobs", all="1", before=job + 1, limit=min(len(jobs), _PAGE))
+            filters = {"all": "1", "before": job + 1, "limit": min(len(jobs), job_routes.PAGE)}
+            page = session.run(job_routes.job_page(filters))
             users |= {row["id"]: row["user"] for row in page["jobs"]}
     by_owner: dict[str, list[int]] = {}
     for job in jobs:

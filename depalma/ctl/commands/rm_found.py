@@ -8,13 +8,14 @@ from typing import Any
 import click
 
 from depalma.client.login import login_name
+from depalma.client.routes import job_control
+from depalma.client.routes import jobs as job_routes
+from depalma.client.routes import users as user_routes
 from depalma.ctl.commands.rm import rm
 from depalma.ctl.failures import REFUSED, Failure
 from depalma.ctl.render.output import show_value
 from depalma.ctl.render.text_format import clean, count, listed
 from depalma.ctl.session import CliSession
-
-_PAGE = 1000
 
 
 def remove_found(ctx: click.Context, filters: Mapping[str, Any], *, yes: bool) -> None:
@@ -24,7 +25,7 @@ def remove_found(ctx: click.Context, filters: Mapping[str, Any], *, yes: bool) -
     """
     session: CliSession = ctx.obj
     owners = _owners_by_job(session, filters)
-    caller = session.get("/v1/whoami")
+    caller = session.run(user_routes.whoami())
     own_name = caller["name"] if caller["proven"] else login_name()
     jobs = [job for job, owner in owners.items() if filters["user"] or owner == own_name]
     if others := len(owners) - len(jobs):
@@ -32,7 +33,7 @@ def remove_found(ctx: click.Context, filters: Mapping[str, Any], *, yes: bool) -
         if not jobs:
             raise Failure(skipped, exit_code=REFUSED, code="forbidden")
         session.warn(skipped)
-    if jobs and (kept := set(session.post("/v1/jobs/remove", {"jobs": jobs, "dry_run": True}).get("kept", ()))):
+    if jobs and (kept := set(session.run(job_control.remove(jobs, dry_run=True)).get("kept", ()))):
         named = f"{count(len(kept), 'job')} that --keep protects ({listed(sorted(kept), limit=10)})"
         skipped = f"skipped {named}; to remove one, name it: depalmactl rm JOB"
         jobs = [job for job in jobs if job not in kept]
@@ -51,9 +52,11 @@ def _owners_by_job(session: CliSession, filters: Mapping[str, Any]) -> dict[int,
     owners: dict[int, str] = {}
     offset = 0
     while True:
-        page = session.get("/v1/search/jobs", **{**filters, "sort": None}, offset=offset, limit=_PAGE)
+        page = session.run(
+            job_routes.search_page({**filters, "sort": None, "offset": offset, "limit": job_routes.PAGE})
+        )
         owners |= {job["id"]: job["user"] for job in page["jobs"]}
-        offset += _PAGE
+        offset += job_routes.PAGE
         if offset >= page["total"]:
             for note in page.get("notes", ()):
                 session.warn(clean(note))

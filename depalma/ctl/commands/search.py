@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Mapping
-from typing import Any
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Any, cast
 
 import click
 
-from depalma.client.login import login_name
+from depalma.client.routes import job_control
+from depalma.client.routes import jobs as job_routes
+from depalma.client.routes import masters as master_routes
 from depalma.ctl.command import command
 from depalma.ctl.failures import REFUSED, Failure
 from depalma.ctl.option_values import Whole
@@ -20,6 +22,11 @@ from depalma.ctl.session import CliSession
 from depalma.ctl.time_options import PAST
 from depalma.errors import Rejected
 
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import JobsFoundJson, JobViewJson, RankedTaskJson
+    from depalma.ctl.render.ranking import BestTask
+
+
 _ACTIONS = {
     "cancel": "cancelled",
     "hold": "held",
@@ -30,7 +37,6 @@ _ACTIONS = {
     "rm": "removed",
 }
 _SORT_FIELDS = ("id", "name", "user", "state", "priority", "tasks", "started", "finished")
-_PAGE = 1_000
 LIMIT = click.option("--limit", type=Whole(1), default=50, show_default=True, metavar="N", help="List at most N.")
 GROUP = click.option("--group", metavar="GROUP", help="List only jobs that asked for this group of hosts.")
 HOST = click.option("--host", metavar="HOST", help="List only jobs that run on this host now.")
@@ -55,7 +61,7 @@ YES = click.option("-y", "--yes", is_flag=True, help="Do not ask before --do.")
 @click.pass_obj
 def queue(session: CliSession, limit: int) -> None:
     """List the jobs that wait for a host: by priority, then by the fair share of their users, then by age."""
-    show_jobs(session, "/v1/queue", limit)
+    show_queue(session, limit)
 
 
 @command(
@@ -86,7 +92,7 @@ def search(
     """Find the jobs that have all the words in their id, name, user, tags or command."""
     filters["q"] = " ".join(words) if words else None
     if action is None:
-        show_jobs(ctx.obj, "/v1/search/jobs", limit, **filters)
+        show_found(ctx.obj, limit, filters)
     else:
         act_on_all(ctx, action, filters, yes=yes)
 
@@ -113,11 +119,10 @@ def act_on_all(ctx: click.Context, action: str, filters: Mapping[str, Any], *, y
 
         remove_found(ctx, filters, yes=yes)
         return
-    found = _page(session, "/v1/search/jobs", limit=1, **wanted)
+    found = _search_page(session, {"limit": 1, **wanted})
     if found["total"] and not yes and sys.stdin.isatty():
         click.confirm(f"{action.capitalize()} {count(found['total'], 'job')}?", abort=True, err=True)
-    body = {"action": action, "search": wanted, "newest": found["newest"], "by": login_name()}
-    done = session.post("/v1/jobs/bulk", body)
+    done = session.run(job_control.change_found(action, wanted, found["newest"]))
     matched, refused = done["matched"], done["not_allowed"]
     if not is_read_at_terminal(session):
         lines = [("Found", matched), ("Changed", done["changed"]), ("Not yours", refused)]
@@ -130,14 +135,34 @@ def act_on_all(ctx: click.Context, action: str, filters: Mapping[str, Any], *, y
         raise Failure(message, exit_code=REFUSED, code="forbidden")
 
 
-def show_jobs(session: CliSession, path: str, limit: int, *, only_of: str | None = None, **filters: Any) -> None:
-    """Prints the first jobs of a list that comes in pages, perhaps only those of one user."""
-    rows: dict[int, Any] = {}  # by id, because a job may move to the next page while we read
-    best: dict[int, Any] = {}
+def show_queue(session: CliSession, limit: int, *, only_of: str | None = None) -> None:
+    """Prints the first jobs of the queue, or of those in it that belong to the user `only_of`."""
+    _show_pages(session, lambda offset, size: {**session.run(job_routes.queue_page(offset, size))}, limit, only_of)
+
+
+def show_found(session: CliSession, limit: int, query: Mapping[str, Any]) -> None:
+    """Prints the first jobs that a search finds. If it sorts by a reported number, each job's best task is printed."""
+
+    def read_page(offset: int, size: int) -> JobsFoundJson:
+        return _search_page(session, {"offset": offset, "limit": size, **query})
+
+    _show_pages(session, read_page, limit, sort=query["sort"] or "")
+
+
+def _show_pages(
+    session: CliSession,
+    read_page: Callable[[int, int], JobsFoundJson],
+    limit: int,
+    only_of: str | None = None,
+    sort: str = "",
+) -> None:
+    """Reads pages, each by its offset and size, until there are `limit` jobs, and prints them."""
+    rows: dict[int, JobViewJson] = {}  # by id, because a job may move to the next page while we read
+    best: dict[int, RankedTaskJson] = {}
     offset = 0
     while True:
-        page_size = _PAGE if only_of else min(_PAGE, limit - len(rows))
-        page = _page(session, path, offset=offset, limit=page_size, **filters)
+        page_size = job_routes.PAGE if only_of else min(job_routes.PAGE, limit - len(rows))
+        page = read_page(offset, page_size)
         rows |= {job["id"]: job for job in page["jobs"] if only_of in (None, job["user"])}
         best |= {task["job"]: task for task in page.get("best", ())}
         offset += page_size
@@ -145,7 +170,7 @@ def show_jobs(session: CliSession, path: str, limit: int, *, only_of: str | None
             break
     jobs = list(rows.values())[:limit]
     if best:
-        _show_best_tasks(session, [job | {"best": best[job["id"]]} for job in jobs], filters["sort"].removeprefix("-"))
+        _show_best_tasks(session, jobs, best, sort.removeprefix("-"))
     else:
         show_job_rows(session, jobs)
     if offset < page["total"] or len(rows) > limit:
@@ -154,24 +179,30 @@ def show_jobs(session: CliSession, path: str, limit: int, *, only_of: str | None
         session.warn(clean(note))
 
 
-def _show_best_tasks(session: CliSession, jobs: list[dict[str, Any]], name: str) -> None:
-    tasks = [job | job["best"] for job in jobs]
-    show_rows(session, jobs if session.structured else tasks, best_task_columns(tasks, name), key="id")
+def _show_best_tasks(
+    session: CliSession, jobs: list[JobViewJson], best: Mapping[int, RankedTaskJson], name: str
+) -> None:
+    tasks = [cast("BestTask", {**job, **best[job["id"]]}) for job in jobs]
+    if session.structured:
+        show_rows(session, [{**job, "best": best[job["id"]]} for job in jobs], (), key="id")
+    else:
+        show_rows(session, tasks, best_task_columns(tasks, name), key="id")
     if tasks and (doubt := doubt_about(tasks[0], name)):
         session.warn(doubt)
 
 
-def _page(session: CliSession, path: str, **query: Any) -> Any:
-    try:
-        if is_by_reported_number(query.get("sort")):
-            from depalma.client.http.transport import Request, with_query
-            from depalma.model.ranking import RANKING_WAIT_S
+def _search_page(session: CliSession, query: Mapping[str, Any]) -> JobsFoundJson:
+    """Returns one page of a search. Errors: Failure if the masters are too old for one of its filters."""
+    extra_time_s = 0.0
+    if is_by_reported_number(query.get("sort")):
+        from depalma.model.ranking import RANKING_WAIT_S
 
-            return session.call(Request("GET", with_query(path, query), wait_s=RANKING_WAIT_S)).json()
-        return session.get(path, **query)
+        extra_time_s = RANKING_WAIT_S
+    try:
+        return session.run(job_routes.search_page(query, extra_time_s=extra_time_s))
     except Rejected as error:
         is_new_key = any(query.get(key) is not None and key in str(error) for key in ("ended_since", "name"))
-        if not is_new_key or session.get("/v1/masters").get("feature_level"):
+        if not is_new_key or session.run(master_routes.masters()).get("feature_level"):
             raise
         message = "masters before 0.4 cannot search like this; add --all, and leave out --since and --name"
         raise Failure(message, exit_code=REFUSED, code=error.code) from error

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Mapping, Sequence
 from itertools import islice
-from typing import Any
+from typing import TYPE_CHECKING, Any, Literal, cast
 
 import click
 
+from depalma.client.routes import job_reports
+from depalma.client.routes import jobs as job_routes
 from depalma.ctl import ids
 from depalma.ctl.command import command, refuse_other_options, refuse_without
 from depalma.ctl.commands import report
@@ -32,7 +35,7 @@ from depalma.ctl.render.job_details import (
     use_lines,
 )
 from depalma.ctl.render.job_table import STATES, running_time
-from depalma.ctl.render.output import Column, Row, is_read_at_terminal, plain_table, show_rows, show_value
+from depalma.ctl.render.output import Column, is_read_at_terminal, plain_table, show_rows, show_value
 from depalma.ctl.render.projects import image_lines, project_lines
 from depalma.ctl.render.ranking import reported_columns, with_parameters
 from depalma.ctl.render.text_format import ago, clean, duration, listed, moment, outage_text, size
@@ -40,17 +43,22 @@ from depalma.ctl.session import CliSession
 from depalma.model.exit_words import cause_of
 from depalma.model.gpu_fractions import given
 
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import JobDirectoriesJson, JobViewJson, RankedTaskJson, TaskViewJson
+    from depalma.ctl.render.ranking import TaskWithParameters
+
+
+_Figure = Literal["cpu_s", "peak_memory_bytes", "disk_bytes", "gpu_busy_s", "peak_gpu_memory_bytes"]
 _ROWS = 20
-_PAGE = 1000
 _REPORTS = ("progress", "failures", "usage", "map", "timeline", "files", "argument")
-_USED = (
+_USED: Sequence[tuple[str, _Figure, Callable[[float | None], str]]] = (
     ("CPU time", "cpu_s", duration),
     ("Peak memory", "peak_memory_bytes", size),
     ("Disk", "disk_bytes", size),
     ("GPU busy", "gpu_busy_s", duration),
     ("GPU memory", "peak_gpu_memory_bytes", size),
 )
-_TASK_COLUMNS = (
+_TASK_COLUMNS: Sequence[Column[TaskWithParameters]] = (
     Column("TASK", lambda task: task["id"], right=True),
     Column("STATE", lambda task: task["state"]),
     Column("HOST", lambda task: task["host"]),
@@ -59,9 +67,11 @@ _TASK_COLUMNS = (
     Column("TIME", running_time, right=True),
     Column("REASON", lambda task: _reason(task), cut=True),
 )
-_FILTERED_TASK_COLUMNS = (
+_FILTERED_TASK_COLUMNS: Sequence[Column[TaskWithParameters]] = (
     *_TASK_COLUMNS[:-1],
-    Column("REASON", lambda task: failure_line(task["failure"]) if task.get("failure") else _reason(task), cut=True),
+    Column(
+        "REASON", lambda task: failure_line(failure) if (failure := task.get("failure")) else _reason(task), cut=True
+    ),
 )
 
 
@@ -140,9 +150,9 @@ def show(
     elif topic:
         _show_report(ctx, topic, targets[0], limit, range_of_map)
     elif index is not None:
-        _show_task(session, session.get(f"/v1/tasks/{ids.job_id(session, job)}.{index}"))
+        _show_task(session, session.run(job_routes.task(f"{ids.job_id(session, job)}.{index}")))
     else:
-        _show_job(session, session.get(f"/v1/jobs/{job}"), state, limit)
+        _show_job(session, session.run(job_routes.job(job)), state, limit)
 
 
 def _compare(session: CliSession, targets: list[ids.Target], sort: str, limit: int | None) -> None:
@@ -155,7 +165,9 @@ def _compare(session: CliSession, targets: list[ids.Target], sort: str, limit: i
     show_ranking(session, jobs, sort, limit or (_ROWS if is_read_at_terminal(session) else None))
 
 
-def _show_report(ctx: click.Context, topic: str, target: ids.Target, limit: int | None, range_of_map: Row) -> None:
+def _show_report(
+    ctx: click.Context, topic: str, target: ids.Target, limit: int | None, range_of_map: Mapping[str, int | None]
+) -> None:
     job, index = target
     if topic in ("files", "argument"):
         ctx.invoke(report.report.commands[topic], target=target)
@@ -168,13 +180,14 @@ def _show_report(ctx: click.Context, topic: str, target: ids.Target, limit: int 
         ctx.invoke(report.report.commands[topic], job=job, rows=rows, **(range_of_map if topic == "map" else {}))
 
 
-def _show_job(session: CliSession, view: Row, state: str | None, limit: int | None) -> None:
+def _show_job(session: CliSession, view: JobViewJson, state: str | None, limit: int | None) -> None:
     """Scripts get the job alone, or with a `state` the list of its tasks alone."""
     if (session.structured and state is None) or session.output == "name":
         show_value(session, with_failure_groups(session, view), [], key="id")
         return
     limit = limit or (_ROWS if state is None or is_read_at_terminal(session) else view["tasks"]["total"])
-    tasks: list[Row] = list(islice(ids.tasks(session, view["id"], None, state=state, page_size=limit + 1), limit + 1))
+    found = ids.tasks(session, view["id"], None, state=state, page_size=limit + 1)
+    tasks: list[TaskWithParameters] = [{**task} for task in islice(found, limit + 1)]
     if state is None and view["tasks"]["total"] == 1 and is_read_at_terminal(session):
         _print_job(session, view, only_task=tasks[0])
         return
@@ -195,19 +208,21 @@ def _show_job(session: CliSession, view: Row, state: str | None, limit: int | No
             click.echo("\n".join(["", *failures]))
 
 
-def _with_arguments(session: CliSession, job: Row, tasks: list[Row]) -> list[Row]:
+def _with_arguments(session: CliSession, job: JobViewJson, tasks: list[TaskWithParameters]) -> list[TaskWithParameters]:
     """Adds the arguments to the first tasks of a job, unless the masters are too old or refuse the caller."""
-    rows: list[Row] = []
-    for offset in range(0, len(tasks), _PAGE):
-        page = {"offset": offset, "limit": min(len(tasks) - offset, _PAGE)}
-        answer = session.ask("/v1/ranking", raw=True, jobs=job["id"], all=1, **page)
-        if answer.status != 200:
+    rows: list[RankedTaskJson] = []
+    for offset in range(0, len(tasks), job_routes.PAGE):
+        page_size = min(len(tasks) - offset, job_routes.PAGE)
+        page = session.run(job_reports.parameters_unless_refused(job["id"], offset, page_size))
+        if page is None:
             return tasks
-        rows += answer.json()["tasks"]
-    return [{**row, **task} for row, task in zip(rows, tasks, strict=True)]
+        rows += page["tasks"]
+    return [cast("TaskWithParameters", {**row, **task}) for row, task in zip(rows, tasks, strict=True)]
 
 
-def _show_tasks(session: CliSession, view: Row, tasks: list[Row], state: str | None, limit: int) -> None:
+def _show_tasks(
+    session: CliSession, view: JobViewJson, tasks: list[TaskWithParameters], state: str | None, limit: int
+) -> None:
     *columns, reason = _TASK_COLUMNS if state is None else _FILTERED_TASK_COLUMNS
     reported = reported_columns(tasks, step_last=is_read_at_terminal(session)) if view["tasks"]["total"] > 1 else []
     if reported and state is None:  # the numbers say more than why a task was placed where it is
@@ -222,7 +237,9 @@ def _show_tasks(session: CliSession, view: Row, tasks: list[Row], state: str | N
         session.narrate(f"these are the first {limit} tasks; --limit and --tasks STATE show others")
 
 
-def _print_job(session: CliSession, job: Row, only_task: Row | None = None, *, with_failures: bool = True) -> None:
+def _print_job(
+    session: CliSession, job: JobViewJson, only_task: TaskViewJson | None = None, *, with_failures: bool = True
+) -> None:
     """With its `only_task`, the lines say all about that too, so that the job fits a small terminal."""
     where = working_directories.directories_of(session, job["id"])
     lines = [*_job_lines(job, where, only_task), *_most_used(session, job)]
@@ -230,9 +247,8 @@ def _print_job(session: CliSession, job: Row, only_task: Row | None = None, *, w
     if only_task is None:
         notes[:0] = failure_report(session, job) if with_failures else []
     else:
-        lines += (
-            [line for line in failure_details(job["failure"]) if line[0] != "Command"] if job.get("failure") else []
-        )
+        if failure := job.get("failure"):
+            lines += [line for line in failure_details(failure) if line[0] != "Command"]
         lines.append(("Result files", _outputs(only_task)))
         notes += advice_on_limit(session, job)
     if not with_failures and job["state"] == "failed":
@@ -249,10 +265,10 @@ def _filled(lines: Lines) -> Lines:
     return [(heading, text) for heading, text in lines if text not in (None, "", "-")]
 
 
-def _task_lines(job: Row, only_task: Row | None) -> Lines:
+def _task_lines(job: JobViewJson, only_task: TaskViewJson | None) -> Lines:
     if only_task is None:
         tasks = job["tasks"]
-        counts = [f"{tasks[state]:,} {state}" for state in tasks if state != "total" and tasks[state]]
+        counts = [f"{number:,} {state}" for state, number in tasks.items() if state != "total" and number]
         return [("Tasks", f"{tasks['total']:,}" + (f": {', '.join(counts)}" if counts else ""))]
     attempt, outage = only_task["attempt"], only_task.get("outage")
     return [
@@ -261,7 +277,7 @@ def _task_lines(job: Row, only_task: Row | None) -> Lines:
     ]
 
 
-def _job_lines(job: Row, directories: Row | None, only_task: Row | None) -> Lines:
+def _job_lines(job: JobViewJson, directories: JobDirectoriesJson | None, only_task: TaskViewJson | None) -> Lines:
     tasks = job["tasks"]
     project = (job.get("asked") or {}).get("project")
     submitter = job.get("submitted_by")
@@ -296,20 +312,18 @@ def _job_lines(job: Row, directories: Row | None, only_task: Row | None) -> Line
     ]
 
 
-def _most_used(session: CliSession, job: Row) -> Lines:
-    answer = session.ask(f"/v1/jobs/{job['id']}/usage", raw=True)  # older masters do not know it
-    found = answer.json() if answer.status == 200 else {}
+def _most_used(session: CliSession, job: JobViewJson) -> Lines:
+    found = session.run(job_reports.usage_unless_refused(job["id"])) or {}  # older masters do not know it
     of = "" if job["tasks"]["total"] == 1 else " at most, in task {max_task}"
     return [(title, text(one["max"]) + of.format(**one)) for title, name, text in _USED if (one := found.get(name))]
 
 
 def _argument(session: CliSession, task: str) -> str | None:
-    answer = session.ask(f"/v1/tasks/{task}/argument", raw=True)  # It is refused for archived and foreign tasks.
-    found = answer.json() if answer.status == 200 else {}
+    found = session.run(job_reports.argument_unless_refused(task)) or {}  # refused for archived and foreign tasks
     return found.get("named_argument") or found.get("argument")
 
 
-def _show_task(session: CliSession, task: dict[str, Any]) -> None:
+def _show_task(session: CliSession, task: TaskViewJson) -> None:
     lines: Lines = [
         ("Task", task["id"]),
         ("Array index", task.get("array_index")),
@@ -317,7 +331,7 @@ def _show_task(session: CliSession, task: dict[str, Any]) -> None:
         ("State", task["state"]),
         ("Reason", _reason(task)),
         *(("Warning", text) for text in task.get("warnings", ())),
-        *(failure_details(task["failure"]) if task.get("failure") else ()),
+        *(failure_details(failure) if (failure := task.get("failure")) else ()),
         *progress_lines(task),
         ("Host", task["host"]),
         ("Alternative", task.get("alternative") or None),
@@ -354,21 +368,22 @@ def _show_task(session: CliSession, task: dict[str, Any]) -> None:
         click.echo("\n".join(clean(line) for line in task["error"].splitlines()))
 
 
-def _outputs(task: Row) -> str | None:
-    if not task.get("outputs"):
+def _outputs(task: TaskViewJson) -> str | None:
+    outputs = task.get("outputs")
+    if not outputs:
         return None
-    return f"{size(task['outputs']['size_bytes'])} packed; get them with: depalmactl result {task['id']} --output DIR"
+    return f"{size(outputs['size_bytes'])} packed; get them with: depalmactl result {task['id']} --output DIR"
 
 
-def _how(task: Row) -> str | None:
+def _how(task: TaskViewJson) -> str | None:
     if task.get("signal"):
         return f"signal {task['signal']}"
     code = task.get("exit_code")
     return None if code is None else str(code)
 
 
-def _reason(task: Row) -> str:
+def _reason(task: TaskViewJson) -> str:
     """Returns what ended a task badly, else why it waits or was placed where it is."""
-    if task.get("outage"):
-        return outage_text(task["outage"], "this task")
+    if outage := task.get("outage"):
+        return outage_text(outage, "this task")
     return cause_of(task.get("exit_code"), task.get("signal"), task.get("error", "")) or task.get("reason", "")

@@ -4,17 +4,22 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Sequence
-from typing import Any
+from typing import TYPE_CHECKING
 
 import msgspec
 
 from depalma.client.ranking import fetch_ranking, flat_table
+from depalma.client.routes import job_reports
 from depalma.ctl.render.csv_output import CSV_FORMATS, write_csv
 from depalma.ctl.render.output import is_read_at_terminal, show_rows
 from depalma.ctl.render.ranking import doubt_about, piped_ranking_columns, ranking_columns
 from depalma.ctl.render.text_format import clean
 from depalma.ctl.session import CliSession
 from depalma.errors import Rejected
+
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import RankedTaskJson, RankedTasksJson
+
 
 _OLD_PAGE = 1000
 
@@ -26,7 +31,7 @@ def show_ranking(session: CliSession, jobs: Sequence[int], sort: str, limit: int
     with_all = is_csv or len(jobs) > 1
     try:
         ranked = session.run(fetch_ranking(jobs, sort, limit, with_all=with_all))
-        answer = msgspec.to_builtins(ranked)
+        answer: RankedTasksJson = msgspec.to_builtins(ranked)
     except Rejected as error:
         if error.code != "old_masters" or with_all:
             raise
@@ -50,12 +55,12 @@ def show_ranking(session: CliSession, jobs: Sequence[int], sort: str, limit: int
         session.warn(clean(note))
 
 
-def _from_old_masters(session: CliSession, job: int, sort: str, limit: int) -> dict[str, Any]:
+def _from_old_masters(session: CliSession, job: int, sort: str, limit: int) -> RankedTasksJson:
     """Masters before release 0.6 rank one job, and know no parameters."""
-    tasks: list[Any] = []
+    tasks: list[RankedTaskJson] = []
     while True:
         page_size = min(_OLD_PAGE, limit - len(tasks))
-        page = session.get(f"/v1/jobs/{job}/progress", sort=sort or None, offset=len(tasks), limit=page_size)
-        tasks += page["tasks"]
+        page = session.run(job_reports.progress_page(job, sort or None, page_size, offset=len(tasks)))
+        tasks += [{**task} for task in page["tasks"]]
         if not page["tasks"] or len(tasks) >= min(limit, page["total"]):
-            return {**page, "tasks": tasks}
+            return {"names": page["names"], "total": page["total"], "tasks": tasks}

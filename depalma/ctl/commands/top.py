@@ -10,12 +10,15 @@ from contextlib import suppress
 import click
 
 from depalma.client.ctrl_c import plain_ctrl_c
-from depalma.client.login import login_name
+from depalma.client.routes import gpus as gpu_routes
+from depalma.client.routes import job_control
+from depalma.client.routes import jobs as job_routes
+from depalma.client.routes import masters as master_routes
+from depalma.client.routes import scheduling_policy as policy_routes
 from depalma.client.task_output import BOTH, AttemptOutput
 from depalma.ctl.command import command
-from depalma.ctl.commands.gpus import first_gpus
 from depalma.ctl.interruptions import signals_raise
-from depalma.ctl.render.output import Row, show_value
+from depalma.ctl.render.output import show_value
 from depalma.ctl.render.top_screen import Screen, TaskOutput, press, with_selection
 from depalma.ctl.render.top_view import FRAME_LINES, ClusterPicture, render
 from depalma.ctl.session import CliSession
@@ -48,7 +51,7 @@ def top(session: CliSession) -> None:
     masters and the latest events. If the cluster loses its leader, the view says so and recovers by itself.
     """
     if session.structured or session.output == "name":
-        overview = session.get("/v1/overview")
+        overview = session.run(master_routes.overview())
         show_value(session, overview, [], key="leader")
     elif sys.stdout.isatty():
         show(session)
@@ -56,32 +59,36 @@ def top(session: CliSession) -> None:
         _print_once(session)
 
 
-def _fetch_picture(session: CliSession, **params: str) -> ClusterPicture:
-    overview = session.get("/v1/overview", **params)
-    newest = session.get("/v1/jobs", limit=_JOBS, **params)
+def _fetch_picture(session: CliSession, consistency: str | None = None) -> ClusterPicture:
+    overview = session.run(master_routes.overview(consistency=consistency))
+    filters = {"limit": _JOBS, "consistency": consistency}
+    newest = session.run(job_routes.job_page(filters))
     jobs = {job["id"]: job for job in newest["jobs"]}
     # A job that runs or waits for days must not be pushed out by newer, short ones.
     for states in ("running,assigned,suspended", "queued,held,blocked") if newest["more"] else ():
         wanted = states.split(",")
         listed = sum(job["state"] in wanted for job in jobs.values())
         if listed < min(_JOBS, sum(overview["jobs"].get(state, 0) for state in wanted)):
-            jobs |= {job["id"]: job for job in session.get("/v1/jobs", state=states, limit=_JOBS, **params)["jobs"]}
-    users = session.get("/v1/order", **params)["users"]
-    gpus = first_gpus(session, **params) if any(host.get("gpus") for host in overview["hosts"]) else None
+            page = session.run(job_routes.job_page({"state": states, **filters}))
+            jobs |= {job["id"]: job for job in page["jobs"]}
+    users = session.run(policy_routes.policy(consistency=consistency))["users"]
+    has_gpus = any(host.get("gpus") for host in overview["hosts"])
+    gpus = session.run(gpu_routes.first_page(consistency=consistency)) if has_gpus else None
     return ClusterPicture(overview, list(jobs.values()), time.time(), users=users, gpus=gpus)
 
 
 def _interesting_task(session: CliSession, job: int) -> int:
     """Returns the index of a task that runs, else of one that has failed, else of the first."""
     for state in ("running", "failed", None):
-        for task in session.get(f"/v1/jobs/{job}/tasks", state=state, limit=1)["tasks"]:
-            return int(task["index"])
+        for task in session.run(job_routes.task_page(job, {"state": state, "limit": 1}))["tasks"]:
+            return task["index"]
     return 0
 
 
 def _fetch_output(session: CliSession, job: int, index: int) -> TaskOutput:
-    task: Row = session.get(f"/v1/tasks/{job}.{index}")
-    near = session.get(f"/v1/jobs/{job}/tasks", after=max(-1, index - _NEIGHBOURS), limit=2 * _NEIGHBOURS)["tasks"]
+    task = session.run(job_routes.task(f"{job}.{index}"))
+    around = {"after": max(-1, index - _NEIGHBOURS), "limit": 2 * _NEIGHBOURS}
+    near = session.run(job_routes.task_page(job, around))["tasks"]
     lines: list[str] = []
     if task["attempt"]:
         try:
@@ -90,7 +97,7 @@ def _fetch_output(session: CliSession, job: int, index: int) -> TaskOutput:
         except Rejected as error:  # its host is gone, or it belongs to another user
             lines.append(str(error))
     else:
-        lines.append(session.get(f"/v1/jobs/{job}").get("verdict") or "This task has not started.")
+        lines.append(session.run(job_routes.job(job)).get("verdict") or "This task has not started.")
     title = f"task {task['id']}, {task['state']}" + (f" on {task['host']}" if task["host"] else "")
     return TaskOutput(job, [other["index"] for other in near], index, title, lines or ["There is no output."])
 
@@ -209,7 +216,7 @@ def show(session: CliSession) -> None:
 def _cancel(session: CliSession, job: int) -> str:
     """Cancels a job, and returns what to tell the user."""
     try:
-        cancelled = session.post("/v1/jobs/cancel", {"jobs": [job], "by": login_name()})["cancelled"]
+        cancelled = session.run(job_control.cancel([job]))
     except DepalmaError as error:
         return f"error: {error}"
     return f"Cancelled job {job}." if cancelled else f"Job {job} has already ended."

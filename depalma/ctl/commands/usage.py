@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from math import ceil
-from typing import Any
+from typing import TYPE_CHECKING, Any, Final, Literal
 
 import click
 
+from depalma.client.routes import job_reports
+from depalma.client.routes import jobs as job_routes
 from depalma.ctl.command import command, refuse_other_options, refuse_without
 from depalma.ctl.commands import accounting
 from depalma.ctl.commands.order import order_users
@@ -16,21 +18,25 @@ from depalma.ctl.csv_option import OUTPUT_WITH_CSV, refuse_csv
 from depalma.ctl.failures import Failure
 from depalma.ctl.ids import job_id
 from depalma.ctl.option_values import Whole
-from depalma.ctl.render.output import Column, is_read_at_terminal, show_rows
+from depalma.ctl.render.output import Column, Row, is_read_at_terminal, show_rows
 from depalma.ctl.render.text_format import clean, duration, size
 from depalma.ctl.session import CliSession
 
-Row = Mapping[str, Any]
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import JobUsageJson, JobViewJson
+
+
+_Limit = Literal["memory_bytes", "timeout_s", "scratch_bytes", "gpu_memory_bytes"]
 _MIB = 1024 * 1024
 #: Option → the figure that it limits, the code of tasks that it ended, the limit, the margin, and the step.
-_LIMITS = {
+_LIMITS: Mapping[str, tuple[str, str, _Limit, float, int]] = {
     "memory": ("peak_memory_bytes", "memory_limit", "memory_bytes", 1.25, 64 * _MIB),
     "timeout": ("run_s", "time_limit", "timeout_s", 1.5, 60),
     "scratch": ("disk_bytes", "scratch_limit", "scratch_bytes", 1.25, 64 * _MIB),
     "gpu-memory": ("peak_gpu_memory_bytes", "gpu_memory_limit", "gpu_memory_bytes", 1.25, 256 * _MIB),
 }
 _NAMES = 20
-_COLUMNS = (
+_COLUMNS: Sequence[Column[Row]] = (
     Column("NAME", lambda row: row["name"], cut=True),
     Column("JOBS", lambda row: len(row["jobs"]), right=True, optional=True),
     Column("TIME", lambda row: duration(row["run_s"]), right=True),
@@ -39,7 +45,7 @@ _COLUMNS = (
     Column("DISK", lambda row: size(row["disk_bytes"]), right=True, optional=True),
     Column("ASK FOR", lambda row: " ".join(f"--{name} {value}" for name, value in row["ask_for"].items())),
 )
-_GPU_COLUMNS = (
+_GPU_COLUMNS: Sequence[Column[Row]] = (
     Column("GPU BUSY", lambda row: duration(row["gpu_busy_s"]), right=True, optional=True),
     Column("GPU MEMORY", lambda row: size(row["peak_gpu_memory_bytes"]), right=True),
 )
@@ -96,13 +102,13 @@ def usage(ctx: click.Context, /, of_users: bool, by: str | None, runs: int, **fi
 
 
 def _show_advice(session: CliSession, name: str | None, user: str | None, runs: int) -> None:
-    def ended(pattern: str | None) -> list[Row]:
-        states = "succeeded,failed,timed_out"
-        return list(session.get("/v1/jobs", all="1", name=pattern, user=user, state=states, limit=1000)["jobs"])
+    def ended(pattern: str | None) -> list[JobViewJson]:
+        filters = {"all": "1", "name": pattern, "user": user, "state": "succeeded,failed,timed_out", "limit": 1000}
+        return session.run(job_routes.job_page(filters))["jobs"]
 
     jobs = ended(name)
     if not jobs and name and (name == "last" or name.isdecimal()):
-        name = str(session.get(f"/v1/jobs/{job_id(session, name)}")["name"])
+        name = session.run(job_routes.job(job_id(session, name)))["name"]
         jobs = [job for job in ended(name.replace("[", "[[]")) if job["name"] == name]
     if not jobs and name:
         raise Failure(f"no job named {clean(name)} has finished yet; see: depalmactl jobs --all", code="unknown_job")
@@ -110,7 +116,7 @@ def _show_advice(session: CliSession, name: str | None, user: str | None, runs: 
     for job in jobs:
         by_name.setdefault(job["name"], []).append(job["id"])
     rows = [
-        {"name": one, "jobs": ids[:runs], **advice([session.get(f"/v1/jobs/{job}/usage") for job in ids[:runs]])}
+        {"name": one, "jobs": ids[:runs], **advice([session.run(job_reports.usage(job)) for job in ids[:runs]])}
         for one, ids in list(by_name.items())[: None if name else _NAMES]
     ]
     has_gpus = any(row["gpu_busy_s"] is not None or row["peak_gpu_memory_bytes"] for row in rows)
@@ -125,10 +131,12 @@ def _show_advice(session: CliSession, name: str | None, user: str | None, runs: 
         session.narrate(f"these are the last {_NAMES} names; to see more: depalmactl usage '*'")
 
 
-def advice(runs: Sequence[Row]) -> dict[str, Any]:
+def advice(runs: Sequence[JobUsageJson]) -> dict[str, Any]:
     """Returns the largest figures of jobs, which come newest first, and options that leave room above them."""
-    figures = ("run_s", "cpu_s", "peak_memory_bytes", "disk_bytes", "gpu_busy_s", "peak_gpu_memory_bytes")
-    most = {name: max((run[name]["max"] for run in runs if run.get(name)), default=None) for name in figures}
+    figures: Final = ("run_s", "cpu_s", "peak_memory_bytes", "disk_bytes", "gpu_busy_s", "peak_gpu_memory_bytes")
+    most: dict[str, float | None] = {
+        name: max((one["max"] for run in runs if (one := run.get(name))), default=None) for name in figures
+    }
     busy = [run["cpu_s"]["total"] / max(1.0, run["run_s"]["total"]) for run in runs if run["cpu_s"] and run["run_s"]]
     ask_for = {"cpus": str(max(1, ceil(max(busy) - 0.2)))} if busy else {}
     too_low = []

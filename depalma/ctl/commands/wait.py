@@ -5,9 +5,9 @@ from __future__ import annotations
 import sys
 import time
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import Any, NoReturn
+from typing import TYPE_CHECKING, NoReturn
 
 import click
 
@@ -23,6 +23,9 @@ from depalma.ctl.render.text_format import duration
 from depalma.ctl.render.working_directories import tell_directories
 from depalma.ctl.session import CliSession
 from depalma.ctl.waiting import WaitingNotice, wait_for
+
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import JobViewJson
 
 
 @command(
@@ -59,7 +62,7 @@ def wait_and_exit(
 
 def wait_and_print(
     session: CliSession, jobs: Sequence[int], *, limit_s: float | None = None, eta: bool = False
-) -> Sequence[Mapping[str, Any]]:
+) -> Sequence[JobViewJson]:
     """Waits for the jobs, prints how they ended, and returns them."""
     deadline = None if limit_s is None else time.monotonic() + limit_s
     views = []
@@ -81,7 +84,7 @@ def wait_and_print(
     return views
 
 
-def print_endings(session: CliSession, views: Sequence[Mapping[str, Any]]) -> None:
+def print_endings(session: CliSession, views: Sequence[JobViewJson]) -> None:
     """Prints how the jobs ended. For programs, one job gives one object; several give a list."""
     for view in views:
         tell_directories(session, view)
@@ -94,22 +97,22 @@ def print_endings(session: CliSession, views: Sequence[Mapping[str, Any]]) -> No
         print_document(session, views[0] if len(views) == 1 else views)
     elif not session.quiet:
         for view in views:
-            report = failure_report(session, view)
-            is_reason_told = bool(report) and view["reason"].endswith(view["failure"]["cause"])
+            report, failure = failure_report(session, view), view.get("failure")
+            is_reason_told = failure is not None and view["reason"].endswith(failure["cause"])
             session.narrate("\n".join([*report, ending(view, with_reason=not is_reason_told)]))
 
 
 @contextmanager
 def watcher_for(
     session: CliSession, *, eta: bool = False, may_draw: bool = True
-) -> Iterator[Callable[[Mapping[str, Any]], None] | None]:
+) -> Iterator[Callable[[JobViewJson], None] | None]:
     """Yields what shows a job's progress on stderr: a bar where a user looks at it, else lines if `eta` asks."""
     if session.quiet or session.structured or not (may_draw and sys.stderr.isatty()):
         yield EtaLines() if eta else None
         return
     from depalma.client.progress_bar import ProgressBar
 
-    def draw(view: Mapping[str, Any]) -> None:
+    def draw(view: JobViewJson) -> None:
         tasks, job, ahead = view["tasks"], view["id"], estimate(view, time.time())
         failed = f", {tasks['failed']} failed" if tasks["failed"] else ""
         amount = f"{tasks_over(view)}/{tasks['total']} {ahead.text() if ahead else ''}".rstrip()

@@ -2,19 +2,24 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
+from depalma.client.routes import jobs as job_routes
 from depalma.ctl import ids
 from depalma.ctl.command import command
-from depalma.ctl.commands.search import show_jobs
+from depalma.ctl.commands.search import show_queue
 from depalma.ctl.option_values import DURATION, GPUS, SIZE, Number
 from depalma.ctl.render.output import show_value
 from depalma.ctl.render.text_format import clean, count, listed, moment, outage_text
 from depalma.ctl.session import CliSession
 from depalma.ctl.time_options import MOMENT
 from depalma.model.advice import advice_for
+
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import JobViewJson, WhyWaitingJson
+
 
 _FAILED = ("failed", "timed_out", "lost")
 _QUEUE_ROWS = 50
@@ -46,25 +51,26 @@ def why(session: CliSession, /, target: ids.Target | None, verbose: bool, **what
     if (job is None or task is not None) and any(value is not None for value in what_if.values()):
         raise click.UsageError("name a whole job to try these options with, such as: why 42 --memory 8G")
     if job is None:
-        show_jobs(session, "/v1/queue", _QUEUE_ROWS)
+        show_queue(session, _QUEUE_ROWS)
     elif task is not None:
         _why_task(session, ids.job_id(session, job), task)
     else:
-        found = session.get(f"/v1/jobs/{job}/why", **what_if)
+        found = session.run(job_routes.why_waiting(job, what_if))
         is_prose = not session.structured and session.output != "name"
         if is_prose:
             click.echo(("With these changes: " if found["what_if"] else "") + _verdict(found))
-        if verbose and session.structured:
-            found["lines"] = session.get(f"/v1/jobs/{job}/explain")["lines"]
-        show_value(session, found, _details(found), key="job")
+        explained = (
+            {"lines": session.run(job_routes.explanation(job))["lines"]} if verbose and session.structured else {}
+        )
+        show_value(session, {**found, **explained}, _details(found), key="job")
         if is_prose and (verbose or not found["waiting"]):
             click.echo()
-            _explain(session, f"/v1/jobs/{job}")
+            _explain(session, job)
         if is_prose and found["state"] in _FAILED:
-            _advise(session.get(f"/v1/jobs/{found['job']}"))
+            _advise(session.run(job_routes.job(found["job"])))
 
 
-def _advise(job: dict[str, Any]) -> None:
+def _advise(job: JobViewJson) -> None:
     """Prints the end of the failed task's stderr, and the commands that help."""
     if stderr := (job.get("failure") or {}).get("stderr"):
         click.echo("\n".join(["", *(f"  {clean(line.expandtabs())}" for line in stderr.split("\n"))]))
@@ -72,16 +78,16 @@ def _advise(job: dict[str, Any]) -> None:
         click.echo("\n".join(["", *(clean(f"{one.purpose}: {one.command}") for one in advice)]))
 
 
-def _verdict(found: dict[str, Any]) -> str:
+def _verdict(found: WhyWaitingJson) -> str:
     before_0_4 = f"Job {found['job']} is {found['state']}. {found['reason']}".strip()
     return clean(found.get("verdict", before_0_4))
 
 
 def _why_task(session: CliSession, job: int, index: int) -> None:
     if not session.structured:
-        task = session.get(f"/v1/tasks/{job}.{index}")
+        task = session.run(job_routes.task(f"{job}.{index}"))
         if task["state"] in ("queued", "held", "blocked"):
-            click.echo(_verdict(session.get(f"/v1/jobs/{job}/why")))
+            click.echo(_verdict(session.run(job_routes.why_waiting(job))))
         else:
             where = f" on {task['host']}" if task["host"] else ""
             cause = task["error"].strip().rpartition("\n")[2]
@@ -89,12 +95,12 @@ def _why_task(session: CliSession, job: int, index: int) -> None:
         for warning in task.get("warnings", ()):
             click.echo(clean(f"Warning: {warning}"))
         click.echo()
-    _explain(session, f"/v1/tasks/{job}.{index}")
+    _explain(session, job, index)
     if not session.structured and task.get("failure"):
-        _advise(session.get(f"/v1/jobs/{job}") | {"failure": task["failure"]})
+        _advise(session.run(job_routes.job(job)) | {"failure": task["failure"]})
 
 
-def _details(found: dict[str, Any]) -> list[tuple[str, object]]:
+def _details(found: WhyWaitingJson) -> list[tuple[str, object]]:
     """Returns what follows the verdict, each line with its heading."""
     lines: list[tuple[str, object]] = []
     if found["waiting"]:
@@ -120,7 +126,7 @@ def _details(found: dict[str, Any]) -> list[tuple[str, object]]:
     return lines
 
 
-def _start(found: dict[str, Any]) -> str:
+def _start(found: WhyWaitingJson) -> str:
     if found["starting"]:
         return f"{count(found['starting'], 'task')} at once"
     when = f"about {moment(found['starts_about'])}" if found["starts_about"] else "unknown"
@@ -133,11 +139,11 @@ def _start(found: dict[str, Any]) -> str:
 def explain(session: CliSession, target: ids.Target) -> None:
     """Say why a job or a task waits, why it ran where it ran, or why it ended as it did."""
     job, task = target
-    _explain(session, f"/v1/jobs/{job}" if task is None else f"/v1/tasks/{ids.job_id(session, job)}.{task}")
+    _explain(session, ids.job_id(session, job), task)
 
 
-def _explain(session: CliSession, path: str) -> None:
-    answer = session.get(f"{path}/explain")
+def _explain(session: CliSession, job: int | str, index: int | None = None) -> None:
+    answer = session.run(job_routes.explanation(job, index))
     if session.structured:
         show_value(session, answer, [], key="lines")
     else:

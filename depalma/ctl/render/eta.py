@@ -3,20 +3,31 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple, TypeGuard
 
 import click
 
 from depalma.ctl.render.text_format import duration
 
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import AttemptViewJson, JobViewJson, RankedTaskJson, TaskViewJson
+
+    JobOrTask = JobViewJson | TaskViewJson | RankedTaskJson
+
+
 _EVERY_S = 2.0
 _EIGHTHS = " ▏▎▍▌▋▊▉█"
 
 
-def tasks_over(view: Mapping[str, Any]) -> int:
+def is_job(view: JobOrTask | AttemptViewJson) -> TypeGuard[JobViewJson]:
+    """Tells a job from a task or an attempt: only a job has counts of tasks."""
+    return "tasks" in view
+
+
+def tasks_over(view: JobViewJson) -> int:
     """Returns how many tasks of a job have ended."""
-    return sum(view["tasks"][state] for state in ("succeeded", "failed", "cancelled", "lost"))
+    tasks = view["tasks"]
+    return tasks["succeeded"] + tasks["failed"] + tasks["cancelled"] + tasks["lost"]
 
 
 class Estimate(NamedTuple):
@@ -31,15 +42,14 @@ class Estimate(NamedTuple):
         return percent if self.left_s is None else f"{percent} {duration(self.left_s)} left"
 
 
-def estimate(view: Mapping[str, Any], now: float) -> Estimate | None:
+def estimate(view: JobOrTask, now: float) -> Estimate | None:
     """Goes by what the tasks have reported, otherwise by how many have ended. None: neither says anything."""
     is_running = view["state"] in ("running", "assigned")
     reported = view.get("progress") or {}
-    if reported.get("fraction") is not None:
+    if (fraction := reported.get("fraction")) is not None:
         ends_at = reported.get("ends_at")
-        is_ahead = is_running and ends_at is not None and ends_at > now
-        return Estimate(reported["fraction"], reported["ends_at"] - now if is_ahead else None)
-    if "tasks" not in view or view["tasks"]["total"] < 2 or view["started_at"] is None:
+        return Estimate(fraction, ends_at - now if is_running and ends_at is not None and ends_at > now else None)
+    if not is_job(view) or view["tasks"]["total"] < 2 or view["started_at"] is None:
         return None
     fraction = tasks_over(view) / view["tasks"]["total"]
     if not is_running or not fraction or view.get("open") or view.get("waits_for_storage"):
@@ -54,13 +64,13 @@ def filled_part(fraction: float, width: int) -> str:
     return "█" * full + _EIGHTHS[part].strip()
 
 
-def progress_bar(view: Mapping[str, Any], width: int = 6) -> str:
+def progress_bar(view: JobOrTask, width: int = 6) -> str:
     """Returns `██▍··· 40% 3m20s left`, or nothing if that is unknown."""
     ahead = estimate(view, time.time())
     return f"{filled_part(ahead.fraction, width):·<{width}} {ahead.text()}" if ahead else ""
 
 
-def time_left(view: Mapping[str, Any]) -> str:
+def time_left(view: JobViewJson) -> str:
     """Returns `ETA: 3m20s`."""
     if view["finished_at"]:
         return f"ETA: {duration(0)}"
@@ -75,7 +85,7 @@ class EtaLines:
         self._done = 0
         self._quiet_until = 0.0
 
-    def __call__(self, view: Mapping[str, Any]) -> None:
+    def __call__(self, view: JobViewJson) -> None:
         done, tasks = tasks_over(view), view["tasks"]
         if done != self._done and (time.monotonic() >= self._quiet_until or view["finished_at"]):
             self._done, self._quiet_until = done, time.monotonic() + _EVERY_S

@@ -2,41 +2,50 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any
+from typing import TYPE_CHECKING
 
+from depalma.client.routes import job_reports
+from depalma.client.routes import jobs as job_routes
 from depalma.ctl.render.text_format import clean, count, listed
 from depalma.ctl.session import CliSession
 from depalma.model.advice import retry_with_higher_limit
 
-Row = Mapping[str, Any]
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import FailedTaskJson, FailureGroupJson, JobViewJson, TaskFailureJson
+
+    class JobWithFailures(JobViewJson, total=False):
+        failures: list[FailureGroupJson]
+
+
 _KINDS_TOLD = 5
 #: How often the masters are asked while they still sort failures; what is left then is counted as other.
 _LOOKS = 10
 
 
-def with_failure_groups(session: CliSession, job: Row) -> Row:
+def with_failure_groups(session: CliSession, job: JobViewJson) -> JobWithFailures:
     """Returns the view of a job; if tasks of it failed, with `failures`, the groups of those that failed alike."""
+    extended: JobWithFailures = {**job}
     for _ in range(_LOOKS if job.get("failure") else 0):
-        answer = session.ask(f"/v1/jobs/{job['id']}/failures", raw=True)
-        if answer.status >= 400:  # the job's own `failure` tells of the first one
+        found = session.run(job_reports.failures_unless_refused(job["id"]))
+        if found is None:  # the job's own `failure` tells of the first one
             break
-        job = {**job, "failures": answer.json()["groups"]}
-        if not answer.json()["pending"]:
+        extended["failures"] = found["groups"]
+        if not found["pending"]:
             break
-    return job
+    return extended
 
 
-def failure_report(session: CliSession, job: Row) -> list[str]:
+def failure_report(session: CliSession, job: JobViewJson) -> list[str]:
     """Returns the lines that explain the failures of a job; none if it has none."""
-    if not job.get("failure"):
+    first_failure = job.get("failure")
+    if not first_failure:
         return []
     untold = job["tasks"]["failed"] + job["tasks"]["lost"]
     groups = with_failure_groups(session, job).get("failures", []) if untold > 1 else []
     lines: list[str] = []
     for group in groups[:_KINDS_TOLD]:
         first, *others = group["examples"]
-        if failure := session.get(f"/v1/tasks/{first['task']}").get("failure"):
+        if failure := session.run(job_routes.task(first["task"])).get("failure"):
             lines += _told(failure)
             untold -= group["count"]
             if others:
@@ -46,36 +55,36 @@ def failure_report(session: CliSession, job: Row) -> list[str]:
                     f"  same in   {count(group['count'], 'task')} on {listed(group['hosts'])}; also {examples}{more}"
                 )
     if not lines:
-        lines, untold = _told(job["failure"]), untold - 1
+        lines, untold = _told(first_failure), untold - 1
     if untold > 0:
         lines.append(f"and {count(untold, 'other failure')}; see: depalmactl show {job['id']} --tasks failed")
     return [*lines, *advice_on_limit(session, job)]
 
 
-def _example(session: CliSession, example: Row) -> str:
+def _example(session: CliSession, example: FailedTaskJson) -> str:
     """Returns a task of a group with its argument. Only the task's own failure has the names of the values."""
     argument = example["argument"] or ""
-    if argument.startswith("_") and (failure := session.get(f"/v1/tasks/{example['task']}").get("failure")):
+    if argument.startswith("_") and (failure := session.run(job_routes.task(example["task"])).get("failure")):
         argument = failure.get("named_argument") or argument
     return f"{example['task']} {clean(argument)[:60]}".strip()
 
 
-def advice_on_limit(session: CliSession, job: Row) -> list[str]:
+def advice_on_limit(session: CliSession, job: JobViewJson) -> list[str]:
     """Returns how to run a job again with twice the limit, if it ran out of memory or time."""
     failure = job.get("failure")
     if not failure or not (failure["state"] == "timed_out" or failure["cause"].startswith("memory limit")):
         return []
-    advice = retry_with_higher_limit(job if job.get("asked") else session.get(f"/v1/jobs/{job['id']}"))
+    advice = retry_with_higher_limit(job if job.get("asked") else session.run(job_routes.job(job["id"])))
     return [f"{advice.purpose}: {advice.command}"] if advice else []
 
 
-def _told(failure: Row) -> list[str]:
+def _told(failure: TaskFailureJson) -> list[str]:
     host = f" on {failure['host']}" if failure["host"] else ""
     heading = clean(f"task {failure['task']} {failure['state']}{host}: {failure['cause']}")
     return [heading, *(f"  {name.lower():<8}  {clean(text)}" for name, text in failure_details(failure))]
 
 
-def failure_details(failure: Row) -> list[tuple[str, str]]:
+def failure_details(failure: TaskFailureJson) -> list[tuple[str, str]]:
     """Returns headings and texts: what the task ran, and the end of its stderr."""
     command, *rest = failure["command"].split("\n", 1)
     details = [("Command", command + " …" * len(rest))]
@@ -90,12 +99,12 @@ def failure_details(failure: Row) -> list[tuple[str, str]]:
     return details + [("" if place else "Stderr", line) for place, line in enumerate(lines)]
 
 
-def _argument(failure: Row) -> str:
+def _argument(failure: TaskFailureJson) -> str:
     """A master before release 0.6 gives no names."""
     return str(failure.get("named_argument") or failure["argument"])
 
 
-def failure_line(failure: Row) -> str:
+def failure_line(failure: TaskFailureJson) -> str:
     """Returns a failure in one line: cause, argument, and the last line of stderr."""
     argument = f" for {_argument(failure)}" if failure["argument"] else ""
     last = (failure["stderr"] or "").rpartition("\n")[2].strip()

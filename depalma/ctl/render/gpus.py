@@ -2,14 +2,26 @@
 
 from __future__ import annotations
 
-from depalma.ctl.render.output import Row
+from collections.abc import Mapping
+from typing import TYPE_CHECKING
+
 from depalma.ctl.render.text_format import duration, listed, size
+
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import (
+        AlternativeJson,
+        AskedJson,
+        CurrentGpuUseJson,
+        GpuHolderJson,
+        GpuViewJson,
+    )
+
 
 #: A shorter pause is not worth a remark.
 _IDLE_SHOWN_S = 60
 
 
-def asked_text(asked: Row) -> str:
+def asked_text(asked: AskedJson | AlternativeJson) -> str:
     """Returns `2 GPUs of model a100`; empty if the job asks for none."""
     gpus, model, memory_bytes = asked.get("gpus", 0), asked.get("gpu_model", ""), asked.get("gpu_memory_bytes", 0)
     if not (gpus or model or memory_bytes):
@@ -20,7 +32,7 @@ def asked_text(asked: Row) -> str:
     return CardFilter(model, memory_bytes, shares=bool(memory_bytes) and not gpus).described(number)
 
 
-def use_text(use: Row | None, limit_s: float = 0) -> str:
+def use_text(use: CurrentGpuUseJson | GpuHolderJson | None, limit_s: float = 0) -> str:
     """Returns `85% busy, 12 GiB`, and says if the task is idle. `limit_s` is the job's `--idle-gpu`."""
     if not use:
         return ""
@@ -34,7 +46,7 @@ def use_text(use: Row | None, limit_s: float = 0) -> str:
     return listed(words)
 
 
-def holders_text(gpu: Row) -> str:
+def holders_text(gpu: GpuViewJson) -> str:
     """Returns who has a GPU, and why no task gets it."""
     texts = []
     for holder in gpu["holders"]:
@@ -43,13 +55,13 @@ def holders_text(gpu: Row) -> str:
     return "; ".join(filter(None, [*texts, gpu["reason"]]))
 
 
-def free_text(gpu: Row) -> str:
+def free_text(gpu: GpuViewJson) -> str:
     """Returns what a task can still get of a GPU."""
     if not gpu["free_share"]:
         return "-"
     return size(int(gpu["memory_bytes"] * gpu["free_share"])) if gpu["memory_bytes"] else f"{gpu['free_share']:g}"
 
 
-def states_text(states: Row) -> str:
+def states_text(states: Mapping[str, int]) -> str:
     """Returns `3 free, 5 taken`."""
     return listed(f"{number} {state}" for state, number in states.items())

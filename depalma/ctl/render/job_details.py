@@ -4,13 +4,23 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Callable
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from depalma.ctl.render import gpus
 from depalma.ctl.render.eta import progress_bar
-from depalma.ctl.render.output import Row
 from depalma.ctl.render.text_format import count, duration, listed, moment, size
 from depalma.model.ports import NOTEBOOK_PORT, NOTEBOOK_TAG
+
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import (
+        AlternativeJson,
+        AskedJson,
+        DataVersionJson,
+        DependencyJson,
+        JobViewJson,
+    )
+    from depalma.ctl.render.eta import JobOrTask
+
 
 #: Headings and texts. A line without a text is not printed.
 Lines = list[tuple[str, object]]
@@ -23,7 +33,7 @@ _TEXT_OF: dict[str, Callable[[Any], str]] = {
 }  # fmt: skip
 
 
-def command_to_paste(job: Row) -> str:
+def command_to_paste(job: JobViewJson) -> str:
     """Returns the command on one line. Words with line breaks or other control characters are written as `$'…'`."""
     line: str = job.get("command_line") or job.get("command", "")
     if line.isprintable() or job["kind"] != "command" or not job.get("command_line"):
@@ -41,13 +51,13 @@ def _escaped(word: str) -> str:
     return f"$'{''.join(parts)}'"
 
 
-def storage_lines(job: Row) -> Lines:
+def storage_lines(job: JobViewJson) -> Lines:
     """Returns where the job's data is, and how long it stays."""
     stays: Lines = [("Stays", f"{one['things']}: {one['how_long']}") for one in job.get("lifetimes") or ()]
     return _place_lines(job) + stays
 
 
-def _place_lines(job: Row) -> Lines:
+def _place_lines(job: JobViewJson) -> Lines:
     """Returns where the job's data is, as far as the masters do not have it."""
     if job.get("removed"):
         return [("Storage", "its files, results and checkpoints were removed")]
@@ -74,7 +84,7 @@ def _place_lines(job: Row) -> Lines:
     return [("Storage", text)]
 
 
-def asked_lines(job: Row) -> Lines:
+def asked_lines(job: JobViewJson) -> Lines:
     """Returns what the job asked for."""
     asked = job.get("asked")
     if not asked:
@@ -84,7 +94,7 @@ def asked_lines(job: Row) -> Lines:
     if asked.get("inputs_bytes"):
         inputs = f"{inputs} ({size(asked['inputs_bytes'])})" if inputs else size(asked["inputs_bytes"])
     return [
-        ("Asked for", _request(asked) + each),
+        ("Asked for", _request(asked, asked.get("memory_max_bytes", 0)) + each),
         *(("Or for", _request(other)) for other in asked.get("alternatives", ())),
         ("Time limit", _time_limit(asked.get("timeout_s"), job.get("time_left_s"))),
         ("Idle limit", duration(asked["idle_s"]) if asked.get("idle_s") else None),
@@ -95,7 +105,7 @@ def asked_lines(job: Row) -> Lines:
         ("Gang", _gang(asked.get("gang", 0), asked.get("hosts", 0))),
         ("Retries", asked.get("retries") or None),
         *((one["label"], _TEXT_OF.get(one["kind"], str)(one["value"])) for one in asked.get("options", ())),
-        *(("Port", _port(job, name)) for name in asked.get("ports", ())),
+        *(("Port", _port(job, asked, name)) for name in asked.get("ports", ())),
         ("Inputs", inputs),
         ("Data", listed(map(_data_text, asked.get("data", ())))),
         ("Outputs", shlex.join(asked.get("outputs", ()))),
@@ -104,20 +114,20 @@ def asked_lines(job: Row) -> Lines:
     ]
 
 
-def _port(job: Row, name: str) -> str:
+def _port(job: JobViewJson, asked: AskedJson, name: str) -> str:
     if job["finished_at"] is not None:
         return name
     if name == NOTEBOOK_PORT and NOTEBOOK_TAG in job["tags"]:
         return f"{name} (depalmactl notebook {job['id']})"
-    task = f".{job['asked']['first_index']}" if job["tasks"]["total"] > 1 else ""
+    task = f".{asked['first_index']}" if job["tasks"]["total"] > 1 else ""
     return f"{name} (depalmactl forward {job['id']}{task} {name})"
 
 
-def _request(asked: Row) -> str:
+def _request(asked: AskedJson | AlternativeJson, memory_max_bytes: int = 0) -> str:
     parts = [_amount(asked["cpus"], "CPU")] if asked.get("cpus") else []
     parts += filter(None, [gpus.asked_text(asked)])
     if asked.get("memory_bytes"):
-        most = f" (up to {size(asked['memory_max_bytes'])})" if asked.get("memory_max_bytes") else ""
+        most = f" (up to {size(memory_max_bytes)})" if memory_max_bytes else ""
         parts.append(f"{size(asked['memory_bytes'])} of memory{most}")
     parts += [f"{name}={number}" for name, number in (asked.get("resources") or {}).items()]
     return listed(parts)
@@ -141,7 +151,7 @@ def _gang(tasks: int, hosts: int) -> str | None:
     return f"{'all' if tasks < 0 else tasks} tasks start together"
 
 
-def _dependency(after: Row) -> str:
+def _dependency(after: DependencyJson) -> str:
     source = f"job {after['job']}" if after.get("task") is None else f"task {after['job']}.{after['task']}"
     remarks = [] if after.get("when", "ok") == "ok" else [after["when"]]
     if after.get("files"):
@@ -149,7 +159,7 @@ def _dependency(after: Row) -> str:
     return source + (f" ({', '.join(remarks)})" if remarks else "")
 
 
-def use_lines(job: Row) -> Lines:
+def use_lines(job: JobViewJson) -> Lines:
     """Returns what the running tasks use now."""
     uses = job.get("uses")
     if not uses:
@@ -163,7 +173,7 @@ def use_lines(job: Row) -> Lines:
     ]
 
 
-def progress_lines(view: Row) -> Lines:
+def progress_lines(view: JobOrTask) -> Lines:
     """Returns how far a job or a task is, and the last numbers that it has reported."""
     reported = view.get("progress") or {}
     needs_bar = view["finished_at"] is None or (reported and view["state"] != "succeeded")
@@ -173,12 +183,12 @@ def progress_lines(view: Row) -> Lines:
     ]
 
 
-def reported_numbers(view: Row) -> str:
+def reported_numbers(view: JobOrTask) -> str:
     """Returns `loss=0.31, epoch=4`."""
     return listed(f"{name}={reported_number(name, view)}" for name in reported_values(view))
 
 
-def reported_number(name: str, view: Row) -> str | None:
+def reported_number(name: str, view: JobOrTask) -> str | None:
     """Returns the last value of one number, or None if the task has not reported it."""
     if name not in reported_values(view):
         return None
@@ -188,13 +198,13 @@ def reported_number(name: str, view: Row) -> str | None:
     return f"{value:.0f}" if value == int(value) and abs(value) < 1e12 else f"{value:.5g}"
 
 
-def reported_values(view: Row) -> Row:
+def reported_values(view: JobOrTask) -> dict[str, float | None]:
     """Returns the last numbers of a task, except `progress`, which is drawn as a bar."""
     values = (view.get("progress") or {}).get("values") or {}
     return {name: value for name, value in values.items() if name != "progress"}
 
 
-def _data_text(data: Row) -> str:
+def _data_text(data: DataVersionJson) -> str:
     place = f" at {data['path']}" if "path" in data else ""
-    version = f"commit {data['hub']['commit'][:12]}" if "hub" in data else f"version {data['version']}"
+    version = f"commit {hub['commit'][:12]}" if (hub := data.get("hub")) else f"version {data['version']}"
     return f"{data['name']} ({version}){place}"

@@ -2,25 +2,29 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any
+from typing import TYPE_CHECKING
 
+from depalma.client.routes import jobs as job_routes
 from depalma.ctl import failures
 from depalma.ctl.render.text_format import clean, duration
 from depalma.ctl.session import CliSession
 
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import JobViewJson
+
+
 FINAL = frozenset({"succeeded", "failed", "cancelled", "timed_out", "lost"})
 
 
-def exit_code(session: CliSession, view: Mapping[str, Any]) -> int:
+def exit_code(session: CliSession, view: JobViewJson) -> int:
     """Returns the code that `wait`, `run` and `submit --wait` exit with for a finished job."""
     if view["state"] == "succeeded":
         return 0
     code = view.get("exit_code")
     if code:
-        return as_exit_code(int(code), None)
+        return as_exit_code(code, None)
     for state in ("failed", "timed_out", "lost", "cancelled"):
-        tasks = session.get(f"/v1/jobs/{view['id']}/tasks", state=state, limit=1)["tasks"]
+        tasks = session.run(job_routes.task_page(view["id"], {"state": state, "limit": 1}))["tasks"]
         if tasks:
             return as_exit_code(tasks[0].get("exit_code"), tasks[0].get("signal"))
     return failures.FAILED
@@ -35,12 +39,12 @@ def as_exit_code(code: int | None, signal: int | None) -> int:
     return min(code, 255) if code else failures.FAILED
 
 
-def cause(view: Mapping[str, Any]) -> str:
+def cause(view: JobViewJson) -> str:
     """Returns why the job ended as it did, to be printed after its state."""
     return clean(view["reason"]).removeprefix(f"{view['state']}: ")
 
 
-def ending(view: Mapping[str, Any], *, with_reason: bool = True) -> str:
+def ending(view: JobViewJson, *, with_reason: bool = True) -> str:
     """Returns one line that says how a job ended."""
     tasks = view["tasks"]
     took = duration((view["finished_at"] or 0) - view["submitted_at"]) if view["finished_at"] else ""

@@ -5,13 +5,19 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
-from depalma.ctl.render.eta import progress_bar, tasks_over
+from depalma.ctl.render.eta import is_job, progress_bar, tasks_over
 from depalma.ctl.render.job_ending import FINAL, cause
-from depalma.ctl.render.output import Column, Row, is_read_at_terminal, show_rows
+from depalma.ctl.render.output import Column, is_read_at_terminal, show_rows
 from depalma.ctl.render.text_format import ago, duration, listed
 from depalma.ctl.session import CliSession
 from depalma.model.exception_lines import without_exit_code
+
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import AttemptViewJson, JobViewJson
+    from depalma.ctl.render.eta import JobOrTask
+
 
 STATES = (
     "held", "blocked", "queued", "assigned", "running", "suspended",
@@ -19,7 +25,7 @@ STATES = (
 )  # fmt: skip
 
 
-def progress(job: Row) -> str:
+def progress(job: JobViewJson) -> str:
     """Returns `12/100`, with what went wrong: `12/100 (3 failed)`."""
     tasks = job["tasks"]
     done = tasks["total"] - tasks["queued"] - tasks["running"]
@@ -27,22 +33,23 @@ def progress(job: Row) -> str:
     return f"{done}/{tasks['total']}" + (f" ({', '.join(bad)})" if bad and tasks["total"] > 1 else "")
 
 
-def running_time(job: Row, now: float | None = None) -> str:
+def running_time(view: JobOrTask | AttemptViewJson, now: float | None = None) -> str:
     """Returns how long the job has run, or ran. Waiting for a retry does not count."""
-    if job["started_at"] is None:
+    if view["started_at"] is None:
         return "-"
-    end = job["finished_at"] if job["finished_at"] is not None else (job.get("paused_since") or now or time.time())
-    return duration(max(0.0, end - job["started_at"] - job.get("paused_s", 0.0)))
+    job: JobViewJson = view if is_job(view) else {}
+    end = view["finished_at"] if view["finished_at"] is not None else (job.get("paused_since") or now or time.time())
+    return duration(max(0.0, end - view["started_at"] - job.get("paused_s", 0.0)))
 
 
-def remark(job: Row) -> str:
+def remark(job: JobViewJson) -> str:
     """Returns what a job's state does not say: that it can never start, why it waits, or why it failed."""
     if job.get("never_starts"):
         return "no host can run it"
     return without_exit_code(re.sub(r"^task [\d.]+ \w+: ", "", cause(job))) if job.get("reason") else ""
 
 
-def _status(job: Row) -> str:
+def _status(job: JobViewJson) -> str:
     if job["state"] in FINAL or job.get("never_starts"):
         return remark(job)
     failed = job["tasks"]["failed"] + job["tasks"]["lost"]
@@ -50,7 +57,7 @@ def _status(job: Row) -> str:
 
 
 #: Scripts read these by their place.
-JOB_COLUMNS = (
+JOB_COLUMNS: Sequence[Column[JobViewJson]] = (
     Column("ID", lambda job: job["id"], right=True),
     Column("STATE", lambda job: job["state"]),
     Column("NAME", lambda job: job["name"], cut=True),
@@ -68,7 +75,7 @@ JOB_COLUMNS = (
 )
 
 
-_TERMINAL_COLUMNS = (
+_TERMINAL_COLUMNS: Sequence[Column[JobViewJson]] = (
     *JOB_COLUMNS[:3],
     Column("USER", lambda job: job["user"], cut=True),
     Column("TASKS", lambda job: f"{tasks_over(job)}/{job['tasks']['total']}"),
@@ -77,12 +84,12 @@ _TERMINAL_COLUMNS = (
     Column("EXIT", lambda job: job["exit_code"], right=True, optional=True),
     Column("STATUS", _status, cut=True, narrowest=22),
 )
-_PROGRESS = Column("PROGRESS", progress_bar, wide=True)
+_PROGRESS: Column[JobViewJson] = Column("PROGRESS", progress_bar, wide=True)
 
 
-def show_job_rows(session: CliSession, jobs: Sequence[Row]) -> None:
+def show_job_rows(session: CliSession, jobs: Sequence[JobViewJson]) -> None:
     """Prints jobs. A terminal gets a bar for each running one, and a reason for those that wait or have failed."""
-    columns: Sequence[Column] = JOB_COLUMNS
+    columns: Sequence[Column[JobViewJson]] = JOB_COLUMNS
     if session.output == "table" and is_read_at_terminal(session):
         columns = _TERMINAL_COLUMNS
     elif any(job.get("progress") for job in jobs):

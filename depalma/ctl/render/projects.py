@@ -5,17 +5,21 @@ from __future__ import annotations
 import os
 import re
 import sys
-from collections.abc import Mapping
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING
 
+from depalma.client.routes import jobs as job_routes
 from depalma.ctl.render.text_format import count
 from depalma.ctl.session import CliSession
+
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import ImageJson, JobViewJson, ProjectJson
+
 
 _SHORT = 12
 
 
-def image_lines(image: Mapping[str, Any] | None) -> list[tuple[str, str]]:
+def image_lines(image: ImageJson | None) -> list[tuple[str, str]]:
     """Returns the lines of `show` about the container image of a job."""
     if not image:
         return []
@@ -24,29 +28,29 @@ def image_lines(image: Mapping[str, Any] | None) -> list[tuple[str, str]]:
     return [("Image", f"{image['reference']}{packages} ({machines})"), ("Digest", image["digest"])]
 
 
-def project_lines(project: Mapping[str, Any] | None) -> list[tuple[str, str]]:
+def project_lines(project: ProjectJson | None) -> list[tuple[str, str]]:
     """Returns the labels and texts for `show`."""
     if not project:
         return []
     lines = []
-    if "source" in project:
+    if source := project.get("source"):
         parts = [project.get("name", "")]
         if "git_commit" in project:
             changes = " with uncommitted changes" if project.get("git_dirty") else ""
             parts.append(f"commit {project['git_commit'][:_SHORT]}{changes}")
         lines.append(("Project", ", ".join(filter(None, parts))))
-        lines.append(("Snapshot", project["source"]["digest"][:_SHORT]))
-    if "environment" in project:
+        lines.append(("Snapshot", source["digest"][:_SHORT]))
+    if environment := project.get("environment"):
         python = f"Python {project['python']}, " if "python" in project else ""
         origin = f" from {project['packages_from']}" if "packages_from" in project else ""
         packages = count(project.get("package_count", 0), "package")
-        lines.append(("Environment", f"{python}{packages}{origin} ({project['environment']['digest'][:_SHORT]})"))
+        lines.append(("Environment", f"{python}{packages}{origin} ({environment['digest'][:_SHORT]})"))
     if "interpreter" in project:
         lines.append(("Python", project["interpreter"]))
     return lines
 
 
-def missing_module_notes(session: CliSession, job: Mapping[str, Any]) -> list[str]:
+def missing_module_notes(session: CliSession, job: JobViewJson) -> list[str]:
     """Returns advice if a job has failed with a ModuleNotFoundError."""
     failure = job.get("failure") or {}
     modules = re.findall(r"No module named '?([\w.]+)", f"{failure.get('cause')}\n{failure.get('stderr')}")
@@ -56,7 +60,7 @@ def missing_module_notes(session: CliSession, job: Mapping[str, Any]) -> list[st
     from depalma.model.missing_modules import advice, member_advice
     from depalma.shipping.installed import requirement_for
 
-    asked = job.get("asked") or session.get(f"/v1/jobs/{job['id']}").get("asked")
+    asked = job.get("asked") or session.run(job_routes.job(job["id"])).get("asked")
     if not asked:  # The masters are too old for projects.
         return []
     module, project = modules[-1], asked.get("project")

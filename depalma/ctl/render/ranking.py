@@ -4,15 +4,33 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
+from typing import TYPE_CHECKING
 
 from depalma.ctl.render.eta import progress_bar
 from depalma.ctl.render.job_details import reported_number, reported_values
 from depalma.ctl.render.job_table import running_time
-from depalma.ctl.render.output import Column, Row
+from depalma.ctl.render.output import Column
 from depalma.ctl.render.text_format import ago, clean
 
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import RankedTaskJson, TaskViewJson
 
-def ranking_columns(tasks: Sequence[Row], name: str, *, of_several_jobs: bool) -> list[Column]:
+    class TaskWithParameters(TaskViewJson, total=False):
+        argument: str
+        parameters: dict[str, str]
+
+    class BestTask(RankedTaskJson, total=False):
+        """The best task of a job, with fields of that job."""
+
+        user: str
+        submitted_at: float
+
+    TaskRow = RankedTaskJson | TaskWithParameters
+
+
+def ranking_columns(
+    tasks: Sequence[RankedTaskJson], name: str, *, of_several_jobs: bool
+) -> list[Column[RankedTaskJson]]:
     """Returns the columns for tasks that are sorted by the value of this name."""
     return [
         Column("TASK", lambda task: task["task"], right=True),
@@ -24,7 +42,7 @@ def ranking_columns(tasks: Sequence[Row], name: str, *, of_several_jobs: bool) -
     ]
 
 
-def piped_ranking_columns(tasks: Sequence[Row], name: str) -> list[Column]:
+def piped_ranking_columns(tasks: Sequence[RankedTaskJson], name: str) -> list[Column[RankedTaskJson]]:
     """Returns the columns for the tasks of one job in a pipe, where scripts read them by their place."""
     return [
         Column("TASK", lambda task: task["task"], right=True),
@@ -35,7 +53,7 @@ def piped_ranking_columns(tasks: Sequence[Row], name: str) -> list[Column]:
     ]
 
 
-def best_task_columns(tasks: Sequence[Row], name: str) -> list[Column]:
+def best_task_columns(tasks: Sequence[BestTask], name: str) -> list[Column[BestTask]]:
     """Returns the columns for the best task of each job. A row also has the `user` and `submitted_at` of its job."""
     return [
         Column("ID", lambda task: task["job"], right=True),
@@ -49,7 +67,7 @@ def best_task_columns(tasks: Sequence[Row], name: str) -> list[Column]:
     ]
 
 
-def with_parameters(tasks: Sequence[Row], values: list[Column]) -> list[Column]:
+def with_parameters(tasks: Sequence[TaskRow], values: list[Column[TaskRow]]) -> list[Column[TaskRow]]:
     """Puts a column for each parameter before the values.
 
     Parameters in which all rows agree go behind them instead, where they are the first to give way in a terminal.
@@ -59,13 +77,13 @@ def with_parameters(tasks: Sequence[Row], values: list[Column]) -> list[Column]:
         return [Column("ARGUMENT", lambda task: task["argument"], cut=True), *values]
     leading = [name for name in names if len({_parameter(name, task) for task in tasks}) > 1] or names[:1]
 
-    def column(name: str) -> Column:
+    def column(name: str) -> Column[TaskRow]:
         return Column(clean(name).upper(), partial(_parameter, name), cut=True, optional=name != leading[0])
 
     return [*map(column, leading), *values, *(column(name) for name in names if name not in leading)]
 
 
-def reported_columns(tasks: Sequence[Row], first: str = "", *, step_last: bool = True) -> list[Column]:
+def reported_columns(tasks: Sequence[TaskRow], first: str = "", *, step_last: bool = True) -> list[Column[TaskRow]]:
     """Returns a column for the progress, and one for each number that any of the tasks has reported."""
     names = list(dict.fromkeys(name for task in tasks for name in reported_values(task)))
     names.sort(key=lambda name: (name != first, step_last and name == "step"))
@@ -74,15 +92,15 @@ def reported_columns(tasks: Sequence[Row], first: str = "", *, step_last: bool =
     return [Column("PROGRESS", progress_bar, optional=bool(names)), *columns] if has_fraction else columns
 
 
-def _value_column(name: str) -> Column:
+def _value_column(name: str) -> Column[TaskRow]:
     return Column(clean(name).upper(), partial(reported_number, name), right=True)
 
 
-def _parameter(name: str, task: Row) -> object:
+def _parameter(name: str, task: TaskRow) -> object:
     return task.get("parameters", {}).get(name)
 
 
-def doubt_about(best: Row, name: str) -> str:
+def doubt_about(best: RankedTaskJson, name: str) -> str:
     """Returns a sentence if the first task of a ranking is no winner; otherwise nothing."""
     if not best.get("caveat"):
         return ""

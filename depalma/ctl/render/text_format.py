@@ -4,10 +4,14 @@ from __future__ import annotations
 
 import re
 import time
-from collections.abc import Iterable, Mapping
-from typing import Any
+from collections.abc import Iterable
+from typing import TYPE_CHECKING
 
 from depalma.model.amounts import size_text
+
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import OutageJson
+
 
 _CONTROL = r"[\x00-\x1f\x7f-\x9f\u2028\u2029\u202a-\u202e\u2066-\u2069]"
 
@@ -51,7 +55,7 @@ def moment(at: float | None) -> str:
     return "-" if at is None else time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(at))
 
 
-def outage_text(outage: Mapping[str, Any], task: str) -> str:
+def outage_text(outage: OutageJson, task: str) -> str:
     """Returns `h2 silent for 3m05s; this task moves at 14:32:10`."""
     now = time.time()
     moves = moment(outage["moves_at"]).removeprefix(time.strftime("%Y-%m-%d ", time.localtime(now)))

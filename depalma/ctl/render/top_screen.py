@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from depalma.ctl.render.job_ending import FINAL
-from depalma.ctl.render.output import Row
+
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import JobViewJson
+
 
 _FAR = 10**9
 _MOVES = {"up": -1, "k": -1, "down": 1, "j": 1, "page-up": -10, "page-down": 10, "home": -_FAR, "end": _FAR}
@@ -44,20 +47,20 @@ class Reaction(NamedTuple):
     quit: bool = False
 
 
-def in_order(jobs: Sequence[Row]) -> list[Row]:
+def in_order(jobs: Sequence[JobViewJson]) -> list[JobViewJson]:
     """Returns running jobs first, then waiting ones, then those that have ended; each newest first."""
     places = {state: place for place, state in enumerate(_STATE_ORDER)}
     return sorted(jobs, key=lambda job: (places.get(job["state"], len(places)), -job["id"]))
 
 
-def with_selection(screen: Screen, jobs: Sequence[Row]) -> Screen:
+def with_selection(screen: Screen, jobs: Sequence[JobViewJson]) -> Screen:
     """Selects the first job if the selected one is no longer listed."""
     if screen.shows_output or any(job["id"] == screen.selected for job in jobs):
         return screen
     return screen._replace(selected=in_order(jobs)[0]["id"] if jobs else None)
 
 
-def press(screen: Screen, key: str, jobs: Sequence[Row], output: TaskOutput | None, height: int) -> Reaction:
+def press(screen: Screen, key: str, jobs: Sequence[JobViewJson], output: TaskOutput | None, height: int) -> Reaction:
     """Returns what a key does, given what is on the screen."""
     screen = screen._replace(message="")
     if key == "ctrl-c":

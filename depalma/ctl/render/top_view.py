@@ -7,9 +7,9 @@ every section to its share of the height, so nothing overflows; what does not fi
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
 import click
 from rich.cells import cell_len, chop_cells, set_cell_size
@@ -27,7 +27,20 @@ from depalma.ctl.render.text_format import clean, count, duration
 from depalma.ctl.render.text_format import slots as slots_text
 from depalma.ctl.render.top_screen import Screen, TaskOutput, in_order
 
-Row = Mapping[str, Any]
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import (
+        EventViewJson,
+        GpuPageJson,
+        GpuViewJson,
+        HostViewJson,
+        JobViewJson,
+        MasterViewJson,
+        OverviewJson,
+        ShareViewJson,
+    )
+
+
+R = TypeVar("R")
 #: From this width on, machines stand beside jobs.
 TWO_COLUMNS = 150
 _GAP = 3
@@ -49,23 +62,23 @@ _HELP = (
 class ClusterPicture(NamedTuple):
     """What is known at `now` (seconds since the epoch). `overview` is None before the first answer."""
 
-    overview: Row | None
-    jobs: Sequence[Row]
+    overview: OverviewJson | None
+    jobs: Sequence[JobViewJson]
     now: float
     without_leader_s: float | None = None  #: since when no leader has answered; None = all is well
     trouble: str = ""  #: what the last try said
-    users: Sequence[Row] = ()
+    users: Sequence[ShareViewJson] = ()
     output: TaskOutput | None = None
     screen: Screen = Screen()
-    gpus: Row | None = None  #: their first page
+    gpus: GpuPageJson | None = None  #: their first page
 
 
-class Section(NamedTuple):
+class Section(NamedTuple, Generic[R]):
     """A heading and its rows; rows that do not fit are left out, and the heading says how many there are."""
 
     title: str
-    rows: Sequence[Row]
-    line: Callable[[Row, int], Text]  #: of a row, for a width
+    rows: Sequence[R]
+    line: Callable[[R, int], Text]  #: of a row, for a width
     note: str = ""
     focus: int = 0  #: the section scrolls so that this row is visible
     weight: int = 1  #: its share of the height
@@ -171,7 +184,7 @@ def _output(picture: ClusterPicture, width: int, height: int) -> list[Text]:
     output = picture.output
     if output is None:
         return [_plain(" loading …", width, "bright_black")]
-    job = next((job for job in picture.jobs if job["id"] == output.job), {})
+    job: JobViewJson = next((job for job in picture.jobs if job["id"] == output.job), {})
     heading = Text.assemble(("OUTPUT", "bold cyan"), clean(f"  {output.title}  {reported_numbers(job)}"))
     end = len(output.lines) - picture.screen.scrolled
     rows: list[str] = []
@@ -186,10 +199,12 @@ def _output(picture: ClusterPicture, width: int, height: int) -> list[Text]:
 # ---------------------------------------------------------------- sections
 
 
-def _body(picture: ClusterPicture, overview: Row, width: int, height: int) -> list[Text]:
+def _body(picture: ClusterPicture, overview: OverviewJson, width: int, height: int) -> list[Text]:
     queue = [_queue(overview, width)]
     space = height - len(queue)
-    work, machines, masters = [_jobs(picture), _users(picture, overview)], [_hosts(overview)], _masters(overview)
+    work: list[Section[Any]] = [_jobs(picture), _users(picture, overview)]
+    machines: list[Section[Any]] = [_hosts(overview)]
+    masters = _masters(overview)
     if picture.gpus:
         held_first = sorted(picture.gpus["gpus"], key=lambda gpu: not gpu["holders"])
         machines.append(Section("GPUS", held_first, _gpu_line, states_text(picture.gpus["states"])))
@@ -213,7 +228,7 @@ def _body(picture: ClusterPicture, overview: Row, width: int, height: int) -> li
     return queue + lines
 
 
-def _stack(sections: Sequence[Section], width: int, space: int) -> list[Text]:
+def _stack(sections: Sequence[Section[Any]], width: int, space: int) -> list[Text]:
     """Returns the sections one below the other; each gets rows in turn until the room is used up."""
     weights = [section.weight for section in sections]
     shares = share_rows([len(section.rows) for section in sections], space - len(sections), weights)
@@ -242,7 +257,7 @@ def share_rows(wanted: Sequence[int], space: int, weights: Sequence[int] = ()) -
     return shares
 
 
-def _queue(overview: Row, width: int) -> Text:
+def _queue(overview: OverviewJson, width: int) -> Text:
     tasks = overview["tasks"]
     rates = overview["rates"]
     text = Text(no_wrap=True, overflow="crop")
@@ -265,13 +280,13 @@ def _rate(value: float) -> str:
     return f"{value:,.0f}" if value >= 10 else f"{value:.1f}"
 
 
-def _masters(overview: Row) -> Section:
+def _masters(overview: OverviewJson) -> Section[MasterViewJson]:
     masters = overview["masters"]
     out = sum(master["role"] == "unreachable" for master in masters)
     return Section("MASTERS", masters, _master_line, f"{out} out of reach" if out else "")
 
 
-def _master_line(master: Row, width: int) -> Text:
+def _master_line(master: MasterViewJson, width: int) -> Text:
     text = Text()
     text.append(f" {fit(master['id'], 8)} ")
     text.append(fit(master["role"], 12), STATE_STYLES.get(master["role"], ""))
@@ -282,7 +297,7 @@ def _master_line(master: Row, width: int) -> Text:
     return text
 
 
-def _hosts(overview: Row) -> Section:
+def _hosts(overview: OverviewJson) -> Section[HostViewJson]:
     hosts = sorted(overview["hosts"], key=lambda host: (host["state"] == "up", host["name"]))
     up = [host for host in hosts if host["state"] == "up"]
     slots, used = sum(host["slots"] for host in up), sum(min(host["running"], host["slots"]) for host in up)
@@ -290,7 +305,7 @@ def _hosts(overview: Row) -> Section:
     return Section("HOSTS", hosts, _host_line, f"{len(up)} of {len(hosts)} up, {used}/{slots} slots busy")
 
 
-def _host_line(host: Row, width: int) -> Text:
+def _host_line(host: HostViewJson, width: int) -> Text:
     text = Text()
     name_width = max(8, min(24, width - 68))
     bar_width = max(6, min(24, (width - name_width - 50) if width >= 60 else 6))
@@ -309,7 +324,7 @@ def _host_line(host: Row, width: int) -> Text:
     return text
 
 
-def _gpu_line(gpu: Row, width: int) -> Text:
+def _gpu_line(gpu: GpuViewJson, width: int) -> Text:
     model = gpu["model"].removeprefix("NVIDIA ").removeprefix("GeForce ")
     text = Text(f" {fit(gpu['host'], max(8, min(24, width - 68)))} {gpu['number']:>2} {fit(model, 14)} ")
     text.append(fit(gpu["state"], 7), STATE_STYLES.get(gpu["state"], ""))
@@ -323,14 +338,14 @@ def _heat(percent: float) -> str:
     return "yellow" if percent >= 70 else ""
 
 
-def _users(picture: ClusterPicture, overview: Row) -> Section:
+def _users(picture: ClusterPicture, overview: OverviewJson) -> Section[ShareViewJson]:
     users = [user for user in picture.users if user["tasks"] or user["waiting"]]
     users.sort(key=lambda user: (-user["slots"], user["user"]))
     slots = sum(host["slots"] for host in overview["hosts"] if host["state"] == "up" or host["running"])
     return Section("USERS", users, partial(_user_line, slots), "" if users else "nobody uses the cluster now")
 
 
-def _user_line(all_slots: int, user: Row, width: int) -> Text:
+def _user_line(all_slots: int, user: ShareViewJson, width: int) -> Text:
     text = Text(f" {fit(user['user'] or '-', 12)} ")
     text.append_text(bar(user["slots"], all_slots, 12, "cyan"))
     # Short tasks that are sent ahead to a host count as slots too.
@@ -340,7 +355,7 @@ def _user_line(all_slots: int, user: Row, width: int) -> Text:
     return text
 
 
-def _jobs(picture: ClusterPicture) -> Section:
+def _jobs(picture: ClusterPicture) -> Section[JobViewJson]:
     jobs = in_order(picture.jobs)
     focus = next((place for place, job in enumerate(jobs) if job["id"] == picture.screen.selected), 0)
     id_width = max((len(str(job["id"])) for job in jobs), default=1)
@@ -348,7 +363,7 @@ def _jobs(picture: ClusterPicture) -> Section:
     return Section("JOBS", jobs, line, "" if jobs else "none", focus, weight=3)
 
 
-def _job_line(picture: ClusterPicture, id_width: int, job: Row, width: int) -> Text:
+def _job_line(picture: ClusterPicture, id_width: int, job: JobViewJson, width: int) -> Text:
     is_selected = job["id"] == picture.screen.selected
     text = Text(style="bold" if is_selected else "")
     text.append(f"{'>' if is_selected else ' '}{job['id']:>{id_width}}", "reverse" if is_selected else "")
@@ -370,17 +385,17 @@ def _job_line(picture: ClusterPicture, id_width: int, job: Row, width: int) -> T
     return text
 
 
-def _events(overview: Row) -> Section:
+def _events(overview: OverviewJson) -> Section[EventViewJson]:
     return Section("EVENTS", list(reversed(overview["events"])), _event_line)
 
 
-def _event_line(event: Row, width: int) -> Text:
+def _event_line(event: EventViewJson, width: int) -> Text:
     text = Text(f" {time.strftime('%H:%M:%S', time.localtime(event['at']))} ", "bright_black")
     text.append(event_text(event), _event_style(event))
     return text
 
 
-def _event_style(event: Row) -> str:
+def _event_style(event: EventViewJson) -> str:
     words = f"{event['kind']} {event.get('detail', {}).get('state', '')}"
     if any(word in words for word in ("lost", "failed", "timed_out")):
         return "red"

@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
-from typing import Any
+from typing import TYPE_CHECKING
 
+from depalma.client.routes import job_reports
+from depalma.client.routes import jobs as job_routes
 from depalma.ctl.render.projects import missing_module_notes
 from depalma.ctl.render.text_format import clean, count, listed, size
 from depalma.ctl.session import CliSession
 from depalma.model import read_only_data
 
-Row = Mapping[str, Any]
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import JobDirectoriesJson, JobViewJson, LeftoverFilesJson, TaskViewJson
+
+
 SCRATCH = "a scratch directory"
 _NOT_IN_SCRATCH = (
     f"{SCRATCH} begins empty: --project . sends this directory along, --input FILE sends one file, "
@@ -24,10 +28,9 @@ _NOT_IN_SNAPSHOT = (
 _MISSING_FILE = r"No such file|cannot open|no makefile|\S/\S*: (command )?not found"
 
 
-def directories_of(session: CliSession, job: int) -> Row | None:
+def directories_of(session: CliSession, job: int) -> JobDirectoriesJson | None:
     """Returns the directories of a job; None if it is archived or not ours to read, or the masters are too old."""
-    answer = session.ask(f"/v1/jobs/{job}/folders", raw=True)
-    return answer.json() if answer.status == 200 else None
+    return session.run(job_reports.directories_unless_refused(job))
 
 
 def place(cwd: str, submit_dir: str) -> str:
@@ -35,35 +38,36 @@ def place(cwd: str, submit_dir: str) -> str:
     return clean(f"{submit_dir} (on hosts that do not share it: {SCRATCH})" if submit_dir else cwd or SCRATCH)
 
 
-def place_of(job: Row, directories: Row) -> str:
+def place_of(job: JobViewJson, directories: JobDirectoriesJson) -> str:
     """Returns where the tasks of a job run."""
     return (
         "a snapshot of its project" if _has_project_files(job) else place(directories["cwd"], directories["submit_dir"])
     )
 
 
-def _has_project_files(job: Row) -> bool:
+def _has_project_files(job: JobViewJson) -> bool:
     return "source" in ((job.get("asked") or {}).get("project") or {})
 
 
-def files_text(left: Row) -> str:
+def files_text(left: LeftoverFilesJson) -> str:
     """Returns `a, b and 3 more (2 KiB)`."""
     more = left["count"] - len(left["names"])
     return f"{clean(listed(left['names']))}{f' and {more:,} more' if more else ''} ({size(left['size_bytes'])})"
 
 
-def offer_of(session: CliSession, task: Row) -> str | None:
+def offer_of(session: CliSession, task: TaskViewJson) -> str | None:
     """Returns the files that a task has left and, unless they are gone, how to get them; None if it has left none."""
-    if not task.get("left_files") or not task["left_files"]["names"]:
+    left = task.get("left_files")
+    if not left or not left["names"]:
         return None
     from depalma.client.host_files import Loss, loss_of
 
     loss = session.run(loss_of(task["id"]))
     advice = "" if loss is Loss.ALL else f"; get them with: depalmactl result {task['id']} --all --output DIR"
-    return f"{files_text(task['left_files'])}{loss}{advice}"
+    return f"{files_text(left)}{loss}{advice}"
 
 
-def _file_notes(session: CliSession, job: int, directories: Row) -> list[str]:
+def _file_notes(session: CliSession, job: int, directories: JobDirectoriesJson) -> list[str]:
     from depalma.client.host_files import Loss, loss_of
 
     task, left = next(iter(directories["first_tasks"].items()))
@@ -78,18 +82,18 @@ def _file_notes(session: CliSession, job: int, directories: Row) -> list[str]:
     return [line, f"get {which} with: depalmactl result {job} --all --output DIR"]
 
 
-def _data_notes(session: CliSession, job: Row) -> list[str]:
+def _data_notes(session: CliSession, job: JobViewJson) -> list[str]:
     """Returns advice if a job has failed because its data sets are read-only."""
     failure = job.get("failure")
     if not failure:
         return []
-    asked = job.get("asked") or session.get(f"/v1/jobs/{job['id']}").get("asked") or {}
+    asked = job.get("asked") or session.run(job_routes.job(job["id"])).get("asked") or {}
     paths = [data.get("path") or data["name"] for data in asked.get("data", ())]
     advice = read_only_data.advice(f"{failure.get('cause')}\n{failure.get('stderr')}", paths)
     return [clean(advice)] if paths and advice else []
 
 
-def notes(session: CliSession, job: Row, directories: Row | None) -> list[str]:
+def notes(session: CliSession, job: JobViewJson, directories: JobDirectoriesJson | None) -> list[str]:
     """Returns what a failed job lacked, where its tasks ran, and which files and processes they left behind."""
     if directories is None:
         return []
@@ -100,7 +104,9 @@ def notes(session: CliSession, job: Row, directories: Row | None) -> list[str]:
         lines.append(f"job {job['id']} ran in {SCRATCH} on {listed(hosts, limit=5)}, where {why}")
     is_scratch = hosts or not (directories["cwd"] or directories["submit_dir"])
     if is_scratch and failure and re.search(_MISSING_FILE, f"{failure.get('cause')}\n{failure.get('stderr')}"):
-        lines.append(_NOT_IN_SNAPSHOT if _has_project_files(session.get(f"/v1/jobs/{job['id']}")) else _NOT_IN_SCRATCH)
+        lines.append(
+            _NOT_IN_SNAPSHOT if _has_project_files(session.run(job_routes.job(job["id"]))) else _NOT_IN_SCRATCH
+        )
     if directories.get("has_outputs"):  # This field and the next one came with 0.5.
         lines.append(f"get the output files with: depalmactl result {job['id']} --output DIR")
     if directories.get("has_checkpoint"):
@@ -118,7 +124,7 @@ def notes(session: CliSession, job: Row, directories: Row | None) -> list[str]:
     return lines
 
 
-def tell_directories(session: CliSession, job: Row) -> None:
+def tell_directories(session: CliSession, job: JobViewJson) -> None:
     """Prints the warnings and the notes of a job that has ended."""
     for warning in job.get("warnings", ()):
         session.warn(clean(warning))
