@@ -10,13 +10,14 @@ import msgspec
 from depalma.client import calls, specs, submitting
 from depalma.client.api_call import ApiCall
 from depalma.client.display import log_warnings
-from depalma.client.freed_blobs import send_with_blobs
-from depalma.client.http.transport import MSGPACK, Request
+from depalma.client.http.transport import MSGPACK
 from depalma.client.job_fields import as_changes, fields_of
-from depalma.client.named_jobs import find_task, spare, spare_sources, with_ids
+from depalma.client.named_jobs import find_task, spare_sources, with_ids
 from depalma.client.options import ChangeOptions
 from depalma.client.project.request import paths_from_top
-from depalma.client.routes import job_control
+from depalma.client.routes import job_control, submissions
+from depalma.client.routes import storage as storage_routes
+from depalma.client.routes.blobs import Body
 
 
 def changes_of(options: Mapping[str, Any]) -> dict[str, Any]:
@@ -47,7 +48,7 @@ def submit_like(earlier: int | str, options: Mapping[str, Any]) -> ApiCall[int]:
     job, task = (yield from find_task(earlier)) if isinstance(earlier, str) else (earlier, None)
     options = specs.rereadable(options)
     changes = as_changes(specs.fields(options))
-    yield from spare([job])
+    yield from storage_routes.spare([job])
     if "after" in changes:
         changes["after"] = yield from with_ids(changes["after"])
         yield from spare_sources(changes["after"])
@@ -58,7 +59,7 @@ def submit_like(earlier: int | str, options: Mapping[str, Any]) -> ApiCall[int]:
         directory = asked.project.directory if asked and asked.project else ""
         changes |= paths_from_top(directory, changes.get("outputs", ()), changes.get("checkpoint", ""))
 
-    def upload_all(_is_repeat: bool) -> ApiCall[Request]:
+    def upload_all(_is_repeat: bool) -> ApiCall[Body]:
         sent = dict(changes)
         if any(data.needs_pin for data in changes.get("data", ())):
             from depalma.client.hub.sending import pinned
@@ -68,8 +69,8 @@ def submit_like(earlier: int | str, options: Mapping[str, Any]) -> ApiCall[int]:
         # An empty value removes the job's files, while `inputs=["job:42"]` uploads nothing and leaves them.
         sent |= {name: getattr(uploaded, name) for name in files if getattr(uploaded, name) or not files[name]}
         body = {"changes": sent} if task is None else {"changes": sent, "task": task}
-        return Request("POST", f"/v1/jobs/{job}/like", msgspec.msgpack.encode(body), MSGPACK)
+        return Body(msgspec.msgpack.encode(body), MSGPACK)
 
-    answer = yield from send_with_blobs(upload_all)
-    log_warnings(answer.json() | {"warnings": [answer.json().get("note"), *(yield from notes_on_edits([job], task))]})
-    return int(answer.json()["id"])
+    answer = yield from submissions.submit_like(job, upload_all)
+    log_warnings({**answer, "warnings": [answer.get("note"), *(yield from notes_on_edits([job], task))]})
+    return answer["id"]

@@ -89,20 +89,14 @@ def find_task(text: str) -> ApiCall[tuple[int, int | None]]:
     raise _unknown(text)
 
 
-def spare(jobs: list[int]) -> ApiCall[None]:
-    """Tells the leader not to delete these jobs to make room for the uploads that follow."""
-    if jobs:  # Masters before 0.6 lack the route, and never make room.
-        yield from storage_routes.spare(jobs)
-
-
 def spare_sources(after: Iterable[Dependency]) -> ApiCall[None]:
-    """Does the same for the jobs whose files or checkpoint a new job takes."""
+    """Protects the jobs whose files or checkpoint a new job takes, so that its uploads do not evict them."""
     jobs = []
     for one in after:
         if one.files or one.checkpoint:
             with contextlib.suppress(Rejected):  # The submission reports an unknown name.
                 jobs.append((yield from _with_id(one)).job if isinstance(one, NamedDependency) else one.job)
-    yield from spare([job for job in jobs if job > 0])
+    yield from storage_routes.spare([job for job in jobs if job > 0])
 
 
 def with_ids(after: Iterable[Dependency]) -> ApiCall[tuple[Dependency, ...]]:

@@ -70,7 +70,10 @@ def tell_missing(answer: Response, warn: Say) -> None:
 
 def _attempt_of(view: TaskViewJson, number: int | None) -> AttemptViewJson:
     """Returns what a task's view says about one attempt; nothing if that is forgotten."""
-    return next((attempt for attempt in view.get("attempts", ()) if attempt["number"] == number), {})
+    for attempt in view.get("attempts", ()):
+        if attempt["number"] == number:
+            return attempt
+    return {}
 
 
 class AttemptOutput:

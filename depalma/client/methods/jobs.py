@@ -9,12 +9,9 @@ from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol, Unpack
 
-import msgspec
-
 from depalma.client import calls, display, job_changes, specs, submitting
 from depalma.client.api_call import ApiCall, api_method, file_method
-from depalma.client.decoding import decoded
-from depalma.client.http.transport import segment
+from depalma.client.decoding import decoded, decoded_rows
 from depalma.client.job_fields import bad_option, several, texts
 from depalma.client.job_results import JobResults
 from depalma.client.login import login_name
@@ -23,6 +20,7 @@ from depalma.client.options import ChangeOptions
 from depalma.client.ranking import fetch_ranking, flat_table
 from depalma.client.routes import job_control, job_reports
 from depalma.client.routes import jobs as job_routes
+from depalma.client.routes import schedules as schedule_routes
 from depalma.client.task_output import OutputFollower, Search, read_text
 from depalma.model import FINAL_STATES, JobView, ScheduleView, TaskView
 from depalma.model.job_names import is_job_name
@@ -73,8 +71,8 @@ def add_schedule(
 ) -> ApiCall[ScheduleView]:
     """Adds a schedule for a job that has its project already."""
     fields = {"name": name, "cron": cron, "zone": zone, "catch_up": catch_up, "overlap": overlap, "by": login_name()}
-    answer = yield from submitting.post_jobs("/v1/schedules", [prepared], lambda jobs: {**fields, "job": jobs[0]})
-    return msgspec.json.decode(answer.body, type=ScheduleView)
+    make_body = submitting.jobs_body([prepared], lambda jobs: {**fields, "job": jobs[0]})
+    return decoded((yield from schedule_routes.add(make_body)), ScheduleView)
 
 
 class JobMethods:
@@ -180,12 +178,12 @@ class JobMethods:
     @api_method
     def schedules(self) -> ApiCall[list[ScheduleView]]:
         """Returns the schedules, by name."""
-        return (yield from calls.listed("/v1/schedules", "schedules", ScheduleView))
+        return decoded_rows((yield from schedule_routes.schedules()), ScheduleView)
 
     @api_method
     def remove_schedule(self, name: str) -> ApiCall[None]:
         """Removes a schedule; its jobs stay. Errors: Rejected (unknown_schedule)."""
-        yield from calls.send("DELETE", f"/v1/schedules/{segment(name)}", None)
+        yield from schedule_routes.remove(name)
 
 
 class JobHandleMethods:

@@ -137,7 +137,12 @@ def act_on_all(ctx: click.Context, action: str, filters: Mapping[str, Any], *, y
 
 def show_queue(session: CliSession, limit: int, *, only_of: str | None = None) -> None:
     """Prints the first jobs of the queue, or of those in it that belong to the user `only_of`."""
-    _show_pages(session, lambda offset, size: {**session.run(job_routes.queue_page(offset, size))}, limit, only_of)
+
+    def read_page(offset: int, size: int) -> JobsFoundJson:
+        page = session.run(job_routes.queue_page(offset, size))
+        return {"total": page["total"], "jobs": page["jobs"]}
+
+    _show_pages(session, read_page, limit, only_of)
 
 
 def show_found(session: CliSession, limit: int, query: Mapping[str, Any]) -> None:

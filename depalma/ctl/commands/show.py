@@ -187,7 +187,7 @@ def _show_job(session: CliSession, view: JobViewJson, state: str | None, limit: 
         return
     limit = limit or (_ROWS if state is None or is_read_at_terminal(session) else view["tasks"]["total"])
     found = ids.tasks(session, view["id"], None, state=state, page_size=limit + 1)
-    tasks: list[TaskWithParameters] = [{**task} for task in islice(found, limit + 1)]
+    tasks = cast("list[TaskWithParameters]", list(islice(found, limit + 1)))  # The further keys are optional.
     if state is None and view["tasks"]["total"] == 1 and is_read_at_terminal(session):
         _print_job(session, view, only_task=tasks[0])
         return

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 import msgspec
 
@@ -61,6 +61,6 @@ def _from_old_masters(session: CliSession, job: int, sort: str, limit: int) -> R
     while True:
         page_size = min(_OLD_PAGE, limit - len(tasks))
         page = session.run(job_reports.progress_page(job, sort or None, page_size, offset=len(tasks)))
-        tasks += [{**task} for task in page["tasks"]]
+        tasks += cast("list[RankedTaskJson]", page["tasks"])  # They only lack keys, all of which are optional.
         if not page["tasks"] or len(tasks) >= min(limit, page["total"]):
             return {"names": page["names"], "total": page["total"], "tasks": tasks}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from math import ceil
-from typing import TYPE_CHECKING, Any, Final, Literal
+from typing import TYPE_CHECKING, Any, Literal, get_args
 
 import click
 
@@ -26,10 +26,11 @@ if TYPE_CHECKING:
     from depalma.client.routes.json_types import JobUsageJson, JobViewJson
 
 
+_Figure = Literal["run_s", "cpu_s", "peak_memory_bytes", "disk_bytes", "gpu_busy_s", "peak_gpu_memory_bytes"]
 _Limit = Literal["memory_bytes", "timeout_s", "scratch_bytes", "gpu_memory_bytes"]
 _MIB = 1024 * 1024
 #: Option → the figure that it limits, the code of tasks that it ended, the limit, the margin, and the step.
-_LIMITS: Mapping[str, tuple[str, str, _Limit, float, int]] = {
+_LIMITS: Mapping[str, tuple[_Figure, str, _Limit, float, int]] = {
     "memory": ("peak_memory_bytes", "memory_limit", "memory_bytes", 1.25, 64 * _MIB),
     "timeout": ("run_s", "time_limit", "timeout_s", 1.5, 60),
     "scratch": ("disk_bytes", "scratch_limit", "scratch_bytes", 1.25, 64 * _MIB),
@@ -133,7 +134,7 @@ def _show_advice(session: CliSession, name: str | None, user: str | None, runs: 
 
 def advice(runs: Sequence[JobUsageJson]) -> dict[str, Any]:
     """Returns the largest figures of jobs, which come newest first, and options that leave room above them."""
-    figures: Final = ("run_s", "cpu_s", "peak_memory_bytes", "disk_bytes", "gpu_busy_s", "peak_gpu_memory_bytes")
+    figures: Sequence[_Figure] = get_args(_Figure)
     most: dict[str, float | None] = {
         name: max((one["max"] for run in runs if (one := run.get(name))), default=None) for name in figures
     }

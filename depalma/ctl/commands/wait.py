@@ -89,12 +89,12 @@ def print_endings(session: CliSession, views: Sequence[JobViewJson]) -> None:
     for view in views:
         tell_directories(session, view)
     if session.structured:
-        views = [with_failure_groups(session, view) for view in views]
-    if session.output == "jsonl":
-        for view in views:
-            print_json(view)
-    elif session.structured:
-        print_document(session, views[0] if len(views) == 1 else views)
+        documents = [with_failure_groups(session, view) for view in views]
+        if session.output == "jsonl":
+            for document in documents:
+                print_json(document)
+        else:
+            print_document(session, documents[0] if len(documents) == 1 else documents)
     elif not session.quiet:
         for view in views:
             report, failure = failure_report(session, view), view.get("failure")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from depalma.client.routes import job_reports
@@ -13,26 +14,29 @@ from depalma.model.advice import retry_with_higher_limit
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import FailedTaskJson, FailureGroupJson, JobViewJson, TaskFailureJson
 
-    class JobWithFailures(JobViewJson, total=False):
-        failures: list[FailureGroupJson]
-
 
 _KINDS_TOLD = 5
 #: How often the masters are asked while they still sort failures; what is left then is counted as other.
 _LOOKS = 10
 
 
-def with_failure_groups(session: CliSession, job: JobViewJson) -> JobWithFailures:
-    """Returns the view of a job; if tasks of it failed, with `failures`, the groups of those that failed alike."""
-    extended: JobWithFailures = {**job}
+def with_failure_groups(session: CliSession, job: JobViewJson) -> Mapping[str, object]:
+    """Returns a job for `-o json`. If tasks have failed, the key `failures` has them in groups by their error."""
+    groups = _failure_groups(session, job)
+    return job if groups is None else {**job, "failures": groups}
+
+
+def _failure_groups(session: CliSession, job: JobViewJson) -> list[FailureGroupJson] | None:
+    """Returns the failed tasks of a job in groups by their error; None if none has failed, or the masters refuse."""
+    groups = None
     for _ in range(_LOOKS if job.get("failure") else 0):
         found = session.run(job_reports.failures_unless_refused(job["id"]))
-        if found is None:  # the job's own `failure` tells of the first one
+        if found is None:  # The job's own `failure` still describes the first failed task.
             break
-        extended["failures"] = found["groups"]
+        groups = found["groups"]
         if not found["pending"]:
             break
-    return extended
+    return groups
 
 
 def failure_report(session: CliSession, job: JobViewJson) -> list[str]:
@@ -41,7 +45,7 @@ def failure_report(session: CliSession, job: JobViewJson) -> list[str]:
     if not first_failure:
         return []
     untold = job["tasks"]["failed"] + job["tasks"]["lost"]
-    groups = with_failure_groups(session, job).get("failures", []) if untold > 1 else []
+    groups = (_failure_groups(session, job) or []) if untold > 1 else []
     lines: list[str] = []
     for group in groups[:_KINDS_TOLD]:
         first, *others = group["examples"]

@@ -32,9 +32,10 @@ def ranking_columns(
     tasks: Sequence[RankedTaskJson], name: str, *, of_several_jobs: bool
 ) -> list[Column[RankedTaskJson]]:
     """Returns the columns for tasks that are sorted by the value of this name."""
+    job_name: Column[RankedTaskJson] = Column("NAME", lambda task: task["name"], cut=True)
     return [
         Column("TASK", lambda task: task["task"], right=True),
-        *([Column("NAME", lambda task: task["name"], cut=True)] if of_several_jobs else []),
+        *([job_name] if of_several_jobs else []),
         Column("STATE", lambda task: task["state"]),
         Column("HOST", lambda task: task["host"], wide=True),
         *with_parameters(tasks, reported_columns(tasks, first=name)),

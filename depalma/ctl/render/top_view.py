@@ -184,8 +184,8 @@ def _output(picture: ClusterPicture, width: int, height: int) -> list[Text]:
     output = picture.output
     if output is None:
         return [_plain(" loading …", width, "bright_black")]
-    job: JobViewJson = next((job for job in picture.jobs if job["id"] == output.job), {})
-    heading = Text.assemble(("OUTPUT", "bold cyan"), clean(f"  {output.title}  {reported_numbers(job)}"))
+    numbers = next((reported_numbers(job) for job in picture.jobs if job["id"] == output.job), "")
+    heading = Text.assemble(("OUTPUT", "bold cyan"), clean(f"  {output.title}  {numbers}"))
     end = len(output.lines) - picture.screen.scrolled
     rows: list[str] = []
     for line in output.lines[max(0, end - height) : end]:
@@ -269,8 +269,8 @@ def _queue(overview: OverviewJson, width: int) -> Text:
         if number or state in ("queued", "running"):
             text.append(f"  {number:,} ", style if number else "")
             text.append(state)
-    for name in ("finished", "submitted"):
-        rate = f"  {_rate(rates[f'{name}_per_s'])} {name}/s"
+    for name, per_s in (("finished", rates["finished_per_s"]), ("submitted", rates["submitted_per_s"])):
+        rate = f"  {_rate(per_s)} {name}/s"
         if text.cell_len + len(rate) <= width:
             text.append(rate)
     return _cut(text, width)
