@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Mapping
-from http import HTTPStatus
 from typing import TYPE_CHECKING, Any
 
 from depalma.client.http.transport import Request, segment, with_query
@@ -30,7 +29,7 @@ PAGE = 1000
 def get_unless_refused(path: str, params: Mapping[str, object] = {}) -> ApiCall[Any]:
     """Returns the decoded answer to `GET path`, or None if the master refuses the request or lacks the route."""
     answer = yield from ask(path, params, raw=True)
-    return answer.json() if answer.status == HTTPStatus.OK else None
+    return answer.json() if answer.status == 200 else None
 
 
 def _when_changed(
