@@ -28,7 +28,7 @@ def ask(job: int, task: int | None, argv: Sequence[str], **terminal: object) -> 
 
 
 def ask_tunnel(job: int, task: int | None) -> ApiCall[ExecGranted]:
-    """Asks for a tunnel to the ports of a running task. Errors: Rejected, as `ask`."""
+    """Asks for a tunnel to the ports of a running task. Errors: Rejected, with the codes of `ask`."""
     return decoded((yield from routes.tunnel(job, task)), ExecGranted)
 
 

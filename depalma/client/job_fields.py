@@ -58,7 +58,7 @@ class OptionError(ValueError):
 
 
 def new_job_fields(options: Mapping[str, Any]) -> dict[str, Any]:
-    """Returns the fields of these options, and those that say who submits the job. Errors: OptionError."""
+    """Returns the spec's fields for these options, with the job's user and its parent task. Errors: OptionError."""
     fields = fields_of(options) if options else {}
     if parent := parent_variables(os.environ):
         fields["env"] = fields.get("env", {}) | parent
@@ -108,12 +108,12 @@ def bad_option(name: str, given: object, allowed: str) -> OptionError:
 
 
 def texts(name: str, given: Any) -> tuple[str, ...]:
-    """Returns texts; a single one counts as a list of one, not as its letters. Errors: ValueError."""
+    """Returns an option's value as a tuple of texts. A single text counts as a list of one. Errors: ValueError."""
     return (given,) if isinstance(given, str) else several(name, given, str)
 
 
 def several(name: str, given: Any, kind: type) -> tuple[Any, ...]:
-    """Returns a list, tuple or the like of texts, or of whole numbers. Errors: ValueError."""
+    """Returns an option's value as a tuple whose items are all of `kind`, `str` or `int`. Errors: ValueError."""
     what = "texts (in quotes, if one looks like something else)" if kind is str else "whole numbers"
     values = listed(name, given, what)
     for value in values:
@@ -123,7 +123,7 @@ def several(name: str, given: Any, kind: type) -> tuple[Any, ...]:
 
 
 def listed(name: str, given: Any, what: str) -> tuple[Any, ...]:
-    """Returns the items of anything that users would call a list. Errors: ValueError."""
+    """Returns the items of any iterable but a text, bytes or a mapping. `what` names them in the error."""
     if isinstance(given, str | bytes | Mapping) or not isinstance(given, Iterable):
         raise bad_option(name, given, f"a list of {what}")
     return tuple(given)
@@ -138,12 +138,13 @@ def path_text(name: str, given: Any) -> str:
 
 
 def _read(name: str, given: Any) -> Any:
+    """Checks and converts the value of one option, by the reader for its keyword or else for its kind."""
     read = _BY_KEYWORD.get(name) or _BY_KIND.get(OPTIONS[name].kind)
     return read(name, given) if read else given
 
 
 def _named(name: str, parse: Callable[..., T], *arguments: object) -> T:
-    """Calls a parser, and puts the name of the option before its error."""
+    """Calls a parser, and turns its ValueError into an error of the option `name`."""
     try:
         return parse(*arguments)
     except ValueError as error:
@@ -198,7 +199,7 @@ def _absolute(name: str, given: Any) -> str:
 
 
 def _checkpoint(name: str, given: Any) -> tuple[str, Dependency | None]:
-    """Reads `ckpt`, `ckpt=job:42` or `ckpt=job:42.7`."""
+    """Reads `ckpt`, `ckpt=job:42` or `ckpt=job:42.7` as the directory and the job whose checkpoint it starts with."""
     directory, has_origin, job = path_text(name, given).partition(_FROM_JOB)
     if not directory:
         raise OptionError(name, "it is empty; name a directory, such as ckpt")
@@ -218,12 +219,14 @@ def _hosts(name: str, given: Any) -> int:
 
 
 def _gang(name: str, given: Any) -> Any:
+    """Reads the size of a gang. The spec writes `"all"`, the whole job, as -1."""
     if isinstance(given, str) and given != "all":
         raise bad_option(name, given, "a number of tasks, or 'all'")
     return -1 if given == "all" else given
 
 
 def _dependencies(name: str, given: object) -> Iterable[Dependency]:
+    """Reads `after` or `after_each`: ids, handles or names, each perhaps with `:ok`, `:fail` or `:any`."""
     for one in given if isinstance(given, list | tuple | set | frozenset) else (given,):
         if isinstance(one, Dependency):
             yield one
@@ -237,13 +240,14 @@ def _dependencies(name: str, given: object) -> Iterable[Dependency]:
 
 
 def _on_job(job: str, **fields: Any) -> Dependency | None:
-    """Returns None if the text is neither an id nor a name."""
+    """Returns a dependency on the job with this id or name, or None if the text is neither."""
     if re.fullmatch(_JOB_ID, job):
         return Dependency(int(job), **fields)
     return NamedDependency(0, name=job, **fields) if job == "last" or is_job_name(job) else None
 
 
 def _input_jobs(inputs: object) -> Iterable[Dependency]:
+    """Yields a dependency for each `job:…` among the inputs, since the job waits for those whose files it takes."""
     for one in split_inputs(inputs).jobs:
         if not is_job_or_task(one.job):
             raise bad_option("inputs", f"job:{one.job}", "the id of a job, as in job:42, its name, or a task: job:42.7")

@@ -29,7 +29,7 @@ class Inputs(NamedTuple):
 
 
 def split_inputs(given: Any) -> Inputs:
-    """Sorts one input or several. A file that is really called `job:42` stays a file. Errors: ValueError."""
+    """Divides the option `inputs` into local paths and jobs. A file named `job:42` stays a file. Errors: ValueError."""
     is_several = isinstance(given, Iterable) and not isinstance(given, str | bytes | Mapping)
     inputs = Inputs([], [])
     for entry in given if is_several else filter(None, [given]):

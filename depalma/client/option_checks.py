@@ -25,7 +25,11 @@ _MAY_BE_NEGATIVE = {name for name, one in OPTIONS.items() if one.default == -1 o
 
 
 def of_executor(options: FunctionOptions, max_workers: int | None) -> FunctionOptions:
-    """Returns the options of an executor's job, which is made only later. Errors: TypeError, ValueError."""
+    """Checks the options of an executor, and returns them as options of its job. Errors: TypeError, ValueError.
+
+    The job is submitted only later, where a mistake would be hard to trace. The keywords of the standard library's
+    executors are translated.
+    """
     given: Any = dict(options)
     if prefix := given.pop("thread_name_prefix", None):
         given.setdefault("name", prefix)
@@ -49,6 +53,7 @@ def of_executor(options: FunctionOptions, max_workers: int | None) -> FunctionOp
 
 
 def _check(name: str, value: Any) -> None:
+    """Refuses a value that does not fit the option's annotation, if that is a plain type, or is wrongly negative."""
     annotation = FunctionOptions.__annotations__[name].__forward_arg__
     if annotation not in _KINDS:
         return
@@ -69,7 +74,7 @@ def of_call(fn: Function, keywords: Mapping[str, object]) -> None:
         return
     try:
         parameters = inspect.signature(fn, follow_wrapped=False).parameters
-    except (TypeError, ValueError):  # it does not tell what it takes
+    except (TypeError, ValueError):  # The function has no signature to inspect.
         return
     if any(parameter.kind is parameter.VAR_KEYWORD for parameter in parameters.values()):
         return

@@ -38,7 +38,7 @@ def fields(options: Mapping[str, Any], also: Iterable[str] = (), **further: Any)
 
     `further` are options that are parameters of the caller. `also` names the caller's other keywords, for the error.
     """
-    if not options and not further:  # as in each `client.submit`
+    if not options and not further:  # the fast path of `client.submit`
         return new_job_fields({})
     if unknown := sorted(map(str, options.keys() - _JOB_KEYWORDS)):
         from difflib import get_close_matches
@@ -60,7 +60,10 @@ def fields(options: Mapping[str, Any], also: Iterable[str] = (), **further: Any)
 
 
 def _is_collected(path: str, values: Mapping[str, Any]) -> bool:
-    """Returns whether a file has to stay in the scratch directory, because the job collects it from there."""
+    """Returns whether the path of `stdout` or `stderr` lies within the job's outputs or its checkpoint.
+
+    Such a path has to stay relative, so that the file is written into the scratch directory and collected from there.
+    """
     if values.get("cwd") or path.startswith(("/", "~")):
         return False
     globs = [glob.replace("**/", "*") for glob in (*values.get("outputs", ()), values.get("checkpoint", ""))]
@@ -68,7 +71,7 @@ def _is_collected(path: str, values: Mapping[str, Any]) -> bool:
 
 
 def function_fields(options: Mapping[str, Any], also: Iterable[str] = ()) -> dict[str, Any]:
-    """Does what `fields` does for `FunctionOptions`, and adds the levels of the caller's loggers."""
+    """Returns `FunctionOptions` as fields of a JobSpec, with the levels of the caller's loggers among the variables."""
     of_any_job = dict(options)
     own = {name: of_any_job.pop(name) for name in options if name in _OF_FUNCTIONS}
     for name in ("durable", "echo", "keep_state"):
@@ -92,11 +95,15 @@ def with_absolute_paths(options: Mapping[str, Any], also: Iterable[str] = ()) ->
 
 
 def _was_relative(cwd: str | os.PathLike[str]) -> bool:
+    """Returns whether a `cwd` was given as a relative path. `with_absolute_paths` marks such a one with `/.`."""
     return not os.fspath(cwd).startswith("/") or os.fspath(cwd).endswith("/.")
 
 
 def _sendable(name: str, value: object) -> None:
-    """Refuses text that cannot be encoded: the later error would not name the option."""
+    """Refuses an option's text that is not UTF-8, and numbers beyond 64 bits.
+
+    Encoding the request would fail too, but with an error that does not name the option.
+    """
     if isinstance(value, str):
         try:
             value.encode()
@@ -112,12 +119,14 @@ def _sendable(name: str, value: object) -> None:
 
 
 def _word(name: str, given: object) -> str:
+    """Returns a text or path of the option `name` as text that can be sent. Errors: ValueError."""
     text = path_text(name, given)
     _sendable(name, text)
     return text
 
 
 def _packed_inputs(inputs: object) -> IO[bytes] | None:
+    """Returns an archive of the local paths among the option `inputs`, or None if it names none."""
     paths = split_inputs(inputs).paths if inputs else None
     if not paths:
         return None
@@ -131,6 +140,7 @@ def _packed_inputs(inputs: object) -> IO[bytes] | None:
 
 
 def _read_stdin(given: object) -> bytes:
+    """Returns the bytes of the option `stdin`, which is the bytes themselves or the path of a local file."""
     if given is None or isinstance(given, bytes):
         return given or b""
     path = _word("stdin", given)
@@ -141,7 +151,7 @@ def _read_stdin(given: object) -> bytes:
 
 
 def project_options(options: Mapping[str, Any]) -> dict[str, Any]:
-    """Returns the options that only a client can turn into a field, since that needs the cluster."""
+    """Returns the given options about project and image, which become fields only after an upload to the cluster."""
     return {name: options[name] for name in ("project", "packages", "python", "image") if options.get(name) is not None}
 
 
@@ -149,10 +159,10 @@ class AttachedProject(Protocol):
     """The project, the image and the `hf://` data of a job, which are uploaded ahead of it."""
 
     def forget_uploads(self) -> None:
-        """Makes the client forget what it has uploaded."""
+        """Clears the client's cache of uploads, so that the next `store` sends everything again."""
 
     def store(self, run: Callable[[ApiCall[Any]], Any]) -> PreparedJob:
-        """Uploads them, unless the client remembers having done so, and returns the job with them. It blocks."""
+        """Uploads project, image and data unless the cache has them, and returns the job that names them. It blocks."""
 
 
 class PreparedJob(Struct, frozen=True):
@@ -170,7 +180,7 @@ class PreparedJob(Struct, frozen=True):
 
     @property
     def pickles(self) -> list[bytes]:
-        """Its function and the arguments of its tasks."""
+        """The job's pickled function, and the arguments of its tasks."""
         return [self.function, *(self.arguments or ())]
 
     @property
@@ -208,6 +218,7 @@ def rereadable(options: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _prepared(spec: JobSpec, function: bytes, arguments: list[bytes] | None, options: Mapping[str, Any]) -> PreparedJob:
+    """Returns the job with its stdin read and its inputs packed, as the options ask."""
     stdin, inputs = _read_stdin(options.get("stdin")), _packed_inputs(options.get("inputs"))
     was_relative = bool(spec.cwd) and _was_relative(options["cwd"])
     echo, of_project = options.get("echo"), project_options(options)
@@ -230,11 +241,13 @@ def packed_items(kind: str, items: Iterable[Any]) -> list[bytes]:
 
 
 def _with_their_code(calls: Sequence[bytes]) -> list[bytes]:
+    """Returns pickled calls, each with the user's own code attached that any of them needs."""
     code = functions.code_of(calls)
     return [functions.with_code(call, code) for call in calls]
 
 
 def _encoded(name: str, given: Iterable[CommandArgument]) -> list[bytes]:
+    """Returns the arguments of a command's tasks as bytes. `name` is the option, for errors."""
     return [_argument_text(name, one).encode() for one in listed(name, given, "texts, numbers or paths")]
 
 
@@ -282,6 +295,6 @@ def function_job(
         spec = JobSpec(kind="function", function=name_of(function), python=python, **values)
         return _prepared(spec, b"", _with_their_code(arguments), options)
     spec = JobSpec(kind="function", python=functions.python_version(), **values)
-    if not for_executor:  # there each call brings the code of its own moment
+    if not for_executor:  # An executor's calls each bring the code as it is when they are submitted.
         pickled = functions.with_code(pickled, functions.code_of([pickled, *arguments]))
     return _prepared(spec, pickled, arguments, options)

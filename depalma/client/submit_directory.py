@@ -23,7 +23,11 @@ def runs_here(spec: JobSpec, *, needs_scratch: bool, is_script: bool = False) ->
 
 
 def variables() -> dict[str, str]:
-    """Returns the variables of such a job; none if no host could find the directory."""
+    """Returns the environment variables that ask a host to run a job in the current directory.
+
+    They hold the path, and the inode and ctime by which the host checks that it sees the same directory there. The
+    result is empty if no host could find the directory.
+    """
     try:
         directory, found = os.getcwd(), os.stat(".")
         directory.encode()
@@ -35,8 +39,10 @@ def variables() -> dict[str, str]:
 
 
 def _is_program_here(argv: Sequence[str]) -> bool:
-    """Returns whether a command begins with a relative path of a file, such as `./step`: no scratch directory has
-    that."""
+    """Returns whether a command, or its shell line, begins with the relative path of a local file such as `./step`.
+
+    Such a command would not be found in a scratch directory.
+    """
     first = argv[2] if len(argv) > 2 and argv[0].endswith("sh") and argv[1] == "-c" else argv[0]
     first = first.removeprefix('eval "$1"; ').removeprefix("exec ")  # as `depalmactl map` begins its lines
     names = first, re.split(r"[\s;|&<>]", first.strip(), maxsplit=1)[0]

@@ -46,10 +46,10 @@ def upload(data: bytes) -> ApiCall[str]:
 
 
 def store(data: bytes) -> ApiCall[Payload]:
-    """Returns the payload for the bytes, uploaded first if they are too many for a request."""
+    """Returns bytes as a `Payload`: inline if they fit into a request, and otherwise uploaded as a blob."""
     if len(data) <= SENT_INLINE_BYTES:
         return Payload(inline=data, size_bytes=len(data))
-    from depalma.client import blobs  # loads the hash library
+    from depalma.client import blobs  # Imported late, because it loads the hash library.
 
     return (yield from blobs.upload(data, for_masters=True))
 
@@ -57,7 +57,11 @@ def store(data: bytes) -> ApiCall[Payload]:
 def submit(
     prepared: PreparedJob, session: str = "", confirmed: Confirmed | None = None, together: SentTogether | None = None
 ) -> ApiCall[Submitted]:
-    """Creates a job; its results go to the stream of `session`, if the same master serves that."""
+    """Uploads what a job needs, and creates the job.
+
+    `session` names the client's stream of results. The master adds the job to that stream if it serves the stream
+    itself.
+    """
     make_body = jobs_body([prepared], lambda specs: specs[0], session, confirmed, together)
     created, master = yield from submissions.submit(make_body)
     log_warnings(created)
@@ -74,7 +78,10 @@ def submit_graph(prepared_jobs: Sequence[PreparedJob]) -> ApiCall[list[int]]:
 def submit_many(
     prepared_jobs: Sequence[PreparedJob], session: str = "", together: SentTogether | None = None
 ) -> ApiCall[list[Submitted]]:
-    """Creates jobs, all or none. They name their master only if it has added them to the stream of `session`."""
+    """Creates jobs, all or none.
+
+    `Submitted.master` is empty unless that master has added the jobs to the stream of results named `session`.
+    """
     make_body = jobs_body(prepared_jobs, lambda specs: {"jobs": specs}, session, None, together)
     created, master = yield from submissions.submit_graph(make_body)
     log_warnings(created)
@@ -112,6 +119,10 @@ def jobs_body(
 
 
 def _with_projects_sent_again(prepared_jobs: Sequence[PreparedJob]) -> ApiCall[list[PreparedJob]]:
+    """Uploads the projects, images and hub data of jobs anew, after the cluster has freed one of their blobs.
+
+    Returns the jobs with specs that name the new uploads.
+    """
     jobs = list(prepared_jobs)
     projects = {place: job.attached for place, job in enumerate(jobs) if job.attached is not None}
 
@@ -136,7 +147,10 @@ def _with_projects_sent_again(prepared_jobs: Sequence[PreparedJob]) -> ApiCall[l
 def stored(
     prepared: PreparedJob, uploaded: Uploaded | None = None, together: SentTogether | None = None
 ) -> ApiCall[JobSpec]:
-    """Returns the spec as it is sent, after what is too large for it was uploaded."""
+    """Uploads a job's function, arguments, stdin and inputs, and returns its spec with their payloads.
+
+    `uploaded` is the result of `upload_attachments`, if the caller has already done that for the job's pickles.
+    """
     if uploaded is None:
         uploaded = yield from upload_attachments(prepared.pickles)
     payloads: dict[str, Any] = {}

@@ -26,33 +26,36 @@ _CONFIRMED_S = 2.0
 
 
 class Confirmed:
-    """The attachments that the masters had a moment ago: calls that follow each other do not ask for them again."""
+    """A short-lived cache of attachments that the masters have, so that a loop of calls does not ask for each call."""
 
     def __init__(self) -> None:
         # By the wall clock, which goes on while a laptop sleeps.
         self._known: tuple[float, frozenset[str]] = 0.0, frozenset()
 
     def covers(self, digests: Iterable[str]) -> bool:
-        """Returns whether all of these are."""
+        """Returns whether the masters have confirmed all of these digests within the last `_CONFIRMED_S`."""
         since, known = self._known
         return 0 <= time.time() - since < _CONFIRMED_S and known.issuperset(digests)
 
     def add(self, digests: Iterable[str], asked_at: float) -> None:
-        """Notes those that the masters had, or got, after this time."""
+        """Notes digests that the masters had, or received, after the time `asked_at`."""
         since, known = self._known
         is_recent = 0 <= asked_at - since < _CONFIRMED_S
         self._known = (since, known.union(digests)) if is_recent else (asked_at, frozenset(digests))
 
 
 class Uploaded(NamedTuple):
-    """Which attachments the masters have now. With an older release data stays in its pickle, and code at home."""
+    """Which kinds of attachments the masters have accepted.
+
+    With masters of an older release, large data stays inside its pickle, and the user's code is not sent.
+    """
 
     code: bool = False
     data: bool = False
     chunked: bool = True  #: False: they know large blobs by their SHA-256
 
     def function(self, pickled: bytes) -> bytes:
-        """Returns the bytes of a job's function."""
+        """Returns a job's pickled function as it is sent, after a header that names its attachments if it has any."""
         if not isinstance(pickled, Packed) or (pickled.code is None and pickled.parts is None):
             return bytes(pickled)
         return b"".join((header([self._attached(pickled)]), self._sent(pickled)))
@@ -64,11 +67,13 @@ class Uploaded(NamedTuple):
         return items.pack(list(map(self._sent, calls)), header(map(self._attached, calls)))
 
     def _sent(self, pickled: bytes) -> bytes:
+        """Returns a pickle in a form that the cluster can read: with its large data inline or unchunked if need be."""
         if not self.data:
             return self_contained(pickled)
         return pickled if self.chunked else without_chunks(pickled)
 
     def _attached(self, pickled: bytes) -> Attached:
+        """Returns the digests of the code and the data that were uploaded for one pickle."""
         if not isinstance(pickled, Packed):
             return NOTHING
         bundle = pickled.code.bundle() if self.code and pickled.code else None
@@ -101,7 +106,7 @@ def upload_attachments(pickles: Iterable[bytes], confirmed: Confirmed | None = N
             blobs = {blob.sha256: blob for blob in blobs.values()}
             answer = yield from _ask(list(blobs))
     except Rejected as error:
-        if error.code == "not_found":
+        if error.code == "not_found":  # Masters of 0.1 have no attachments.
             return _NONE
         raise
     asked_s = time.monotonic()
@@ -117,6 +122,7 @@ def upload_attachments(pickles: Iterable[bytes], confirmed: Confirmed | None = N
 
 
 def _ask(digests: list[str]) -> ApiCall[AttachmentsMissing]:
+    """Asks the masters which of these blobs they lack, in batches of the size that a request may have."""
     missing: list[str] = []
     for first in range(0, len(digests), MOST_DIGESTS):
         answer = decoded((yield from blob_routes.missing(digests[first : first + MOST_DIGESTS])), AttachmentsMissing)
@@ -125,6 +131,7 @@ def _ask(digests: list[str]) -> ApiCall[AttachmentsMissing]:
 
 
 def _upload(blob: Blob, digest: str, limit_bytes: int, *, is_code: bool) -> ApiCall[None]:
+    """Uploads one attachment, in chunks if its digest is that of a chunked blob. Errors: Rejected (too_large)."""
     if is_chunked(digest) and blob.manifest is not None:
         from depalma.client.blobs import upload_chunks  # loads the hash library
 

@@ -37,7 +37,7 @@ _CTRL_C = b"\x03"
 _TELL_CUT_AFTER_S = 3.0
 #: Undoes what a program that is left running may have set: second screen, mouse, focus, pasting, keys, cursor, colours.
 _PLAIN_MODES = b"\x1b[?1047;1000;1002;1003;1004;1006;2004;1l\x1b>\x1b[?25h\x1b[m"
-#: What the terminal sends by itself is no key. IPython and fish ask it where the cursor is at every prompt.
+#: The terminal's answers to queries, which must not count as keys. IPython and fish query the cursor at every prompt.
 _ANSWERS = re.compile(rb"(\x1b\[[?>\d;]*[RcnIO]|\x1b\][^\x07\x1b]*(\x07|\x1b\\))+")
 _BROKEN_PIPE = 141  #: 128 + SIGPIPE, which Windows does not have
 
@@ -51,15 +51,16 @@ class UserLeft(Exception):
 
 
 def at_terminal() -> bool:
-    """Returns whether single keys can be read; Windows sends whole lines."""
+    """Returns whether stdin is a terminal from which single keys can be read. On Windows it sends only whole lines."""
     return os.isatty(_STDIN) and find_spec("termios") is not None
 
 
 class ExecTerminal:
-    """Connects an exec session to this process.
+    """Connects an exec session to the standard streams of this process.
 
-    `attaches`: it shows the task's own terminal, from which the user may detach; if that `stays`, the end of the input
-    detaches too. A cut may last `patience_s`; 0 chooses by whether a user is at work.
+    With `attaches`, the session shows the task's own terminal, from which the user may detach. If the task also
+    `stays`, the end of the input detaches too. A lost connection is retried for `patience_s`; 0 chooses the time by
+    whether the session has a terminal.
     """
 
     def __init__(
@@ -79,7 +80,10 @@ class ExecTerminal:
         self._cut_notice: asyncio.TimerHandle | None = None
 
     def run(self, ask: Callable[..., ApiCall[ExecGranted]]) -> int:
-        """Returns the exit code, or exits if the user leaves. Errors: Failure, Rejected, NoLeader."""
+        """Asks for a session with `ask`, and returns its command's exit code. Errors: Failure, Rejected, NoLeader.
+
+        If the user leaves the session, this process exits at once.
+        """
         try:
             return self._run(ask)
         except BrokenPipeError:
@@ -90,6 +94,7 @@ class ExecTerminal:
             os._exit(left.exit_code)  # a thread may be blocked for ever in writing output
 
     def _run(self, ask: Callable[..., ApiCall[ExecGranted]]) -> int:
+        """Runs the session to its end, and asks for a new one, up to `TRIES` times, if its command has not started."""
         from depalma.client.resuming import TRIES, ExecNotStarted
         from depalma.ctl.hang_up import watchdog
 
@@ -109,6 +114,7 @@ class ExecTerminal:
         return self._exit_code(granted, exited)
 
     def _exit_code(self, granted: ExecGranted, exited: Exited) -> int:
+        """Prints the command's error or collected output, and returns its exit code. Errors: Failure without one."""
         if exited.exit_code is None:
             if self._raw:
                 click.echo(err=True)  # the shell was in the middle of a line
@@ -122,6 +128,7 @@ class ExecTerminal:
         return exited.exit_code
 
     def _terminal(self) -> dict[str, Any]:
+        """Returns the fields of the request that describe the user's terminal."""
         if not self._on_tty:
             return {}
         rows, columns = _size()
@@ -131,7 +138,7 @@ class ExecTerminal:
 
     @contextlib.contextmanager
     def _raw_mode(self) -> Iterator[None]:
-        """Passes every key to the task; restores the terminal afterwards."""
+        """Puts the user's terminal into raw mode, so that every key goes to the task, and restores it afterwards."""
         if not self._raw:
             yield
             return
@@ -149,6 +156,7 @@ class ExecTerminal:
                     os.write(_STDOUT, _PLAIN_MODES)
 
     def _watch_connection(self, is_connected: bool) -> None:
+        """Tells the user of a lost connection once it has lasted `_TELL_CUT_AFTER_S`, and then also of its return."""
         loop = asyncio.get_running_loop()
         if not is_connected:
             self._cut_notice = loop.call_later(_TELL_CUT_AFTER_S, self._tell, "reconnecting; Enter ~. gives up")
@@ -158,11 +166,13 @@ class ExecTerminal:
                 self._tell("connected again")
 
     def _tell(self, text: str) -> None:
+        """Prints a notice on a line of its own in a raw terminal, which needs explicit carriage returns."""
         if self._raw:
             with contextlib.suppress(OSError):
                 self._session.narrate(f"\r\n[depalma: {text}]\r")
 
     async def _attend(self, granted: ExecGranted, has_watchdog: bool) -> Exited:
+        """Passes input, signals and output between this process and the session until the command has exited."""
         from depalma.client.exec_session import converse
 
         session, loop = self._session, asyncio.get_running_loop()
@@ -191,6 +201,7 @@ class ExecTerminal:
             pool.shutdown(wait=False, cancel_futures=True)
 
     def _catch_signals(self, loop: asyncio.AbstractEventLoop, messages: asyncio.Queue[FromUser | UserLeft]) -> None:
+        """Turns signals into messages: the first Ctrl-C goes to the command, and a second one, TERM or HUP leaves."""
         from depalma.model.exec_protocol import Data, Signal, Size
 
         def interrupt() -> None:
@@ -203,7 +214,7 @@ class ExecTerminal:
         if not hasattr(signal, "SIGTTIN"):  # Windows, whose loops take no signal handlers
             signal.signal(signal.SIGINT, lambda *_: loop.call_soon_threadsafe(interrupt))
             return
-        signal.signal(signal.SIGTTIN, signal.SIG_IGN)  # in the background it runs on without input
+        signal.signal(signal.SIGTTIN, signal.SIG_IGN)  # In the background, go on without input and do not stop.
         loop.add_signal_handler(signal.SIGINT, interrupt)
         for number in (signal.SIGTERM, signal.SIGHUP):
             loop.add_signal_handler(number, messages.put_nowait, UserLeft(128 + number))
@@ -228,6 +239,7 @@ class ExecTerminal:
                 free_blocks.release()
 
     def _end_of_input(self) -> FromUser | UserLeft:
+        """Returns what the end of stdin means: leaving, detaching, or the end of the command's input."""
         from depalma.model.exec_protocol import Data, End
 
         if self._raw:  # no key ends the input, so the terminal was closed
@@ -240,7 +252,10 @@ class ExecTerminal:
         messages: asyncio.Queue[FromUser | UserLeft],
         free_blocks: threading.Semaphore,
     ) -> None:
-        """Reads stdin to its end, in a thread: no loop can wait for a file."""
+        """Reads stdin to its end and queues the blocks. It runs in a thread, because an event loop cannot poll a file.
+
+        `free_blocks` gives backpressure: reading pauses while too many blocks wait to be sent.
+        """
         from depalma.model.exec_protocol import CHUNK_BYTES, Data
 
         stdin = unbuffered(sys.stdin)

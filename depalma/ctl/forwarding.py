@@ -15,14 +15,15 @@ from depalma.ctl.session import CliSession
 from depalma.errors import DepalmaError, Rejected
 from depalma.model.views import ExecGranted
 
-#: So long the server of a task may take to start before its silence is mentioned.
+#: The server of a task may take this long to start before the user is told that it does not answer.
 _START_S = 15.0
 
 
 class Narrator(Observer):
-    """Says each thing once. `announce` is called when a port answers for the first time.
+    """Tells the user what a `Forwarder` meets, without repeating a message.
 
-    A command that `watches_job` says itself why the job waits or has ended.
+    `announce` is called when a port answers for the first time. A subcommand that `watches_job` says itself why the job
+    waits or has ended.
     """
 
     def __init__(
@@ -82,12 +83,12 @@ def beside_job(session: CliSession, job: int, names: Sequence[str], *, in_termin
     with closing(Forwarder(session.connections, Target(job), ports, observer)) as forwarder:
         forwarder.ended.add_done_callback(warn)
         yield
-        if forwarder.has_connections and _has_ended(session, job):  # They may still bring its last answers.
+        if forwarder.has_connections and _has_ended(session, job):  # They may still carry the server's last answers.
             wait_for_end(forwarder)
 
 
 def wait_for_end(forwarder: Forwarder) -> None:
-    """Returns when it has stopped by itself."""
+    """Blocks until the forwarder has stopped by itself."""
     while not forwarder.ended.done():
         with suppress(TimeoutError):  # On Windows, Ctrl-C does not interrupt a wait without end.
             forwarder.ended.exception(timeout=1.0)

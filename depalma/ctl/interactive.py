@@ -32,7 +32,7 @@ _SURVIVE_S = 1800.0
 _END_TOLD_S = 5
 _SESSION_LOST = "visit_ended"
 _FIFO = 'd="$DEPALMA_SCRATCH/.depalma"; mkdir -p "$d"; mkfifo "$d/exit" 2>/dev/null; '
-#: If nobody has come after two minutes, it gives up. The last pause lets the session end first.
+#: The job's command. It gives up if no session has come after two minutes. The last pause lets the session end first.
 _HOLD = _FIFO + '(sleep 120; : >"$d/exit") & code=$(cat "$d/exit"); sleep 0.2; exit "${code:-129}"'
 _ENTER = _FIFO + 'exec 9>"$d/exit"; trap : INT QUIT; "$@" 9>&-; code=$?; echo $code >&9; exit $code'
 
@@ -65,11 +65,15 @@ def attend_terminal(session: CliSession, job: int, spec: dict[str, Any]) -> int:
             if failure.code != _SESSION_LOST:
                 raise
             lost = failure
-    raise lost  # without cancelling: the job ends by itself, unless it was attached from elsewhere meanwhile
+    # Raised outside of `attending`, which would cancel the job. It ends by itself, unless somebody has attached to it.
+    raise lost
 
 
 def attach_when_running(session: CliSession, job: int, task: int | None, *, stays: bool = True) -> int:
-    """Shows the terminal of a task once it runs. Returns its job's exit code; 0 if the job goes on."""
+    """Shows the terminal of a task once it runs. Returns its job's exit code, or 0 if the job goes on.
+
+    With `stays`, the job outlives this process: the end of the input detaches, and a SIGINT only leaves.
+    """
     from depalma.client.exec import ask_attach
     from depalma.ctl.exec_terminal import ExecTerminal
     from depalma.model.terminals import DETACHED, DISPLACED, ENDED
@@ -81,7 +85,7 @@ def attach_when_running(session: CliSession, job: int, task: int | None, *, stay
     except Failure as failure:
         if failure.code != _SESSION_LOST or not _has_ended(session, job):
             raise
-        code = ENDED  # the job's own words say more: cancelled, idle, out of time
+        code = ENDED  # The job's state says more than the lost session: cancelled, idle or timed out.
     if code in (DETACHED, DISPLACED):
         how = "detached" if code == DETACHED else "attached from elsewhere"
         target = job if task is None else f"{job}.{task}"
@@ -91,12 +95,16 @@ def attach_when_running(session: CliSession, job: int, task: int | None, *, stay
 
 
 def with_terminal(spec: dict[str, Any], terminal: str) -> dict[str, Any]:
+    """Returns the spec of a job that runs once, on a terminal of its own. `terminal` is `attached` or `detached`."""
     variables = {"TERM": os.environ.get("TERM") or "xterm"} | spec.get("env", {})
     return {"survive_s": _SURVIVE_S} | spec | _ONCE | {"terminal": terminal, "env": variables}
 
 
 def _submit_attached(session: CliSession, spec: dict[str, Any]) -> int | None:
-    """Returns the job's id; None if a master, or a host that might be the one for it, is older than 0.4."""
+    """Submits a job that waits for this terminal, and returns its id.
+
+    Returns None, without a job, if a master or a host that might get the job is older than 0.4 and so has no terminals.
+    """
     from depalma.model.features import Capability, level_of_release
 
     hosts = [] if spec.get("hosts") else session.run(host_routes.hosts())
@@ -111,6 +119,11 @@ def _submit_attached(session: CliSession, spec: dict[str, Any]) -> int | None:
 
 
 def _run_in_exec_session(session: CliSession, spec: dict[str, Any]) -> int:
+    """Runs an interactive command on a cluster without terminals, and returns its exit code.
+
+    The job itself only holds the resources. The command runs in an exec session, and passes its exit code to the job
+    through a FIFO.
+    """
     from depalma.ctl.commands.exec import run_in_task
 
     words = spec["argv"]
@@ -122,14 +135,16 @@ def _run_in_exec_session(session: CliSession, spec: dict[str, Any]) -> int:
 
 
 def _has_ended(session: CliSession, job: int) -> bool:
+    """Waits a few seconds for a job to end, after its session was lost, and returns whether it did."""
     session.be_patient(time.monotonic() + 2 * _END_TOLD_S)
     try:
         return session.run(jobs.job_when_over(job, _END_TOLD_S))["state"] in FINAL
-    except DepalmaError:  # the reason for which the session was lost
+    except DepalmaError:  # The outage that has cut the session may still last.
         return False
 
 
 def _tell_end(session: CliSession, job: int) -> int:
+    """Waits for the end of a job, tells the user how it ended, and returns its exit code."""
     view = wait_for(session, job)
     tell_directories(session, view)
     session.narrate(ending(view))
@@ -137,7 +152,7 @@ def _tell_end(session: CliSession, job: int) -> int:
 
 
 def _await_start(session: CliSession, job: int) -> bool:
-    """Returns when the job runs, or (False) has ended. Meanwhile it says why the job waits."""
+    """Waits until the job's first task runs (True) or has ended (False), and meanwhile says why the job waits."""
     index, notice = None, WaitingNotice(session)
     while True:
         page, next_index = session.run(jobs.task_page_when_changed(job, index, wait_s=1.0))

@@ -25,7 +25,7 @@ T = TypeVar("T")
 FORMATS = ("table", "wide", "json", "jsonl", "yaml", "name")
 #: When no master accepts a connection for this long, the call fails without waiting for --timeout.
 NOBODY_S = 1.5
-#: Commands that wait or follow go on for so long without any leader, as the Python client does.
+#: Subcommands that wait or follow retry for this long without any leader, as the Python client does.
 PATIENCE_S = 300.0
 
 
@@ -52,27 +52,27 @@ class CliSession:
         self.quiet = quiet
         self.color = color
         self.timeout_s = timeout_s
-        #: Whether the command exits with the code of a job; see `failures.report`.
+        #: Whether the subcommand exits with the code of a job; see `failures.report`.
         self.passes_job_code = False
         #: Whether the command line is parsed. Options that are parsed later come from a script.
         self.has_started = False
         self._connection: ConnectionSettings | None = None
         self._connections: ConnectionPool | None = None
-        self._uploads: list[Callable[[], object]] = []  #: of the blobs that the next write names
+        self._uploads: list[Callable[[], object]] = []  #: each repeats an upload for `post_with_uploads`
         self._patient = False
         self._patient_until: float | None = None
-        self._without = False  #: nobody answers, and that was said
+        self._without = False  #: the user has been told that no master answers
 
     def be_patient(self, until: float | None = None) -> None:
-        """Makes later calls retry for PATIENCE_S without any leader, at most to `until` (monotonic seconds).
+        """Makes later requests retry for up to `PATIENCE_S` without a leader, or until the monotonic time `until`.
 
-        For commands that have already had an answer: the cluster is known to exist.
+        It is for subcommands that have already had an answer, so that the cluster is known to exist.
         """
         self._patient, self._patient_until = True, until
 
     @property
     def structured(self) -> bool:
-        """Whether a program reads stdout."""
+        """Whether the output format is one for programs: JSON, JSON lines or YAML."""
         return self.output in ("json", "jsonl", "yaml")
 
     def narrate(self, text: str) -> None:
@@ -102,7 +102,7 @@ class CliSession:
         return self._connection
 
     def connect_to(self, connection: ConnectionSettings) -> None:
-        """Uses this cluster, whatever the options say."""
+        """Makes the session use this cluster, whatever the options say."""
         self._connection = connection
 
     @property
@@ -121,7 +121,6 @@ class CliSession:
         return self._connections
 
     def close(self) -> None:
-        """Closes the connections."""
         if self._connections is not None:
             self._connections.close()
 
@@ -151,7 +150,11 @@ class CliSession:
         return answer
 
     def _left_s(self, started: float) -> float:
-        """Returns for how long a call is still retried that had no answer at first."""
+        """Returns for how much longer to retry a request that no master has answered since `started`.
+
+        An impatient session gives up at once if no master even accepts connections. A patient one tells the user, once,
+        that it keeps trying.
+        """
         now = time.monotonic()
         if not self._patient:
             left_s = self.timeout_s - (now - started)
@@ -222,7 +225,7 @@ class CliSession:
 
 
 def _with_advice(error: NoLeader) -> NoLeader:
-    """Says what to do next."""
+    """Returns the error with a pointer to `depalmactl doctor`."""
     return NoLeader(f"{error}; see: depalmactl doctor")
 
 

@@ -32,6 +32,7 @@ def callers() -> dict[str, list[str]]:
 
 
 def _parent_and_words(pid: int) -> tuple[int, list[str]]:
+    """Returns the pid of a process's parent, and the process's own command line."""
     if sys.platform == "linux":
         parent = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()[1]
         return int(parent), os.fsdecode(Path(f"/proc/{pid}/cmdline").read_bytes()).split("\0")[:-1]
@@ -41,7 +42,10 @@ def _parent_and_words(pid: int) -> tuple[int, list[str]]:
 
 
 def scp_place(arguments: Sequence[str], host: str) -> str:
-    """Returns where the relative paths start that these arguments of scp name on the host; empty if there are none."""
+    """Returns where the relative remote paths among scp's arguments start: in the home, the task's directory or both.
+
+    The result is empty if the arguments name no relative path on `host`.
+    """
     name = re.escape(host)
     places = set()
     for word in arguments:

@@ -41,17 +41,17 @@ class Revision(Struct, frozen=True):
 
     @property
     def size_bytes(self) -> int:
-        """The size of its files together."""
+        """The total size of the selected files."""
         return sum(file.size_bytes for file in self.files)
 
     @property
     def listing(self) -> bytes:
-        """The contents of its `listing.json`."""
+        """The contents of `listing.json`, which names the selected files and those left out."""
         return hub_listing.encode(self.files, self.left_out)
 
     @property
     def pin(self) -> HubPin:
-        """What a job holds of it."""
+        """The record by which a job's spec identifies this revision."""
         return HubPin(self.commit, hashlib.sha256(self.listing).hexdigest(), self.private, self.pattern)
 
 
@@ -98,6 +98,7 @@ def _index_variables() -> dict[str, str]:
 
 
 def _run(action: str, repository: Repository, names: Sequence[str] = (), *, shows_progress: bool) -> dict[str, Any]:
+    """Runs an action of program.py under uv, and returns its JSON answer. Errors: ConfigError."""
     in_environment = [uv_program(), "tool", "run", "--quiet", "--python", sys.executable, "--from", _REQUIREMENT]
     done = subprocess.run(
         [*in_environment, "python", "-I", str(_PROGRAM), action, *repository],

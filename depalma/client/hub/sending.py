@@ -61,7 +61,10 @@ def pinned(data: Sequence[DataVersion], tell: Tell, *, quiet: bool = False) -> A
 
 
 def _look_up(address: str, described: Callable[[Repository], Revision]) -> Revision:
-    """Returns the files for the first reading of an address that has any. Errors: ConfigError, ValueError."""
+    """Returns the revision that an `hf://` address means. Errors: ConfigError, ValueError.
+
+    An address may be split into revision and pattern in several ways. The first way that selects any files counts.
+    """
     unknown, unmatched = [], []
     for repository, pattern in readings_of(address):
         try:
@@ -78,6 +81,7 @@ def _look_up(address: str, described: Callable[[Repository], Revision]) -> Revis
 
 @contextmanager
 def _errors_about(address: str) -> Iterator[None]:
+    """Puts the address before the message of an error, and raises that as ConfigError."""
     try:
         yield
     except (ConfigError, ArchiveError, OSError, ValueError) as error:
@@ -85,7 +89,11 @@ def _errors_about(address: str) -> Iterator[None]:
 
 
 def _stored(address: str, revision: Revision, tell: Tell, quiet: bool) -> ApiCall[Payload]:
-    """Returns a stored copy of a revision. The user's own upload is preferred, as nobody else can have spoiled it."""
+    """Returns the revision's tree of files in the cluster, and uploads it first if the cluster has none.
+
+    A public revision is shared with other users as a data set. The user's own earlier upload is preferred to a shared
+    one, as nobody else can have tampered with it.
+    """
     repository, pin = repository_of(address, revision.pattern), revision.pin
     shared_name = repository.data_set_name(pin)
     shared = None if pin.private else (yield from _shared_tree(shared_name))
@@ -101,7 +109,7 @@ def _stored(address: str, revision: Revision, tell: Tell, quiet: bool) -> ApiCal
 
 
 def _check_masters(revision: Revision) -> ApiCall[None]:
-    """Refuses older masters now, and not after a long download."""
+    """Raises Rejected if the masters are too old for this revision, so that no long download is wasted."""
     answer = yield from blobs.missing()
     if "compact_files" not in answer:  # The same release has brought this field.
         raise masters_lack(Capability.HUB_DATA, "data from the Hugging Face Hub")
@@ -111,6 +119,7 @@ def _check_masters(revision: Revision) -> ApiCall[None]:
 
 
 def _revision_of(repository: Repository) -> Revision:
+    """Returns the hub's description of a revision, from a cache whose entries last `_PINNED_FOR_S`."""
     revision, answered_at = _recent.get(repository, (None, 0.0))
     if revision is None or not 0 <= time.time() - answered_at < _PINNED_FOR_S:
         revision = library.describe(repository)
@@ -130,6 +139,7 @@ def _shared_tree(name: str) -> ApiCall[Payload | None]:
 
 
 def _share(name: str, tree: Payload, revision: Revision) -> ApiCall[None]:
+    """Publishes the uploaded tree of a public revision as a data set, so that other users need not upload it."""
     body = {"name": name, "tree": tree, "files": len(revision.files), "size_bytes": revision.size_bytes}
     try:
         yield from data_sets.add_stored(body)
@@ -148,15 +158,18 @@ def _own_tree(pin: HubPin) -> ApiCall[Payload | None]:
 
 
 def _note_of_upload(pin: HubPin) -> Path:
+    """Returns the path of the local file that holds the digest under which this machine has uploaded a revision."""
     return Path(os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache"), "depalma", "hub", pin.listing)
 
 
 def _if_stored(digest: str) -> ApiCall[Payload | None]:
+    """Returns the payload of a digest if the cluster still has that blob."""
     answer = yield from blobs.missing([digest])
     return None if answer["missing"] else Payload(digest=digest)
 
 
 def _upload(repository: Repository, revision: Revision, quiet: bool) -> ApiCall[Payload]:
+    """Downloads a revision from the hub, checks its files against the hub's hashes, and uploads them as a tree."""
     shows_progress = not quiet and sys.stderr is not None and sys.stderr.isatty()
     names = [file.name for file in revision.files] if revision.left_out else []
     snapshot = library.download(repository, revision.commit, names, shows_progress=shows_progress)

@@ -25,9 +25,9 @@ from depalma.files import whole_files
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import CodeViewJson, HostAcknowledgementJson, HostCodeJson
 
-#: One blocking read; waiting goes on with another one.
+#: The length of one long poll for the hosts' acknowledgements.
 _SLICE_S = 5.0
-#: The same, when somebody watches.
+#: The length of such a poll while a progress bar has to be redrawn.
 _LOOK_S = 0.5
 _ENTRY_COLUMNS: Sequence[Column[CodeViewJson]] = (
     Column("INDEX", lambda row: row["index"], right=True),
@@ -67,7 +67,7 @@ _WAIT = click.option(
 
 
 def one_line(text: str) -> str:
-    """Returns the last line with something in it: what an installer or a command said in the end."""
+    """Returns the last line of a text that is not blank, where an installer or a command usually names its error."""
     lines = text.strip().splitlines()
     return lines[-1] if lines else ""
 
@@ -180,7 +180,7 @@ def code_retry(session: CliSession, hosts: tuple[str, ...]) -> None:
 
 
 def _added(session: CliSession, index: int, wait_s: float) -> CodeViewJson:
-    """Waits for the hosts and says how far they are."""
+    """Waits for the hosts to get a new entry of the code log, prints which of them have it, and returns the entry."""
     view = _acknowledged(session, index, wait_s)
     show_value(session, view, [], key="index")
     if not session.structured and session.output != "name":
@@ -197,6 +197,7 @@ def _added(session: CliSession, index: int, wait_s: float) -> CodeViewJson:
 
 
 def _acknowledged(session: CliSession, index: int, wait_s: float) -> CodeViewJson:
+    """Returns an entry once each live host has it or has failed at it, or after `wait_s`. A terminal shows a bar."""
     deadline = time.monotonic() + wait_s
     has_bar = wait_s > 0 and sys.stderr.isatty() and not (session.structured or session.quiet)
     with ProgressBar(color=session.color, redirects=True) as bar:

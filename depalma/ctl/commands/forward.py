@@ -77,7 +77,7 @@ def forwarded_ports(
 
 
 def _parse_port(text: str) -> tuple[int, str]:
-    """Returns the local number, or 0, and the port in the task. Errors: click.UsageError."""
+    """Reads `[LOCAL:]PORT` as the local number, or 0 for any, and the port in the task. Errors: click.UsageError."""
     local, colon, remote = text.rpartition(":")
     if (colon and not (port_number(local) and remote)) or (remote.isdigit() and not port_number(remote)):
         raise click.UsageError(
@@ -87,7 +87,10 @@ def _parse_port(text: str) -> tuple[int, str]:
 
 
 def target_of(session: CliSession, text: str) -> Target:
-    """Returns what `42`, `42.7`, `last` or the name of a job means."""
+    """Returns the job and task that `42`, `42.7`, `last` or a name means.
+
+    A name is kept as a name, so that forwarding can follow it to the user's next job of that name.
+    """
     from depalma.client.forwarding.target import Target
     from depalma.client.named_jobs import find_task
 
@@ -101,7 +104,7 @@ def target_of(session: CliSession, text: str) -> Target:
 
 
 def task_of(session: CliSession, text: str) -> tuple[int, int | None]:
-    """Returns the id of the job that such a text means now, and the task if it names one."""
+    """Returns the id of the job that `42`, `42.7`, `last` or a name means now, and the task if the text names one."""
     from depalma.client.forwarding.target import id_of_name
 
     job, task = target_of(session, text)

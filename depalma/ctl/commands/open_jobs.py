@@ -15,7 +15,7 @@ from depalma.ctl.spec.post_job import post_tasks
 
 
 class _Add(CliCommand):
-    """Options count up to `:::`, wherever they stand; what is behind it are words."""
+    """Parses options anywhere before `:::`, and takes everything from there on as arguments."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         at = separator(args)

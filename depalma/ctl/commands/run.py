@@ -107,6 +107,7 @@ def run(
 
 
 def _job_to_repeat(session: CliSession, like: str) -> Earlier:
+    """Returns what `--like` names, and refuses more than one task or one job over hosts, which `run` cannot show."""
     earlier = find_earlier(session, like)
     job, asked = earlier.job["id"], earlier.job.get("asked") or {}
     if earlier.task_count <= (asked.get("hosts") or 1):
@@ -154,6 +155,7 @@ def _asked(view: JobViewJson) -> AskedJson:
 
 
 def _follow(ctx: click.Context, job: int, spec: dict[str, Any], task: int = 0) -> None:
+    """Shows a job's output and forwards its ports until it ends, and then exits with its code."""
     session: CliSession = ctx.obj
     # The input is not read unasked: loops such as `while read x; do depalmactl run …; done < list` rely on that.
     is_settled = ctx.params["stdin"] or "stdin" in spec or _warn_of_unread_input(session)
@@ -177,7 +179,7 @@ def _announce_detached(session: CliSession, job: int, spec: dict[str, Any]) -> N
 
 
 def _warn_of_unread_input(session: CliSession) -> bool:
-    """Warns if there is any, and returns whether it did."""
+    """Warns if data waits on stdin, which the job does not get. Returns whether it has warned."""
     if not has_unread_input():
         return False
     session.warn("the job does not get the data on stdin: -i passes it on, and </dev/null silences this warning")
@@ -185,9 +187,10 @@ def _warn_of_unread_input(session: CliSession) -> bool:
 
 
 def attend(session: CliSession, job: int, task: int = 0, *, explains_members: bool = False) -> int:
-    """Streams until the job is over; returns its exit code. For programs, one value at the end has it all.
+    """Copies a task's output until the job is over, and returns the job's exit code.
 
-    With `explains_members`, the failure of another task, whose output was not shown, is reported as by `wait`.
+    With a structured format, the output is collected and printed as part of one value at the end. With
+    `explains_members`, the failure of another task, whose output was not shown, is reported as by `wait`.
     """
     sinks = [unbuffered(sys.stdout), unbuffered(sys.stderr)]
     if session.structured:

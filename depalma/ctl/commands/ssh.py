@@ -37,7 +37,7 @@ _SETTINGS = {
     "UserKnownHostsFile": os.devnull,
     "PreferredAuthentications": "none",
     "ForwardAgent": "no",
-    "ServerAliveInterval": "0",  # The stream below outlasts cuts.
+    "ServerAliveInterval": "0",  # The exec session underneath survives lost connections.
     "LogLevel": "ERROR",
 }
 
@@ -76,6 +76,7 @@ def ssh(session: CliSession, /, job: str | None, words: tuple[str, ...], config:
 
 
 def _print_entry(session: CliSession) -> None:
+    """Prints the entry for ~/.ssh/config that sends connections to `*.depalma` through `depalmactl`."""
     # ssh puts the name into a shell line. Before OpenSSH 9.6, a quote in it would end the quoting there.
     lines = [f"""Host *.{_DOMAIN} "!*'*\"""", *(f"    {name} {value}" for name, value in _settings(session).items())]
     if session.structured:
@@ -85,6 +86,7 @@ def _print_entry(session: CliSession) -> None:
 
 
 def _run_ssh(session: CliSession, name: str, words: tuple[str, ...]) -> int:
+    """Runs ssh with `depalmactl` as its proxy to a task. Returns ssh's exit code, unless ssh replaces this process."""
     job, task = task_of(session, name)
     program = shutil.which("ssh")
     if program is None:
@@ -119,6 +121,7 @@ def _run_into_pipe(argv: list[str]) -> int:
 
 
 def _copy_output(child: subprocess.Popen[bytes]) -> None:
+    """Copies ssh's stdout to ours until it is closed, or ssh has exited and the pipe is empty."""
     assert child.stdout is not None
     while True:
         has_exited = child.poll() is not None  # With `ssh -f`, a process in the background holds the pipe open.
@@ -132,6 +135,7 @@ def _copy_output(child: subprocess.Popen[bytes]) -> None:
 
 
 def _be_proxy(session: CliSession, host: str) -> int:
+    """Acts as ssh's ProxyCommand: connects stdin and stdout to an SSH server that is started inside the task."""
     from depalma.ctl import ssh_callers
     from depalma.ctl.exec_terminal import ExecTerminal
     from depalma.model.stream_protocol import INTERACTIVE_PATIENCE_S
@@ -149,6 +153,7 @@ def _be_proxy(session: CliSession, host: str) -> int:
 
 
 def _ask_for_server(session: CliSession, job: int, task: int | None, scp_place: str) -> ApiCall[ExecGranted]:
+    """Asks for an exec session with the SSH server, and warns if the host is too old to map scp's `~/` to $HOME."""
     from depalma.client.exec import ask
     from depalma.client.routes import hosts
     from depalma.model.features import LEVEL_0_6, level_of_release
@@ -165,6 +170,7 @@ def _ask_for_server(session: CliSession, job: int, task: int | None, scp_place: 
 
 
 def _settings(session: CliSession) -> dict[str, str]:
+    """Returns the options with which ssh reaches a task. `%n` is the host's name, so any other `%` is doubled."""
     words = own_command(session, "ssh", "--proxy")
     join = subprocess.list2cmdline if os.name == "nt" else shlex.join
     host = "%n" if os.name == "nt" else "'%n'"

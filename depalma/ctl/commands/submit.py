@@ -87,6 +87,7 @@ def submit(
 
 
 def _command(ctx: click.Context, words: Sequence[str]) -> Command:
+    """Returns the command to submit, and refuses a first word that looks like the name of a missing script."""
     given = read_command(ctx, words, sends_every_script=True)
     is_in_environment = ctx.params["image"] or (words[0] == "python" and given_options(ctx.params))
     if not (
@@ -99,6 +100,7 @@ def _command(ctx: click.Context, words: Sequence[str]) -> Command:
 
 
 def _submit_new(ctx: click.Context, given: Command, *, dry_run: bool, waits: bool) -> int | None:
+    """Submits a new job and returns its id, or only prints its forecast and returns None."""
     session: CliSession = ctx.obj
     spec = job_spec(ctx, given, upload=not dry_run)
     if dry_run:
@@ -110,6 +112,7 @@ def _submit_new(ctx: click.Context, given: Command, *, dry_run: bool, waits: boo
 
 
 def _submit_like(ctx: click.Context, like: str, given: Command | None, *, dry_run: bool, waits: bool) -> int | None:
+    """Submits a copy of the job that `--like` names and returns its id, or only prints its forecast."""
     session: CliSession = ctx.obj
     earlier = find_earlier(session, like)
     changes = changes_of(ctx, earlier.job, given, upload=not dry_run)

@@ -63,6 +63,7 @@ class _Tasks(NamedTuple):
     numbers: Sequence[int]
 
     def of(self, index: int) -> tuple[Row, int]:
+        """Returns the row of arguments of the task with this index, and the row's number."""
         return self.rows[self.numbers[index] - 1], self.numbers[index]
 
 
@@ -229,6 +230,7 @@ def _command(ctx: click.Context, words: Sequence[str]) -> Command:
 
 
 def _tasks(words: Sequence[str], headings: Row, rows: list[Row], options: Options) -> _Tasks:
+    """Returns the command's template and the rows to run, without those that a resumed joblog lists as done."""
     widths = min(map(len, rows)), max(map(len, rows))
     try:
         # In `map SEED=1 ::: ./a ./b`, the values are the programs that follow the assignment.
@@ -238,7 +240,7 @@ def _tasks(words: Sequence[str], headings: Row, rows: list[Row], options: Option
             words, *widths, literal_braces=options["literal_braces"], is_word=is_word, headings=headings
         )
         if options["tagstring"]:
-            Template([options["tagstring"]], *widths)  # for its refusals
+            Template([options["tagstring"]], *widths)  # only to check its replacement strings
     except TemplateError as error:
         raise click.UsageError(str(error)) from error
     if options["is_open"] and not template.is_plain:
@@ -252,7 +254,10 @@ def _tasks(words: Sequence[str], headings: Row, rows: list[Row], options: Option
 
 
 def _refuse_shell_words(words: Sequence[str]) -> None:
-    """GNU parallel joins its words for a shell; here `echo {} '>' out` would succeed and write nothing."""
+    """Refuses a shell operator that stands as a word of its own in the command.
+
+    GNU parallel joins its words for a shell. Here `echo {} '>' out` would succeed and write nothing.
+    """
     first = next((at for at, word in enumerate(words) if REPLACEMENT.search(word)), len(words))
     operator = next(filter(_SHELL_OPERATOR.fullmatch, words[max(first, 1) :]), None)
     if operator:
@@ -305,11 +310,15 @@ def _submit(session: CliSession, spec: Options, arguments: Sequence[str], *, is_
 
 
 def _open_log(stack: ExitStack, session: CliSession, spec: Options, options: Options) -> BinaryIO:
+    """Opens the joblog, and tags the spec so that a later `--resume` finds the job.
+
+    Errors: Failure, when resuming while an earlier job of this log still runs.
+    """
     path, resumes = options["log"].removeprefix("+"), options["resume"] or options["resume_failed"]
     tag = joblog.tag_of(path)
     spec["tags"] = [*spec.get("tags", ()), tag]
     for job in session.run(jobs.job_page({"tag": tag}))["jobs"] if resumes else ():
-        if job["finished_at"] is None:  # its `map` lives, or was killed: the same tasks would run twice at once
+        if job["finished_at"] is None:  # The same tasks would run twice at once.
             raise failures.Failure(f"job {job['id']} of {path} still runs; first: depalmactl cancel {job['id']}")
     return stack.enter_context(joblog.opened(path, append=resumes or path != options["log"]))
 
@@ -325,6 +334,7 @@ def _follow(session: CliSession, spec: Options, tasks: _Tasks, options: Options,
         log.flush()
 
     arguments = _arguments(tasks)
+    # With --halt, only as many tasks are submitted as can run at once. The follower adds the others one by one.
     first = arguments[: _at_once(session, options)] if options["halt"] else arguments
     printer = _printer(session, tasks, options) if options["prints"] else None
     job = _submit(session, spec, first, is_open=len(first) < len(arguments))
@@ -359,6 +369,7 @@ def _at_once(session: CliSession, options: Options) -> int:
 
 
 def _printer(session: CliSession, tasks: _Tasks, options: Options) -> Printer:
+    """Returns the printer of the tasks' output that the options of GNU parallel ask for."""
     from depalma.ctl.map.printer import Printer
 
     tag = "" if options["ungroup"] else (options["tagstring"] or "{}" * options["tag_lines"]).replace("\\t", "\t")

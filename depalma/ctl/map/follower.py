@@ -28,15 +28,15 @@ if TYPE_CHECKING:
     from depalma.client.routes.json_types import JobViewJson, TaskViewJson
 
 _PAGE = 1000
-#: The longest wait for a change of the job: new output is none.
+#: The length of a long poll for the job. New output does not end a poll, so live printing uses short ones.
 _LIVE_WAIT_S, _WAIT_S = 0.2, 1.0
-#: After a look that found nothing, as other jobs' changes may end the wait too.
+#: The pause after a poll without results. Changes of other jobs end a poll too, and must not make the loop spin.
 _PAUSE_S = 0.02
 
 
 @dataclass
 class Follower:
-    """Follows a job, which has the first `submitted` of the arguments."""
+    """Follows the job of a map to its end. At first, the job has tasks for only `submitted` of the `arguments`."""
 
     session: CliSession
     job: int
@@ -78,7 +78,10 @@ class Follower:
                 time.sleep(_PAUSE_S)
 
     def _new_results(self) -> tuple[list[TaskResult], bool]:
-        """Returns results since the last call, and whether they are the last: a leader may step down in between."""
+        """Returns the results since the last call, and whether the job has no further ones.
+
+        The job's state alone does not tell that, since a leader may step down between the two requests.
+        """
         body = msgspec.msgpack.encode(ResultsRequest(cursors={str(self.job): self._cursor}, follow=False))
         batches = FrameReader().feed(self.session.call(submissions.results_request(body, stream=False)).body)
         self._cursor = batches[-1].cursor if batches else self._cursor
@@ -88,6 +91,10 @@ class Follower:
         return results, bool(batches) and batches[-1].final
 
     def _control(self, halt: Halt, view: JobViewJson, results: Sequence[TaskResult]) -> None:
+        """Applies `--halt` to new results: stops the job if the condition is met, and else adds a task for each result.
+
+        A halt that waits for running tasks holds the job first, and cancels it once none runs.
+        """
         if self.halted_with is not None:
             if not view["tasks"]["running"]:
                 self.session.run(job_control.cancel([self.job]))
@@ -112,6 +119,7 @@ class Follower:
         self._add(self.arguments[self.submitted : self.submitted + len(results)])
 
     def _add(self, arguments: Sequence[str]) -> None:
+        """Adds tasks to the open job, and closes the job after its last argument."""
         if not arguments:
             return
         try:
@@ -125,6 +133,7 @@ class Follower:
             self.session.run(submissions.close(self.job))
 
     def _print_ended(self, *, is_over: bool) -> None:
+        """Prints and logs the tasks that have ended. With `keep_order`, a task waits for all before it."""
         if not self.keep_order:
             due = list(self._unprinted)
         elif is_over:
@@ -145,7 +154,7 @@ class Follower:
                 self.log(task, printed_bytes)
 
     def _views(self, indices: Sequence[int]) -> Iterator[TaskViewJson]:
-        """Yields the tasks in the given order; neighbours are fetched together."""
+        """Yields the views of tasks in the given order. One request fetches a page of neighbouring tasks."""
         for start in range(0, len(indices), _PAGE):
             some = indices[start : start + _PAGE]
             found: dict[int, TaskViewJson] = {}

@@ -32,7 +32,7 @@ class Source(NamedTuple):
 
 
 def separator(words: Sequence[str]) -> int:
-    """Returns where the arguments begin; the number of words if they come on stdin."""
+    """Returns the position of the first `:::` or its like, or the number of words if there is none."""
     return next((at for at, word in enumerate(words) if word in SEPARATORS), len(words))
 
 
@@ -128,6 +128,7 @@ def parse_colsep(text: str) -> re.Pattern[str]:
 
 
 def _read(name: str, *, null: bool) -> list[str]:
+    """Returns the arguments in a file, or in stdin for `-`: its lines, or with `null` its NUL-terminated parts."""
     try:
         data = whole_files.read_or_stdin(name, whole_files.LIST_BYTES)
     except OSError as error:

@@ -24,7 +24,7 @@ _ENTRY = re.compile(r"([0-9]{1,18})(?:\t[^\t]*){5}\t(-?[0-9]+)\t([0-9]+)\t")
 
 
 def outcomes(path: str) -> dict[int, bool]:
-    """Returns for each number in the log whether it ever succeeded. Errors: click.UsageError, OSError."""
+    """Returns whether each task in a joblog has ever succeeded, by its number. Errors: click.UsageError, OSError."""
     try:
         data = whole_files.read(path, whole_files.LIST_BYTES)
     except FileNotFoundError:
@@ -64,7 +64,7 @@ def opened(path: str, *, append: bool) -> Iterator[BinaryIO]:
 
 
 def line(number: int, task: TaskViewJson, command: str, printed_bytes: int) -> bytes:
-    """Returns the line for a task that is over."""
+    """Returns the joblog's line for a task that is over. A timeout, or a failure without a code, has the code -1."""
     ended_at = task["finished_at"] or 0.0
     started_at = task["started_at"] or ended_at
     code, signal = task["exit_code"] or 0, task["signal"] or 0

@@ -28,6 +28,7 @@ class _Copy:
         self._last = b"\n"
 
     def write(self, data: bytes, *, is_end: bool = False) -> None:
+        """Copies more output, with the tag before each line. With whole lines, a begun line waits until `is_end`."""
         self.offset += len(data)
         data = self._unfinished + data
         end = data.rfind(b"\n") + 1 if self._whole_lines and not is_end else len(data)
@@ -53,7 +54,7 @@ class Printer:
         for stream, copy in self._copies(task).items():
             call = job_output.logs(task["id"], stream, attempt=task["attempt"], offset=copy.offset, raw=True)
             answer = self._session.run(call)
-            if answer.status < 400 and "depalma-note" not in answer.headers:  # else told when the task has ended
+            if answer.status < 400 and "depalma-note" not in answer.headers:  # `print_rest` reports gaps.
                 copy.write(answer.body)
 
     def print_rest(self, task: TaskViewJson) -> int:
@@ -68,6 +69,7 @@ class Printer:
         return copies["stdout"].offset
 
     def _finish(self, task: TaskViewJson, missing: Callable[[str], None]) -> None:
+        """Prints the rest of the attempt that a task's output was begun with. `missing` is told of lost output."""
         attempt, copies = self._begun.pop(task["index"])
         for stream, copy in copies.items():
             try:
@@ -78,6 +80,7 @@ class Printer:
             copy.write(b"", is_end=True)
 
     def _copies(self, task: TaskViewJson) -> dict[str, _Copy]:
+        """Returns the copies of the streams of a task's current attempt, after finishing an earlier attempt's."""
         index = task["index"]
         if index in self._begun and self._begun[index][0] != task["attempt"]:
             self._finish(task, lambda text: self._session.warn(clean(text)))

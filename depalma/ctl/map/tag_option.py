@@ -12,7 +12,10 @@ from depalma.model.map_template import REPLACEMENT
 
 
 def with_tag_told(ctx: click.Context, arguments: Sequence[str]) -> list[str]:
-    """Returns the arguments with `--tag-lines` for parallel's `--tag`. Errors: click.UsageError if it may be either."""
+    """Returns the arguments with `--tag-lines` in place of each `--tag` that is GNU parallel's, without a value.
+
+    Errors: click.UsageError if a `--tag` may as well be the job's tag.
+    """
     told = list(arguments)
     words = told[: separator(told)]
     options = [option for option in ctx.command.params if isinstance(option, click.Option)]
@@ -37,6 +40,10 @@ def _option_width(words: Sequence[str], takes_value: Mapping[str, bool]) -> int:
 
 
 def _is_flag(ctx: click.Context, following: Sequence[str], takes_value: Mapping[str, bool]) -> bool:
+    """Returns whether a `--tag` takes no value, because the words that follow it are an option or the command.
+
+    Errors: click.UsageError if the next word may be either a tag or the program.
+    """
     if not following or following[0].startswith("-") or REPLACEMENT.search(following[0]):
         return True
     value, command = following[0], following[1:]

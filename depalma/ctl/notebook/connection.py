@@ -48,7 +48,7 @@ _BROWSER_START_S = 60.0
 
 
 class NotebookConnection:
-    """Lasts as long as the command does."""
+    """Forwards the ports of one notebook job and copies its saved files into `root`, while the subcommand runs."""
 
     def __init__(self, session: CliSession, job: int, root: Path) -> None:
         self._session = session
@@ -59,7 +59,10 @@ class NotebookConnection:
         self._cleanup = ExitStack()
 
     def attend(self) -> int:
-        """Returns the exit code when the job is over. Errors: Rejected, KeyboardInterrupt."""
+        """Follows the job to its end, fetches its last files, and returns the exit code.
+
+        Errors: Rejected, KeyboardInterrupt.
+        """
         view = self._session.run(jobs.job(self._job))
         if view["state"] not in FINAL:
             with self._cleanup:
@@ -77,7 +80,7 @@ class NotebookConnection:
         return int(view["state"] in ("failed", "lost"))
 
     def look_once_more(self) -> None:
-        """Fetches the files after an interruption, which often follows a save at once, or has ended the job."""
+        """Fetches the saved files once more after Ctrl-C, which often follows a save at once, or has ended the job."""
         with suppress(DepalmaError, OSError):  # The laptop may be offline, or the terminal closed.
             view = api_call.run(jobs.job(self._job), self._session.connections.call)
             self._fetch(view)
@@ -89,6 +92,7 @@ class NotebookConnection:
         self._session.narrate(clean(reopening_advice(view.get("asked") or {}, self._write_back.root)))
 
     def _name_left_out(self) -> None:
+        """Warns of the files of cells that the checkpoint lacks, and says if the host still has them."""
         session, left_out = self._session, sorted(self._write_back.left_out.items())
         for name, why in left_out[:_MOST_NAMED]:
             session.warn(clean(f"not stored with the notebook: {name} ({why})"))
@@ -100,6 +104,7 @@ class NotebookConnection:
             session.narrate(f"on its host the notebook left {offer}")
 
     def _forward_until_final(self, view: JobViewJson) -> JobViewJson:
+        """Forwards the job's ports and fetches each new checkpoint until the job is over. Returns its last view."""
         session = self._session
         answered: queue.SimpleQueue[LocalPort] = queue.SimpleQueue()
         narrator = Narrator(session, lambda port, _: answered.put(port), watches_job=True)
@@ -120,6 +125,7 @@ class NotebookConnection:
         return view
 
     def _announce(self, port: LocalPort) -> None:
+        """Prints the URL of a port that has answered. For JupyterLab's port, it adds the token and opens a browser."""
         session = self._session
         if port.remote != NOTEBOOK_PORT:
             session.narrate(f"port {port.remote}: {port.url}")
@@ -148,7 +154,7 @@ class NotebookConnection:
                 return
 
     def _token(self) -> bytes:
-        """Asks the task, so that exactly those who may enter it learn the token."""
+        """Reads JupyterLab's token by an exec session, so that exactly those who may enter the task can learn it."""
 
         async def grant() -> ExecGranted:
             return self._session.run(exec.ask(self._job, None, ["printenv", TOKEN_VARIABLE]))
@@ -156,8 +162,9 @@ class NotebookConnection:
         return asyncio.run(exec_session.run_in(self._session.connections, grant, b"", None)).stdout.strip()
 
     def _open_browser(self, url: str) -> bool:
-        """Goes by a private file, since `ps` would show the token among the arguments of the browser.
+        """Opens a URL that contains the token, and returns whether a browser was started.
 
+        The browser gets a private file that redirects to the URL, since `ps` would show the token among its arguments.
         The file is in the home directory, because a browser in a snap can read neither /tmp nor hidden directories.
         """
         try:

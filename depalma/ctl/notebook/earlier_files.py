@@ -26,7 +26,10 @@ def remember(root: Path, names: Iterable[str]) -> None:
 
 
 def gather(root: Path, target: Path) -> list[str]:
-    """Copies the noted files as they are now, the newest first. Returns those that do not fit. Errors: OSError."""
+    """Copies the files that notebooks have written into `root` to `target`, the newest first, up to a size limit.
+
+    Returns the names of those that did not fit. Errors: OSError.
+    """
     room_bytes, left_out = MAX_WRITTEN_BYTES, []
     for name in sorted(_names(root), key=lambda name: -(root / name).stat().st_mtime):
         size_bytes = (root / name).stat().st_size
@@ -40,6 +43,7 @@ def gather(root: Path, target: Path) -> list[str]:
 
 
 def _names(root: Path) -> list[str]:
+    """Returns the files that `remember` has noted for a directory, as far as they still exist."""
     try:
         names = json.loads(_record_of(root).read_bytes())
     except (OSError, ValueError):
@@ -48,5 +52,6 @@ def _names(root: Path) -> list[str]:
 
 
 def _record_of(root: Path) -> Path:
+    """Returns the file in the user's cache that lists what notebooks have copied into a directory."""
     cache = os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache")
     return Path(cache, "depalma", "notebooks", hashlib.sha256(os.fsencode(root.resolve())).hexdigest()[:32])

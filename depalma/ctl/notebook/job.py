@@ -35,7 +35,10 @@ def local_root(ctx: click.Context) -> Path:
 
 
 def _project_options(ctx: click.Context) -> dict[str, Any]:
-    """Unlike other jobs, a notebook gets the project unasked. But nobody means to send all of their home."""
+    """Returns the options of the notebook's project.
+
+    Unlike other jobs, a notebook gets the nearest project by default, unless that would send the whole home directory.
+    """
     found = nearest_project()
     is_home = Path.home().resolve().is_relative_to(found)
     return layered({"project": False if is_home else found}, default_options(), given_options(ctx.params))

@@ -45,7 +45,7 @@ _LITTER = ("__pycache__", ".ipynb_checkpoints", ".virtual_documents", ".depalma"
 
 
 def digest_of(path: Path) -> str:
-    """Returns what identifies the content of a file; nothing if there is none."""
+    """Returns a digest of a file's content, or an empty text if there is no such file."""
     return hashlib.sha256(path.read_bytes()).hexdigest()[:32] if path.is_file() else ""
 
 
@@ -84,7 +84,7 @@ class SavedFiles:
         self._changed[name] = None
 
     def track(self, name: str) -> None:
-        """Notes a file before it is written. One behind a link out of the project stays where it is."""
+        """Notes a file before JupyterLab writes it, so that `update` copies it. Links out of `root` are ignored."""
         path = (self._root / name).resolve()
         if path.is_relative_to(self._root):
             name = path.relative_to(self._root).as_posix()
@@ -132,7 +132,11 @@ class WrittenFiles:
         self._stamps = {name: _stamp(status) for name, status in self._walk("")}  #: as given, or as last copied
 
     def search(self, quiet_s: float) -> bool:
-        """Has the changes tracked that fit into the limits. Returns whether there is anything to commit."""
+        """Tracks the changed files that fit into the limits, and returns whether there is anything to commit.
+
+        A file must have been unchanged for `quiet_s`, unless it has only grown. Small files come first, so that a large
+        one cannot crowd them out.
+        """
         saved, found = self._saved, dict(self._walk(""))
         tracked = [name for name in saved.from_cells if name not in found]
         for name in tracked:
@@ -163,6 +167,7 @@ class WrittenFiles:
         return bool(tracked) or left_out != before
 
     def _problem_of(self, name: str, status: os.stat_result) -> str:
+        """Returns why a file cannot be stored in the checkpoint, or an empty text if it can."""
         if os.path.basename(name).startswith("."):
             return "hidden"
         if not stat.S_ISREG(status.st_mode):
@@ -172,7 +177,11 @@ class WrittenFiles:
         return "" if os.access(self._root / name, os.R_OK) else "not readable"
 
     def _has_only_grown(self, name: str) -> bool:
-        """A log never rests, and is taken as it is. Half of a rewritten model must not replace the whole one."""
+        """Returns whether a file is new, or begins with its stored copy.
+
+        Such a file may be stored while it is being written, as a log never rests. Half of a rewritten model, in
+        contrast, must not replace the whole one.
+        """
         copy = self._checkpoint / name
         if not copy.is_file():
             return name not in self._stamps
@@ -237,7 +246,7 @@ def _commit_written_files(saved: SavedFiles, written: WrittenFiles, turn: thread
 
 
 def _warn(text: str) -> None:
-    """`depalmactl notebook` shows lines of this form."""
+    """Writes a warning in the form that `depalmactl notebook` picks out of the job's stderr and shows to the user."""
     sys.stderr.write(f"depalma: {text}\n")
 
 
@@ -256,6 +265,7 @@ def _commit(saved: SavedFiles) -> str:
 
 
 def _mirror(source: Path, target: Path) -> None:
+    """Makes `target` a copy of the file `source`, or deletes it if there is no such file."""
     if source.is_file():
         for above in target.parents:
             if above.is_file():  # A directory has got the name of a deleted file.
@@ -270,7 +280,10 @@ def _mirror(source: Path, target: Path) -> None:
 
 
 def _replace(path: Path, data: bytes) -> None:
-    """A full disk must not leave half a file: the checkpoint is committed once more when JupyterLab exits."""
+    """Writes a file atomically.
+
+    A full disk must not leave half a file, because the checkpoint is committed once more when JupyterLab exits.
+    """
     new = path.with_name(".depalma-new")
     new.write_bytes(data)
     new.replace(path)

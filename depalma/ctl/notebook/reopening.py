@@ -14,7 +14,7 @@ _MIB = 1 << 20
 
 
 def reopening_advice(asked: AskedJson, root: Path) -> str:
-    """Returns a line with the command for a notebook like that one. `root` is the directory that has its files."""
+    """Returns advice with the command line for a new notebook like the ended one, whose files are in `root`."""
     project, image = asked.get("project") or {}, asked.get("image") or {}
     options = {
         "--project": "source" in project and root != Path.cwd() and os.path.relpath(root),

@@ -31,7 +31,10 @@ class WriteBack:
         self.left_out: dict[str, str] = {}  #: why the checkpoint lacks some files that cells have written
 
     def apply(self, checkpoint: Path) -> Iterator[str]:
-        """Yields warnings. Errors: OSError, ValueError, msgspec.DecodeError, for an invalid checkpoint."""
+        """Copies the changed files of a downloaded checkpoint into `root`, and yields warnings.
+
+        Errors: OSError, ValueError, msgspec.DecodeError, for an invalid checkpoint.
+        """
         history = msgspec.json.decode((checkpoint / HISTORY).read_bytes(), type=dict[str, list[str]])
         if (checkpoint / WRITTEN).exists():  # Unlike msgspec, `json` can hold names that are not UTF-8.
             self.left_out = msgspec.convert(json.loads((checkpoint / WRITTEN).read_bytes()), _Written).left_out
@@ -49,13 +52,22 @@ class WriteBack:
                 yield f"{name} is not copied here: {error.strerror}"
 
     def _is_safe(self, name: str) -> bool:
-        """Any code in the job can write its checkpoint, and must not reach `.git/hooks` or `~/.ssh` by that."""
+        """Returns whether a name is of a file below `root` that is not hidden.
+
+        Any code in the job can write its checkpoint, and must not reach `.git/hooks` or `~/.ssh` that way.
+        """
         path = PureWindowsPath(name)  # It knows the separators of all systems.
         if "\0" in name or path.anchor or not path.parts or any(part.startswith(".") for part in path.parts):
             return False
         return (self.root / name).resolve().is_relative_to(self.root)
 
     def _update(self, saved: Path, target: Path, versions: list[str]) -> Iterator[str]:
+        """Brings one local file to the job's last version, and yields a warning if it has local edits.
+
+        `versions` are the digests that the file has had in the job; an empty one means absent. A local file with any
+        other content is kept, and the job's version is written beside it.
+        """
+
         def holds_nothing_else(path: Path) -> bool:
             return not path.exists() or (path.is_file() and digest_of(path) in versions)
 
@@ -75,6 +87,7 @@ class WriteBack:
 
 
 def _copy(source: Path, target: Path) -> None:
+    """Replaces `target` atomically by a copy of `source`, and keeps its mode."""
     if digest_of(source) == digest_of(target):
         return
     target.parent.mkdir(parents=True, exist_ok=True)

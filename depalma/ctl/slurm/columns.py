@@ -22,7 +22,7 @@ class Column(NamedTuple, Generic[T]):
 
 
 def from_names(text: str, columns: Mapping[str, Column[T]]) -> str:
-    """Returns the format of -o that means the same as that of -O. Errors: ValueError."""
+    """Translates a format of -O, such as `jobid:10,name`, into that of -o, such as `%10A%20j`. Errors: ValueError."""
     if text.lower() == "all":
         return "%all"
     letters = {column.name: letter for letter, column in columns.items()}
@@ -51,13 +51,14 @@ def letters_of(form: str, columns: Mapping[str, Column[T]]) -> list[str]:
 
 
 def sort(rows: list[T], keys: str, columns: Mapping[str, Column[T]]) -> None:
-    """Sorts by letters; `-` before one reverses it. Numbers within texts count as numbers. Errors: ValueError."""
+    """Sorts rows in place by the format letters in `keys`, such as `-t,i`, where `-` reverses. Errors: ValueError."""
     for key in reversed(keys.split(",")):
         value = columns[letters_of(f"%{key.lstrip('+-')}", columns)[0]].value
         rows.sort(key=lambda row: _sortable(value(row)), reverse=key.startswith("-"))
 
 
 def _sortable(value: object) -> tuple[int, str]:
+    """Returns a sort key under which numbers within texts, and durations such as `1:02:03`, compare by value."""
     if isinstance(value, int) and value < 0:
         return value, ""
     return str(value).count(":"), re.sub("[0-9]+", lambda digits: digits[0].zfill(20), str(value))
@@ -116,6 +117,7 @@ def accounting_lines(
 
 
 def _fitted(text: str, width: int) -> str:
+    """Pads a cell as sacct does, to the left if `width` is negative. A cell that is cut ends with `+`."""
     if len(text) > abs(width):
         text = text[: abs(width) - 1] + "+"
     return text.rjust(width).ljust(-width) + " "

@@ -59,6 +59,7 @@ def install(session: CliSession, folder: str, shadow: bool) -> None:
 
 
 def _is_ours(path: Path) -> bool:
+    """Returns whether a file is a wrapper that `slurm install` has written."""
     if not path.is_file():
         return False
     with path.open("rb") as file:

@@ -25,17 +25,17 @@ _MOST_ROUNDS = 100
 
 
 class Lab:
-    """The cluster of a session."""
+    """The requests that Slurm's commands make to the cluster. Facts about the cluster are cached."""
 
     def __init__(self, session: CliSession) -> None:
         self.session = session
 
     @cached_property
     def settings(self) -> SlurmSettingsJson:
-        """Its name as `cluster`, and the setting `slurm` as `translations`."""
+        """The cluster's name as `cluster`, and its setting `slurm` as `translations`."""
         try:
             return self.session.run(submissions.slurm_settings())
-        except Rejected:  # by an older master; any other refusal comes again with the next request
+        except Rejected:  # Older masters lack the route. Any other refusal comes again with the next request.
             return {"cluster": "depalma", "translations": {}}
 
     @cached_property
@@ -47,7 +47,7 @@ class Lab:
         """The name that the caller's jobs have."""
         try:
             return self.session.run(users.whoami())["name"] or login_name()
-        except Rejected:  # as above
+        except Rejected:  # Older masters lack the route.
             return login_name()
 
     @cached_property
@@ -76,7 +76,6 @@ class Lab:
             self.session.run(job_control.requeue(job, indices, self.user))
 
     def job(self, job: int) -> JobViewJson:
-        """Returns a job. Errors: Rejected."""
         return self.session.run(jobs.job(job))
 
     def existing(self, ids: Iterable[int]) -> Iterator[JobViewJson]:
@@ -111,6 +110,7 @@ class Lab:
         return max((view["id"] for view in page["jobs"]), default=0)
 
     def _has_index(self, view: JobViewJson, index: int) -> bool:
+        """Returns whether a job is an array that has a task with this index of Slurm's."""
         count = view["tasks"]["total"] // slurm_arrays.tagged_nodes(view["tags"], view["tasks"]["total"])
         tagged = slurm_arrays.tagged_indices(view["tags"], count)
         if tagged or count == 1:

@@ -25,11 +25,11 @@ class Array(NamedTuple):
 
     @property
     def step(self) -> int:
-        """The distance of its indices; 1 if there are several."""
+        """The distance between neighbouring indices, or 1 if the indices are an explicit list."""
         return self.indices.step if isinstance(self.indices, range) else 1
 
     def arguments(self) -> list[str]:
-        """Returns the arguments of `submit`."""
+        """Returns the arguments of `submit` for this array. Indices with gaps are kept in tags of limited length."""
         first, last = self.indices[0], self.indices[-1]
         limit = f"%{self.max_running}" if self.max_running else ""
         if not self.has_gaps:  # one task alone would look like a job that is no array

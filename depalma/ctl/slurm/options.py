@@ -86,6 +86,7 @@ class OptionTable:
         found[name] = f"{found[name]},{value}" if adds_up else value
 
     def _long_name(self, given: str) -> str:
+        """Returns the option that a name or a unique abbreviation means. Errors: ValueError."""
         names = [given] if given in self._kinds else [name for name in self._kinds if name.startswith(given)]
         if len(names) == 1:
             return names[0]
@@ -94,6 +95,7 @@ class OptionTable:
         raise UnknownOption(f"--{given}: no such option")
 
     def _next_value(self, name: str, rest: deque[str]) -> str:
+        """Takes an option's value from the next word if it needs one. `--nice` also takes a number that follows."""
         if self._kinds[name] in ("=", "+") and not rest:
             raise ValueError(f"--{name}: a value is missing")
         follows = self._kinds[name] in ("=", "+") or (name == "nice" and rest and rest[0].lstrip("-").isdecimal())

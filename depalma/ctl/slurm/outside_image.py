@@ -34,7 +34,10 @@ def start_of(spec: Mapping[str, Any]) -> str:
 
 
 def _host_file(pattern: str, values: Mapping[str, str], start: str) -> _HostFile | None:
-    """Returns None if the pattern leads to the right place as it is."""
+    """Returns the directory to mount into the image for the file of a stream, and the file's absolute pattern.
+
+    Returns None if the pattern leads to the right place inside the image as it is.
+    """
     if pattern in ("", "none", "all") or pattern.startswith(_NO_FILES):
         return None
     if start == _IN_SCRATCH and not os.path.isabs(pattern) and ".." not in pattern.split("/"):
@@ -52,7 +55,7 @@ def _host_file(pattern: str, values: Mapping[str, str], start: str) -> _HostFile
 
 
 def mount_variables(values: Mapping[str, str], start: str) -> dict[str, str]:
-    """Returns the variables that ask for the mounts."""
+    """Returns the variables that ask the host to mount the streams' directories and the submit directory."""
     files = (_host_file(os.path.expanduser(values.get(name, "")), values, start) for name in STREAM_OPTIONS)
     directories = {file.directory for file in files if file}
     here, description = submit_directory.variables(), ""
@@ -73,7 +76,7 @@ def submit_directory_lines(values: Mapping[str, str], start: str) -> Iterator[st
 
 
 def stream_word(option: str, pattern: str, values: Mapping[str, str], start: str) -> str:
-    """Returns the word of the shell that gives the pattern of one of the `STREAM_OPTIONS`."""
+    """Returns a shell word that expands, inside the image, to the file pattern of --input, --output or --error."""
     pattern = os.path.expanduser(pattern)
     file, path = _host_file(pattern, values, start), PurePosixPath(pattern)
     if file is None:

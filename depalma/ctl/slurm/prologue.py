@@ -165,10 +165,15 @@ def _umask() -> int:
 
 
 def _is_shared(pattern: str) -> bool:
+    """Returns whether all tasks of an array would write the same file, as its pattern has no `%a`, `%j` or `%J`."""
     return pattern not in ("", "none", "/dev/null") and not re.search("%[0-9]*[ajJ]", pattern)
 
 
 def _array_variables(array: Array | None, tasks: Sequence[int], nodes: int) -> Iterator[str]:
+    """Yields the shell lines that set Slurm's array variables and job id from the task's own index.
+
+    The tasks of an array with gaps are numbered from 0, so a task's position selects Slurm's index.
+    """
     are_positions = array is not None and array.has_gaps and len(array.indices) == len(tasks) == tasks[-1] + 1
     if array is None or not are_positions:
         array = Array(tasks)

@@ -50,12 +50,12 @@ class Job:
 
     @cached_property
     def request(self) -> JobUsageJson:
-        """`cpus`, `memory_bytes` and `timeout_s` of a task."""
+        """The job's usage report, which has the `cpus`, `memory_bytes` and `timeout_s` that each task asks for."""
         return self.lab.session.run(job_reports.usage(self.id))
 
     @cached_property
     def directory(self) -> str:
-        """Where it runs; empty for a scratch directory, and if the caller may not know."""
+        """The job's working directory. It is empty for a scratch directory, and if the caller may not see it."""
         found = directories_of(self.lab.session, self.id)
         return str(found["cwd"] or found["submit_dir"]) if found else ""
 
@@ -64,7 +64,7 @@ class Job:
         return next((tag.partition(":")[2] for tag in self.view["tags"] if tag.startswith(f"{name}:")), "")
 
     def rows(self, *, unfinished: bool) -> Iterator[Row]:
-        """Yields its rows; `unfinished`: the others may be left out."""
+        """Yields a row for the job, or for each task of its array. With `unfinished`, ended tasks may be left out."""
         total = self.view["tasks"]["total"]
         indices = slurm_arrays.tagged_indices(self.view["tags"], total // self.nodes)
         if self.nodes > 1:
@@ -79,6 +79,7 @@ class Job:
             yield Row(self, task, indices[index] if index < len(indices) else index)
 
     def _rows_of_gangs(self, indices: Sequence[int]) -> Iterator[Row]:
+        """Yields the rows of a job with several nodes, in which each task of Slurm's array is a gang of our tasks."""
         tasks = list(self.lab.tasks(self.id))
         for number, start in enumerate(range(0, len(tasks), self.nodes)):
             members = tasks[start : start + self.nodes]
@@ -91,7 +92,10 @@ class Job:
 
 
 class Row:
-    """A job, or a task of an array. What lists of jobs do not have is asked for when a field needs it."""
+    """One line of Slurm's tables: a job, or a task of an array.
+
+    `task` is None for a whole job, whose first task is fetched only when a field needs it.
+    """
 
     def __init__(
         self, job: Job, task: TaskViewJson | None, index: int | None, members: Sequence[TaskViewJson] = ()
@@ -108,23 +112,24 @@ class Row:
 
     @property
     def state(self) -> str:
+        """The state by Slurm's long name."""
         if self.view["state"] == "failed" and self.task["error_code"] == "memory_limit":
             return "OUT_OF_MEMORY"
         return _STATES.get((self.task if self.view["state"] == "failed" else self.view)["state"], "PENDING")
 
     @property
     def members(self) -> Sequence[TaskViewJson]:
-        """Its task on each node."""
+        """The row's task on each of its nodes."""
         return self._members or [self.task]
 
     @property
     def hosts(self) -> str:
-        """Their names, separated by commas."""
+        """The names of the row's hosts, separated by commas. A pending row has none."""
         return "" if self.state == "PENDING" else ",".join(task["host"] for task in self.members if task["host"])
 
     @property
     def is_on_host(self) -> bool:
-        """Whether it may be running: a task can ask for something before the masters have heard of its start."""
+        """Whether the task may be running. An assigned task counts, as the masters hear of its start only later."""
         return self.view["state"] in ("assigned", "running", "suspended")
 
     @property
@@ -134,13 +139,14 @@ class Row:
 
     @property
     def reason(self) -> str:
+        """Slurm's word for why the row waits or has failed."""
         if self.state == "PENDING" and self.job.view["reason"].startswith("starts at "):
             return "BeginTime"
         return _REASONS.get(self.view["state"], "None")
 
     @property
     def ends_at(self) -> float | None:
-        """When it ended, or else when it reaches its time limit."""
+        """When the row ended or, while it runs, when it reaches its time limit."""
         if self.state == "RUNNING" and self.task["started_at"] and self.job.request["timeout_s"]:
             return float(self.task["started_at"] + self.job.request["timeout_s"])
         return self.view["finished_at"]
@@ -157,7 +163,7 @@ def moment_text(at: float | None, unknown: str = "Unknown") -> str:
 
 
 Field = Callable[[Row], object]
-#: Those that several commands have.
+#: The fields that several of Slurm's commands have.
 FIELDS: dict[str, Field] = {
     "id": lambda row: f"{row.job.id}_{row.indices}" if row.indices else row.job.id,
     "raw": lambda row: (
@@ -190,7 +196,11 @@ def parse_states(text: str) -> frozenset[str]:
 
 
 def select(lab: Lab, ids: str, states: Collection[str], options: Mapping[str, str], **query: object) -> list[Row]:
-    """Returns the rows that match, by id: of `ids` that exist, or else of the jobs that `query` finds."""
+    """Returns the rows in these `states` that pass the filters among `options`, sorted by job.
+
+    `ids` is Slurm's list of job ids, of which unknown ones are skipped. If it is empty, all jobs that the filters in
+    `query` find are considered.
+    """
     wanted = {name: options[name].split(",") for name in FILTERS if name in options}
     if "me" in options:
         wanted["user"] = [lab.user]

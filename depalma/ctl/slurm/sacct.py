@@ -133,6 +133,7 @@ def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
 
 
 def _format(options: dict[str, str]) -> str:
+    """Returns the list of fields to print, from the options, SACCT_FORMAT or the default."""
     given = ",".join(value for name, value in options.items() if name in ("format", "fields"))
     if given.upper() == "ALL":
         return ",".join(sorted([*_FIELDS, *_EMPTY]))
@@ -156,7 +157,7 @@ def _rows(lab: Lab, options: dict[str, str]) -> list[Row]:
 
 
 def _completed(field: AccountingField) -> AccountingField:
-    """Returns a field with its whole name and its width."""
+    """Returns the field whose name begins with the given abbreviation, with its default width. Errors: ValueError."""
     for name in (*_FIELDS, *_EMPTY):
         if name.lower().startswith(field.name.lower()):
             return AccountingField(name, field.width or (_FIELDS[name][0] if name in _FIELDS else 0))

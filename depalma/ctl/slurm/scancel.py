@@ -59,9 +59,10 @@ def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
 
 
 def _cancels(row: Row, signal: str, target: str) -> bool:
-    """Returns whether a signal means to cancel a job.
+    """Returns whether scancel cancels a row for this signal, instead of sending the signal.
 
-    Scripts for release 0.3 cancel by TERM. It is a mere signal only where somebody evidently handles signals.
+    KILL always cancels. Scripts for release 0.3 cancel by TERM, so TERM is sent as a signal only if the job evidently
+    handles signals and the cluster can deliver them.
     """
     if signal != "TERM":
         return signal == "KILL"

@@ -48,6 +48,7 @@ class Line(NamedTuple):
 
 
 def _state(host: HostViewJson) -> str:
+    """Returns the state of a host by Slurm's long name."""
     if host["state"] in ("lost", "down", "suspect"):
         return "down"
     if host["state"] not in ("up", "lagging"):
@@ -62,12 +63,14 @@ def _works(host: HostViewJson) -> bool:
 
 
 def _node_counts(line: Line) -> str:
+    """Returns the line's nodes as `allocated/idle/other/total`."""
     states = Counter(map(_state, line.hosts))
     other = states["down"] + states["drained"]
     return f"{states.total() - states['idle'] - other}/{states['idle']}/{other}/{states.total()}"
 
 
 def _cpu_counts(line: Line) -> str:
+    """Returns the line's CPUs as `allocated/idle/other/total`."""
     total = sum(host["slots"] for host in line.hosts)
     used = sum(min(host["running"], host["slots"]) for host in line.hosts)
     idle = sum(max(0, host["slots"] - host["running"]) for host in line.hosts if _works(host))

@@ -115,7 +115,10 @@ def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
 
 
 def _format(options: dict[str, str]) -> str:
-    """Any option that chooses the columns wins over both variables, so these are not in the table of options."""
+    """Returns the format of the table.
+
+    Any option that chooses the columns wins over both variables, which is why `OPTIONS` does not list the variables.
+    """
     return (
         options.get("format")
         or columns.from_names(options.get("Format", ""), _COLUMNS)

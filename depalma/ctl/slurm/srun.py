@@ -62,6 +62,7 @@ def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
 
 
 def _step_line(options: dict[str, str]) -> str:
+    """Returns the job's shell line, which starts the command by the srun within the job, with the step's options."""
     words = {
         name: shlex.quote(f"--{name}={options[name]}".removesuffix("=")) for name in _OF_THE_STEP if name in options
     }
@@ -74,6 +75,7 @@ def _step_line(options: dict[str, str]) -> str:
 
 
 def _stdin(lab: Lab) -> bytes:
+    """Returns the input to send with the job: all of a file or pipe on stdin, and nothing from a terminal."""
     mode = os.fstat(sys.stdin.fileno()).st_mode
     if stat.S_ISFIFO(mode) and os.name == "posix" and not select.select([sys.stdin], [], [], _SILENT_PIPE_S)[0]:
         lab.session.warn(f"nothing came on stdin within {_SILENT_PIPE_S:g} s: the command gets no input")

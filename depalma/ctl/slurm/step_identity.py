@@ -18,7 +18,10 @@ from depalma.client.gang_secret import gang_secret
 
 
 def write_identity(path: str, secret: str) -> None:
-    """Writes both into a new file that only its owner can read. Ed25519 signs without random numbers."""
+    """Writes the key and its self-signed certificate into a new file that only its owner can read.
+
+    Ed25519 signs without random numbers, so every node derives the same certificate from the same secret.
+    """
     key = Ed25519PrivateKey.from_private_bytes(hmac.digest(secret.encode(), b"depalma steps", "sha256"))
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, key.public_key().public_bytes_raw().hex())])
     certificate = (

@@ -38,7 +38,7 @@ class Task(NamedTuple):
 
 
 def encode(job: int, index: int) -> int:
-    """Returns the id of a task."""
+    """Returns the SLURM_JOB_ID of the task with this index in an array job."""
     for block in _BLOCKS:
         if index < block.ids_per_job:
             return block.first_id + job % block.jobs * block.ids_per_job + index

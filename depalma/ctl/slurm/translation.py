@@ -1,4 +1,18 @@
-"""Turns the options of `sbatch` into arguments of `submit`, and notes each one that is not honoured as written."""
+"""Turns the options of `sbatch` into arguments of `submit`, and notes each one that is not honoured as written.
+
+A Slurm script is written for another cluster. It names partitions, features and resources that may not exist here, and
+asks for things that Depalma does not do, such as binding to cores. It also counts CPUs, GPUs and memory per task or per
+job, whereas a job here asks for the same amount on each of its hosts.
+
+So each option has one of three outcomes. It becomes arguments of `submit`; or it gets a note that says what happens
+instead; or, if its value is wrong, it is an error. All three carry the option's line, so that the user learns of
+everything at once. The cluster's setting `slurm` has the first say on any option. The amounts for a host depend on the
+number of nodes, so `_choose_nodes` works them out for each candidate number until enough hosts fit, and otherwise puts
+the whole job on one host.
+
+Refusing what cannot be honoured was rejected, because typical scripts were then refused one directive at a time. The
+translation happens in the client and yields an ordinary command job, so masters and agents of every release can run it.
+"""
 
 from __future__ import annotations
 
@@ -65,7 +79,10 @@ class Signal(NamedTuple):
 
 
 def add_options(given: dict[str, Given], line: int, values: Mapping[str, str]) -> None:
-    """Adds the options of a line; they replace earlier ones that say the same. A script's types of mail add up."""
+    """Adds the options of one line to `given`, replacing earlier values and rival options such as --mem-per-cpu.
+
+    Only the values of --mail-type within a script add up.
+    """
     for name, value in values.items():
         for rival in next((names for names in _RIVALS if name in names), ()):
             given.pop(rival, None)
@@ -80,12 +97,12 @@ def add_options(given: dict[str, Given], line: int, values: Mapping[str, str]) -
 
 
 def at_line(line: int, text: str) -> str:
-    """Returns a message with its place."""
+    """Returns a message with its line number before it, unless it is about the command line."""
     return text if line == COMMAND_LINE else f"line {line}: {text}"
 
 
 class Translation:
-    """What the options mean here. Arguments, notes and errors come with their lines."""
+    """The arguments of `submit` that options of `sbatch` mean, with notes and errors, each with its script line."""
 
     def __init__(self, given: Mapping[str, Given], lab: Lab, *, may_span: bool = True) -> None:
         self.values = {name: one.value for name, one in given.items()}
@@ -94,7 +111,7 @@ class Translation:
         self.errors: list[tuple[int, str]] = []
         self.cluster = lab.settings["cluster"]
         self._given, self._lab = given, lab
-        self._open = dict(self.values)  #: those that the lab does not translate
+        self._open = dict(self.values)  #: the options that the cluster's setting `slurm` does not translate
         self._group = ""
         self.cpus = 1.0  #: on each host
         self.nodes = 1  #: the hosts that it runs on
@@ -146,6 +163,10 @@ class Translation:
         return {"warn_signal": f"{target}:{name}", "warn_before_s": max(1, self.signal.before_s)}
 
     def _read(self, name: str, parse: Callable[[str], T]) -> T | None:
+        """Returns the parsed value of an option, or None if it is not among the open ones.
+
+        A wrong value also gives None, and is added to `errors`.
+        """
         try:
             return parse(self._open[name]) if name in self._open else None
         except (ValueError, OSError) as error:
@@ -153,19 +174,27 @@ class Translation:
             return None
 
     def _about(self, name: str, text: str) -> tuple[int, str]:
+        """Returns an option's line, and a message that quotes the option before `text`."""
         line, value = self._given[name]
         return line, f"--{name}{value and '='}{value[:80]}: {text}"
 
     def _note(self, name: str, text: str) -> None:
+        """Notes that an option is not honoured as written. `text` says what happens instead."""
         self.notes.append(self._about(name, text))
 
     def _add(self, name: str, *arguments: str) -> None:
+        """Adds arguments of `submit` on behalf of Slurm's option `name`."""
         self.arguments.append((self._given[name].line, list(arguments)))
 
     def _first(self, *names: str) -> str:
+        """Returns the first of these options that is given and still to be translated, or an empty text."""
         return next((name for name in names if name in self._open), "")
 
     def _by_the_lab(self) -> None:
+        """Applies the cluster's setting `slurm`, and takes the options that it translates out of `_open`.
+
+        It also tags the job with options such as --account, whoever translates them.
+        """
         table = self._lab.settings["translations"]
         for name, value in self.values.items():
             if (text := table.get(f"{name}={value}", table.get(name))) is not None:
@@ -178,6 +207,7 @@ class Translation:
                 self._add(name, "--tag", f"{name}:{value}"[:200])
 
     def _plain(self) -> None:
+        """Translates the options that depend neither on other options nor on the hosts."""
         for name, value in self._open.items():
             if name == "chdir" and self._open.get("container-workdir"):
                 continue  # It only says where the logs are.
@@ -204,6 +234,7 @@ class Translation:
         return array
 
     def _times(self) -> None:
+        """Translates --time, --begin and --deadline. A deadline becomes the latest start that leaves the time limit."""
         if (limit_s := self._read("time", notation.parse_time_s)) is not None:
             self._add("time", "--timeout", f"{limit_s:.12g}")
         if begin := self._read("begin", _moment):
@@ -217,6 +248,7 @@ class Translation:
     # ------------------------------------------------------------ where
 
     def _hosts(self) -> list[HostViewJson]:
+        """Returns the hosts of the job's group, or all hosts if it has none."""
         return [host for host in self._lab.hosts if not self._group or self._group in host["groups"]]
 
     def _places(self) -> None:
@@ -225,6 +257,7 @@ class Translation:
         self._features("prefer", "--prefer")
 
     def _named_hosts(self) -> None:
+        """Translates --nodelist, --nodefile and --exclude as far as `--on-host`, with its one host, allows."""
         if name := self._first("nodelist", "nodefile"):
             names = self._read(name, _host_names if name == "nodelist" else _host_file) or []
             if self.nodes > 1:
@@ -255,7 +288,10 @@ class Translation:
             self._note("partition", "there is no such group, so the job runs on any host (see: depalmactl group set)")
 
     def _features(self, name: str, option: str) -> None:
-        """A feature is the name of a label, or its value."""
+        """Translates the features of --constraint or --prefer into rules for labels, given as `option` of `submit`.
+
+        A feature matches the name of a label, or its value.
+        """
         text = re.sub(r"[\[\]()\s]|\*[0-9]+", "", self._open.get(name, ""))
         for term in filter(None, re.split("[&,]", text)):
             labels = sorted({pair for host in self._lab.hosts for pair in host["labels"].items()})
@@ -275,7 +311,10 @@ class Translation:
     # ------------------------------------------------------------ how much
 
     def _choose_nodes(self) -> tuple[int, int]:
-        """Spreads the job over the nodes that it asks for, if so many hosts fit it. Returns as `_resources`."""
+        """Sets `nodes` to the number that the job asks for, or to 1 if fewer hosts fit, and asks for their resources.
+
+        Returns the number of Slurm's tasks in the job, and the CPUs of each.
+        """
         tasks, per_node = self._read("ntasks", _count), self._read("ntasks-per-node", _count)
         asked = self._read("nodes", lambda text: _count(re.split("[-,]", text)[0]))
         if tasks:
@@ -289,6 +328,7 @@ class Translation:
             found = self._resources(nodes)
             if (nodes == 1 and not is_open) or self._fitting_hosts() >= nodes:
                 return found
+            # Too few hosts fit, so undo what `_resources` has added for this number of nodes.
             del self.arguments[arguments:], self.notes[notes:]
         if asked:
             text = f"fewer than {asked} hosts can take part, so all tasks run on one host"
@@ -297,12 +337,13 @@ class Translation:
         return self._resources(asked or 1)
 
     def _require(self, field: Literal["labels", "resources"], key: str, values: list[str] | None = None) -> None:
-        """Counts only hosts as nodes that have this label or resource, with one of the `values` if there are any."""
+        """Marks hosts as unfit that lack this label or resource, or whose value is not among the given `values`."""
         for host in self._lab.hosts:
             if key not in host[field] or (values and host[field][key] not in values):
                 self._unfit.add(host["name"])
 
     def _fitting_hosts(self) -> int:
+        """Returns how many hosts could be a node of the job, with the amounts that `_resources` has last worked out."""
         excluded = self._unfit.union(self._read("exclude", _host_names) or ())
         return sum(
             all(host[field] >= amount for field, amount in self._needs.items())
@@ -311,7 +352,11 @@ class Translation:
         )
 
     def _resources(self, asked_nodes: int) -> tuple[int, int]:
-        """Asks each host for its part of Slurm's nodes and tasks. Returns the job's tasks, and the CPUs of each."""
+        """Adds the arguments for the CPUs, memory, GPUs and other resources that the job needs on each host.
+
+        `asked_nodes` is Slurm's number of nodes. If it exceeds `self.nodes`, one host takes the share of all. Returns
+        the number of Slurm's tasks in the job, and the CPUs of each.
+        """
         self._needs.clear()
         all_tasks = self._read("ntasks", _count) or asked_nodes * (self._read("ntasks-per-node", _count) or 1)
         nodes, tasks = asked_nodes // self.nodes, ceil(all_tasks / self.nodes)  # on one host
@@ -346,6 +391,10 @@ class Translation:
         return all_tasks, max(1, int(each))
 
     def _countable(self, name: str, factor: int) -> dict[str, float]:
+        """Translates an option that counts resources, such as --gres, and returns each resource's amount on one host.
+
+        `factor` is how many nodes or tasks on one host the option's numbers apply to.
+        """
         counted: dict[str, float] = {}
         prefix = "gpu:" if name.startswith("gpus") else ""
         for kind, model, number in self._read(name, lambda text: _generic_resources(text, prefix)) or ():
@@ -379,6 +428,7 @@ class Translation:
         return Counter(gpu["host"] for gpu in self._lab.session.run(gpus(model=model)) if gpu["state"] != "kept")
 
     def _check_fit(self, name: str, field: _Amount, amount: float, what: str) -> None:
+        """Records the amount that the job needs of a host, and adds a note if no host has that much."""
         self._needs[field] = amount
         if amount and all(host[field] < amount for host in self._hosts()):
             self._note(name, f"no host has {what}; the job waits until one has")
@@ -386,6 +436,7 @@ class Translation:
     # ------------------------------------------------------------ after what
 
     def _dependency(self, text: str) -> None:
+        """Translates --dependency. `singleton` waits for the user's unfinished jobs of the same name."""
         if "?" in text:
             self._note("dependency", "the job waits for all of these, not for one of them")
         kind = "afterany"
@@ -404,6 +455,7 @@ class Translation:
                 self._after(kind, job)
 
     def _after(self, kind: str, text: str) -> None:
+        """Translates one dependency such as `afterok` on one job, and notes where that differs from Slurm."""
         text, _, delay = text.partition("+")
         job, indices, _ = self._lab.parse_job_id(text)
         if indices is not None:
@@ -443,12 +495,14 @@ def _cpus(text: str) -> float:
 
 
 def _priority(text: str) -> int:
+    """Reads the value of --nice or --priority, limited to our range. A bare --nice means 100."""
     if not re.fullmatch(r"|TOP|[-+]?[0-9]{1,12}", text):
         raise ValueError("not a whole number")
     return _MAX_PRIORITY if text == "TOP" else max(-_MAX_PRIORITY, min(_MAX_PRIORITY, int(text or 100)))
 
 
 def _moment(text: str) -> float:
+    """Reads a time of --begin or --deadline, including Slurm's `MM/DD/YY` and words such as `teatime`."""
     if date := re.fullmatch(r"([01][0-9])[/.]?([0-3][0-9])[/.]?([0-9]{2})(?:-(.+))?", text):  # the month comes first
         text = f"20{date[3]}-{date[1]}-{date[2]} {date[4] or ''}"
     return parse_moment(_MOMENTS.get(text.lower(), text), time.time())

@@ -11,7 +11,7 @@ _OF_MODULES = ("LMOD_", "MODULEPATH", "MODULESHOME", "MODULES_CMD")
 
 
 def exported_functions(text: str, environ: Mapping[str, str]) -> dict[str, str]:
-    """Returns the variables of the functions that a text names, and of those that they name."""
+    """Returns the `BASH_FUNC_` variables of the exported functions that a text names, directly or through another."""
     left = {name: body for name, body in environ.items() if name.startswith("BASH_FUNC_")}
     found, texts = {}, [text]
     while texts and left:
@@ -25,7 +25,10 @@ def exported_functions(text: str, environ: Mapping[str, str]) -> dict[str, str]:
 
 
 def with_functions(spec: dict[str, Any], environ: Mapping[str, str]) -> dict[str, Any]:
-    """Returns a job whose command can call the functions that it names: bash runs it then."""
+    """Returns the spec with the exported bash functions that its command names, changed so that bash runs it.
+
+    The spec of a script is returned as it is, since script_job.py passes the functions in the script's start file.
+    """
     argv = list(spec.get("argv", ()))
     functions = exported_functions(" ".join(argv), environ)
     if not functions:

@@ -37,13 +37,13 @@ class Command(NamedTuple):
 
     @property
     def name(self) -> str:
-        """The default name of its job."""
+        """The default name of the command's job."""
         if self.script:
             return self.script.name
         return default_name(self.words[0].split() if self.is_shell_line else self.words)
 
     def argv(self) -> list[str]:
-        """Returns what hosts execute."""
+        """Returns the program and arguments that hosts execute."""
         if self.script:
             return self.script.argv(self.words[1:])
         if self.is_shell_line:
@@ -58,7 +58,7 @@ def follows_dashes(ctx: click.Context) -> bool:
 
 
 def read_command(ctx: click.Context, words: Sequence[str], *, sends_every_script: bool = False) -> Command:
-    """Returns what the words mean. Errors: click.UsageError, OSError.
+    """Decides whether the words are a script, a shell line or a program. Errors: click.UsageError, OSError.
 
     A script that also works as a program (`./step`) is started as one, unless the caller `sends_every_script`.
     """
@@ -123,6 +123,7 @@ def job_spec(
 
 
 def _is_shell_line(word: str) -> bool:
+    """Returns whether a command of one word is a line for a shell, and not the path of a program."""
     if not word.strip() or os.path.exists(word) or not SHELL_CHARACTERS.search(word) or is_argument(word):
         return False
     # The path of a program on the hosts may have blanks and brackets too: `/opt/Fiji (old)/run`.
@@ -178,7 +179,10 @@ def _read_script(ctx: click.Context, name: str) -> Script:
 
 
 def _warn_of_slurms_output(session: CliSession, command: Command, outputs: Sequence[str]) -> None:
-    """Slurm's `--output out.log` is our `--stdout`. Here the job would run to its end, and then fail."""
+    """Warns of an `--output` that looks like Slurm's log file, which is `--stdout` here.
+
+    Such a job would run to its end, and then fail because it has not written the file.
+    """
     text = " ".join(command.words)
     if command.script and outputs:
         text += re.sub(r"(?m)^#.*", "", command.script.text)

@@ -106,6 +106,7 @@ def given_values(parameters: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _parameter_name(option: Option) -> str:
+    """Returns the name of an option in `ctx.params`. A switch that turns a true default off gets the prefix `not_`."""
     return f"not_{option.keyword}" if option.default is True else option.keyword
 
 
@@ -119,6 +120,7 @@ def _decorator(options: Iterable[Option], settings_of: Callable[[Option], dict[s
 
 
 def _settings(option: Option) -> dict[str, Any]:
+    """Returns the keywords of `click.option` for an option of the table."""
     text = f"{option.help.removesuffix('.')} (default: {option.unset})." if option.unset else option.help
     if option.kind == "switch":
         return {"help": text, "is_flag": True}
@@ -141,6 +143,7 @@ def _type_of(option: Option) -> Any:
 
 
 def _new_time_limit(text: str) -> float:
+    """Reads a duration. With a leading plus it is `ExtraSeconds`, to be added to the job's limit."""
     return ExtraSeconds(parse_duration(text[1:])) if text.startswith("+") else parse_duration(text)
 
 
@@ -163,7 +166,7 @@ def _dependencies(text: str) -> list[tuple[str, str]]:
 
 
 def _alternative(text: str) -> dict[str, Any]:
-    """Reads `cpus=16,memory=8G,tape=1` as Python would give it."""
+    """Reads `cpus=16,memory=8G,tape=1` as an entry of the Python option `alternatives`. Unknown names are resources."""
     found: dict[str, Any] = {}
     resources: dict[str, int] = {}
     for word in text.split(","):

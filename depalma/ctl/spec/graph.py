@@ -80,6 +80,7 @@ def _specs(ctx: click.Context, session: CliSession, path: Path) -> dict[str, dic
 
 
 def _read(ctx: click.Context, path: Path, defaults: dict[str, Any]) -> tuple[GraphFile, dict[str, PreparedJob]]:
+    """Returns the YAML document and its jobs by name. Errors: click.UsageError."""
     from depalma.files import yaml_files
 
     try:

@@ -63,7 +63,7 @@ def keywords_of(session: CliSession, options: Mapping[str, Any]) -> dict[str, An
 
 
 def spare_input_jobs(session: CliSession, options: Mapping[str, Any]) -> None:
-    """Keeps the uploads that follow from deleting the old jobs whose files or checkpoint the options name."""
+    """Protects the old jobs whose files or checkpoint the options name from eviction by the uploads that follow."""
     naming_jobs = {name: options[name] for name in ("inputs", "checkpoint") if options.get(name)}
     try:
         after = new_job_fields(naming_jobs).get("after")
@@ -86,7 +86,10 @@ def build_spec(
     image: Image | None = None,
     data: Sequence[DataVersion] | None = None,
 ) -> dict[str, Any]:
-    """Returns the JSON of a command job, with only the options that were given. Errors: click.UsageError."""
+    """Returns the spec of a command job as JSON, with only the options that were given. Errors: click.UsageError.
+
+    `project`, `image` and `data` have been uploaded by the caller. Inputs and stdin are added later, by `stage_files`.
+    """
     keywords = keywords_of(session, options)
     spec: dict[str, Any] = {"kind": "command", "argv": list(argv), "name": default_name[:200]}
     try:
@@ -145,7 +148,7 @@ def _stdin(name: str | None) -> bytes:
 
 
 def stored(session: CliSession, data: bytes) -> dict[str, Any]:
-    """Returns the bytes as the API takes them, after large ones were uploaded."""
+    """Returns bytes as the JSON of a `Payload`: inline if they are few, and otherwise uploaded as a blob."""
     import hashlib  # loads OpenSSL, which a plain command does not need
 
     from depalma.model import INLINE_LIMIT_BYTES
@@ -158,7 +161,7 @@ def stored(session: CliSession, data: bytes) -> dict[str, Any]:
 
 
 def payload_of(session: CliSession, arguments: Sequence[str]) -> dict[str, Any]:
-    """Returns the packed arguments as the API takes them; many are uploaded first."""
+    """Returns the arguments of tasks, packed, as the JSON of a `Payload`. A large one is uploaded first."""
     from depalma import items
 
     return stored(session, items.pack([argument.encode("utf-8", "surrogateescape") for argument in arguments]))

@@ -17,6 +17,11 @@ from depalma.errors import ConfigError
 
 @cache
 def _parser() -> click.Command:
+    """Returns a click command that only parses the options of `submit`, for directives and `[tool.depalma]`.
+
+    It also knows `--wait` and the like, so that `parse_options` can refuse them with a better message.
+    """
+
     @command("submit", context_settings=PASS_THROUGH, examples=())
     @spec_options("submit")
     @click.option("--wait", "--dry-run", "--like", "-f", "--file", "of_submit", is_flag=True)
@@ -89,7 +94,7 @@ def defaults_of(ctx: click.Context) -> dict[str, Any]:
 
 
 def _arguments(flag: str, value: object) -> Iterator[str]:
-    """Yields a value of TOML as it would be typed."""
+    """Yields the command-line arguments that mean the same as a TOML value for this flag."""
     if isinstance(value, list):
         for one in value:
             yield from _arguments(flag, one)

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 def post_job(session: CliSession, spec: dict[str, Any]) -> int:
-    """Submits and returns the id."""
+    """Submits a job with the bash functions that it names, warns of unknown hosts and groups, and returns its id."""
     warn_of_unknown_places(session, [spec])
     answer, _ = session.post_with_uploads(submissions.submit, with_functions(spec, os.environ))
     return accepted(session, answer)

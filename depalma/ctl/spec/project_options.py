@@ -36,7 +36,7 @@ EARLIER_IMAGE = "earlier_image"
 
 
 def given_options(options: Mapping[str, Any]) -> dict[str, Any]:
-    """Returns those of our options that were given, as the Python client takes them. Errors: click.UsageError."""
+    """Returns the given options about project and image as keywords of the Python client. Errors: click.UsageError."""
     given = {name: options[name] for name in ("project", "packages", "python") if options.get(name)}
     if options.get("project") == "":
         raise click.BadParameter("it is empty; name a directory, such as .", param_hint="'--project'")
@@ -91,7 +91,11 @@ def project_of(
 def image_of(
     session: CliSession, options: Mapping[str, Any], script: Script | None, *, upload: bool, defaults: bool
 ) -> Image | None:
-    """Does for the image of a job what `project_of` does for its project."""
+    """Returns the image of a job, once the cluster has it. Without `upload`, it only checks the options.
+
+    `script` is the job's script, if that is Python. With `defaults`, a job gets the image of the task that submits it,
+    or that of `[tool.depalma]`. Errors: Failure, Rejected.
+    """
     given = given_options(options)
     with project_errors():
         metadata = script_metadata(script.text) if script and not options.get("no_project") else None
@@ -114,7 +118,7 @@ def image_of(
 
 
 def _with_more_packages(image: Image, request: ProjectRequest) -> Image:
-    """Adds the requested packages. Each replaces an earlier requirement for the same package."""
+    """Returns the image of a copied job with the requested packages, which replace earlier ones of the same name."""
     from depalma.client.images import packages_of
 
     def name_of(requirement: str) -> str:
@@ -127,7 +131,7 @@ def _with_more_packages(image: Image, request: ProjectRequest) -> Image:
 
 @contextmanager
 def project_errors() -> Iterator[None]:
-    """Makes a mistake in a project wrong usage, but without the pointer to `--help`, which would not help."""
+    """Turns a ConfigError into a usage failure, without click's pointer to `--help`, which would not help."""
     try:
         yield
     except ConfigError as error:
@@ -135,13 +139,14 @@ def project_errors() -> Iterator[None]:
 
 
 def _for_script(request: ProjectRequest, script: Script, metadata: str) -> ProjectRequest:
-    """As for uv, a script's own packages replace those of the directory around it."""
+    """Returns the request with the packages of a script's inline metadata, which replace the project's, as in uv."""
     if request.packages_from or request.interpreter:
         return request
     return request._replace(packages_from=os.path.abspath(script.path or script.name), script_metadata=metadata)
 
 
 def _send(session: CliSession, request: ProjectRequest) -> Project:
+    """Uploads the project that a request describes, and returns the spec's field for it."""
     from depalma.client.project.sending import Cluster, SentProject
 
     if request.packages_from == INSTALLED:  # depalmactl may be installed as a tool, in an environment of its own.

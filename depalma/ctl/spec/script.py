@@ -58,16 +58,20 @@ class Script:
         return cls(text, Path(name) if is_file else None)
 
     def argv(self, arguments: Iterable[str]) -> list[str]:
-        """Returns the command of its job."""
+        """Returns the command of the job that runs this script with these arguments."""
         return [*SCRIPT_START, self.name, *arguments]
 
     def directives(self, lab: Lab, *, may_span: bool = True) -> list[Directive]:
-        """Returns what it asks for, as arguments of `submit`, by line. Errors: ScriptError."""
+        """Returns the script's directives as arguments of `submit`, by line. Errors: ScriptError.
+
+        This translates the `#SBATCH` lines, and sets `slurm` and `notes`. Without `may_span`, the job stays on one
+        host.
+        """
         found = list(self._own)
         if self.for_slurm:
-            if "singleton" in self.sbatch.get("dependency", Given(0, "")).value:  # it goes by the name
+            if "singleton" in self.sbatch.get("dependency", Given(0, "")).value:  # It matches jobs by their name.
                 self.sbatch.setdefault("job-name", Given(0, self.name))
-            if self.slurm:  # it is translated anew
+            if self.slurm:  # A second translation replaces the notes of the first.
                 self.notes = [note for note in self.notes if note not in self.slurm.notes]
             self.slurm = Translation(self.sbatch, lab, may_span=may_span)
             if self.slurm.errors:
@@ -79,6 +83,7 @@ class Script:
         return sorted(found, key=lambda directive: directive.line)
 
     def _read_lines(self) -> None:
+        """Collects the directives before the first command, and notes the `#SBATCH` lines that are ignored."""
         errors, known, too_late = [], "", ""
         for number, line in enumerate(saved_text.lines(self.text), 1):
             line = line.replace("\xa0", " ")  # as copied from a web page
@@ -110,5 +115,5 @@ class Script:
 
 
 def listed(messages: Iterable[tuple[int, str]]) -> str:
-    """Returns messages about lines, one below the other."""
+    """Returns messages, each after its line number, sorted and one below the other."""
     return "\n  ".join(at_line(*message) for message in sorted(set(messages)))

@@ -113,7 +113,10 @@ def _may_span(lab: Lab, options: dict[str, Any], nodes: int) -> bool:
 
 
 def write_files(directory: Path, script: Script, before: Sequence[str] = (), project: Project | None = None) -> None:
-    """Writes the script and what starts it. Errors: ScriptError."""
+    """Writes the script, and the file `start`, which runs the shell lines `before` and then the script.
+
+    Errors: ScriptError.
+    """
     name = re.sub(r"[\x00-\x1f\x7f\\]", "_", script.name)
     text = script.text
     if _is_python(script):  # whatever it was saved as, it is UTF-8 now
@@ -125,10 +128,12 @@ def write_files(directory: Path, script: Script, before: Sequence[str] = (), pro
 
 
 def _start_lines(script: Script, name: str, project: Project | None) -> Iterator[str]:
+    """Yields the shell lines that choose between a script's sent copy and its original, and then run it."""
     yield f'_d_script="$DEPALMA_SCRATCH"/.depalma/script/{shlex.quote(name)}'
-    # A copy is safe from edits while it runs, but has no neighbours.
+    # The sent copy is safe from edits while it runs, but lacks the files beside the original. So a script that may
+    # need those files runs as the original, provided that the two are equal.
     if script.path and project and project.source:
-        # In a snapshot it has them, and nobody edits it. A script outside of the project is not found there.
+        # Nobody edits the original in a project snapshot. A script outside of the project is not found there.
         original = f'"$PWD"/{shlex.quote(os.path.relpath(script.path))}'
         yield f'cmp -s "$_d_script" {original} 2>/dev/null && _d_script={original}'
         if _is_python(script):  # It differs from the copy if it was saved on Windows.
@@ -140,7 +145,7 @@ def _start_lines(script: Script, name: str, project: Project | None) -> Iterator
         yield f'cmp -s "$_d_script" {original} 2>/dev/null && _d_script={original}'
     if _is_python(script):
         yield 'export PYTHONPATH="$PWD${PYTHONPATH:+:$PYTHONPATH}"'
-    # By `env`, because sh drops variables with such names.
+    # Exported functions are passed by `env`, because sh drops variables with names such as `BASH_FUNC_f%%`.
     functions = [f"{name}={body}" for name, body in exported_functions(script.text, os.environ).items()]
     interpreter, prefers_bash = _named_interpreter(script), False
     if project and (_is_python(script) or _is_for_uv(script)):  # The project's Python replaces the one after #!.
@@ -180,7 +185,7 @@ def _is_python(script: Script) -> bool:
 
 
 def _is_for_uv(script: Script) -> bool:
-    """Returns whether it begins like `#!/usr/bin/env -S uv run --script`."""
+    """Returns whether a script begins like `#!/usr/bin/env -S uv run --script`."""
     return bool(re.search(r"\b(uv|pipx) (-\S+ )*run\b(?!.* (ba)?sh$)", " ".join(interpreter_of(script.text))))
 
 

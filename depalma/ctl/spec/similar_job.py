@@ -33,7 +33,7 @@ _NAME_IN_BRACES = re.compile(r"(?<!\$)\{[^\W\d][\w./-]*\}")
 
 
 class Earlier(NamedTuple):
-    """What `--like` names."""
+    """The job, and perhaps the one task of it, that `--like` names."""
 
     job: JobViewJson
     task: int | None
@@ -45,7 +45,11 @@ class Earlier(NamedTuple):
         return int(self.job["tasks"]["total"] if self.task is None or gang < 0 else gang or 1)
 
     def request(self, session: CliSession, changes: dict[str, Any], command: Command | None) -> dict[str, Any]:
-        """Returns the body that asks for a copy."""
+        """Returns the body of the request for a copy with these changes of the spec.
+
+        A new command for a map may have replacement strings. Names of columns become positions here, and a shell line
+        is sent as `command_line`, which the master fits to the earlier arguments.
+        """
         takes_lines = "advice" in self.job and self.job["kind"] == "command"  # Masters have both since 0.5.
         if (
             command
@@ -69,7 +73,10 @@ class Earlier(NamedTuple):
 
 
 def _check_no_literal_heading(job: JobViewJson, argument: str) -> None:
-    """Only `--literal-braces` leaves `{lr}` in the command of a map with such a column, and a copy would replace it."""
+    """Refuses a new command for a map whose command has a column's name, such as `{lr}`, in literal braces.
+
+    Only `--literal-braces` leaves such a name in the command, and a copy would replace it.
+    """
     from depalma.model.map_template import with_positions
     from depalma.model.task_parameters import headings_in
 

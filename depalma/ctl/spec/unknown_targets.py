@@ -13,7 +13,10 @@ from depalma.model.mail import MAIL_TYPE
 
 
 def warn_of_unknown_places(session: CliSession, specs: Sequence[Mapping[str, Any]]) -> None:
-    """Names each unknown one once. Asks the cluster only if a job names any."""
+    """Warns once of each group or host that the specs name and the cluster lacks, and of mail that will not be sent.
+
+    The cluster is asked only if a spec names any of these.
+    """
     if any(MAIL_TYPE in spec.get("env", ()) for spec in specs):
         _warn_if_no_mail(session)
     wanted = {
@@ -39,7 +42,7 @@ def warn_of_unknown_places(session: CliSession, specs: Sequence[Mapping[str, Any
 
 
 def _warn_if_no_mail(session: CliSession) -> None:
-    """Says so if the cluster sends no mail."""
+    """Warns if the cluster has no mail server, or if that server fails at present."""
     status = session.run(submissions.mail_status())
     if status is None or not status["enabled"]:
         session.warn("no mail will be sent: an administrator has to set `smtp` in the cluster file")

@@ -7,7 +7,10 @@ import sys
 
 
 def _original_environment() -> dict[str, str]:
-    """Python adds LC_CTYPE to `os.environ` in the C locale, and tasks must not inherit that."""
+    """Returns the environment as this process got it.
+
+    In the C locale, Python adds LC_CTYPE to `os.environ`, and tasks must not inherit that.
+    """
     with open("/proc/self/environ", "rb") as file:
         entries = [os.fsdecode(entry).partition("=") for entry in file.read().split(b"\0")]
     return {name: value for name, equals, value in entries if name and equals}

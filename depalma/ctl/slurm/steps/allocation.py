@@ -37,6 +37,7 @@ def next_step_id(environ: Mapping[str, str], own_node: int) -> int:
     number = len(os.listdir(numbers))
     while True:
         try:
+            # mkdir is atomic, so of two sruns that race for a number only one gets it.
             os.mkdir(f"{numbers}/{number}")
         except FileExistsError:
             number += 1
@@ -64,6 +65,7 @@ def allocate(request: Request, environ: Mapping[str, str], own_node: int) -> lis
     began = time.monotonic()
     while True:
         with ExitStack() as alone, ExitStack() as locks:
+            # One srun allocates at a time, and a try that falls short releases all that it has locked.
             fcntl.flock(_opened(state_path(environ), alone), fcntl.LOCK_EX)
             shares = _take_nodes(request, environ, candidates, ranks, locks)
             if len(shares) == len(ranks):
@@ -81,7 +83,10 @@ def _gpus_of_job(environ: Mapping[str, str]) -> int:
 def _take_nodes(
     request: Request, environ: Mapping[str, str], nodes: Sequence[int], ranks: Sequence[Sequence[int]], locks: ExitStack
 ) -> list[Share]:
-    """Returns shares on those of the nodes that have room now; they may be too few."""
+    """Locks CPUs and GPUs for the step on those nodes that have room now, and returns the shares, perhaps too few.
+
+    The locks are added to `locks`.
+    """
     job_cpus = int(environ.get("SLURM_CPUS_ON_NODE", 1))
     job_gpus = _gpus_of_job(environ)
     shares: list[Share] = []
@@ -103,7 +108,10 @@ def _take_nodes(
 
 
 def _take(prefix: str, wanted: int, present: int, locks: ExitStack) -> list[int] | None:
-    """Locks so many units, or all if the job has fewer. Returns their numbers, or None if too few are free."""
+    """Locks `wanted` of a node's `present` CPUs or GPUs, or all if it has fewer.
+
+    Returns their numbers, or None if too few are free. Each is the lock on the directory `prefix` plus its number.
+    """
     taken: list[int] = []
     for number in range(present):
         if len(taken) == wanted:
@@ -117,6 +125,7 @@ def _take(prefix: str, wanted: int, present: int, locks: ExitStack) -> list[int]
 
 
 def _opened(directory: str, stack: ExitStack) -> int:
+    """Returns a file descriptor of a directory to lock, which `stack` closes. The directory is made if need be."""
     os.makedirs(directory, exist_ok=True)
     descriptor = os.open(directory, os.O_RDONLY)
     stack.callback(os.close, descriptor)

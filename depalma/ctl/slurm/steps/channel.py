@@ -46,7 +46,7 @@ class Channel:
                 connection.setsockopt(socket.IPPROTO_TCP, option, value)
 
     def send(self, kind: Kind, rank: int, data: bytes = b"") -> None:
-        """Queues a frame. If the connection is lost, `receive` tells."""
+        """Queues a frame. A lost connection raises nothing here, but makes `receive` return None."""
         if not self._writer.is_closing():
             self._writer.write(_HEADER.pack(kind, rank, len(data)) + data)
 
@@ -66,7 +66,7 @@ class Channel:
             return None
 
     async def receive_value(self) -> Any:
-        """Errors: ConnectionError."""
+        """Returns the JSON value in the next frame. Errors: ConnectionError."""
         frame = await self.receive()
         if frame is None:
             raise ConnectionError("another node of the job has closed its connection")

@@ -36,7 +36,10 @@ class Children:
     def start(
         self, argv: Sequence[str], environ: Mapping[str, str], directory: str, streams: Sequence[int]
     ) -> tuple[int, asyncio.Future[int]]:
-        """Returns the process and its future exit code. `streams` are stdin, stdout, stderr, and others to inherit."""
+        """Starts a task, and returns its pid and a future of its exit code.
+
+        `streams` are the file descriptors of stdin, stdout and stderr, followed by others that the task inherits.
+        """
         # Until its exec, a signal to the child would run our handlers. `subprocess` could not set SLURM_TASK_PID.
         mask = signal.pthread_sigmask(signal.SIG_BLOCK, SIGNALS)
         try:
@@ -55,6 +58,7 @@ class Children:
                 os.kill(-pid if with_group and os.getpgid(pid) == pid else pid, number)
 
     def _reap(self) -> None:
+        """Collects the tasks that have exited, after a SIGCHLD, and resolves the futures of their exit codes."""
         for pid in list(self._running):
             ended, status = os.waitpid(pid, os.WNOHANG)
             if ended and not (future := self._running.pop(pid)).cancelled():
@@ -63,6 +67,10 @@ class Children:
     def _become(
         self, argv: Sequence[str], environ: Mapping[str, str], directory: str, streams: Sequence[int]
     ) -> NoReturn:
+        """Runs in the forked child: resets what the task must not inherit from this process, and executes its program.
+
+        The kernel kills the task when this process dies. If the program cannot start, the child exits with 126 or 127.
+        """
         exit_code = _NOT_EXECUTABLE
         try:
             self._prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
@@ -72,7 +80,7 @@ class Children:
                 os.dup2(descriptor, target)
             for descriptor in streams[3:]:
                 os.set_inheritable(descriptor, True)
-            with contextlib.suppress(ValueError):  # as above
+            with contextlib.suppress(ValueError):  # a hard limit above what the kernel allows
                 resource.setrlimit(resource.RLIMIT_NOFILE, _FILE_LIMITS)
             for number in SIGNALS:
                 signal.signal(number, signal.SIG_DFL)
@@ -90,7 +98,7 @@ class Children:
 
 
 def _execute(argv: Sequence[str], environ: Mapping[str, str]) -> NoReturn:
-    """Looks for the program in PATH, and then in the working directory."""
+    """Executes a program from PATH or else from the working directory. A script without `#!` is run by a shell."""
     paths = [] if "/" in argv[0] else [os.path.join(entry, argv[0]) for entry in os.get_exec_path(environ)]
     program = next((path for path in paths if os.path.isfile(path) and os.access(path, os.X_OK)), argv[0])
     try:

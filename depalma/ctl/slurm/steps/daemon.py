@@ -40,7 +40,7 @@ class Daemon:
         self._script_is_over = asyncio.Event()
 
     async def run(self) -> None:
-        """Errors: OSError."""
+        """Meets the other daemons, and then serves steps until the script has ended. Errors: OSError."""
         self._children = Children()
         tls = channel.tls_context(self._identity, is_server=True)
         server = await asyncio.start_server(self._accept, *self._endpoints[self._own], ssl=tls)
@@ -55,6 +55,7 @@ class Daemon:
             await self._script_is_over.wait()
 
     async def _reach(self, number: int) -> Channel:
+        """Connects to the daemon of another node, and retries until that listens."""
         address, port = self._endpoints[number]
         while True:
             try:
@@ -66,6 +67,12 @@ class Daemon:
                 raise channel.unreachable(host, address, port, error) from error
 
     async def _lead(self, others: Sequence[Channel]) -> None:
+        """Runs the first node's side of the handshake, and prints the variables that job.sh exports for the script.
+
+        It collects the descriptions of all nodes, asks whether each can resolve the machines' names, falls back to
+        addresses if one cannot, and sends the final list.
+        """
+
         async def ask_all(question: object) -> list[Any]:
             for other in others:
                 other.send_value(question)
@@ -81,6 +88,10 @@ class Daemon:
         os.dup2(sys.stderr.fileno(), sys.stdout.fileno())  # job.sh reads to the end
 
     async def _follow(self, first: Channel) -> None:
+        """Runs another node's side of the handshake with the first daemon, and then waits for the end of the script.
+
+        The first daemon's connection closes when the script has ended.
+        """
         try:
             first.send_value(self._describe())
             first.send_value(naming.all_resolve([Node(*fields) for fields in await first.receive_value()]))
@@ -94,7 +105,7 @@ class Daemon:
         return nodes.describe(self._environ, *self._endpoints[self._own])
 
     def _settle(self, found: Sequence[Node]) -> dict[str, str]:
-        """Takes the job's nodes. Returns the variables that follow from them."""
+        """Saves the final list of the job's nodes for srun, and returns the variables that it gives this node."""
         added = [variables.of_job(found, number) for number in range(len(found))]
         self._nodes = [node.with_variables(own) for node, own in zip(found, added, strict=True)]
         self._environ |= added[self._own]
@@ -117,6 +128,7 @@ class Daemon:
             os.symlink(f"../../slurm/{wrapper}", nodes.state_path(self._environ, f"bin/{program}"))
 
     async def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        """Serves a connection. The first comes from the first daemon, and each later one from an srun."""
         # The other end reports a lost connection. The end of the script cancels the steps that are left.
         with (
             contextlib.closing(Channel(reader, writer)) as connection,
@@ -130,6 +142,7 @@ class Daemon:
             await tasks.serve()
 
     def _moved(self, launch: Launch) -> Launch:
+        """Returns a launch with the paths and variables of srun's node replaced by those of this node."""
         origin, here = self._nodes[launch.origin], self._nodes[self._own]
         return launch._replace(
             argv=[nodes.moved_text(word, origin, here) for word in launch.argv],

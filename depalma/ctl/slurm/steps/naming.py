@@ -33,6 +33,7 @@ def all_resolve(nodes: Sequence[Node]) -> bool:
 
 
 def _resolves(node: Node) -> bool:
+    """Returns whether the name of a node's machine resolves here to the node's address."""
     return node.address in [found[4][0] for found in socket.getaddrinfo(node.machine, None)]
 
 

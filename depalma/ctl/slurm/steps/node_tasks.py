@@ -37,7 +37,7 @@ class Launch(NamedTuple):
 
 
 class NodeTasks:
-    """Starts them, and passes streams, signals and exit codes between them and srun."""
+    """Starts a step's tasks on this node, and passes streams, signals and exit codes between them and srun."""
 
     def __init__(self, launch: Launch, channel: Channel, children: Children) -> None:
         self._launch, self._channel, self._children = launch, channel, children
@@ -47,7 +47,7 @@ class NodeTasks:
         self._work: list[asyncio.Task[None]] = []
 
     def start(self, direct: Mapping[tuple[int, Kind], int]) -> None:
-        """Starts all. `direct` has descriptors, by rank and stream, that tasks use without the channel."""
+        """Starts all tasks. `direct` has the file descriptors, by rank and stream, that bypass the channel."""
         for local_id, rank in enumerate(self._launch.ranks):
             try:
                 self._start(local_id, rank, direct)
@@ -57,7 +57,7 @@ class NodeTasks:
         self._spawn(self._signal_before_time_limit())
 
     async def serve(self) -> None:
-        """Returns when srun has closed the channel, and kills the tasks that still run then."""
+        """Passes srun's signals, input and PMI answers to the tasks, and kills them when the channel closes."""
         try:
             while frame := await self._channel.receive():
                 if frame.kind == Kind.SIGNAL:
@@ -74,6 +74,7 @@ class NodeTasks:
             await asyncio.gather(*self._work, return_exceptions=True)
 
     def _start(self, local_id: int, rank: int, direct: Mapping[tuple[int, Kind], int]) -> None:
+        """Starts one task with its GPUs and variables, and with a pipe for each stream that is not `direct`."""
         launch = self._launch
         each = launch.gpus_per_task
         gpus = launch.gpus[local_id * each : (local_id + 1) * each] if each else launch.gpus
@@ -126,6 +127,11 @@ class NodeTasks:
     async def _report_exit(
         self, rank: int, ending: asyncio.Future[int], copiers: list[asyncio.Task[None]], is_over: asyncio.Future[None]
     ) -> None:
+        """Sends a task's exit code to srun after its last output.
+
+        A process that the task has left behind may hold the pipes open, so `is_over` stops the copiers after
+        `_LINGER_S`.
+        """
         exit_code = await ending
         if copiers:
             await asyncio.wait(copiers, timeout=_LINGER_S)
@@ -134,6 +140,7 @@ class NodeTasks:
         self._channel.send(Kind.EXIT, rank, b"%d" % exit_code)
 
     async def _copy_output(self, rank: int, kind: Kind, pipe: int, is_over: asyncio.Future[None]) -> None:
+        """Sends a task's output from a pipe to srun, until the pipe ends or `is_over` is set."""
         loop, is_ready = asyncio.get_running_loop(), asyncio.Event()
         is_over.add_done_callback(lambda _: is_ready.set())
         try:
@@ -154,6 +161,7 @@ class NodeTasks:
             os.close(pipe)
 
     async def _copy_input(self, rank: int, pipe: int) -> None:
+        """Writes srun's input into a task's pipe, and acknowledges each piece so that srun sends the next."""
         loop, is_ready = asyncio.get_running_loop(), asyncio.Event()
         try:
             with contextlib.suppress(BrokenPipeError):
@@ -171,6 +179,7 @@ class NodeTasks:
             os.close(pipe)
 
     async def _copy_pmi(self, rank: int, connection: socket.socket) -> None:
+        """Forwards a task's PMI requests to srun, line by line. `serve` writes the answers back."""
         reader, self._pmi[rank] = await asyncio.open_connection(sock=connection)
         try:
             async for line in reader:

@@ -29,6 +29,7 @@ class Node(NamedTuple):
         return name in (self.name, self.host, self.machine, self.machine.partition(".")[0])
 
     def with_variables(self, environ: Mapping[str, str]) -> Node:
+        """Returns the node with the checksums of these variables, by which a script's changes to them are detected."""
         return self._replace(checksums={**self.checksums, **{name: _checksum(text) for name, text in environ.items()}})
 
 
@@ -38,14 +39,14 @@ def state_path(environ: Mapping[str, str], name: str = "") -> str:
 
 
 def describe(environ: Mapping[str, str], address: str, port: int) -> Node:
-    """Returns this host."""
+    """Returns the `Node` of this host, whose step daemon listens at this address and port."""
     machine = os.uname().nodename
     paths = {name: environ[name] for name in (*_DIRECTORIES, *_SEARCH_PATHS) if len(environ.get(name, "")) > 1}
     return Node(machine, environ["DEPALMA_HOST"], machine, address, port, paths).with_variables(environ)
 
 
 def save(environ: Mapping[str, str], nodes: Sequence[Node], own: int) -> None:
-    """Leaves the job's nodes for `load`."""
+    """Writes the job's nodes and the number of this one into a file, from which each srun on this host reads them."""
     with open(state_path(environ, "nodes"), "w", encoding="ascii") as file:
         json.dump([nodes, own], file)
 

@@ -37,7 +37,10 @@ class World:
         }
 
     def handle(self, rank: int, line: str) -> Answers:
-        """Returns the answers that a request makes due. Errors: WorldBroken."""
+        """Handles one request of a rank, and returns the answers to send. Errors: WorldBroken.
+
+        A barrier is answered only when the last rank has entered it, and then to all ranks.
+        """
         words, _, value = line.rstrip("\n").partition(" value=")  # a value may contain blanks
         fields = {key: text for key, _, text in (word.partition("=") for word in words.split())}
         command, key = fields.get("cmd", ""), fields.get("key", "")
@@ -66,7 +69,7 @@ class World:
         return [(rank, answer)]
 
     def note_exit(self, rank: int, exit_code: int) -> None:
-        """Takes the end of a rank. Errors: WorldBroken."""
+        """Records that a rank has exited. Errors: WorldBroken if it has not finalized MPI, or others wait for it."""
         self._exit_codes[rank] = exit_code
         if rank in self._initialized:
             raise WorldBroken(f"task {rank} ended without MPI_Finalize", exit_code or 1)
@@ -81,6 +84,7 @@ class World:
         return [(waiting, "cmd=barrier_out rc=0") for waiting in range(self._size)]
 
     def _check_barrier(self) -> None:
+        """Raises WorldBroken if ranks wait at a barrier that a rank which has exited can never reach."""
         if self._at_barrier and self._exit_codes:
             rank, exit_code = next(iter(self._exit_codes.items()))
             raise WorldBroken(f"task {rank} has ended, but other tasks wait for it in MPI", exit_code or 1)

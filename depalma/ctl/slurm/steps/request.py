@@ -61,18 +61,18 @@ class Request:
 
     @property
     def hides_gpus(self) -> bool:
-        """Whether it asks for none of the job's GPUs."""
+        """Whether the step asks to see none of the job's GPUs, as with `--gres=none`."""
         has_no_gres = re.fullmatch(r"none|gpu(:[^,]*)?:0", self.options.get("gres", ""), re.IGNORECASE)
         return bool(has_no_gres) or self.options.get("gpus") == "0"
 
     def cpus_for(self, tasks: int, of_job: int) -> int:
-        """Returns how many CPUs it holds for itself on a node with so many tasks."""
+        """Returns how many CPUs the step locks on a node where it has `tasks` tasks, and the job `of_job` CPUs."""
         if self.options.keys() & {"overcommit", "oversubscribe"}:
             return 0
         return of_job if "whole" in self.options else tasks * self.cpus_per_task
 
     def gpus_for(self, position: int, tasks: int) -> int:
-        """Returns how many GPUs it takes on its node number `position`, which has so many tasks; 0 if it holds none."""
+        """Returns how many GPUs the step locks on its node number `position`, where it has `tasks` tasks."""
         return 0 if self.hides_gpus else self._gpus_on_nodes[position] or tasks * self.gpus_per_task
 
     def exports(self) -> dict[str, str]:
@@ -81,12 +81,13 @@ class Request:
         return {name: value for name, equals, value in entries if name and equals}
 
     def _number(self, option: str, variable: str = "") -> int:
-        """Returns 0 if neither is set."""
+        """Returns the count that an option gives, or else an environment variable, or 0 if neither is set."""
         text = self.options.get(option, self._environ.get(variable) or None)
         return 0 if text is None else _count(text, f"--{option}" if option in self.options else variable)
 
     def _places(self) -> tuple[list[int], list[int]]:
-        if len(self._nodes) == 1:  # it stands in for all that the script may ask for
+        """Returns the numbers of the nodes that the step must use, and of those that it may use."""
+        if len(self._nodes) == 1:  # The only node stands in for any that the script names.
             return [], [0]
         required: list[int] = []
         for name in parse_hosts(self.options.get("nodelist") or self.options.get("nodefile", "")):
@@ -106,7 +107,7 @@ class Request:
         ]
 
     def _size(self) -> tuple[int, int]:
-        """Returns the numbers of nodes and of tasks."""
+        """Returns the step's numbers of nodes and of tasks. What the options leave open follows from the job's size."""
         tasks, per_node = self._number("ntasks"), self.tasks_per_node
         # Within a step, the variables describe that step.
         usual_nodes = min(self._number("", "SLURM_NNODES") or len(self._nodes), len(self._nodes))
@@ -123,7 +124,7 @@ class Request:
         return min(nodes, tasks), tasks
 
     def _spread_gpus(self) -> list[int]:
-        """Returns the GPUs that it asks for on each of its nodes, apart from --gpus-per-task."""
+        """Returns how many GPUs the step asks for on each of its nodes, apart from --gpus-per-task."""
         nodes = self.node_count
         if gres := re.search(r"\bgpu(?::[^,]*?)??(?::([0-9]+))?(,|$)", self.options.get("gres", "")):
             return [int(gres[1] or 1)] * nodes
@@ -135,6 +136,7 @@ class Request:
         return [math.ceil(self.tasks / (self.tasks_per_gpu * nodes)) if self.tasks_per_gpu else 0] * nodes
 
     def _wants_mpi(self) -> bool:
+        """Returns whether --mpi or SLURM_MPI_TYPE lets srun serve PMI. Errors: ValueError for an unsupported type."""
         kind = self.options.get("mpi", self._environ.get("SLURM_MPI_TYPE", "pmi2"))
         if kind not in ("none", "pmi2"):  # Slurm's plugin of that name serves PMI-1 too
             raise ValueError(f"--mpi={kind} is not supported: leave it out for MPICH, and start Open MPI with mpirun")

@@ -22,7 +22,7 @@ from depalma.ctl.slurm.steps.streams import Streams
 
 
 def main(arguments: Sequence[str], environ: Mapping[str, str]) -> int:
-    """Returns the exit code. Errors: ValueError, OSError."""
+    """Runs srun with these arguments, and returns its exit code. Errors: ValueError, OSError."""
     signal.signal(signal.SIGINT, signal.SIG_DFL)
     options, argv = STEP.parse(arguments)
     if answer := _answer(options):
@@ -68,7 +68,7 @@ def _answer(options: Mapping[str, str]) -> str:
 
 
 def _step(request: Request, environ: dict[str, str], job_nodes: Sequence[nodes.Node], own: int) -> Step:
-    """Waits until the job has room for the step."""
+    """Waits until the job has free CPUs and GPUs for a step, and returns the step, ready to run."""
     raise_file_limit()
     step_id = allocation.next_step_id(environ, own)
     shares = allocation.allocate(request, environ, own)

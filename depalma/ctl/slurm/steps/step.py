@@ -1,4 +1,17 @@
-"""srun's side of a running step: it starts the tasks, serves them, and works out the exit code."""
+"""srun's side of a running step: it starts the tasks, serves them, and works out the exit code.
+
+The tasks of a step run on several hosts, but must look like one program to the script, with one output, one exit code,
+and signals that reach them all. The ranks of MPI also wait for each other, so one that dies would leave the others
+hanging for ever.
+
+So srun holds one channel to each node, and all traffic passes through it: input, output, signals, exit codes and PMI.
+It connects to every node before it starts any task. The tasks on srun's own node get a socket pair, so that one loop
+serves all nodes alike. A lost channel or a broken MPI world ends the step with TERM, and later with KILL. A node kills
+its tasks when its channel closes, so none outlives srun.
+
+Exec sessions would need no daemon on the nodes, but were rejected because every start, line of output and PMI request
+would pass through the leader (ADR 0049).
+"""
 
 from __future__ import annotations
 
@@ -26,7 +39,7 @@ _INPUT_BYTES = 256 * 1024
 
 
 class Step:
-    """`launches` are by the job's number of the node."""
+    """One running step. `launches` says what to start on each node, by the node's number in the job."""
 
     def __init__(
         self, request: Request, launches: Mapping[int, Launch], nodes: Sequence[Node], streams: Streams
@@ -46,7 +59,10 @@ class Step:
         self._is_ending = False
 
     async def run(self) -> int:
-        """Returns the exit code. Errors: OSError if a node is out of reach; then no task has started."""
+        """Runs the step to its end, and returns its exit code.
+
+        Errors: OSError if a node cannot be reached, in which case no task has started.
+        """
         await asyncio.gather(*(self._connect(node) for node, launch in self._launches.items() if node != launch.origin))
         await self._start()
         await asyncio.gather(*map(self._serve, self._launches))
@@ -62,6 +78,7 @@ class Step:
             raise channel.unreachable(node.host, node.address, node.port, error) from error
 
     async def _start(self) -> None:
+        """Sends each connected node its launch, starts the tasks of srun's own node, and begins to feed the input."""
         remote = dict(self._channels)
         local_tasks = None
         for node in self._launches.keys() - remote.keys():
@@ -98,6 +115,7 @@ class Step:
         threading.Thread(target=copy, daemon=True).start()
 
     async def _serve(self, node: int) -> None:
+        """Handles the frames from one node until all its tasks have exited. A lost channel fails the step."""
         connection, running = self._channels[node], set(self._launches[node].ranks)
         while running and (frame := await connection.receive()):
             kind, rank, data = frame
@@ -119,6 +137,7 @@ class Step:
 
     @contextlib.contextmanager
     def _ending_on_failure(self) -> Iterator[None]:
+        """Ends the step, instead of raising, if the MPI world breaks or the output cannot be written."""
         try:
             yield
         except pmi.WorldBroken as error:
@@ -129,6 +148,10 @@ class Step:
             self._fail(f"cannot write the output: {error.strerror}", 1)
 
     def _note_exit(self, rank: int, status: int) -> None:
+        """Records and reports the exit of a task, and applies --kill-on-bad-exit and --wait.
+
+        `status` is negative for a signal. Errors: pmi.WorldBroken.
+        """
         exit_code = status if status >= 0 else 128 - status
         self._highest_code = max(self._highest_code, exit_code)
         self._streams.finish(rank)
@@ -142,12 +165,14 @@ class Step:
         self._world.note_exit(rank, exit_code)
 
     def _fail(self, cause: str, exit_code: int) -> None:
+        """Ends the step with this message and exit code, unless it is ending already."""
         if not self._is_ending:
             _complain(f"{cause}; ending the step")
             self._failure_code = exit_code
             self._end()
 
     def _end(self) -> None:
+        """Sends TERM to all tasks, once, and KILL after `_KILL_WAIT_S`."""
         if not self._is_ending:
             self._is_ending = True
             self._signal(signal.SIGTERM)

@@ -55,7 +55,7 @@ class Streams:
             self.descriptors[rank, Kind.STDERR] = self._open(error or "/dev/stderr")
 
     def direct(self) -> dict[tuple[int, Kind], int]:
-        """Returns the descriptors that tasks on srun's own node use themselves, so that a terminal stays one."""
+        """Returns the file descriptors that tasks on srun's own node use directly, so that a terminal stays one."""
         return {key: fd for key, fd in self.descriptors.items() if self._are_direct or key[1] == Kind.STDIN}
 
     def write(self, rank: int, kind: Kind, data: bytes) -> None:
@@ -70,7 +70,7 @@ class Streams:
         self._write(rank, kind, data[:end])
 
     def finish(self, rank: int) -> None:
-        """Writes what a task has left without the end of a line."""
+        """Writes the last, unfinished lines of a task that has exited."""
         for kind in (Kind.STDOUT, Kind.STDERR):
             self._write(rank, kind, self._begun.pop((rank, kind), b""))
 
@@ -98,6 +98,7 @@ class Streams:
         return copy
 
     def _open(self, name: str) -> int:
+        """Returns the file descriptor of an output file. Each file is opened once, so that tasks can share it."""
         if name not in self._files:
             os.makedirs(os.path.dirname(name), exist_ok=True)
             flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | (0 if self._appends else os.O_TRUNC)
@@ -108,7 +109,7 @@ class Streams:
 def _file_names(
     patterns: Sequence[str], environ: Mapping[str, str], shares: Sequence[Share], nodes: Sequence[Node]
 ) -> dict[int, Sequence[str]]:
-    """Returns what the patterns mean for each rank; an empty one stays empty."""
+    """Returns for each rank the file names that patterns such as `out-%t` expand to. An empty pattern stays empty."""
     lines = {
         rank: f"{rank} {position} {nodes[share.node].host}\n"
         for position, share in enumerate(shares)

@@ -26,7 +26,7 @@ def inherited(environ: Mapping[str, str]) -> dict[str, str]:
 
 
 def of_job(nodes: Sequence[Node], own: int) -> dict[str, str]:
-    """Returns those that a job with several nodes has on one of them."""
+    """Returns the variables that a job with several nodes has on its node number `own`."""
     node = nodes[own]
     names = ",".join(each.name for each in nodes)
     found = dict.fromkeys(("SLURM_NODELIST", "SLURM_JOB_NODELIST", f"{_KEPT}JOB_NODELIST"), names)
@@ -39,7 +39,7 @@ def of_job(nodes: Sequence[Node], own: int) -> dict[str, str]:
 
 
 def of_step(request: Request, step_id: int, shares: Sequence[Share], nodes: Sequence[Node], own: int) -> dict[str, str]:
-    """Returns those that all tasks share."""
+    """Returns the variables that all tasks of a step share."""
     tasks_per_node = counts_text([len(share.ranks) for share in shares])
     found = {
         **dict.fromkeys(("SLURM_STEP_ID", "SLURM_STEPID"), str(step_id)),
@@ -69,7 +69,7 @@ def of_step(request: Request, step_id: int, shares: Sequence[Share], nodes: Sequ
 
 
 def of_node(request: Request, node: Node, position: int, share: Share) -> dict[str, str]:
-    """Returns those of the tasks on the step's node number `position`."""
+    """Returns the variables of the tasks on the step's node number `position`."""
     found = {
         "SLURMD_NODENAME": node.name,
         "SLURM_NODEID": str(position),
@@ -83,7 +83,7 @@ def of_node(request: Request, node: Node, position: int, share: Share) -> dict[s
 
 
 def of_gpus(positions: Sequence[int], environ: Mapping[str, str]) -> dict[str, str]:
-    """Returns those that limit a task to some of the GPUs that the job has on its host."""
+    """Returns the variables that limit a task to these positions among the GPUs that the job has on its host."""
     if not positions:
         return {}
 
