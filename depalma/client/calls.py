@@ -1,4 +1,4 @@
-"""Calls to the cluster: jobs, payloads and plain requests. Each is an `ApiCall`, for threads and asyncio alike."""
+"""Calls about jobs, tasks and events that return structs. Each is an `ApiCall`, for threads and asyncio alike."""
 
 from __future__ import annotations
 

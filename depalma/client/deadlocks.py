@@ -17,18 +17,18 @@ from depalma.model.jobs import wants_gpus
 from depalma.model.nesting import DEADLOCK, PARENT
 
 _FIRST_PAUSE_S, _LONGEST_PAUSE_S = 1.5, 60.0
-#: The latest jobs of this process to which that can happen.
+#: The latest jobs that this process has submitted from a task, and that need resources which the task may hold.
 at_risk: deque[int] = deque(maxlen=1000)
 
 
 def note(job: int, spec: JobSpec) -> None:
-    """Takes a job that was just submitted."""
+    """Remembers a job that was just submitted if it can deadlock: it is nested, and needs memory, GPUs or resources."""
     if PARENT in spec.env and (spec.memory_bytes or wants_gpus(spec) or spec.resources or spec.alternatives):
         at_risk.append(job)
 
 
 class DeadlockWatch:
-    """Asks the leader during one wait, ever more rarely."""
+    """Asks the leader during one wait whether the awaited jobs are deadlocked, at growing intervals."""
 
     def __init__(self) -> None:
         self._pause_s = _FIRST_PAUSE_S

@@ -1,4 +1,4 @@
-"""Calls that change a job, retry it or submit it again; for the Python clients and for `depalmactl`."""
+"""Calls that change a job, retry it or submit a copy of it, given the options of the Python clients."""
 
 from __future__ import annotations
 
@@ -53,6 +53,7 @@ def submit_like(earlier: int | str, options: Mapping[str, Any]) -> ApiCall[int]:
         changes["after"] = yield from with_ids(changes["after"])
         yield from spare_sources(changes["after"])
     files = {name: options[name] for name in ("inputs", "stdin") if options.get(name) is not None}
+    # The command is a dummy: this spec only serves to upload the files that replace those of the earlier job.
     with_files = specs.command_job(["true"], options=files)
     if "outputs" in changes or "checkpoint" in changes:
         asked = (yield from calls.job(job)).asked
@@ -60,6 +61,7 @@ def submit_like(earlier: int | str, options: Mapping[str, Any]) -> ApiCall[int]:
         changes |= paths_from_top(directory, changes.get("outputs", ()), changes.get("checkpoint", ""))
 
     def upload_all(_is_repeat: bool) -> ApiCall[Body]:
+        """Uploads the new data and files of the copy, and returns the body of the request that names them."""
         sent = dict(changes)
         if any(data.needs_pin for data in changes.get("data", ())):
             from depalma.client.hub.sending import pinned

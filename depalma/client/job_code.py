@@ -31,7 +31,7 @@ def fetch_code(job: int, directory: str | os.PathLike[str] | None, *, force: boo
         _check_is_free(Path(directory), force=force)
     archive = yield from job_output.code_archive(job)
     target = Path(tempfile.mkdtemp(prefix="depalma-code-") if directory is None else directory)
-    _check_is_free(target, force=force)  # The download has taken a while.
+    _check_is_free(target, force=force)  # Files may have appeared there during the download.
     fetched = merging.hidden_place_for(target, "code")
     shutil.rmtree(fetched, ignore_errors=True)  # A program that was killed may have left it.
     fetched.mkdir(parents=True)
@@ -51,7 +51,10 @@ def _check_is_free(target: Path, *, force: bool) -> None:
 
 
 def unpack(data: bytes, directory: Path) -> None:
-    """Unlike other archives, a snapshot may have links to anywhere. None is followed. Errors: ArchiveError, OSError."""
+    """Unpacks the archive of a job's code into a directory. Errors: ArchiveError, OSError.
+
+    Unlike other archives, a project snapshot may have symbolic links to anywhere. They are created, but never followed.
+    """
     writer = DirectoryWriter(directory)
     try:
         with gzip.open(io.BytesIO(data)) as stream, tarfile.open(fileobj=stream, mode="r|") as archive:
@@ -66,7 +69,7 @@ def unpack(data: bytes, directory: Path) -> None:
                 elif file := archive.extractfile(info):
                     pieces = iter(partial(file.read, _PIECE_BYTES), b"")
                     writer.add_file(info.name, attributes, sparse.whole(info.size), pieces)
-            stream.read()  # The checksum comes last.
+            stream.read()  # gzip verifies its checksum only at the end of the stream.
         writer.finish()
     except (BadEntry, tarfile.TarError, gzip.BadGzipFile, zlib.error, EOFError) as error:
         raise ArchiveError(f"the code cannot be unpacked: {error}") from error

@@ -28,14 +28,18 @@ from depalma.model.nesting import JOB_USER
 
 
 def newest_named(name: str) -> ApiCall[int | None]:
-    """Returns the id. Jobs of others do not count, or anybody could redirect a command by submitting a namesake."""
+    """Returns the id of the caller's newest job of this name, or None.
+
+    Jobs of other users do not count, or anybody could redirect a subcommand by submitting a job of the same name.
+    """
     caller = yield from user_routes.whoami()
     user = caller["name"] if caller["proven"] else os.environ.get(JOB_USER, login_name())
-    literal = re.sub(r"[*?[]", r"[\g<0>]", name)  # The list takes a pattern.
+    literal = re.sub(r"[*?[]", r"[\g<0>]", name)  # The filter is a glob pattern, so wildcards are escaped.
     return (yield from _newest(name=literal, user=user))
 
 
 def _last_job() -> ApiCall[int]:
+    """Returns the id of the caller's newest job. To a shared token, masters before 0.6 answer with anybody's job."""
     user = os.environ.get(JOB_USER, login_name())
     answer = yield from job_routes.job("last")
     if answer["user"] == user or (yield from _master_knows_caller()):
@@ -47,6 +51,7 @@ def _last_job() -> ApiCall[int]:
 
 
 def _master_knows_caller() -> ApiCall[bool]:
+    """Returns whether the master resolves `last` for this caller: by a personal token, or by the login name."""
     identity = yield from user_routes.whoami_if_known()  # Masters of 0.1 lack the route.
     if identity is not None and identity["kind"] != "shared":
         return True
@@ -54,7 +59,7 @@ def _master_knows_caller() -> ApiCall[bool]:
 
 
 def _cluster_has(capability: int) -> ApiCall[bool]:
-    """Returns whether all masters have a feature level."""
+    """Returns whether all masters are new enough for a capability."""
     masters = yield from master_routes.masters()
     return masters.get("feature_level", LEVEL_0_1) >= capability
 
@@ -77,7 +82,10 @@ def find_job(text: str) -> ApiCall[int]:
 
 
 def find_task(text: str) -> ApiCall[tuple[int, int | None]]:
-    """Does the same for a text that may end with `.TASK`. A job that is named `lr0.1` comes before task 1 of `lr0`."""
+    """Returns the job's id, and the task's index or None, for a name, `last` or a number that may end with `.TASK`.
+
+    A job that is named `lr0.1` takes precedence over task 1 of the job `lr0`. Errors: Rejected (unknown_job).
+    """
     match = re.fullmatch(r"(.+)\.([0-9]{1,9})", text)
     if match is None:
         return (yield from find_job(text)), None
@@ -105,7 +113,10 @@ def spare_sources(after: Iterable[Dependency]) -> ApiCall[None]:
 
 
 def with_ids(after: Iterable[Dependency]) -> ApiCall[tuple[Dependency, ...]]:
-    """Returns dependencies as the masters take them. Errors: Rejected (unknown_job)."""
+    """Returns dependencies with ids in place of names, and only with fields that the masters know.
+
+    Errors: Rejected (unknown_job).
+    """
     found = []
     for one in after:
         found.append((yield from _with_id(one)) if isinstance(one, NamedDependency) else one)
@@ -119,6 +130,7 @@ def with_ids(after: Iterable[Dependency]) -> ApiCall[tuple[Dependency, ...]]:
 
 
 def _with_id(one: NamedDependency) -> ApiCall[Dependency]:
+    """Resolves the name in a dependency. Only one that takes files or a checkpoint may name a single task."""
     fields = asdict(one)
     text = fields.pop("name")
     if one.files or one.checkpoint:

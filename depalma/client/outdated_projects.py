@@ -1,4 +1,4 @@
-"""Tells the user that `retry` or a copy runs a snapshot which lacks their edits."""
+"""Tells the user that `retry` or a copy runs a project snapshot which lacks their edits."""
 
 from __future__ import annotations
 
@@ -22,9 +22,9 @@ _NAMED_FILES = 3
 
 
 def notes_on_edits(jobs: Sequence[int], task: int | None = None) -> ApiCall[list[str]]:
-    """Returns a sentence for each snapshot of these jobs whose project is here and has changed.
+    """Returns a sentence for each project snapshot of these jobs whose project is on this machine and has changed.
 
-    `task` is the only one that is repeated.
+    `task` is given if only that task of the job is run again.
     """
     notes: dict[str, str] = {}
     for job_id in jobs[:_CHECKED_JOBS]:
@@ -43,6 +43,7 @@ def notes_on_edits(jobs: Sequence[int], task: int | None = None) -> ApiCall[list
 
 
 def _note(job: JobViewJson, task: int | None, project: ProjectJson, digest: str) -> ApiCall[str]:
+    """Names the local files that differ from the job's project snapshot, and how to run them; empty if none differ."""
     from depalma.client.project.edits import changed_files, local_root  # Most jobs have no project.
 
     root = local_root(project["name"])

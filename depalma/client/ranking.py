@@ -1,4 +1,10 @@
-"""Fetches a ranking of tasks, and makes the flat rows of it that Python and CSV share."""
+"""Fetches a ranking of tasks, and makes the flat rows of it that Python and CSV share.
+
+A ranking may be longer than one page, and running tasks keep reporting values while the pages are read. Paging through
+the master's order by value would then skip or repeat tasks that move between pages. So only a ranking that fits one
+page is taken as the master sorts it. A longer one is read by index, which is stable, and sorted here by the masters'
+own rule (`model/ranking.py`).
+"""
 
 from __future__ import annotations
 
@@ -57,6 +63,7 @@ def fetch_ranking(jobs: Iterable[int], sort: str, limit: int | None, *, with_all
 
 
 def _sorted(tasks: list[RankedTask], sort: str) -> list[RankedTask]:
+    """Sorts tasks, which are given by index, as a master would, and sets the `caveat` of each for that order."""
     if sort in ("", BY_INDEX):
         return tasks
     name, descending = sort.removeprefix("-") or BY_INDEX, sort.startswith("-")
@@ -67,7 +74,8 @@ def _sorted(tasks: list[RankedTask], sort: str) -> list[RankedTask]:
 def flat_table(tasks: Sequence[RankedTask]) -> dict[str, list[Cell]]:
     """Returns the columns: what names a task, its parameters, its values, and where and how long it ran.
 
-    A name that is taken gets `value.` or `parameter.` before it. A missing value is None, and a reported NaN is NaN.
+    A value or parameter whose name another column has gets the prefix `value.` or `parameter.`. A missing value is
+    None, and a reported NaN is NaN.
     """
     taken = {*_FIRST_COLUMNS, *_LAST_COLUMNS}
 
@@ -91,6 +99,7 @@ def flat_table(tasks: Sequence[RankedTask]) -> dict[str, list[Cell]]:
 
 
 def _value(task: RankedTask, name: str) -> Cell:
+    """Returns a reported value, or None if it was not reported. JSON has no NaN, so a reported NaN arrives as null."""
     values = task.progress.values
     return float("nan") if name in values and values[name] is None else values.get(name)
 

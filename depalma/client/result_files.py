@@ -1,4 +1,12 @@
-"""Saves the files of a task, whether the cluster has them or a host, for `depalmactl result` and `job.outputs()`."""
+"""Saves the files of a task, whether the cluster has them or a host, for `depalmactl result` and `job.outputs()`.
+
+A task's files are kept in up to three parts that may have the same paths: its checkpoint and its named outputs in the
+cluster, and what it has left on its host. Any download may fail halfway, and the user's directory may have files of its
+own. So all parts are fetched into a hidden directory and merged there, the oldest first, in the order that
+model/task_parts.py gives. Only when that has succeeded, and no file of the user is in the way, do the files move to the
+target. Callers do not merge parts by rules of their own, because with differing rules a stale file can replace a newer
+one (docs/adr/0063).
+"""
 
 from __future__ import annotations
 
@@ -31,7 +39,10 @@ if TYPE_CHECKING:
 def fetch(
     task: str, directory: str | os.PathLike[str] | None, *, everything: bool, attempt: int | None, force: bool
 ) -> ApiCall[Path]:
-    """Does `save` for a Python program. Errors: those of `save`; Rejected (no_outputs)."""
+    """Saves a task's files in a directory, by default a temporary one, and returns that directory.
+
+    Errors: those of `save`; Rejected (no_outputs).
+    """
     view = yield from job_routes.task(task)
     target = Path(tempfile.mkdtemp(prefix="depalma-outputs-") if directory is None else directory)
     job: JobViewJson = (yield from job_routes.job(view["job"])) if view.get("checkpoint") else {}
@@ -52,21 +63,24 @@ def fetch(
 
 
 def checkpoint_directory_of(job: JobViewJson) -> str:
-    """Returns that directory from the view of a job; empty if the job has none."""
+    """Returns the directory that a job has named with `--checkpoint`; empty if the job has no checkpoints."""
     return (job.get("asked") or {}).get("checkpoint", "")
 
 
 def with_directories(
     job: JobViewJson, tasks: Iterator[TaskViewJson], top: Path, *, is_alone: bool
 ) -> Iterator[tuple[TaskViewJson, Path]]:
-    """Pairs the views of one task, or of all tasks of a job, with the directories for their files."""
-    # An array that lists its indices has at most so many tasks. Other jobs may have too many to hold them all.
+    """Pairs the views of one task, or of all tasks of a job, with the directories for their files.
+
+    A task that `is_alone` gets `top`. Otherwise each gets a subdirectory, named by its index in the array or job.
+    """
+    # An array that lists its indices has at most MAX_LISTED_INDICES tasks. Other jobs may be too large for memory.
     first_tasks = list(islice(tasks, MAX_LISTED_INDICES))
     indices = tuple(index for task in first_tasks if (index := task.get("array_index")) is not None)
     first = first_tasks[0]["index"] if first_tasks else 0
     numbers, tags = range(first, first + job["tasks"]["total"]), tuple(job["tags"])
     if all(task.get("array_index") == slurm_index(numbers, tags, task["index"]) for task in first_tasks):
-        indices = ()  # They come from the tags, which also cover the further tasks.
+        indices = ()  # A Slurm array: its tags give the indices, also for the tasks after `first_tasks`.
     directory_of = task_directories(numbers, indices, tags)
     for task in chain(first_tasks, tasks):
         yield task, top if is_alone else top / directory_of(task["index"])
@@ -111,7 +125,7 @@ def save(
     target = target.resolve()
     workplace = merging.hidden_place_for(target, task["id"])
     fetched, next_part = workplace / "all", workplace / "next"
-    shutil.rmtree(workplace, ignore_errors=True)  # A command that was killed may have left it.
+    shutil.rmtree(workplace, ignore_errors=True)  # A download that was killed may have left it.
     try:
         fetched.mkdir(parents=True)
         for part in parts:
@@ -150,7 +164,7 @@ def save(
 
 
 def _archives_of(task: TaskViewJson, attempt: int | None) -> dict[Part, Payload]:
-    """Returns what the cluster keeps of a task. Of an earlier attempt it keeps nothing."""
+    """Returns the checkpoint and the outputs that the cluster stores for a task; none for an earlier attempt."""
     if attempt not in (None, task["attempt"]):
         return {}
     archives = {}
@@ -162,7 +176,11 @@ def _archives_of(task: TaskViewJson, attempt: int | None) -> dict[Part, Payload]
 
 
 def _fetch_left(task: TaskViewJson, attempt: int, directory: Path, warn: Warn, *, may_be_gone: bool) -> ApiCall[bool]:
-    """Returns False, after a warning, if the host does not hand out files that the caller can do without."""
+    """Fetches the files that an attempt has left on its host, and returns whether that succeeded.
+
+    Two failures are only warnings: the host is out of reach but has just empty directories, or it has removed the
+    files and the caller has other parts (`may_be_gone`). Errors: Rejected for any other failure.
+    """
     name, left = task["id"], task.get("left_files")
     has_only_directories = attempt == task["attempt"] and left and not (left["names"] or left["size_bytes"])
     try:
@@ -180,7 +198,7 @@ def _fetch_left(task: TaskViewJson, attempt: int, directory: Path, warn: Warn, *
 
 
 def _has_left_files(task: TaskViewJson, number: int, asked_for: int | None) -> ApiCall[bool]:
-    """Returns False if an attempt is known to have left nothing on its host."""
+    """Returns whether attempt `number` may have left files on its host. `asked_for` is the user's `--attempt`."""
     if task.get("left_files") or asked_for not in (None, task["attempt"]):
         return True
     has_ended = any(each["number"] == number and each["finished_at"] for each in task["attempts"])

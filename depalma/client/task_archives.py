@@ -25,7 +25,7 @@ _IN_MEMORY_BYTES = 16 * 1024 * 1024
 
 
 class _Spool(tempfile.SpooledTemporaryFile[bytes]):
-    """Is closed with the job that holds it, which may be submitted twice or never."""
+    """A temporary file that is closed when it is garbage collected, since its job may be submitted twice or never."""
 
     def __del__(self) -> None:
         self.close()
@@ -40,7 +40,7 @@ def pack_inputs(entries: Sequence[str | os.PathLike[str]], progress: bool | None
         with TransferBar("packing inputs", progress) as bar:
             task_files.write_archive(members, packed, rereads_recent=True, progress=bar)
     except OSError as error:
-        if error.filename:  # an input cannot be read
+        if error.filename:  # An input cannot be read. An error without a name comes from the temporary file.
             raise
         advice = "set TMPDIR, or use a data set"
         raise ArchiveError(f"cannot pack them in {tempfile.gettempdir()}: {error.strerror}; {advice}") from error
@@ -54,7 +54,7 @@ def warn_of_left_out(of_what: str, reasons: dict[str, str]) -> None:
 
 
 def upload_inputs(packed: IO[bytes], progress: bool | None = None) -> ApiCall[Payload]:
-    """Stores that archive. Errors: Rejected."""
+    """Uploads an archive that `pack_inputs` has made. Errors: Rejected."""
     with TransferBar("sending inputs", progress) as bar:
         return (yield from blobs.upload(packed, bar))
 
@@ -130,7 +130,7 @@ def fetch_archive(
 
 
 def _download_rest(digest: str, partial: Path, progress: blobs.Progress) -> ApiCall[None]:
-    """Completes a file, keeping as much of it as an interrupted download has got right."""
+    """Downloads a chunked blob into `partial`. It resumes at the first chunk there whose hash does not match."""
     manifest = yield from blobs.manifest(digest)
     partial.touch(0o600)
     with partial.open("r+b") as file:

@@ -1,7 +1,13 @@
 """Reads the output of tasks, for the Python client and `depalmactl`: all of it, its end, some lines, or as it comes.
 
-The stream `both` is stdout and stderr in the order of writing. Masters and agents before 0.4 do not know that order;
-from them the two streams are read separately.
+Following a task must yield each byte once, although the leader may change, the host may be out of reach for a while,
+and the task may be retried elsewhere. So the reader keeps the position itself, as an attempt number and a byte offset,
+and each request names both. Any request can then be repeated, at any master. One long read would not do, because a
+frozen leader looks like a task that prints nothing; long polls are therefore short. `AttemptOutput` holds the position
+within one attempt, and `OutputFollower` moves on from one attempt to the next.
+
+The stream `both` is stdout and stderr in the order of writing. Masters and agents before 0.4 do not know that order
+and refuse `both`; from them the two streams are read separately.
 """
 
 from __future__ import annotations
@@ -28,9 +34,9 @@ BOTH = "both"
 #: How long one read may block. It is short, because a frozen leader looks like a long wait.
 _WAIT_S = 3.0
 _RETRY_S = 0.3
-#: After an attempt has ended, a host that does not answer is asked for so long.
+#: For how long reads are retried if an attempt has ended and its host does not answer.
 _UNREACHABLE_S = 5.0
-#: The same if the attempt was lost. If only the agent had died, the next one has the output.
+#: How long the host of a lost attempt is asked. If only its agent had died, the restarted agent has the output.
 _LOST_S = 2.0
 _WINDOW_BYTES = 32 * 1024
 _MOST_BYTES = 1024 * 1024
@@ -54,7 +60,7 @@ class Search(NamedTuple):
     match_case: bool = False
 
     def is_in(self, line: bytes) -> bool:
-        """Returns whether a line has the text."""
+        """Returns whether a line of output contains the searched text."""
         wanted = self.text.encode(errors="replace")
         return wanted in line if self.match_case else wanted.lower() in line.lower()
 
@@ -69,7 +75,7 @@ def tell_missing(answer: Response, warn: Say) -> None:
 
 
 def _attempt_of(view: TaskViewJson, number: int | None) -> AttemptViewJson:
-    """Returns what a task's view says about one attempt; nothing if that is forgotten."""
+    """Returns what a task's view says about one attempt; an empty dictionary if the view no longer lists it."""
     for attempt in view.get("attempts", ()):
         if attempt["number"] == number:
             return attempt
@@ -83,11 +89,11 @@ class AttemptOutput:
         self._task = task
         self.attempt = attempt
         self._warn = warn
-        self._offsets = {stream: offset}  #: of the streams that are not read to their end
+        self._offsets = {stream: offset}  #: the next offset of each stream that is not read to its end yet
         self._give_up_at: float | None = None
 
     def _split_streams(self, error: Rejected) -> bool:
-        """Changes to reading two streams if `both` was refused, and returns whether it did."""
+        """Falls back to reading stdout and stderr separately if the error refuses `both`. Returns whether it did."""
         if BOTH not in self._offsets or error.code != "bad_field":
             return False
         if self._offsets[BOTH]:
@@ -96,11 +102,13 @@ class AttemptOutput:
         return True
 
     def _piece(self, stream: str, wait_s: float) -> ApiCall[bytes]:
+        """Reads the next bytes of a stream and advances its offset. A stream that is exhausted leaves `_offsets`."""
         answer = yield from job_output.logs(
             self._task, stream, attempt=self.attempt, offset=self._offsets[stream], limit=_MOST_BYTES, wait_s=wait_s
         )
         self.attempt = int(answer.headers.get("depalma-attempt", 0)) or self.attempt
         tell_missing(answer, self._warn)
+        # Without waiting, an empty answer means that all output so far is read. A follower has to ask again.
         if answer.headers.get("depalma-ended") == "true" or not (answer.body or wait_s):
             del self._offsets[stream]
         elif answer.body:
@@ -108,7 +116,7 @@ class AttemptOutput:
         return answer.body
 
     def read(self) -> ApiCall[bytes]:
-        """Returns the next piece of what is written so far; nothing at the end."""
+        """Returns the next bytes of the output that exists so far, without waiting for more; no bytes at its end."""
         while self._offsets:
             try:
                 data = yield from self._piece(next(iter(self._offsets)), 0.0)
@@ -120,10 +128,10 @@ class AttemptOutput:
         return b""
 
     def follow(self) -> ApiCall[bytes]:
-        """Waits for the next piece and returns it; nothing when the attempt has ended."""
+        """Waits for further output and returns it; no bytes when the attempt has ended and all is read."""
         while self._offsets:
             stream = next(iter(self._offsets))
-            self._offsets[stream] = self._offsets.pop(stream)  # two streams take turns
+            self._offsets[stream] = self._offsets.pop(stream)  # moves it to the end, so two streams take turns
             try:
                 data = yield from self._piece(stream, _WAIT_S if len(self._offsets) == 1 else _RETRY_S)
                 self._give_up_at = None
@@ -137,7 +145,10 @@ class AttemptOutput:
         return b""
 
     def _wait_for_host(self, error: Rejected) -> ApiCall[None]:
-        """Waits a moment, since the host may be on its way to a new leader. Raises the error if it stays away."""
+        """Pauses before a read is retried, since the task's host may only be reconnecting to a new leader.
+
+        While the attempt runs, there is no limit to the retries. Once it has ended, `error` is raised after a timeout.
+        """
         view, index = yield from job_routes.task_when_changed(self._task, None, 0.0)
         has_ended = view["attempt"] != self.attempt or view["state"] in _FINAL
         if has_ended and self._give_up_at is None:
@@ -148,6 +159,11 @@ class AttemptOutput:
         yield from job_routes.task_when_changed(self._task, index, _RETRY_S)
 
     def _window(self, stream: str, limit_bytes: int, before: int | None = None) -> ApiCall[OutputWindowJson]:
+        """Returns the lines that precede the offset `before`, by default the last lines of the stream.
+
+        The first answer pins the attempt, so that a retry of the task does not mix two outputs. Missing output is
+        reported only for the last lines, which are read first.
+        """
         window = yield from job_output.window(self._task, stream, self.attempt, limit_bytes, before)
         self.attempt = self.attempt or window.get("attempt") or None
         if window["note"] and before is None:
@@ -155,7 +171,7 @@ class AttemptOutput:
         return window
 
     def find(self, search: Search) -> ApiCall[list[Line]]:
-        """Returns the next lines that have a text; none at the end. The host searches, so only these are sent."""
+        """Returns the next lines that match; none at the end. The host searches, so only matching lines are sent."""
         while self._offsets:
             stream, offset = next(iter(self._offsets.items()))
             try:
@@ -177,7 +193,7 @@ class AttemptOutput:
         return []
 
     def tail(self, count: int, search: Search | None = None) -> ApiCall[list[Line]]:
-        """Returns the last lines, or the last ones that have a text. Reading continues at the first of them."""
+        """Returns the last lines, or the last ones that match. Later reads start at the first returned line."""
         try:
             lines: deque[Line] = deque(maxlen=count)
             ends = {}
@@ -190,11 +206,12 @@ class AttemptOutput:
             return (yield from self.tail(count, search))
         while search and self._offsets:
             lines.extend((yield from self.find(search)))
+        # In reverse, so that the earliest line of each stream sets its offset. A stream without lines is at its end.
         self._offsets = ends | {line.stream: line.offset for line in reversed(lines)}
         return list(lines)
 
     def _last_lines(self, stream: str, count: int) -> ApiCall[tuple[list[Line], int]]:
-        """Returns at least so many lines if the stream has them, and the offset of its end."""
+        """Reads backwards until it has `count` lines or the whole stream. Returns the lines and the end's offset."""
         limit_bytes = _WINDOW_BYTES
         window = yield from self._window(stream, limit_bytes)
         lines, end = window["lines"], window["end"]
@@ -227,7 +244,7 @@ class OutputFollower:
         self._note, self._warn = note, warn
         self._from_the_first = from_the_first
         self._tail, self._search = tail, search
-        self.attempt = 0  #: that wrote the last piece
+        self.attempt = 0  #: the attempt that wrote the bytes that were returned last
         self._output: AttemptOutput | None = None
         self._is_last_attempt = False
         self._open_line = b""
@@ -242,7 +259,7 @@ class OutputFollower:
                 return text
 
     def read(self) -> ApiCall[bytes]:
-        """Waits for the next piece and returns it; nothing when the task has ended. Errors: Rejected."""
+        """Waits for further output and returns it; no bytes when the task has ended. Errors: Rejected."""
         while self._output is not None or (yield from self._begin_next_attempt()):
             data = yield from self._next_piece()
             if not data:
@@ -254,6 +271,7 @@ class OutputFollower:
         return b""
 
     def _next_piece(self) -> ApiCall[bytes]:
+        """Returns further output of the current attempt; no bytes at its end, or if its host stays out of reach."""
         if self._output is None:
             return b""
         try:
@@ -265,17 +283,21 @@ class OutputFollower:
             return b""
 
     def _matching_lines(self, data: bytes, search: Search) -> bytes:
-        """Keeps an unfinished line for the next call, unless the attempt has ended or the line is very long."""
+        """Returns the complete lines of `data` that match.
+
+        An unfinished last line is kept for the next call, unless it is very long or the attempt has ended (no `data`).
+        """
         lines = (self._open_line + data).splitlines(keepends=True)
         is_open = data and not data.endswith(b"\n") and len(lines[-1]) < _MOST_BYTES
         self._open_line = lines.pop() if is_open else b""
         return b"".join(line.rstrip(b"\r\n") + b"\n" for line in lines if search.is_in(line))
 
     def _begin_next_attempt(self) -> ApiCall[bool]:
-        """Waits for a further attempt, and returns whether there is one."""
+        """Waits for the task's next attempt and prepares to read it. Returns False if the task ends without one."""
         if self._is_last_attempt:
             return False
         view, index = yield from job_routes.task_when_changed(self._task, None, 0.0)
+        # The task had started before this follower did. Only then may earlier attempts and lines be skipped.
         is_joining = not self.attempt and view["attempt"] > 0
         while view["attempt"] <= self.attempt:
             if view["state"] in _FINAL:
@@ -286,7 +308,7 @@ class OutputFollower:
             self._note(f"{self._task}: attempt {self.attempt} has ended ({how}); attempt {self.attempt + 1} follows")
         self.attempt = view["attempt"] if is_joining and not self._from_the_first else self.attempt + 1
         self._is_last_attempt = view["state"] in _FINAL and view["attempt"] == self.attempt
-        if _attempt_of(view, self.attempt).get("state") != "returned":  # otherwise it never began, and wrote nothing
+        if _attempt_of(view, self.attempt).get("state") != "returned":  # a returned attempt never began
             self._output = AttemptOutput(self._task, self._stream, self.attempt, self._warn)
             if is_joining and self._tail is not None:
                 yield from self._skip_to_tail(self._output, self._tail)
@@ -296,7 +318,7 @@ class OutputFollower:
         try:
             yield from output.tail(count, self._search)
         except Rejected as error:
-            if error.code != "log_unavailable":  # following waits for the host, and then begins at the start
+            if error.code != "log_unavailable":  # `follow` waits for the host, and then reads from offset 0
                 raise
 
 

@@ -23,14 +23,18 @@ if TYPE_CHECKING:
 
 #: A job that ends within this time needs no threads and no further connections.
 _AT_ONCE_S = 0.05
-#: So much fits into any pipe: one stream does not wait for the reader of the other.
+#: This much fits into any pipe's buffer, so writing one stream cannot block while the reader waits for the other.
 _SHORT_BYTES = 4096
 #: How often to check whether the reader of our output is gone.
 _SLICE_S = 1.0
 
 
 def copy_until_final(session: CliSession, job: int, sinks: Mapping[str, BinaryIO], task: int = 0) -> JobViewJson:
-    """Returns the job's last view. `sinks` are by stream, and `unbuffered`. Errors: OSError of a sink, DepalmaError."""
+    """Copies a task's output to `sinks` until the job has ended, and returns the job's last view.
+
+    `sinks` has a file for each stream. Threads write to them, so they must come from `standard_streams.unbuffered`.
+    Errors: OSError of a sink, DepalmaError.
+    """
     view = session.run(job_routes.job_when_over(job, _AT_ONCE_S))
     if view["state"] in FINAL and _copy_if_short(session, f"{job}.{task}", sinks):
         return view
@@ -54,7 +58,10 @@ def copy_until_final(session: CliSession, job: int, sinks: Mapping[str, BinaryIO
 
 
 def _copy_if_short(session: CliSession, task: str, sinks: Mapping[str, BinaryIO]) -> bool:
-    """Copies all output of an ended job, or nothing if it is long, of several attempts, or out of reach."""
+    """Copies all output of an ended task without starting threads, and returns True.
+
+    It copies nothing and returns False if the output is long, of several attempts, or out of reach.
+    """
     answers = []
     for stream in sinks:
         answer = session.run(job_output.logs(task, stream, limit=_SHORT_BYTES, raw=True))
@@ -69,7 +76,7 @@ def _copy_if_short(session: CliSession, task: str, sinks: Mapping[str, BinaryIO]
 
 
 class _Pump(threading.Thread):
-    """Copies one stream, across retries."""
+    """A thread that copies one stream of a task, across retries. If it fails, it keeps the exception in `error`."""
 
     def __init__(self, session: CliSession, task: str, stream: str, sink: BinaryIO) -> None:
         super().__init__(name=f"pump-{stream}", daemon=True)
@@ -80,7 +87,7 @@ class _Pump(threading.Thread):
         self._sink = sink
 
     def run(self) -> None:
-        silent = self.stream != "stdout"  # both pumps would say the same
+        silent = self.stream != "stdout"  # or both pumps would print the same notes and warnings
         try:
             for chunk in follow_task(self._session, self._task, self.stream, from_the_first=True, silent=silent):
                 self._sink.write(chunk.data)

@@ -1,4 +1,4 @@
-"""The option `-o` of the commands that can print CSV too."""
+"""The option `-o` of the subcommands that can print CSV too."""
 
 from __future__ import annotations
 
@@ -26,6 +26,6 @@ OUTPUT_WITH_CSV = click.option(
 
 
 def refuse_csv(session: CliSession, needed: str) -> None:
-    """Refuses CSV, because the option that it needs was not given. Errors: click.UsageError."""
+    """Refuses `-o csv`, which works only with the option `needed`. Errors: click.UsageError."""
     if session.output in CSV_FORMATS:
         raise click.UsageError(f"-o {session.output} needs {needed}")

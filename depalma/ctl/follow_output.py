@@ -20,7 +20,7 @@ class OutputChunk(NamedTuple):
 
 
 def cleaned(say: Say) -> Say:
-    """Returns `say` for texts from the cluster, which must not control the terminal."""
+    """Wraps `say` so that it escapes control characters, since texts from the cluster must not control the terminal."""
     return lambda text: say(clean(text))
 
 

@@ -1,6 +1,6 @@
 """How jobs and tasks are named on the command line: `42`, `42.7`, `40-45`, `3,4,5`, `last`, `train.py`.
 
-Commands never see names or `last`: `CliCommand.invoke` has `with_ids` replace them first.
+Subcommands never see names or `last`: `CliCommand.invoke` has `with_ids` replace them first.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ Target = tuple[str, int | None]
 
 
 class _Named(NamedTuple):
-    """An argument that has the name of a job in it."""
+    """An argument with the name of a job in it. It is parsed later, when the cluster can resolve the name."""
 
     text: str
 
@@ -52,7 +52,7 @@ class JobType(AnyType):
         """Returns a converted value as if ids had been typed for names and `last`. Errors: Rejected."""
         if not isinstance(value, _Named):
             return _without_last(session, value)
-        # A name may have blanks, so only commas part the entries of a list with names.
+        # A name may have blanks, so only commas separate the entries of a list with names.
         parts = value.text.split(",") if self.is_list else [value.text]
         parsed = self.parse(",".join(_as_number(session, part.strip()) for part in parts), None, None)
         return _without_last(session, parsed)
@@ -115,6 +115,7 @@ def _without_last(session: CliSession, parsed: Any) -> Any:
 
 
 def _as_number(session: CliSession, text: str) -> str:
+    """Returns `42` or `42.7` for the name of a job or task, and any other text unchanged."""
     from depalma.client.named_jobs import find_task
 
     if not is_job_name(text):
@@ -146,7 +147,10 @@ def job_id(session: CliSession, name: str) -> int:
 
 
 def warn_of_other_index(session: CliSession, job: int, task: int | None) -> None:
-    """In an array with gaps, tasks count from 0, while their directories carry the indices."""
+    """Warns if a task's number differs from its array index, since the user may have meant the index.
+
+    In an array with gaps, tasks are numbered from 0, while their directories are named by the indices.
+    """
     if task is None:
         return
     view = session.run(job_routes.task_unless_refused(f"{job}.{task}"))

@@ -1,4 +1,4 @@
-"""Ctrl-C, SIGTERM and a closed terminal while a command waits: what becomes of the job, and how to get back to it."""
+"""Ctrl-C, SIGTERM and a closed terminal while a subcommand waits: what becomes of the job, and how to return to it."""
 
 from __future__ import annotations
 
@@ -23,12 +23,12 @@ _SIGHUP, _SIGPIPE = 1, 13
 
 
 class _Signalled(KeyboardInterrupt):
-    """SIGTERM or SIGHUP came; its number is the argument."""
+    """Raised for SIGTERM or SIGHUP, with the signal's number as the argument."""
 
 
 @contextmanager
 def watching(jobs: Sequence[int], *, way_back: str = "") -> Iterator[None]:
-    """For a command that only looks on: if it is interrupted, it says that the jobs go on, and exits."""
+    """For a subcommand that only watches jobs: if it is interrupted, it says that the jobs continue, and exits."""
     with signals_raise():
         try:
             with plain_ctrl_c():
@@ -40,13 +40,13 @@ def watching(jobs: Sequence[int], *, way_back: str = "") -> Iterator[None]:
 
 @contextmanager
 def attending(session: CliSession, job: int, *, needs_us: bool = False, way_back: str = "") -> Iterator[None]:
-    """For a command that stands for its job: Ctrl-C, SIGTERM and a reader that goes away cancel it.
+    """For a subcommand that stands for its job: Ctrl-C, SIGTERM and a reader that goes away cancel it.
 
-    It outlives a closed terminal and an error of ours, unless it `needs_us`.
+    The job survives a closed terminal and an error in this process, unless it cannot go on without it (`needs_us`).
     """
     with signals_raise():
         try:
-            # Said now, as nobody reads a terminal that is closed.
+            # The way back is printed beforehand, since nobody can read it once the terminal is closed.
             later = way_back or f"depalmactl logs -f {job}"
             then = "so does closing the terminal" if needs_us else f"to get back later: {later}"
             session.narrate(f"job {job} (Ctrl-C cancels it; {then})" if sys.stderr.isatty() else f"job {job}")
@@ -73,7 +73,7 @@ def _goes_on(jobs: Sequence[int], way_back: str) -> str:
 
 
 def _cancel(session: CliSession, job: int) -> None:
-    """Asks for the end of the job and waits for it; another Ctrl-C leaves that to the cluster."""
+    """Cancels the job and waits until it has ended. Another Ctrl-C stops the waiting."""
     taken = False
     try:
         if not session.quiet:
@@ -90,6 +90,7 @@ def _cancel(session: CliSession, job: int) -> None:
 
 
 def _say(text: str) -> None:
+    """Prints on stderr. If that fails, stderr is redirected to the null device."""
     try:
         click.echo(text, err=True)
     except OSError:  # the terminal is gone; the flush at exit would fail again, and change the exit code
@@ -116,6 +117,6 @@ def signals_raise() -> Iterator[None]:
 
 
 def _interrupt(number: int, _frame: FrameType | None) -> None:
-    if number == _SIGHUP:  # the shell and the kernel send one each
+    if number == _SIGHUP:  # The shell and the kernel each send one, and the second must not interrupt the clean-up.
         signal.signal(number, signal.SIG_IGN)
     raise _Signalled(number)

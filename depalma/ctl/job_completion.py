@@ -14,7 +14,7 @@ _PATIENCE_S = 0.4
 
 
 def job_ids(ctx: click.Context, incomplete: str) -> list[CompletionItem]:
-    """Returns the live and recent jobs whose id begins so; none when the cluster does not answer at once."""
+    """Returns the live and recent jobs whose id has this prefix; none when the cluster does not answer at once."""
     session = ctx.ensure_object(CliSession)
     session.timeout_s = _PATIENCE_S
     try:

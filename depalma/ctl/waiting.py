@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from depalma.client.routes.json_types import JobViewJson
 
 
-#: One blocking read; waiting goes on with another one. Short, as a frozen leader looks like a long wait.
+#: The length of one long poll. It is short, because a frozen leader cannot be told from a long wait.
 SLICE_S = 5.0
 _DRAW_S = 0.5
 #: A job that starts within this time needs no explanation.
@@ -50,7 +50,7 @@ class WaitingNotice:
         self._told = ""
 
     def text(self, view: JobViewJson) -> str:
-        """Returns the reason, or nothing."""
+        """Returns why the job waits, or an empty text. The reason is cached, and read anew every SLICE_S."""
         if not _waits(view):
             self._text = ""
         elif time.monotonic() >= self._ask_at:
@@ -61,7 +61,7 @@ class WaitingNotice:
         return self._text
 
     def tell(self, view: JobViewJson) -> None:
-        """Prints the reason if it is a new one. A change of numbers alone, as in a countdown, is not new."""
+        """Prints why the job waits, if the reason is new. A change of numbers alone, as in a countdown, is not."""
         if self._session.quiet or self._session.structured:
             return
         text = self.text(view)
@@ -83,7 +83,7 @@ def wait_for(
 ) -> JobViewJson:
     """Returns the job's view once it is over, or as it is at the deadline (monotonic seconds)."""
     slice_s = SLICE_S if watcher is None else _DRAW_S
-    # The first look does not block: a blocking read is tried for as long as it may block, even when nobody is there.
+    # The first request is no long poll, which would be retried for its whole length even if no master is there.
     view = session.run(job_routes.job(job))
     session.be_patient(deadline)
     while True:

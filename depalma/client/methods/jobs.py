@@ -59,7 +59,7 @@ def ids_of(jobs: Iterable[int | HasId]) -> list[int]:
 
 
 def find_ids(jobs: Iterable[int | str | HasId]) -> ApiCall[list[int]]:
-    """Does the same, and also takes names and `last`. Errors: ValueError, Rejected (unknown_job)."""
+    """Returns the ids of jobs given as ids, handles, names or `last`. Errors: ValueError, Rejected (unknown_job)."""
     ids = []
     for given in jobs:
         ids += [(yield from find_job(given))] if isinstance(given, str) else ids_of([given])
@@ -69,7 +69,7 @@ def find_ids(jobs: Iterable[int | str | HasId]) -> ApiCall[list[int]]:
 def add_schedule(
     name: str, cron: str, prepared: specs.PreparedJob, *, zone: str, catch_up: str, overlap: str
 ) -> ApiCall[ScheduleView]:
-    """Adds a schedule for a job that has its project already."""
+    """Adds a schedule that submits the prepared job, whose project must be attached already."""
     fields = {"name": name, "cron": cron, "zone": zone, "catch_up": catch_up, "overlap": overlap, "by": login_name()}
     make_body = submitting.jobs_body([prepared], lambda jobs: {**fields, "job": jobs[0]})
     return decoded((yield from schedule_routes.add(make_body)), ScheduleView)
@@ -168,7 +168,7 @@ class JobMethods:
         A new time limit holds for running tasks too. They keep their hosts and resources.
         """
         tags = None if tags is None else texts("tags", tags)
-        priority = changes.pop("priority", None)  # Masters of every release take it, but only beside the changes.
+        priority = changes.pop("priority", None)  # Every release takes it as a field of its own, outside `changes`.
         return (
             yield from job_changes.change(
                 "set", (yield from find_ids(jobs)), changes, priority=priority, name=name, tags=tags
@@ -367,6 +367,7 @@ class JobHandleMethods:
         return display.job_html(self.id, final or display.glance(self._core.connections, calls.job_as_known(self.id)))
 
     def _watched(self, notify: Callable[[], None] | None = None, session: str = "", master: str = "") -> JobResults:
+        """Returns the job's results, and subscribes to them at the first call, and again in a forked process."""
         if self._results is None or self._results.process != os.getpid():
             self._results = JobResults(self.id, notify=notify)
             self._core.stream.watch(self.id, self._results, session, master)

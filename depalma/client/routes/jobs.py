@@ -138,6 +138,7 @@ def task(name: str) -> ApiCall[TaskViewJson]:
 
 
 def task_unless_refused(name: str) -> ApiCall[TaskViewJson | None]:
+    """Returns one task, or None if it is unknown or the caller may not read it."""
     return get_unless_refused(task_path(name))
 
 

@@ -24,7 +24,7 @@ _NUMBERS = (
     "wait_s", "run_s", "tasks", "succeeded", "failed", "timed_out", "cancelled", "lost", "attempts", "attempt_s",
     "slot_s", "memory_byte_s", "gpu_s",
 )  # fmt: skip
-#: The columns of the export: a promise, see docs/accounting.md. New ones come at the end.
+#: The columns of the export, which docs/accounting.md promises to keep. New ones come at the end.
 JOB_COLUMNS = (
     "job", "name", "user", "tags", "group", "state", "submitted_at", "started_at", "finished_at", *_NUMBERS, "hosts",
     "gpu_busy_s",
@@ -98,6 +98,7 @@ def accounting(session: CliSession, /, group_by: str, **filters: Any) -> None:
 
 
 def _pages(session: CliSession, filters: Mapping[str, Any], notes: list[str]) -> Iterator[list[JobUse]]:
+    """Yields the jobs page by page. The master's notes are added to `notes` when the last page is consumed."""
     from depalma.client.calls import accounting_page
 
     params = {**filters, "unfinished": "1" if filters["unfinished"] else None}
@@ -148,7 +149,7 @@ def _print_groups(session: CliSession, pages: Iterable[list[JobUse]], by: Any) -
 
 
 def _plain(row: JobUse) -> dict[str, Any]:
-    """Returns the columns of the export, hosts by name."""
+    """Returns a job's values for the columns of the export, with only the names of its hosts."""
     values = {name: getattr(row, name) for name in JOB_COLUMNS}
     return values | {"hosts": _hosts(row)}
 

@@ -67,7 +67,7 @@ def cancel(session: CliSession, jobs: tuple[list[ids.Target], ...], yes: bool) -
 
 
 def _cancel_tasks(session: CliSession, tasks: list[str], whole: list[int]) -> list[str]:
-    for job in whole:  # these go in a request of their own: an unknown one must be found before anything is done
+    for job in whole:  # Whole jobs are cancelled later, but an unknown one must fail before any task is cancelled.
         session.run(job_routes.job(job))
     return session.run(job_control.cancel_tasks(tasks))
 

@@ -84,6 +84,7 @@ def fetch_checkpoints(
 
 
 def _not_last_text(task: TaskViewJson, version: int) -> str:
+    """Returns the warning that a task went on after its newest checkpoint, and how the task stands."""
     why = task.get("error") or task.get("reason")
     state = f"{task['state']}: {why}" if why else task["state"]
     return f"version {version} is not the last state of task {task['id']}, which went on after that commit ({state})"
@@ -99,6 +100,7 @@ def checkpoint_text(view: JobViewJson | TaskViewJson) -> str | None:
         text += ", before the end of the task"
     if newest["resumes_from"] != newest["version"]:
         text += f"; attempts kept failing from it, so version {newest['resumes_from']} is used"
+    # `show` prints the warnings of the job or task in rows of their own, so these are not repeated.
     in_own_rows = "\n".join(view.get("warnings", ()))
     warnings = [clean(warning) for warning in newest.get("warnings", ()) if warning not in in_own_rows]
     return "; ".join([text, *warnings])

@@ -30,9 +30,9 @@ if TYPE_CHECKING:
 
 _PAGE = 1000
 _DEFAULT_LAST = 50
-#: How long one read may block. Short, as a frozen leader looks like a long wait.
+#: The length of one long poll. It is short, because a frozen leader cannot be told from a long wait.
 _WAIT_S = 5
-#: Above every event number: asks for none, and so learns the latest.
+#: Above every event number. Asking for events after it returns none, but gives the oldest and the latest number.
 _AFTER_ALL = 10**15
 
 
@@ -115,6 +115,7 @@ class _Filter(NamedTuple):
 
 
 def _show_recent(session: CliSession, wanted: _Filter, after: int | None, last: int | None, *, follow: bool) -> None:
+    """Prints the matching events after the number `after`, or else the `last` ones, and with `follow` all new ones."""
     found: Iterable[EventViewJson] = ()
     if after is None:
         found, after = _last_events(session, wanted, last)
@@ -172,7 +173,8 @@ def _until_now(session: CliSession, after: int, latest: int | None = None) -> It
 
 
 def _follow(session: CliSession, after: int) -> Iterator[EventViewJson]:
-    wait_s = 0  # the first look does not block, so that a cluster that is not there is noticed soon
+    """Yields the events after `after` as they happen, without end."""
+    wait_s = 0  # the first request does not block, so that a cluster that is not there is noticed soon
     while True:
         for event in session.run(history_routes.event_page(after, _PAGE, wait_s=wait_s))["events"]:
             yield event

@@ -29,10 +29,13 @@ def _changes(session: CliSession, jobs: tuple[list[str], ...], options: Mapping[
 
 
 def _common_time_limit_s(session: CliSession, jobs: Sequence[int]) -> float:
-    """Returns the limit to add to. One request changes all jobs alike, so they must agree. Errors: click.UsageError."""
+    """Returns the jobs' present time limit, to which `--timeout +TIME` adds.
+
+    One request gives all jobs the same new limit, so their limits must agree. Errors: click.UsageError.
+    """
     limits: set[float] = set()
     for job in jobs:
-        asked = session.run(job_routes.job(job)).get("asked") or {}  # Masters before 0.4 do not tell.
+        asked = session.run(job_routes.job(job)).get("asked") or {}  # Masters before 0.4 lack `asked`.
         if not asked.get("timeout_s"):
             raise click.UsageError(f"job {job} shows no time limit to add to; give the whole limit, without the +")
         limits.add(asked["timeout_s"])

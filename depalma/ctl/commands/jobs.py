@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from depalma.client.routes.json_types import JobViewJson
 
 
-#: `jobs -w` looks at most so often, however much happens in the cluster.
+#: `jobs -w` polls with this pause, however much happens in the cluster.
 _WATCH_PAUSE_S = 0.25
 #: How far the list of jobs looks back by default.
 _RECENT_S = 3600
@@ -144,7 +144,8 @@ def _filters(session: CliSession, given: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _own_name(session: CliSession) -> str:
-    caller = session.run(user_routes.whoami_if_known())  # 0.1 has no users
+    """Returns the user for `--me`: the owner of a personal token, or else the login name."""
+    caller = session.run(user_routes.whoami_if_known())  # Masters of 0.1 have no users.
     return caller["name"] if caller and caller["proven"] else login_name()
 
 
@@ -176,7 +177,7 @@ def _list(session: CliSession, filters: Mapping[str, Any], limit: int) -> None:
 
 
 def _changes(session: CliSession, filters: Mapping[str, Any], limit: int) -> Iterator[JobViewJson]:
-    """Yields each job first as it is, then whenever its state or its counts change. Ends never."""
+    """Yields each job first as it is, then whenever its state or its counts change. It never ends."""
     seen: dict[int, object] = {}
     index: str | None = None
     while True:

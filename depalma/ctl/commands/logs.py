@@ -124,7 +124,7 @@ def grep(
 
 
 def _default_stream(session: CliSession) -> str:
-    """Scripts rely on `logs 42 > data.csv` to be stdout alone."""
+    """Returns both streams for a terminal, else stdout: scripts rely on `logs 42 > data.csv` to be stdout alone."""
     return BOTH if is_read_at_terminal(session) else "stdout"
 
 
@@ -153,6 +153,7 @@ class _JobOutput:
         return self._index is None and self._session.run(job_routes.job(self._job))["tasks"]["total"] > 1
 
     def follow(self, last: int | None, search: Search | None) -> None:
+        """Prints the output of one task after the other as it is written, until the last task has ended."""
         if self._attempt:
             raise click.UsageError("-f always follows the latest attempt: leave out -f or --attempt")
         for task in ids.tasks(self._session, self._job, self._index):
@@ -180,7 +181,7 @@ class _JobOutput:
             print_document(session, documents if self._index is None else documents[0])
 
     def print_lines(self, last: int | None, search: Search | None, *, with_task: bool) -> None:
-        """Errors: Failure if a search finds nothing."""
+        """Prints the last or the matching lines of each task. Errors: Failure if a search finds nothing."""
         session, documents = self._session, []
         for task, output in self._started_tasks():
             for line in self._unless_unavailable(task, self._lines(output, last, search)):
@@ -199,7 +200,10 @@ class _JobOutput:
             raise Failure(f"no line has {search.text!r}{hint}", code="not_found")
 
     def report_missing(self) -> None:
-        """Errors: Failure if the one task has not started, or if the output of all tasks is gone."""
+        """Says how many tasks have no output because they have not started.
+
+        Errors: Failure if a single task was asked for and has not started, or if the output of all tasks is gone.
+        """
         if self._never_started and self._index is not None:
             raise Failure(f"{self._job}.{self._index} has no output", code="not_started")
         advice = f"-f waits for the output, and `depalmactl why {self._job}` gives the reason"
@@ -220,6 +224,7 @@ class _JobOutput:
                 session.narrate(f"task {task} wrote only to stderr; add --both or --stderr to print that")
 
     def _started_tasks(self) -> Iterator[tuple[str, AttemptOutput]]:
+        """Yields the id and the output of each task that has started, and notes the others for `report_missing`."""
         warn = cleaned(self._session.warn)
         for task in ids.tasks(self._session, self._job, self._index):
             if task["attempt"]:
@@ -244,7 +249,7 @@ class _JobOutput:
                 yield from lines
 
     def _unless_unavailable(self, task: str, items: Iterable[T]) -> Iterator[T]:
-        """Yields the items. In a job, one task whose output is gone must not hide the output of the others."""
+        """Yields a task's output. In a whole job, output that is gone is only a warning, so other tasks are printed."""
         try:
             yield from items
             self._first_readable = self._first_readable or task

@@ -36,10 +36,12 @@ def report() -> None:
 
 
 def _field(name: str, shown: Callable[[Any], object] = str, heading: str = "", *, right: bool = True) -> Column[Row]:
+    """Returns the column that shows the key `name` of each row, formatted by `shown`."""
     return Column(heading or name.upper(), lambda row: shown(row[name]), right=right)
 
 
 def _show(session: CliSession, answer: Row, rows: Sequence[Row], columns: Sequence[Column[Row]], key: str) -> None:
+    """Prints the master's whole answer for programs, and otherwise the rows as a table."""
     if session.structured:
         print_document(session, answer)
     else:
@@ -54,6 +56,7 @@ def failures(session: CliSession, job: str) -> None:
     number = ids.job_id(session, job)
     found = session.run(job_reports.failures(number))
     total = found["total"]
+    # The master groups failures in portions. Tasks that fail meanwhile are not waited for, or this might never end.
     while found["pending"] and found["total"] - found["pending"] < total:
         found = session.run(job_reports.failures(number))
     columns: Sequence[Column[Row]] = (

@@ -149,6 +149,7 @@ def _get_files(
     rows, is_complete = [], True
     placed = result_files.with_directories(view, ids.tasks(session, job, index), directory, is_alone=alone)
     has_ranks = (view.get("asked") or {}).get("hosts", 0) > 1
+    # In a job on several hosts, a rank that has left the outputs to another one may be out of reach without harm.
     dispensable: set[str] = set()
     if has_ranks and not everything and attempt is None:
         members = list(placed)
@@ -172,7 +173,7 @@ def _get_files(
         except Rejected as error:
             if alone or error.code != "log_unavailable":
                 raise
-            warn(str(error))  # The hosts of other tasks may be there.
+            warn(str(error))  # The hosts of other tasks may still be in reach.
             is_complete = is_complete and task["id"] in dispensable
     if not rows and is_complete:
         where = f"job {job}" if index is None else f"task {job}.{index}"
@@ -190,6 +191,7 @@ def _get_files(
 
 
 def _only_task(session: CliSession, job: int, index: int | None) -> str:
+    """Returns the id of the task for `--raw`: the named one, or the job's only one. Errors: click.UsageError."""
     if index is not None:
         return f"{job}.{index}"
     tasks = session.run(job_routes.task_page(job, {"limit": 2}))["tasks"]
@@ -199,7 +201,10 @@ def _only_task(session: CliSession, job: int, index: int | None) -> str:
 
 
 def _fetch(session: CliSession, task: str) -> bytes:
-    """Errors: Rejected with code not_finished, no_result, unknown_task."""
+    """Returns the pickled result of a task. If it has none, the error says how to get its output or files instead.
+
+    Errors: Rejected (not_finished, no_result, unknown_task).
+    """
     from depalma.client.result_download import bytes_of
 
     try:
@@ -217,6 +222,7 @@ def _fetch(session: CliSession, task: str) -> bytes:
 
 
 def _entry(session: CliSession, task: TaskViewJson) -> dict[str, Any]:
+    """Returns what `result` prints of a task: its state, and its unpickled value or its error."""
     entry: dict[str, Any] = {"task": task["id"], "state": task["state"]}
     if task["state"] == "succeeded":
         value = _unpickled(task["id"], _fetch(session, task["id"]))
@@ -238,6 +244,7 @@ def _unpickled(task: str, data: bytes) -> Any:
 
 
 def _jsonable(value: Any) -> Any:
+    """Returns a value as strict JSON has it, or None if JSON cannot hold it."""
     try:
         return json.loads(json.dumps(value, allow_nan=False))
     except (TypeError, ValueError, RecursionError):

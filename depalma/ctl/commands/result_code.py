@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 def save_code(session: CliSession, job: int, folder: str | None, *, force: bool) -> None:
-    """Prints the directory. Errors: click.UsageError, Failure, Rejected."""
+    """Saves a job's code, and prints the directory. Errors: click.UsageError, Failure, Rejected."""
     from depalma.client.job_code import fetch_code
     from depalma.errors import ArchiveError
 
@@ -43,6 +43,7 @@ def save_code(session: CliSession, job: int, folder: str | None, *, force: bool)
 
 
 def _same_packages(asked: AskedJson, top: str) -> str:
+    """Returns the options of `submit` that run the saved code, whose root is `top`, with the job's packages."""
     project, image = asked.get("project") or {}, asked.get("image")
     words = ["--project", top] if project else []
     if image:

@@ -49,6 +49,7 @@ def remove_found(ctx: click.Context, filters: Mapping[str, Any], *, yes: bool) -
 
 
 def _owners_by_job(session: CliSession, filters: Mapping[str, Any]) -> dict[int, str]:
+    """Returns the user of every job that a search finds, by the job's id."""
     owners: dict[int, str] = {}
     offset = 0
     while True:

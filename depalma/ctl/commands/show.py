@@ -168,6 +168,7 @@ def _compare(session: CliSession, targets: list[ids.Target], sort: str, limit: i
 def _show_report(
     ctx: click.Context, topic: str, target: ids.Target, limit: int | None, range_of_map: Mapping[str, int | None]
 ) -> None:
+    """Runs `show --report TOPIC` by invoking the subcommand `report TOPIC`."""
     job, index = target
     if topic in ("files", "argument"):
         ctx.invoke(report.report.commands[topic], target=target)
@@ -181,10 +182,11 @@ def _show_report(
 
 
 def _show_job(session: CliSession, view: JobViewJson, state: str | None, limit: int | None) -> None:
-    """Scripts get the job alone, or with a `state` the list of its tasks alone."""
+    """Prints a job and its first tasks. `-o json` prints only the job or, given a `state`, only those tasks."""
     if (session.structured and state is None) or session.output == "name":
         show_value(session, with_failure_groups(session, view), [], key="id")
         return
+    # One task more than the limit is read, to learn whether the table is complete.
     limit = limit or (_ROWS if state is None or is_read_at_terminal(session) else view["tasks"]["total"])
     found = ids.tasks(session, view["id"], None, state=state, page_size=limit + 1)
     tasks = cast("list[TaskWithParameters]", list(islice(found, limit + 1)))  # The further keys are optional.
@@ -194,7 +196,7 @@ def _show_job(session: CliSession, view: JobViewJson, state: str | None, limit: 
     if session.structured:
         _show_tasks(session, view, tasks, state, limit)
         return
-    # Only a terminal gets the layout for sweeps: scripts find the table at the end, and read its columns by place.
+    # Only a terminal gets the layout for sweeps: scripts find the table at the end, and read columns by position.
     is_sweep = view["tasks"]["total"] > 1 and state is None and is_read_at_terminal(session)
     has_results = is_sweep and bool(view["tasks"]["succeeded"] and view.get("progress"))
     _print_job(session, view, with_failures=not has_results)
@@ -240,7 +242,7 @@ def _show_tasks(
 def _print_job(
     session: CliSession, job: JobViewJson, only_task: TaskViewJson | None = None, *, with_failures: bool = True
 ) -> None:
-    """With its `only_task`, the lines say all about that too, so that the job fits a small terminal."""
+    """Prints the details of a job. Those of its `only_task` are merged in, so that all fits a small terminal."""
     where = working_directories.directories_of(session, job["id"])
     lines = [*_job_lines(job, where, only_task), *_most_used(session, job)]
     notes = working_directories.notes(session, job, where)
@@ -313,7 +315,8 @@ def _job_lines(job: JobViewJson, directories: JobDirectoriesJson | None, only_ta
 
 
 def _most_used(session: CliSession, job: JobViewJson) -> Lines:
-    found = session.run(job_reports.usage_unless_refused(job["id"])) or {}  # older masters do not know it
+    """Returns the most CPU time, memory, disk and GPU that any finished task of the job has used."""
+    found = session.run(job_reports.usage_unless_refused(job["id"])) or {}  # older masters lack the route
     of = "" if job["tasks"]["total"] == 1 else " at most, in task {max_task}"
     return [(title, text(one["max"]) + of.format(**one)) for title, name, text in _USED if (one := found.get(name))]
 
@@ -376,6 +379,7 @@ def _outputs(task: TaskViewJson) -> str | None:
 
 
 def _how(task: TaskViewJson) -> str | None:
+    """Returns the signal or the exit code with which a task ended; None if it has neither."""
     if task.get("signal"):
         return f"signal {task['signal']}"
     code = task.get("exit_code")

@@ -25,7 +25,10 @@ _OLD_PAGE = 1000
 
 
 def show_ranking(session: CliSession, jobs: Sequence[int], sort: str, limit: int | None) -> None:
-    """Prints the first `limit` tasks, or all. Errors: Rejected."""
+    """Prints the tasks of these jobs, ranked by the reported number `sort`: the first `limit`, or all.
+
+    Errors: Rejected.
+    """
     is_csv, name = session.output in CSV_FORMATS, sort.removeprefix("-")
     # Scripts rely on getting only those tasks of a single job that have reported.
     with_all = is_csv or len(jobs) > 1
@@ -56,7 +59,7 @@ def show_ranking(session: CliSession, jobs: Sequence[int], sort: str, limit: int
 
 
 def _from_old_masters(session: CliSession, job: int, sort: str, limit: int) -> RankedTasksJson:
-    """Masters before release 0.6 rank one job, and know no parameters."""
+    """Reads a ranking from masters before release 0.6, which rank only one job and know no parameters."""
     tasks: list[RankedTaskJson] = []
     while True:
         page_size = min(_OLD_PAGE, limit - len(tasks))

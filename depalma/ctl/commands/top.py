@@ -86,6 +86,7 @@ def _interesting_task(session: CliSession, job: int) -> int:
 
 
 def _fetch_output(session: CliSession, job: int, index: int) -> TaskOutput:
+    """Returns the last lines of a task, or why it has none, and its neighbours for the arrow keys."""
     task = session.run(job_routes.task(f"{job}.{index}"))
     around = {"after": max(-1, index - _NEIGHBOURS), "limit": 2 * _NEIGHBOURS}
     near = session.run(job_routes.task_page(job, around))["tasks"]
@@ -123,7 +124,7 @@ class _Poller(threading.Thread):
 
 
 class _ClusterPoller(_Poller):
-    """Keeps the latest picture. A failed request is shown in it and does not end the thread."""
+    """Polls the cluster's state for `top`. A failed request is shown in the picture, and does not end the thread."""
 
     def __init__(self, session: CliSession) -> None:
         super().__init__(session, _PATIENCE_S)
@@ -132,7 +133,7 @@ class _ClusterPoller(_Poller):
         self._latest = ClusterPicture(None, (), time.time())
 
     def poll(self) -> None:
-        """Asks once: the leader, or when there is none, any master for what it knows."""
+        """Fetches one picture from the leader or, if that fails, a possibly stale one from any master."""
         started = time.time()
         try:
             self._latest = _fetch_picture(self._session)
@@ -173,7 +174,7 @@ class _OutputPoller(_Poller):
             self._latest = TaskOutput(job, lines=[str(error)])
 
     def output(self) -> TaskOutput | None:
-        """Returns the output, or None while there is only that of another job."""
+        """Returns the selected job's output, or None while the last poll was still for another job."""
         latest = self._latest
         return latest if latest and latest.job == self.screen.selected else None
 

@@ -29,7 +29,8 @@ if TYPE_CHECKING:
 _Figure = Literal["run_s", "cpu_s", "peak_memory_bytes", "disk_bytes", "gpu_busy_s", "peak_gpu_memory_bytes"]
 _Limit = Literal["memory_bytes", "timeout_s", "scratch_bytes", "gpu_memory_bytes"]
 _MIB = 1024 * 1024
-#: Option → the figure that it limits, the code of tasks that it ended, the limit, the margin, and the step.
+#: Option → the figure that it limits, the error code of tasks that hit the limit, the limit's field,
+#: the factor of safety, and the multiple to which the advice is rounded up.
 _LIMITS: Mapping[str, tuple[_Figure, str, _Limit, float, int]] = {
     "memory": ("peak_memory_bytes", "memory_limit", "memory_bytes", 1.25, 64 * _MIB),
     "timeout": ("run_s", "time_limit", "timeout_s", 1.5, 60),
@@ -103,11 +104,14 @@ def usage(ctx: click.Context, /, of_users: bool, by: str | None, runs: int, **fi
 
 
 def _show_advice(session: CliSession, name: str | None, user: str | None, runs: int) -> None:
+    """Prints for each job name what its last `runs` ended jobs have used, and which limits to ask for next time."""
+
     def ended(pattern: str | None) -> list[JobViewJson]:
         filters = {"all": "1", "name": pattern, "user": user, "state": "succeeded,failed,timed_out", "limit": 1000}
         return session.run(job_routes.job_page(filters))["jobs"]
 
     jobs = ended(name)
+    # A job may be named `42` or `last`. Only if none is, the word stands for a job whose name is then looked up.
     if not jobs and name and (name == "last" or name.isdecimal()):
         name = session.run(job_routes.job(job_id(session, name)))["name"]
         jobs = [job for job in ended(name.replace("[", "[[]")) if job["name"] == name]
@@ -138,6 +142,7 @@ def advice(runs: Sequence[JobUsageJson]) -> dict[str, Any]:
     most: dict[str, float | None] = {
         name: max((one["max"] for run in runs if (one := run.get(name))), default=None) for name in figures
     }
+    # The average number of busy CPUs in each job. Up to 0.2 above a whole number asks for no further CPU.
     busy = [run["cpu_s"]["total"] / max(1.0, run["run_s"]["total"]) for run in runs if run["cpu_s"] and run["run_s"]]
     ask_for = {"cpus": str(max(1, ceil(max(busy) - 0.2)))} if busy else {}
     too_low = []

@@ -55,7 +55,7 @@ def wait(session: CliSession, jobs: tuple[list[str], ...], limit_s: float | None
 def wait_and_exit(
     session: CliSession, jobs: Sequence[int], *, limit_s: float | None = None, eta: bool = False
 ) -> NoReturn:
-    """Waits for the jobs, prints them for programs, and exits."""
+    """Waits for the jobs, prints how they ended, and exits with the code of the first that did not succeed."""
     codes = [exit_code(session, view) for view in wait_and_print(session, jobs, limit_s=limit_s, eta=eta)]
     sys.exit(next((code for code in codes if code), 0))
 

@@ -79,6 +79,7 @@ def _advise(job: JobViewJson) -> None:
 
 
 def _verdict(found: WhyWaitingJson) -> str:
+    """Returns the master's sentence on why a job waits. For masters before 0.4 it is made of state and reason."""
     before_0_4 = f"Job {found['job']} is {found['state']}. {found['reason']}".strip()
     return clean(found.get("verdict", before_0_4))
 

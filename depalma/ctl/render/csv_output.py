@@ -22,11 +22,11 @@ _LOOKS_LIKE_VALUE = re.compile(
 
 
 def write_csv(csv_format: str, columns: Sequence[str], pages: Iterable[Iterable[Sequence[object]]]) -> None:
-    """Prints the rows in UTF-8, page by page; the headings come with the first page, so not before an error.
+    """Prints the rows in UTF-8, page by page; the headings wait for the first page, which may fail to come.
 
     A cell is a text, a number, a date, an aware datetime, or None.
     """
-    mark = "" if csv_format == "csv" else "\ufeff"  # without it, Excel reads Latin-1
+    mark = "" if csv_format == "csv" else "\ufeff"  # without a byte order mark, Excel reads Latin-1
     heading = mark + _line(csv_format, columns)
     for page in pages:
         sys.stdout.buffer.write((heading + "".join(_line(csv_format, row) for row in page)).encode())
@@ -57,7 +57,8 @@ def _cell(csv_format: str, value: object) -> str:
 
 
 def _text(text: str, *, for_spreadsheet: bool) -> str:
+    """Returns a text as a cell. A leading `'` keeps spreadsheets from running it as a formula or converting it."""
     if _FORMULA.match(text) or (for_spreadsheet and _LOOKS_LIKE_VALUE.fullmatch(text)):
         text = "'" + text
-    # Not the module csv, which quotes for its own separator only: LibreOffice splits at all three.
+    # The module csv quotes only for its own separator, but LibreOffice splits at commas, semicolons and tabs.
     return '"' + text.replace('"', '""') + '"' if re.search(r'[,;\t"\r\n]', text) else text

@@ -43,7 +43,10 @@ class Estimate(NamedTuple):
 
 
 def estimate(view: JobOrTask, now: float) -> Estimate | None:
-    """Goes by what the tasks have reported, otherwise by how many have ended. None: neither says anything."""
+    """Estimates the progress of a job or task from what it has reported, or else from how many tasks have ended.
+
+    Returns None if neither is known. Open jobs and jobs that wait for storage get no remaining time from their counts.
+    """
     is_running = view["state"] in ("running", "assigned")
     reported = view.get("progress") or {}
     if (fraction := reported.get("fraction")) is not None:
@@ -65,7 +68,7 @@ def filled_part(fraction: float, width: int) -> str:
 
 
 def progress_bar(view: JobOrTask, width: int = 6) -> str:
-    """Returns `██▍··· 40% 3m20s left`, or nothing if that is unknown."""
+    """Returns `██▍··· 40% 3m20s left`, or an empty text if the progress is unknown."""
     ahead = estimate(view, time.time())
     return f"{filled_part(ahead.fraction, width):·<{width}} {ahead.text()}" if ahead else ""
 
@@ -79,7 +82,7 @@ def time_left(view: JobViewJson) -> str:
 
 
 class EtaLines:
-    """Call it with each view of the job; it prints a line when further tasks have ended."""
+    """Is called with each view of a job, and prints a line when more tasks have ended, at most every _EVERY_S."""
 
     def __init__(self) -> None:
         self._done = 0

@@ -1,4 +1,4 @@
-"""Tells why the tasks of a job failed; those that failed alike, once."""
+"""Explains why the tasks of a job failed. Tasks that failed with the same error are described once."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 _KINDS_TOLD = 5
-#: How often the masters are asked while they still sort failures; what is left then is counted as other.
+#: How often the masters are asked while they are still grouping failures. Those left then count as other failures.
 _LOOKS = 10
 
 
@@ -66,7 +66,10 @@ def failure_report(session: CliSession, job: JobViewJson) -> list[str]:
 
 
 def _example(session: CliSession, example: FailedTaskJson) -> str:
-    """Returns a task of a group with its argument. Only the task's own failure has the names of the values."""
+    """Returns the id and argument of a failed task.
+
+    A group calls the values of a map `_1`, `_2` and so on. Their real names are only in the task's own failure.
+    """
     argument = example["argument"] or ""
     if argument.startswith("_") and (failure := session.run(job_routes.task(example["task"])).get("failure")):
         argument = failure.get("named_argument") or argument
@@ -83,6 +86,7 @@ def advice_on_limit(session: CliSession, job: JobViewJson) -> list[str]:
 
 
 def _told(failure: TaskFailureJson) -> list[str]:
+    """Returns a heading for one failed task, followed by its details as indented lines."""
     host = f" on {failure['host']}" if failure["host"] else ""
     heading = clean(f"task {failure['task']} {failure['state']}{host}: {failure['cause']}")
     return [heading, *(f"  {name.lower():<8}  {clean(text)}" for name, text in failure_details(failure))]
@@ -104,7 +108,7 @@ def failure_details(failure: TaskFailureJson) -> list[tuple[str, str]]:
 
 
 def _argument(failure: TaskFailureJson) -> str:
-    """A master before release 0.6 gives no names."""
+    """Returns the failed task's argument, with the names of its values if the master gives them (since 0.6)."""
     return str(failure.get("named_argument") or failure["argument"])
 
 

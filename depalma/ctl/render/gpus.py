@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     )
 
 
-#: A shorter pause is not worth a remark.
+#: A GPU that has been idle for less than this is not shown as idle.
 _IDLE_SHOWN_S = 60
 
 
@@ -47,7 +47,7 @@ def use_text(use: CurrentGpuUseJson | GpuHolderJson | None, limit_s: float = 0) 
 
 
 def holders_text(gpu: GpuViewJson) -> str:
-    """Returns who has a GPU, and why no task gets it."""
+    """Returns the tasks that hold a GPU and, if the master gives one, the reason why it is not given out."""
     texts = []
     for holder in gpu["holders"]:
         who = f"{holder['user']} {holder['task'] or 'worker of job ' + str(holder['job'])}".strip()
@@ -56,7 +56,7 @@ def holders_text(gpu: GpuViewJson) -> str:
 
 
 def free_text(gpu: GpuViewJson) -> str:
-    """Returns what a task can still get of a GPU."""
+    """Returns the free share of a GPU: as memory if its size is known, else as a fraction."""
     if not gpu["free_share"]:
         return "-"
     return size(int(gpu["memory_bytes"] * gpu["free_share"])) if gpu["memory_bytes"] else f"{gpu['free_share']:g}"

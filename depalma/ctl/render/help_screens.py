@@ -33,14 +33,13 @@ def grouped_options(command: click.Command) -> dict[str, list[click.Option]]:
 def write_options(
     ctx: click.Context, formatter: click.HelpFormatter, title: str, options: Sequence[click.Parameter]
 ) -> None:
-    """Writes one group of options."""
     records = [option.get_help_record(ctx) for option in options]
     with formatter.section(title):
         formatter.write_dl([without_range(*record) for record in records if record], col_max=_FLAG_COLUMNS)
 
 
 def without_range(flags: str, text: str) -> tuple[str, str]:
-    """Turns click's `Text.  [default: 5; x>=1]` into `Text (default: 5).` A value out of range is told its range."""
+    """Turns click's `Text.  [default: 5; x>=1]` into `Text (default: 5).` The range is left to the error."""
     sentence, _, extras = text.partition("  [")
     kept = [extra for extra in extras.removesuffix("]").split("; ") if extra.startswith(("default", "required"))]
     if not kept:

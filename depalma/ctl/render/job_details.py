@@ -42,6 +42,7 @@ def command_to_paste(job: JobViewJson) -> str:
 
 
 def _escaped(word: str) -> str:
+    """Quotes a word as `$'…'` for the shell, with each byte of an unprintable character as an escape."""
     parts = []
     for character in word:
         if character in _ESCAPES or character.isprintable():
@@ -58,7 +59,7 @@ def storage_lines(job: JobViewJson) -> Lines:
 
 
 def _place_lines(job: JobViewJson) -> Lines:
-    """Returns where the job's data is, as far as the masters do not have it."""
+    """Returns where the job's data is, if it was removed, or if some of it is on hosts and not on the masters."""
     if job.get("removed"):
         return [("Storage", "its files, results and checkpoints were removed")]
     blobs = job.get("kept_on_hosts") or ()
@@ -85,7 +86,7 @@ def _place_lines(job: JobViewJson) -> Lines:
 
 
 def asked_lines(job: JobViewJson) -> Lines:
-    """Returns what the job asked for."""
+    """Returns the headings and texts for the resources, limits, files and dependencies that a job asked for."""
     asked = job.get("asked")
     if not asked:
         return []
@@ -115,6 +116,7 @@ def asked_lines(job: JobViewJson) -> Lines:
 
 
 def _port(job: JobViewJson, asked: AskedJson, name: str) -> str:
+    """Returns the name of a port and, while the job has not ended, the command line that reaches it."""
     if job["finished_at"] is not None:
         return name
     if name == NOTEBOOK_PORT and NOTEBOOK_TAG in job["tags"]:
@@ -144,6 +146,7 @@ def _time_limit(limit_s: float | None, left_s: float | None) -> str:
 
 
 def _gang(tasks: int, hosts: int) -> str | None:
+    """Describes which tasks of a job start together. A negative number of `tasks` means all."""
     if hosts:
         return f"{count(hosts, 'host')} at once, one task on each"
     if not tasks:

@@ -31,7 +31,7 @@ def exit_code(session: CliSession, view: JobViewJson) -> int:
 
 
 def as_exit_code(code: int | None, signal: int | None) -> int:
-    """Returns the exit code for a task that did not succeed: never 0."""
+    """Returns the exit code for a task that did not succeed: never 0, and 128+n for signal n, as in a shell."""
     if signal:
         return 128 + signal
     if code and code < 0:
@@ -40,7 +40,7 @@ def as_exit_code(code: int | None, signal: int | None) -> int:
 
 
 def cause(view: JobViewJson) -> str:
-    """Returns why the job ended as it did, to be printed after its state."""
+    """Returns why the job ended as it did, without the state with which the master's reason may begin."""
     return clean(view["reason"]).removeprefix(f"{view['state']}: ")
 
 

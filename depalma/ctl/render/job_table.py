@@ -34,7 +34,7 @@ def progress(job: JobViewJson) -> str:
 
 
 def running_time(view: JobOrTask | AttemptViewJson, now: float | None = None) -> str:
-    """Returns how long the job has run, or ran. Waiting for a retry does not count."""
+    """Returns how long a job, task or attempt has run, or ran. Waiting for a retry does not count."""
     if view["started_at"] is None:
         return "-"
     job: JobViewJson = view if is_job(view) else {}
@@ -50,13 +50,14 @@ def remark(job: JobViewJson) -> str:
 
 
 def _status(job: JobViewJson) -> str:
+    """Returns the column STATUS: a progress bar if the job has one, else why it waits or how it ended."""
     if job["state"] in FINAL or job.get("never_starts"):
         return remark(job)
     failed = job["tasks"]["failed"] + job["tasks"]["lost"]
     return (progress_bar(job) or remark(job)) + (f", {failed} failed" if failed else "")
 
 
-#: Scripts read these by their place.
+#: Scripts read these columns by position, so their order must not change.
 JOB_COLUMNS: Sequence[Column[JobViewJson]] = (
     Column("ID", lambda job: job["id"], right=True),
     Column("STATE", lambda job: job["state"]),

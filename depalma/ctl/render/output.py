@@ -86,7 +86,7 @@ def _labelled(label: str, text: str) -> str:
 
 
 def show_ids(session: CliSession, ids: Iterable[object]) -> None:
-    """Prints the ids of what a command made or changed, for scripts. At a terminal the caller's message names them."""
+    """Prints the ids of what a subcommand made or changed, for scripts. At a terminal its message names them."""
     if session.quiet or session.output == "name" or not (sys.stdout.isatty() and sys.stderr.isatty()):
         _print_lines(map(str, ids))
 
@@ -97,7 +97,7 @@ def print_document(session: CliSession, value: object) -> None:
 
 
 def print_json(value: object) -> None:
-    """Prints one JSON value on one line, and lets it out at once."""
+    """Prints one JSON value on one line, and flushes it."""
     click.echo(json.dumps(value, ensure_ascii=False, separators=(",", ":")))
 
 
@@ -123,7 +123,7 @@ def plain_table(
 ) -> list[str]:
     """Returns the lines of a table with columns aligned by spaces, nothing cut.
 
-    `styles`: the colour of each text of a column, by its place; with it the heading is bold.
+    `styles` maps the position of a column to the colour for each of its texts. If it is given, the heading is bold.
     """
     lines = [list(headings), *[list(row) for row in cells]]
     widths = [max(cell_width(line[position]) for line in lines) for position in range(len(headings))]
@@ -173,7 +173,7 @@ def _print_table(session: CliSession, columns: Sequence[Column[Any]], cells: Seq
 
 
 def _columns_that_fit(columns: Sequence[Column[Any]], cells: Sequence[Sequence[str]]) -> list[int]:
-    """Returns the places of the columns to print. Optional ones go, from the right, until the others can be read."""
+    """Returns the positions of the columns to print. Optional ones are dropped, from the right, until the rest fit."""
     needs = {}
     for place, column in enumerate(columns):
         width = max([len(column.heading), *(cell_width(row[place]) for row in cells)])
@@ -185,7 +185,7 @@ def _columns_that_fit(columns: Sequence[Column[Any]], cells: Sequence[Sequence[s
 
 
 def _terminal_width() -> int:
-    """Returns the width of the terminal."""
+    """Returns $COLUMNS if it is set, else the width of the terminal, else 80."""
     wanted = os.environ.get("COLUMNS", "")
     try:
         return int(wanted) if wanted.isdigit() else os.get_terminal_size(sys.stdout.fileno()).columns or 80
@@ -194,9 +194,9 @@ def _terminal_width() -> int:
 
 
 def fitted(widths: Sequence[int], columns: Sequence[Column[Any]], width: int) -> list[int]:
-    """Returns widths that fit the room: of the columns that may be cut, the widest gives way first.
+    """Returns column widths that fit into `width`. Of the columns that may be cut, the widest is shortened first.
 
-    Ids, states and numbers stay whole whatever the room: they are what one reads and types next.
+    Ids, states and numbers are never cut, even if the table is then too wide, because users type them next.
     """
     found = list(widths)
     excess = sum(found) + 2 * (len(found) - 1) - width

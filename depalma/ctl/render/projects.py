@@ -29,7 +29,7 @@ def image_lines(image: ImageJson | None) -> list[tuple[str, str]]:
 
 
 def project_lines(project: ProjectJson | None) -> list[tuple[str, str]]:
-    """Returns the labels and texts for `show`."""
+    """Returns the lines of `show` about the project of a job: its name, project snapshot, packages and Python."""
     if not project:
         return []
     lines = []
@@ -66,7 +66,7 @@ def missing_module_notes(session: CliSession, job: JobViewJson) -> list[str]:
     module, project = modules[-1], asked.get("project")
     top = module.partition(".")[0]
     if members := members_with(module):
-        if asked.get("image") or (project or {}).get("interpreter"):  # Neither takes a directory as a package.
+        if asked.get("image") or (project or {}).get("interpreter"):  # Neither can install a directory.
             return [f"{module} is missing: it is in {', '.join(members)}; send it with --project, and set PYTHONPATH"]
         return [f"{module} is missing on the host: {member_advice(members, in_python=job.get('kind') == 'function')}"]
     if any(os.path.exists(path) for path in (top, f"{top}.py", f"src/{top}")):

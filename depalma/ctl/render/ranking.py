@@ -44,7 +44,7 @@ def ranking_columns(
 
 
 def piped_ranking_columns(tasks: Sequence[RankedTaskJson], name: str) -> list[Column[RankedTaskJson]]:
-    """Returns the columns for the tasks of one job in a pipe, where scripts read them by their place."""
+    """Returns the columns for the tasks of one job in a pipe, where scripts read them by position."""
     return [
         Column("TASK", lambda task: task["task"], right=True),
         Column("STATE", lambda task: task["state"]),
@@ -69,9 +69,9 @@ def best_task_columns(tasks: Sequence[BestTask], name: str) -> list[Column[BestT
 
 
 def with_parameters(tasks: Sequence[TaskRow], values: list[Column[TaskRow]]) -> list[Column[TaskRow]]:
-    """Puts a column for each parameter before the values.
+    """Returns the columns `values`, preceded by a column for each parameter of the tasks.
 
-    Parameters in which all rows agree go behind them instead, where they are the first to give way in a terminal.
+    Parameters in which all rows agree follow the values instead, so a narrow terminal drops them first.
     """
     names = list(dict.fromkeys(name for task in tasks for name in task.get("parameters", ())))
     if not names and any(task.get("argument") for task in tasks):  # Masters before release 0.6 name no parameters.
@@ -102,7 +102,7 @@ def _parameter(name: str, task: TaskRow) -> object:
 
 
 def doubt_about(best: RankedTaskJson, name: str) -> str:
-    """Returns a sentence if the first task of a ranking is no winner; otherwise nothing."""
+    """Returns a warning if the first task of a ranking has not succeeded with a number for `name`; else no text."""
     if not best.get("caveat"):
         return ""
     if best["caveat"] == "unfinished":

@@ -1,4 +1,4 @@
-"""What `-h` prints: as much of a command's help as fits one screen."""
+"""What `-h` prints: as much of a subcommand's help as fits one screen."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def one_screen(ctx: click.Context, title: str, rows: Sequence[tuple[str, str]], 
         return whole.getvalue().rstrip("\n")
     paragraphs = inspect.cleandoc(ctx.command.help or "").split("\n\n")
     narrow = [example for example in examples if _fits("  " + example.partition("  # ")[0].rstrip())]
-    # A group lists all of its commands, even if that leaves no room for examples.
+    # A group lists all of its subcommands, even if that leaves no room for examples.
     fewest = 0 if isinstance(ctx.command, click.Group) else _FEWEST_EXAMPLES
     shown = {"rows": len(rows), "examples": len(narrow), "paragraphs": len(paragraphs)}
 

@@ -17,7 +17,7 @@ _CONTROL = r"[\x00-\x1f\x7f-\x9f\u2028\u2029\u202a-\u202e\u2066-\u2069]"
 
 
 def clean(text: str) -> str:
-    """Returns the text with control characters written out: names and messages come from other users' jobs."""
+    """Returns the text with control characters escaped, so that other users' jobs cannot control the terminal."""
     return text if text.isprintable() else re.sub(_CONTROL, _written_out, text)
 
 
@@ -76,7 +76,7 @@ def count(number: int, noun: str) -> str:
 
 
 def slots(running: int, available: int) -> str:
-    """Returns `2/4`; tasks that were sent ahead and wait on the host stand apart: `4/4 +9`."""
+    """Returns used and available slots as `2/4`. Tasks that were sent ahead and wait on the host follow: `4/4 +9`."""
     ahead = running - available
     return f"{available}/{available} +{ahead}" if ahead > 0 else f"{running}/{available}"
 

@@ -88,6 +88,7 @@ def press(screen: Screen, key: str, jobs: Sequence[JobViewJson], output: TaskOut
 
 
 def _in_output(screen: Screen, key: str, output: TaskOutput | None, height: int) -> Screen:
+    """Returns the screen after a key in the view of a task's output: back to the jobs, another task, or scrolled."""
     if key in ("escape", "enter", "q", "Q"):
         return Screen(screen.selected)
     if output is None:
@@ -101,6 +102,7 @@ def _in_output(screen: Screen, key: str, output: TaskOutput | None, height: int)
 
 
 def _moved(items: Sequence[int], current: int, steps: int) -> int:
+    """Returns the item that is `steps` away from the current one, stopping at either end of the list."""
     if current not in items:
         return current
     return items[max(0, min(len(items) - 1, items.index(current) + steps))]

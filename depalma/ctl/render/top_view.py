@@ -65,12 +65,12 @@ class ClusterPicture(NamedTuple):
     overview: OverviewJson | None
     jobs: Sequence[JobViewJson]
     now: float
-    without_leader_s: float | None = None  #: since when no leader has answered; None = all is well
-    trouble: str = ""  #: what the last try said
+    without_leader_s: float | None = None  #: for how long no leader has answered; None while one answers
+    trouble: str = ""  #: the error of the last poll
     users: Sequence[ShareViewJson] = ()
     output: TaskOutput | None = None
     screen: Screen = Screen()
-    gpus: GpuPageJson | None = None  #: their first page
+    gpus: GpuPageJson | None = None  #: the first page of the cluster's GPUs
 
 
 class Section(NamedTuple, Generic[R]):
@@ -78,7 +78,7 @@ class Section(NamedTuple, Generic[R]):
 
     title: str
     rows: Sequence[R]
-    line: Callable[[R, int], Text]  #: of a row, for a width
+    line: Callable[[R, int], Text]  #: draws a row for a given width
     note: str = ""
     focus: int = 0  #: the section scrolls so that this row is visible
     weight: int = 1  #: its share of the height
@@ -200,6 +200,7 @@ def _output(picture: ClusterPicture, width: int, height: int) -> list[Text]:
 
 
 def _body(picture: ClusterPicture, overview: OverviewJson, width: int, height: int) -> list[Text]:
+    """Lays out the sections in one or two columns. A small terminal shows no events, and only unreachable masters."""
     queue = [_queue(overview, width)]
     space = height - len(queue)
     work: list[Section[Any]] = [_jobs(picture), _users(picture, overview)]
@@ -235,7 +236,7 @@ def _stack(sections: Sequence[Section[Any]], width: int, space: int) -> list[Tex
     lines = []
     for section, share in zip(sections, shares, strict=True):
         if share <= 0 and section.rows and space < 2 * len(sections):
-            continue  # too low for everything: a heading alone says nothing
+            continue  # The terminal is too low for all sections, and a heading without rows is of no use.
         hidden = f" {share} of {len(section.rows)}" if share < len(section.rows) else ""
         title = Text(no_wrap=True, overflow="crop")
         title.append(section.title, "bold cyan")
@@ -247,7 +248,7 @@ def _stack(sections: Sequence[Section[Any]], width: int, space: int) -> list[Tex
 
 
 def share_rows(wanted: Sequence[int], space: int, weights: Sequence[int] = ()) -> list[int]:
-    """Returns how many rows each section gets: they take their weights (1) in turn, while there is space."""
+    """Returns how many rows each section gets: in turns, each takes its weight (default: 1) while space lasts."""
     shares = [0] * len(wanted)
     while space > 0 and any(share < want for share, want in zip(shares, wanted, strict=True)):
         for number, want in enumerate(wanted):
@@ -333,6 +334,7 @@ def _gpu_line(gpu: GpuViewJson, width: int) -> Text:
 
 
 def _heat(percent: float) -> str:
+    """Returns the colour for a load."""
     if percent >= 90:
         return "red"
     return "yellow" if percent >= 70 else ""

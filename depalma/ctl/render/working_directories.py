@@ -34,12 +34,12 @@ def directories_of(session: CliSession, job: int) -> JobDirectoriesJson | None:
 
 
 def place(cwd: str, submit_dir: str) -> str:
-    """Returns where tasks are to run."""
+    """Describes where tasks are to run: in the directory of the submission, in `cwd`, or in a scratch directory."""
     return clean(f"{submit_dir} (on hosts that do not share it: {SCRATCH})" if submit_dir else cwd or SCRATCH)
 
 
 def place_of(job: JobViewJson, directories: JobDirectoriesJson) -> str:
-    """Returns where the tasks of a job run."""
+    """Describes where the tasks of a job run: in its project snapshot if it has one, else as `place` says."""
     return (
         "a snapshot of its project" if _has_project_files(job) else place(directories["cwd"], directories["submit_dir"])
     )
@@ -68,6 +68,7 @@ def offer_of(session: CliSession, task: TaskViewJson) -> str | None:
 
 
 def _file_notes(session: CliSession, job: int, directories: JobDirectoriesJson) -> list[str]:
+    """Names the files that the first such task has left on its host and, unless all are gone, how to fetch them."""
     from depalma.client.host_files import Loss, loss_of
 
     task, left = next(iter(directories["first_tasks"].items()))
