@@ -224,12 +224,13 @@ def module_name(path: Path) -> str:
     return ".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__")
 
 
-def test_no_modules_import_each_other_in_a_circle() -> None:
-    """Imports inside functions count too: they only hide a circle. Those for annotations alone do not."""
-    paths = {module_name(path): path for path in MODULES}
+@pytest.mark.parametrize(("within", "with_annotations"), [("", False), ("client/", True)], ids=["all", "client"])
+def test_no_modules_import_each_other_in_a_circle(within: str, with_annotations: bool) -> None:
+    """Imports inside functions count too: they only hide a circle. In the client, so do those for annotations alone."""
+    paths = {module_name(path): path for path in MODULES if name_of(path).startswith(within)}
     graph = graphlib.TopologicalSorter[str]()
     for module, path in paths.items():
-        for _, name in imports_of(path):
+        for _, name in imports_of(path, with_annotations=with_annotations):
             # The name is that of a module, or of something in a module.
             imported = name if name in paths else name.rpartition(".")[0]
             if imported in paths:

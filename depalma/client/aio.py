@@ -50,7 +50,7 @@ from depalma.client.methods.values import ValueMethods
 from depalma.client.methods.webhooks import WebhookMethods
 from depalma.client.named_jobs import find_job
 from depalma.client.specs import JobOptions
-from depalma.client.task_outcome import error_of, value_of
+from depalma.client.task_outcome import Downloaded, error_of, value_of
 from depalma.errors import DepalmaError
 from depalma.model import EventView, JobView, ScheduleView
 from depalma.model.accounting import JobUse
@@ -485,7 +485,7 @@ class AsyncTaskHandle(TaskOutcome):
 
         return await self._client._run_in_thread(fetch_outputs(self.id, folder, force=force))
 
-    async def _download(self) -> result_download.Downloaded:
+    async def _download(self) -> Downloaded:
         return await self._client._run(result_download.download(self.job_id, self._result))
 
 

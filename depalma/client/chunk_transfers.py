@@ -17,9 +17,8 @@ from itertools import islice
 import msgspec
 
 from depalma.client.api_call import ApiCall
-from depalma.client.http.connections import ConnectionPool
 from depalma.client.http.pipeline import Pipeline, PipelineBroken
-from depalma.client.http.transport import BYTES, Request, with_query
+from depalma.client.http.transport import BYTES, Connections, Request, with_query
 from depalma.errors import DepalmaError, Rejected
 from depalma.model.blob_protocol import INTERRUPTED, LEG_S, POLL_S, Introduction
 from depalma.model.digests import BadBlob
@@ -101,7 +100,7 @@ class Download(_Transfer):
                 yield from self._fetch_one()
 
     def _fetch_pipelined(self, holder: Introduction, end_s: float) -> ApiCall[None]:
-        def receive_next(in_flight: int, pool: ConnectionPool) -> None:
+        def receive_next(in_flight: int, pool: Connections) -> None:
             with pipeline.step():
                 for batch in islice(self._batches, len(pipeline), in_flight):
                     pipeline.send(pool, "GET", self._path(batch))
@@ -162,7 +161,7 @@ class Upload(_Transfer):
             self._are_masters_failing = False
 
     def _send_pipelined(self, holder: Introduction, end_s: float) -> ApiCall[None]:
-        def send_next(request: Request, may_stay_in_flight: int, pool: ConnectionPool) -> None:
+        def send_next(request: Request, may_stay_in_flight: int, pool: Connections) -> None:
             with pipeline.step():
                 pipeline.send(pool, request.method, request.path, request.body)
                 while len(pipeline) > may_stay_in_flight:

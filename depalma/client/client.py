@@ -41,6 +41,7 @@ from depalma.client.methods.values import ValueMethods
 from depalma.client.methods.webhooks import WebhookMethods
 from depalma.client.named_jobs import find_job
 from depalma.client.specs import JobOptions
+from depalma.client.weak_list import WeakList
 from depalma.model import EventView, JobView, ScheduleView
 from depalma.model.accounting import JobUse
 from depalma.model.views import ExecGranted
@@ -49,7 +50,7 @@ if TYPE_CHECKING:
     from depalma.client.forwarding.port_forward import PortForward
 
 T = TypeVar("T")
-_clients: lifetime.WeakList[Client] = lifetime.WeakList()
+_clients: WeakList[Client] = WeakList()
 
 
 class Client(
@@ -97,9 +98,8 @@ class Client(
     ) -> None:
         chosen = contexts.resolve(masters, token, token_file, context, ca=ca)
         options: dict[str, object] = {"project": project, "packages": packages, "python": python, "image": image}
-        super().__init__(
-            ClientCore(chosen, deadline_s=deadline_s, patience_s=patience_s, echo=echo, project_options=options)
-        )
+        core = ClientCore(chosen, deadline_s=deadline_s, patience_s=patience_s, echo=echo, project_options=options)
+        super().__init__(lifetime.registered(core))
         self.origin = chosen.origin
         self.endpoints = self._core.endpoints
         _clients.add(self)

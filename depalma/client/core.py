@@ -9,31 +9,32 @@ import weakref
 from collections import deque
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Protocol, TypeVar
 
-from depalma.client import api_call, calls, lifetime, result_download, sources, submitting
+from depalma.client import api_call, calls, result_download, sources, submitting
 from depalma.client.api_call import ApiCall
 from depalma.client.background import ThreadPool, in_background, start_thread
 from depalma.client.cancellations import Cancellations
+from depalma.client.console import say
 from depalma.client.contexts import ConnectionSettings
 from depalma.client.ctrl_c import is_ctrl_c
 from depalma.client.futures import PendingFutures
 from depalma.client.http.connections import ConnectionPool
 from depalma.client.http.transport import Endpoints, Request, Response
 from depalma.client.project.client_projects import ClientProjects
-from depalma.client.result_download import Downloaded
 from depalma.client.single_calls import SingleCalls
 from depalma.client.specs import PreparedJob
 from depalma.client.stream import ResultStream
+from depalma.client.task_outcome import Downloaded
+from depalma.client.weak_list import WeakList
 from depalma.errors import DepalmaError
 from depalma.model import Payload
+from depalma.model.id_lists import ids_text
 from depalma.model.wire import TaskResult
 from depalma.shipping import large_data
 from depalma.shipping.results import Data
 
 if TYPE_CHECKING:
-    from depalma.client.executor import Executor
-    from depalma.client.executor_job import ExecutorJob
     from depalma.client.forwarding.forwarder import Forwarder
 
 T = TypeVar("T")
@@ -43,6 +44,25 @@ PATIENCE_S = 300.0
 _FETCHERS = 4
 _REMEMBERED_JOBS = 10_000
 _CLOSE_S = 5.0  #: after this time a closed client gives up background work that waits for a master
+_ASK_S = 1.5  #: After Ctrl-C, a master has this long to say which jobs go on.
+
+
+class OpenJob(Protocol):
+    """What a client needs of an `ExecutorJob`, to flush, close or cancel it together with the rest of its work."""
+
+    pending: PendingFutures
+
+    def flush(self, timeout_s: float | None = None, *, close: bool = False) -> bool: ...
+
+    def close(self) -> None: ...
+
+    def cancel(self) -> None: ...
+
+
+class ForkAware(Protocol):
+    """What a client needs of an `Executor`, which has to reset itself in a forked child."""
+
+    def _after_fork(self) -> None: ...
 
 
 class ClientCore:
@@ -62,14 +82,15 @@ class ClientCore:
         self.connections = ConnectionPool(self.endpoints, settings.token, deadline_s=deadline_s, trust=settings.trust)
         self.stream = ResultStream(self.connections, patience_s=patience_s, echo=echo)
         self.projects = ClientProjects(" ".join(settings.masters), project_options or {})
-        self.executors: lifetime.WeakList[Executor] = lifetime.WeakList()
+        self.executors: WeakList[ForkAware] = WeakList()
         self.closed = False
         self.given_up = False  #: the end of the program does not wait for it
+        #: Its jobs were named after Ctrl-C already, or have ended with their cluster.
+        self.keeps_quiet = False
         self._begin_in_process()
         # A client that is collected without close leaves no thread and no socket. Pending futures keep it alive.
         self._finalizer = weakref.finalize(self, _end, self.connections, self.stream)
         self._finalizer.atexit = False
-        lifetime.clients.add(self)
 
     def _begin_in_process(self) -> None:
         """Makes what a forked child cannot take over."""
@@ -78,7 +99,7 @@ class ClientCore:
         self.cancellations = Cancellations()
         self.submitted: deque[int] = deque(maxlen=_REMEMBERED_JOBS)  #: the newest jobs that outlive the program
         self.forwarders: set[Forwarder] = set()
-        self.executor_jobs: lifetime.WeakList[ExecutorJob] = lifetime.WeakList()
+        self.executor_jobs: WeakList[OpenJob] = WeakList()
 
     def request(self, request: Request, *, deadline_s: float | None = None) -> Response:
         """Returns the answer to a request, which is sent after all single calls that were submitted before it."""
@@ -102,7 +123,7 @@ class ClientCore:
             self.stream.notices.echo.finish()
             self.submitted.extend(self.single_calls.pending.jobs())
             if is_ctrl_c(sys.exception()):  # The program may catch it, and then its end would say nothing.
-                lifetime.tell_of_unfinished_jobs(self)
+                self.tell_of_unfinished_jobs()
             self._end_fetchers()
         finally:
             self._finalizer()
@@ -157,6 +178,21 @@ class ClientCore:
         return contextlib.closing(
             ConnectionPool(self.endpoints, settings.token, deadline_s=deadline_s, trust=settings.trust)
         )
+
+    def tell_of_unfinished_jobs(self) -> None:
+        """Says once after Ctrl-C which jobs go on in the cluster. The jobs of executors are cancelled instead."""
+        jobs = {*self.submitted.copy(), *self.single_calls.pending.jobs()}
+        if not jobs or self.keeps_quiet:
+            return
+        self.keeps_quiet = True
+        try:
+            unfinished = self.unfinished_among(jobs, _ASK_S)
+        except DepalmaError:
+            say(f"no master answers; jobs may go on: depalmactl cancel {ids_text(sorted(jobs))}")
+            return
+        if unfinished:
+            which = f"job {unfinished[0]} goes" if len(unfinished) == 1 else f"{len(unfinished):,} jobs go"
+            say(f"{which} on: depalmactl cancel {ids_text(unfinished)}")
 
     def unfinished_among(self, jobs: set[int], deadline_s: float) -> list[int]:
         """Returns those of the jobs that wait or run, also after `close`. Errors: NoLeader, Rejected."""

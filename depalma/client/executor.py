@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sized
 from concurrent.futures import Executor as StandardExecutor
 from itertools import islice
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, Unpack, overload
+from typing import Any, NamedTuple, TypeVar, Unpack, overload
 
 from msgspec.structs import replace
 
@@ -29,9 +29,6 @@ from depalma.client.job_fields import bad_option
 from depalma.client.methods.hosts import HostMethods
 from depalma.client.specs import PreparedJob
 from depalma.shipping.pickling import Packed
-
-if TYPE_CHECKING:
-    from depalma.client.client import Client
 
 T = TypeVar("T")
 #: After Ctrl-C, how long to wait for a master that takes the cancellation.
@@ -65,7 +62,7 @@ class Executor(StandardExecutor):
 
     def __init__(
         self,
-        client: Client | CoreOwner | int | None = None,
+        client: CoreOwner | int | None = None,
         *,
         max_workers: int | None = None,
         mp_context: object = None,
@@ -79,7 +76,7 @@ class Executor(StandardExecutor):
         self._options = option_checks.of_executor(options, max_workers)
         self._initializer = None if initializer is None else functions.Initializer(initializer, initargs or ())
         self._own_client = client is None
-        self._client = client or CoreOwner(ClientCore(contexts.resolve()))
+        self._client = client or CoreOwner(lifetime.registered(ClientCore(contexts.resolve())))
         self._core = core_of(self._client)
         self._code = functions.ExecutorCode()
         self._prepared: PreparedJob | None = None

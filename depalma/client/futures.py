@@ -12,9 +12,9 @@ import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future, InvalidStateError
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol
 
-from depalma.client.task_outcome import original_error, value_of
+from depalma.client.task_outcome import Downloaded, original_error, value_of
 from depalma.errors import DepalmaError, JobCancelled
 from depalma.model import Payload
 from depalma.model.wire import TaskResult
@@ -26,9 +26,7 @@ from depalma.shipping.results import Data
 if TYPE_CHECKING:
     from typing_extensions import TypeVar
 
-    from depalma.client.core import ClientCore
     from depalma.client.http.transport import Endpoints
-    from depalma.client.result_download import Downloaded
 
     R = TypeVar("R", default=Any)  #: what a function returns
 else:
@@ -44,7 +42,17 @@ _keys = itertools.count()
 #: or `fail(error)` if they cannot be had.
 WithData = Callable[[Payload | None, Callable[[Data | None], None], Callable[[BaseException], None]], None]
 #: Takes a job, the result of one of its tasks and a timeout, and returns the result with its bytes.
-Download = Callable[[int, TaskResult, float | None], "Downloaded"]
+Download = Callable[[int, TaskResult, float | None], Downloaded]
+
+
+class ResultFetcher(Protocol):
+    """What a future needs of `ClientCore`: the two ways to get the bytes of a result."""
+
+    @property
+    def with_data(self) -> WithData: ...
+
+    @property
+    def download(self) -> Download: ...
 
 
 class _RemoteValue:
@@ -345,7 +353,7 @@ class MapFuture(TaskFuture[Any]):
 class LoneFuture(TaskFuture[R]):
     """The future of `Client.submit`: it has a job of its own, which `cancel` cancels."""
 
-    def __init__(self, core: ClientCore, cancel_remotely: Callable[[int], None]) -> None:
+    def __init__(self, core: ResultFetcher, cancel_remotely: Callable[[int], None]) -> None:
         super().__init__(lambda job, _: cancel_remotely(job))
         self._core = core
         self._answered: threading.Event | None = None  #: of a call that is sent in the background

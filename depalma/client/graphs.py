@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple, TypedDict, Unpack
+from typing import Any, NamedTuple, TypedDict, Unpack
 
 import msgspec
 
 from depalma.client import functions, specs, submitting
-from depalma.client.core import ClientCore, core_of
+from depalma.client.core import ClientCore, CoreOwner, core_of
 from depalma.client.functions import Function
 from depalma.client.job import JobHandle
 from depalma.client.job_fields import NamedDependency, several
@@ -21,9 +21,6 @@ from depalma.model import Dependency
 from depalma.model.id_lists import parse_ids
 from depalma.model.names import normalised
 from depalma.model.shell_lines import shell_for
-
-if TYPE_CHECKING:
-    from depalma.client.client import Client
 
 _WHENS = ("ok", "fail", "any")
 
@@ -80,7 +77,7 @@ class JobGraph:
 class Graph(JobGraph):
     """A graph of a `Client`."""
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: CoreOwner) -> None:
         super().__init__()
         self._client = client
 

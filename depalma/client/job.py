@@ -7,11 +7,11 @@ import time
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, overload
+from typing import Any, Generic, Literal, TypeVar, overload
 
 from depalma.client import calls
 from depalma.client.api_call import ApiCall, Caller
-from depalma.client.core import core_of
+from depalma.client.core import CoreOwner, core_of
 from depalma.client.futures import R
 from depalma.client.job_results import JobResults
 from depalma.client.methods.jobs import JobHandleMethods
@@ -19,9 +19,6 @@ from depalma.client.task_outcome import error_of, value_of
 from depalma.errors import DepalmaError
 from depalma.model import FINAL_STATES, JobView
 from depalma.model.wire import TaskResult
-
-if TYPE_CHECKING:
-    from depalma.client.client import Client
 
 T = TypeVar("T")
 
@@ -66,7 +63,7 @@ class TaskOutcome:
 class TaskHandle(TaskOutcome):
     """A task that has ended."""
 
-    def __init__(self, client: Client, job_id: int, result: TaskResult) -> None:
+    def __init__(self, client: CoreOwner, job_id: int, result: TaskResult) -> None:
         super().__init__(job_id, result)
         self._core = core_of(client)
 
@@ -99,7 +96,7 @@ class JobHandle(JobHandleMethods, Caller, Generic[R]):
 
     def __init__(
         self,
-        client: Client,
+        client: CoreOwner,
         job_id: int,
         *,
         count: int | None = None,

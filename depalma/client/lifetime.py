@@ -7,52 +7,34 @@ handlers run, which remove directories and stop local clusters; and once more af
 from __future__ import annotations
 
 import atexit
-import contextlib
-import itertools
 import os
 import sys
 import threading
 import time
-import weakref
-from collections.abc import Collection, Iterator
-from typing import TYPE_CHECKING, Generic, TypeVar
+from collections.abc import Collection
+from typing import TYPE_CHECKING
 
+from depalma.client.console import is_notebook, say
 from depalma.client.ctrl_c import is_ctrl_c
-from depalma.errors import DepalmaError
-from depalma.model.id_lists import ids_text
+from depalma.client.weak_list import WeakList
 
 if TYPE_CHECKING:
     from depalma.client.core import ClientCore
 
-T = TypeVar("T")
 #: A program that waits at its end says so after this time, …
 ANNOUNCE_S = 2.0
 #: … and waits this long for a master that closes or cancels its jobs.
 LAST_WORDS_S = 3.0
-#: After Ctrl-C, a master has this long to say which jobs go on.
-_ASK_S = 1.5
-
-
-class WeakList(Generic[T]):
-    """Objects that live, oldest first. Unlike a `WeakSet` it can be read while another thread adds to it."""
-
-    def __init__(self) -> None:
-        self._numbers = itertools.count()
-        self._references: dict[int, weakref.ref[T]] = {}
-
-    def add(self, value: T) -> None:
-        """Appends an object."""
-        number, references = next(self._numbers), self._references
-        references[number] = weakref.ref(value, lambda _: references.pop(number, None))
-
-    def __iter__(self) -> Iterator[T]:
-        return iter([value for reference in self._references.copy().values() if (value := reference()) is not None])
 
 
 clients: WeakList[ClientCore] = WeakList()
-#: The clients whose jobs were named after Ctrl-C already, or have ended with their cluster.
-_without_news: weakref.WeakSet[ClientCore] = weakref.WeakSet()
 ending = False  #: the program's own code is over
+
+
+def registered(client: ClientCore) -> ClientCore:
+    """Returns a new client, after arranging that the program's end waits for it and that a fork resets it."""
+    clients.add(client)
+    return client
 
 
 def open_clients() -> list[ClientCore]:
@@ -76,7 +58,7 @@ def cluster_stopped(masters: Collection[str]) -> None:
     """Notes that this program has stopped a cluster: its end does not wait for it."""
     for client in clients:
         if not set(masters).isdisjoint(client.endpoints.urls):
-            _without_news.add(client)
+            client.keeps_quiet = True
             client.given_up = True
 
 
@@ -103,7 +85,7 @@ def _at_end() -> None:
             if not client.flush(LAST_WORDS_S, close_jobs=True) or not client.cancellations.wait(LAST_WORDS_S):
                 client.given_up = True
         for client in clients if interrupted else ():
-            tell_of_unfinished_jobs(client)
+            client.tell_of_unfinished_jobs()
     except BaseException as error:
         if not is_ctrl_c(error):
             raise
@@ -117,11 +99,11 @@ def _wait(awaited: list[ClientCore], *, for_results: bool) -> None:
                 if not for_results:
                     break
                 if client.stream.down_s > client.connections.deadline_s:
-                    _say(f"no master answers; not waiting for {_calls([client])}, which the cluster has")
+                    say(f"no master answers; not waiting for {_calls([client])}, which the cluster has")
                     client.given_up = True
                     break
             if not pending[0].wait(0.1) and time.monotonic() > announce_at:
-                _say(f"waiting for {_calls(awaited)} before the program ends (Ctrl-C: do not wait)")
+                say(f"waiting for {_calls(awaited)} before the program ends (Ctrl-C: do not wait)")
                 announce_at = float("inf")
 
 
@@ -132,37 +114,9 @@ def _interrupt(client: ClientCore) -> None:
             job.cancel()
 
 
-def tell_of_unfinished_jobs(client: ClientCore) -> None:
-    """Says once after Ctrl-C which jobs of a client go on. Those of its executors are cancelled instead."""
-    jobs = {*client.submitted.copy(), *client.single_calls.pending.jobs()}
-    if not jobs or client in _without_news:
-        return
-    _without_news.add(client)
-    try:
-        unfinished = client.unfinished_among(jobs, _ASK_S)
-    except DepalmaError:
-        _say(f"no master answers; jobs may go on: depalmactl cancel {ids_text(sorted(jobs))}")
-        return
-    if unfinished:
-        which = f"job {unfinished[0]} goes" if len(unfinished) == 1 else f"{len(unfinished):,} jobs go"
-        _say(f"{which} on: depalmactl cancel {ids_text(unfinished)}")
-
-
-def is_notebook() -> bool:
-    """Returns whether this process is the kernel of a notebook."""
-    ipython = sys.modules.get("IPython")
-    return ipython is not None and hasattr(ipython.get_ipython(), "kernel")
-
-
 def _calls(awaited: list[ClientCore]) -> str:
     count = sum(len(futures) for client in awaited for futures in client.pending())
     return f"{count:,} call{'' if count == 1 else 's'}"
-
-
-def _say(text: str) -> None:
-    with contextlib.suppress(OSError, ValueError, AttributeError):  # stderr is closed, or there is none
-        sys.stderr.write(f"depalma: {text}\n")
-        sys.stderr.flush()
 
 
 def _after_fork() -> None:

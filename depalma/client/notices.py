@@ -8,7 +8,7 @@ import threading
 import warnings
 from collections.abc import Sequence
 
-from depalma.client import lifetime
+from depalma.client.console import is_notebook
 from depalma.client.echo import Echo
 from depalma.client.http.connections import ConnectionPool
 from depalma.client.result_registry import ResultSink
@@ -35,7 +35,7 @@ class Notices:
         if echo is None:
             echo = self.echo_by_default
         if echo is None:
-            echo = _is_terminal() or lifetime.is_notebook()
+            echo = _is_terminal() or is_notebook()
         self._expected[job] = echo
         return echo
 

@@ -7,7 +7,7 @@ import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Self
 
-from depalma.client.lifetime import is_notebook
+from depalma.client.console import is_notebook
 
 if TYPE_CHECKING:
     from rich.live import Live

@@ -3,22 +3,14 @@
 from __future__ import annotations
 
 import time
-from typing import NamedTuple
 
 from depalma.client import calls, submitting
 from depalma.client.api_call import ApiCall
 from depalma.client.http.transport import BYTES, Request, Response
+from depalma.client.task_outcome import Downloaded
 from depalma.errors import JobLost, Rejected
 from depalma.model import FINAL_STATES, Payload, TaskView
 from depalma.model.wire import TaskResult
-from depalma.shipping.results import Data
-
-
-class Downloaded(NamedTuple):
-    """How a task has ended, and the bytes of its value or exception."""
-
-    result: TaskResult
-    data: Data | None
 
 
 def download(job: int, result: TaskResult, timeout_s: float | None = None) -> ApiCall[Downloaded]:

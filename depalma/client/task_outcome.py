@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, NamedTuple
 
 from depalma.client.combined_errors import CombinedFailure, combined
 from depalma.client.remote_errors import remote_exception
@@ -13,6 +13,13 @@ from depalma.model.wire import TaskResult
 from depalma.shipping import results
 from depalma.shipping.exception_parts import add_note, message_of, name_of, set_field
 from depalma.shipping.results import Data
+
+
+class Downloaded(NamedTuple):
+    """How a task has ended, and the bytes of its value or exception."""
+
+    result: TaskResult
+    data: Data | None
 
 
 def value_of(job: int, result: TaskResult, data: Data | None) -> Any:

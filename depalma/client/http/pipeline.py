@@ -12,8 +12,8 @@ import time
 from collections import deque
 from collections.abc import Iterator
 
-from depalma.client.http.connections import ConnectionPool, HttpConnection
-from depalma.client.http.transport import ATTEMPT_S
+from depalma.client.http.connections import HttpConnection
+from depalma.client.http.transport import ATTEMPT_S, Connections
 from depalma.errors import DepalmaError
 from depalma.model.blob_protocol import POLL_S, Introduction
 from depalma.model.digests import BadBlob
@@ -57,7 +57,7 @@ class Pipeline:
             if self._is_closed:
                 self.close()
 
-    def send(self, pool: ConnectionPool, method: str, path: str, body: bytes = b"") -> None:
+    def send(self, pool: Connections, method: str, path: str, body: bytes = b"") -> None:
         """Sends a request, and does not wait for the response."""
         connection = self._idle.pop() if self._idle else self._connect(pool)
         self._waiting.append(connection)
@@ -89,7 +89,7 @@ class Pipeline:
             finally:
                 self._in_step.release()
 
-    def _connect(self, pool: ConnectionPool) -> HttpConnection:
+    def _connect(self, pool: Connections) -> HttpConnection:
         holder, now_s = self._holder, time.monotonic()
         if holder.name and now_s < pool.holders_hidden_until_s:
             raise ConnectionError("holders could not be reached a moment ago")

@@ -12,7 +12,7 @@ import json
 import os
 import sys
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 from urllib.parse import quote, urlencode
 
 from depalma.client.credentials import expiry_warning, log_warning, logins
@@ -21,7 +21,7 @@ from depalma.errors import DepalmaError, NoLeader, Rejected
 from depalma.model.credential_headers import LOGIN_HEADER
 
 if TYPE_CHECKING:
-    from depalma.client.http.connections import ConnectionPool
+    from depalma.security.trust import Trust
 
 JSON = "application/json"
 MSGPACK = "application/msgpack"
@@ -56,6 +56,18 @@ _LONG_BYTES = 1024 * 1024
 _WRITES = frozenset({"POST", "PUT", "DELETE", "PATCH"})
 
 
+class Connections(Protocol):
+    """What `Request.carry` may use of the client's `ConnectionPool`, to make requests and connections of its own."""
+
+    endpoints: Endpoints
+    trust: Trust | None
+    token: str
+    holders_hidden_until_s: float
+
+    def call(self, request: Request) -> Response:
+        """Sends a request to the leader, and returns the response."""
+
+
 class Request(NamedTuple):
     """One HTTP request, whichever master it goes to."""
 
@@ -73,7 +85,7 @@ class Request(NamedTuple):
     seen: int | None = None
     maybe_done: bool = False  #: it was sent before with this key, with unknown outcome
     #: Carries the request in place of an `Exchange`, as a step of a `Pipeline`. It blocks, and the response is empty.
-    carry: Callable[[ConnectionPool], None] | None = None
+    carry: Callable[[Connections], None] | None = None
 
 
 class RepeatRejected(Rejected):
