@@ -11,12 +11,14 @@ import msgspec
 
 from depalma.client.api_call import ApiCall
 from depalma.client.chunk_transfers import Download, Upload
-from depalma.client.http.transport import BYTES, JSON, UPLOAD_BYTES_PER_S, Request
+from depalma.client.decoding import decoded
+from depalma.client.http.transport import BYTES, UPLOAD_BYTES_PER_S, Request
+from depalma.client.routes import blobs as blob_routes
 from depalma.errors import DepalmaError, Rejected
 from depalma.files.buffers import new_buffer
 from depalma.files.chunking import manifest_of
 from depalma.model import Payload
-from depalma.model.attachments import AttachmentsMissing, AttachmentsToSend
+from depalma.model.attachments import AttachmentsMissing
 from depalma.model.blob_protocol import FOR_MASTERS_HEADER, INTERRUPTED, POLL_S, UploadState
 from depalma.model.digests import BadBlob, is_chunked
 from depalma.model.manifests import CHUNKED_FROM_BYTES, Bytes, Chunk, Manifest
@@ -31,12 +33,12 @@ _MOST_INTERRUPTIONS = 10
 def takes_chunks() -> ApiCall[bool]:
     """Returns whether all masters and agents can read chunked blobs."""
     try:
-        answer = yield Request("POST", "/v1/attachments", msgspec.json.encode(AttachmentsToSend(())), JSON)
+        answer = yield from blob_routes.missing()
     except Rejected as error:
         if error.code == "not_found":  # masters of 0.1
             return False
         raise
-    return msgspec.json.decode(answer.body, type=AttachmentsMissing).chunked
+    return decoded(answer, AttachmentsMissing).chunked
 
 
 def upload(
@@ -62,7 +64,7 @@ def upload(
         return chunks.payload
     data = source if isinstance(source, bytes) else bytes(read(0, size_bytes))
     digest = hashlib.sha256(data).hexdigest()
-    yield Request("PUT", f"/v1/blobs/{digest}", data, BYTES)
+    yield from blob_routes.put(digest, data)
     if progress is not None:
         progress(size_bytes, size_bytes)
     return Payload(digest=digest, size_bytes=len(data))
@@ -82,7 +84,7 @@ def upload_chunks(
     `base`: the digest of an earlier version; without it, blobs of similar size are searched for chunks.
     Errors: Rejected (too_large, too_few_hosts; bad_digest if `read` returns other bytes than the manifest says).
     """
-    path = f"/v1/blobs/{manifest.digest}"
+    path = blob_routes.blob_path(manifest.digest)
     headers = ((FOR_MASTERS_HEADER, "1"),) if for_masters else ()
     begin = Request("PUT", f"{path}/manifest?base={base}", manifest.encoded, BYTES, headers=headers, wait_s=POLL_S)
     sent_bytes = done_bytes = furthest_bytes = interruptions = 0
@@ -149,7 +151,7 @@ def download_whole(payload: Payload) -> ApiCall[bytearray | memoryview]:
 def _download_plain(payload: Payload) -> ApiCall[bytes]:
     wait_s = payload.size_bytes / UPLOAD_BYTES_PER_S
     for query in ("", "?check=1"):  # the second time, the master replaces a damaged copy of its own
-        answer = yield Request("GET", f"/v1/blobs/{payload.digest}{query}", accept=BYTES, wait_s=wait_s)
+        answer = yield Request("GET", blob_routes.blob_path(payload.digest) + query, accept=BYTES, wait_s=wait_s)
         if hashlib.sha256(answer.body).hexdigest() == payload.digest:
             return answer.body
     raise DepalmaError(f"blob {payload.digest[:12]} came damaged ({len(answer.body)} bytes)")
@@ -157,7 +159,7 @@ def _download_plain(payload: Payload) -> ApiCall[bytes]:
 
 def manifest(digest: str) -> ApiCall[Manifest]:
     """Returns the manifest of a chunked blob. Errors: as `download`."""
-    answer = yield Request("GET", f"/v1/blobs/{digest}/manifest", accept=BYTES, wait_s=POLL_S)
+    answer = yield Request("GET", f"{blob_routes.blob_path(digest)}/manifest", accept=BYTES, wait_s=POLL_S)
     try:
         return Manifest(answer.body, digest)
     except BadBlob as error:

@@ -19,6 +19,7 @@ import msgspec
 from depalma.client.api_call import ApiCall
 from depalma.client.http.pipeline import Pipeline, PipelineBroken
 from depalma.client.http.transport import BYTES, Connections, Request, with_query
+from depalma.client.routes.blobs import blob_path
 from depalma.errors import DepalmaError, Rejected
 from depalma.model.blob_protocol import INTERRUPTED, LEG_S, POLL_S, Introduction
 from depalma.model.digests import BadBlob
@@ -42,7 +43,7 @@ class _Transfer:
         self._failed: set[str] = set()
 
     def _path(self, batch: list[int]) -> str:
-        return f"/v1/blobs/{self._manifest.digest}/chunks?numbers={format_numbers(batch)}"
+        return f"{blob_path(self._manifest.digest)}/chunks?numbers={format_numbers(batch)}"
 
     def _introduction(self, method: str) -> ApiCall[Introduction]:
         is_little = len(self._batches) == 1 and self._manifest.size_of(self._batches[0]) < CHUNKED_FROM_BYTES
@@ -51,7 +52,7 @@ class _Transfer:
         query = {"avoid": ",".join(sorted(self._failed)) or None}
         try:
             answer = yield Request(
-                method, with_query(f"/v1/blobs/{self._manifest.digest}/holder", query), wait_s=POLL_S
+                method, with_query(f"{blob_path(self._manifest.digest)}/holder", query), wait_s=POLL_S
             )
         except Rejected as error:
             if error.code != "not_found":  # That is the answer of masters before 0.5.

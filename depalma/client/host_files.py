@@ -14,8 +14,9 @@ from urllib.parse import unquote, unquote_to_bytes
 import msgspec
 
 from depalma.client.api_call import ApiCall
-from depalma.client.http.transport import Request, segment, with_query
+from depalma.client.http.transport import Request, with_query
 from depalma.client.old_masters import masters_lack
+from depalma.client.routes.jobs import task_path
 from depalma.errors import Rejected
 from depalma.files import links, sparse
 from depalma.files.writer import Attributes, BadEntry, DirectoryWriter
@@ -39,7 +40,7 @@ class Loss(StrEnum):
 
 def loss_of(task: str, attempt: int | None = None) -> ApiCall[Loss]:
     """Asks the host of an attempt, by default of the last. The masters know only what was there when it ended."""
-    answer = yield Request("GET", with_query(f"/v1/tasks/{segment(task)}/left-files", {"attempt": attempt}), raw=True)
+    answer = yield _request(task, "left-files", attempt=attempt)._replace(raw=True)
     if answer.status != 200:
         return Loss.ALL if ALL_REMOVED.encode() in answer.body else Loss.UNKNOWN
     return Loss.UNNAMED if UNNAMED_REMOVED.encode() in answer.body else Loss.NONE
@@ -177,7 +178,7 @@ def _begins_with(request: Callable[..., Request], copy: IO[bytes]) -> ApiCall[bo
 
 
 def _request(task: str, route: str, **query: object) -> Request:
-    return Request("GET", with_query(f"/v1/tasks/{segment(task)}/{route}", query))
+    return Request("GET", with_query(f"{task_path(task)}/{route}", query))
 
 
 def _decode_index(task: str, listing: bytes) -> list[LeftoverFile]:

@@ -14,15 +14,17 @@ import msgspec
 from msgspec.structs import replace
 
 from depalma.client.api_call import ApiCall
+from depalma.client.decoding import decoded
 from depalma.client.http.transport import JSON, Request
 from depalma.client.project.request import ProjectRequest, parse_toml
+from depalma.client.routes import blobs as blob_routes
 from depalma.errors import Rejected
 from depalma.images.document_cache import DocumentCache
 from depalma.images.errors import AccessDenied, ImageError, NotAtOrigin, TransferFailed
 from depalma.images.manifests import ImageOrigin
 from depalma.images.registry import Registry
 from depalma.model.amounts import counted, size_text
-from depalma.model.attachments import AttachmentsMissing, AttachmentsToSend
+from depalma.model.attachments import AttachmentsMissing
 from depalma.model.images import Image, ImageAnswer, ImageQuestion, Layer, fingerprint
 
 T = TypeVar("T")
@@ -84,7 +86,7 @@ class ImageSender:
 
     def _ask(self, reference: str) -> ImageAnswer:
         try:
-            answer: ImageAnswer = self._run(_post("/v1/images/check", ImageQuestion(reference), ImageAnswer))
+            answer: ImageAnswer = self._run(_check(ImageQuestion(reference)))
         except Rejected as error:
             if error.code not in ("not_found", "method_not_allowed"):
                 raise
@@ -98,8 +100,8 @@ class ImageSender:
         blobs = {layer: self._recall(fingerprint(layer), str, _CACHED_FOR_S) or "" for layer in image.layers}
         # The store frees what no job names, so it is reminded of the first layers after each further upload.
         for turn in range(2 * len(blobs) + 1):
-            known = AttachmentsToSend(tuple(filter(None, blobs.values())))
-            lost = self._run(_post("/v1/attachments", known, AttachmentsMissing)).missing
+            known = tuple(filter(None, blobs.values()))
+            lost = decoded(self._run(blob_routes.missing(known)), AttachmentsMissing).missing
             missing = [layer for layer, blob in blobs.items() if not blob or blob in lost]
             if not missing:
                 break
@@ -153,9 +155,9 @@ def _is_public(image: Image) -> bool:
     return True
 
 
-def _post(path: str, body: object, shape: type[T]) -> ApiCall[T]:
-    answer = yield Request("POST", path, msgspec.json.encode(body), JSON, wait_s=_ANSWER_S)
-    return msgspec.json.decode(answer.body, type=shape)
+def _check(question: ImageQuestion) -> ApiCall[ImageAnswer]:
+    answer = yield Request("POST", "/v1/images/check", msgspec.json.encode(question), JSON, wait_s=_ANSWER_S)
+    return msgspec.json.decode(answer.body, type=ImageAnswer)
 
 
 def packages_of(request: ProjectRequest) -> tuple[str, ...]:

@@ -6,7 +6,9 @@ import time
 
 from depalma.client import calls, submitting
 from depalma.client.api_call import ApiCall
+from depalma.client.decoding import decoded
 from depalma.client.http.transport import BYTES, Request, Response
+from depalma.client.routes import jobs
 from depalma.client.task_outcome import Downloaded
 from depalma.errors import JobLost, Rejected
 from depalma.model import FINAL_STATES, Payload, TaskView
@@ -41,7 +43,7 @@ def bytes_of(task: str) -> ApiCall[bytes]:
 
 def _request_for_result(task: str) -> Request:
     """The range applies only to a result that is a blob, which is then downloaded and verified by its digest."""
-    return Request("GET", f"/v1/tasks/{task}/result", accept=BYTES, headers=(("Range", "bytes=0-0"),))
+    return Request("GET", f"{jobs.task_path(task)}/result", accept=BYTES, headers=(("Range", "bytes=0-0"),))
 
 
 def _payload_in(answer: Response) -> Payload:
@@ -74,10 +76,7 @@ def _when_final(task: str, deadline: float | None) -> ApiCall[TaskView]:
         left_s = calls.SLICE_S if deadline is None else deadline - time.monotonic()
         if left_s <= 0:
             raise TimeoutError(f"the result of task {task} was lost, and is still being computed again")
-        wait_s = min(calls.SLICE_S, left_s)
-        view = yield from calls.typed(
-            f"/v1/tasks/{task}", TaskView, {"wait": f"{wait_s:.3f}s", "until": "final"}, wait_s
-        )
+        view = decoded((yield from jobs.task_when_over(task, min(calls.SLICE_S, left_s))), TaskView)
         if view.state in FINAL_STATES:
             return view
 

@@ -7,10 +7,12 @@ from typing import NamedTuple
 
 from depalma.client import calls
 from depalma.client.api_call import ApiCall
+from depalma.client.decoding import decoded
 from depalma.client.exec import ask_tunnel
 from depalma.client.login import login_name
 from depalma.client.methods.users import UsersMethods
 from depalma.client.old_masters import masters_lack
+from depalma.client.routes import jobs as job_routes
 from depalma.errors import Rejected
 from depalma.model import FINAL_STATES, JobView, TaskView
 from depalma.model.features import Capability
@@ -38,7 +40,7 @@ class Target(NamedTuple):
         if view.state in FINAL_STATES:
             raise Rejected(f"job {view.id} has ended ({view.state}), so its ports are closed", code=ENDED)
         if self.task is not None:
-            task = yield from calls.typed(f"/v1/tasks/{view.id}.{self.task}", TaskView)
+            task = decoded((yield from job_routes.task(f"{view.id}.{self.task}")), TaskView)
             if task.state in FINAL_STATES:
                 raise Rejected(f"task {task.id} has ended ({task.state}), so its ports are closed", code=ENDED)
         return view
