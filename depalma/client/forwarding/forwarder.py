@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future
 from typing import Any
 
+from depalma import back_off
 from depalma.client import api_call
 from depalma.client.forwarding.target import ENDED, Target
 from depalma.client.http.connections import ConnectionPool
@@ -224,10 +225,7 @@ class Forwarder:
 
 
 def _pauses() -> Iterator[float]:
-    pause_s = _FIRST_PAUSE_S
-    while True:
-        yield pause_s
-        pause_s = min(1.2 * pause_s, _LONGEST_PAUSE_S)
+    return back_off.pauses(_FIRST_PAUSE_S, _LONGEST_PAUSE_S, growth=1.2)
 
 
 async def _in_daemon_thread(ask: Callable[[], ExecGranted]) -> ExecGranted:

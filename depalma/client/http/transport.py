@@ -15,6 +15,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 from urllib.parse import quote, urlencode
 
+from depalma.back_off import pauses
 from depalma.client.credentials import expiry_warning, log_warning, logins
 from depalma.client.old_masters import lacking_capability, masters_lack
 from depalma.errors import DepalmaError, NoLeader, Rejected
@@ -261,7 +262,7 @@ class Exchange:
         self._deadline = now + deadline_s + request.wait_s + self._upload_s
         self._deadline_s = deadline_s
         self._tried: set[str] = set()
-        self._pause_s = BACKOFF_S[0]
+        self._pauses = pauses(*BACKOFF_S)
         self._resume_at = 0.0
         self._timeouts = 0
         self._misdirected = 0  #: attempts that a proxy has passed to a follower
@@ -381,8 +382,7 @@ class Exchange:
             self._tried.discard(leader)
 
     def _back_off(self, now: float) -> Wait:
-        pause = self._pause_s
-        self._pause_s = min(2 * pause, BACKOFF_S[1])
+        pause = next(self._pauses)
         self._resume_at = now + pause
         self._tried.clear()
         return Wait(min(pause, max(0.0, self._deadline - now)))
