@@ -113,7 +113,7 @@ class AsyncClient(
         )
         self._core = core_of(self._sync)
         self._deadline_s = deadline_s
-        #: for each event loop its connections, and what closes them
+        #: For each event loop, its aiohttp session and the generator that closes the session.
         self._sessions: dict[asyncio.AbstractEventLoop, tuple[aiohttp.ClientSession, AsyncGenerator[None, None]]] = {}
         self._closed = False
         self._unanswered_calls = 0
@@ -139,7 +139,10 @@ class AsyncClient(
         return AsyncTaskFuture(future)
 
     async def _submit_single(self, prepared: specs.PreparedJob, future: LoneFuture) -> None:
-        """Does what `SingleCalls.submit` does, without blocking the loop."""
+        """Submits one call as a job, alone or as part of a burst.
+
+        It mirrors `SingleCalls.submit` without blocking the event loop.
+        """
         single_calls = self._core.single_calls
         overlaps = self._unanswered_calls > 0 or len(single_calls.pending) > 0
         if single_calls.is_in_burst(prepared) and overlaps and not (lifetime.ending or self._closed):
@@ -159,6 +162,9 @@ class AsyncClient(
         single_calls.note_return()
 
     async def _flush_burst(self) -> None:
+        """Waits until the calls that were batched in the background are sent, so that later requests cannot overtake
+        them.
+        """
         if not self._core.single_calls.flush(0):
             await _in_thread(self._core.single_calls.flush)
 
@@ -221,6 +227,7 @@ class AsyncClient(
         return await _in_thread(lambda: self._core.with_project(prepared, in_loop=in_loop))
 
     async def _start(self, prepared: specs.PreparedJob) -> AsyncJobHandle:
+        """Submits a job and returns its handle, which begins to collect the results at once."""
         await self._await_sources(prepared.pickles)
         session = await self._prepared()
         submitted = await self._run(submitting.submit(await self._with_project(prepared), session))
@@ -232,7 +239,10 @@ class AsyncClient(
         return handle
 
     async def _await_sources(self, pickles: Iterable[bytes], sent_before: PendingFutures | None = None) -> None:
-        """Waits until the futures in these calls have tasks, but for those `sent_before` them in any case."""
+        """Waits until the futures inside these pickled calls have tasks, since the submission names those tasks by id.
+
+        Futures in `sent_before` are not waited for: their batch is sent before these calls in any case.
+        """
         futures = sources.futures_in(pickles)
         sources.check_cluster(futures, self._core.endpoints)
         futures = [future for future in futures if future._pending is not sent_before]
@@ -240,6 +250,10 @@ class AsyncClient(
             await _in_thread(sources.first_unsent, futures, {})
 
     async def _prepared(self) -> str:
+        """Returns the session of the result stream, which a submission names.
+
+        Opening the stream blocks, and so runs in a thread.
+        """
         return self._core.stream.session or await _in_thread(self._core.stream.prepare)
 
     # ------------------------------------------------------------ jobs
@@ -376,6 +390,8 @@ class AsyncClient(
         return await _in_thread(self._core.run, call)
 
     async def _call(self, request: Request) -> Response:
+        """Sends a request over aiohttp, retrying among the masters as its `Exchange` decides, and returns the
+        response."""
         if request.carry is not None:
             return await _in_thread(self._core.connections.call, request)
         await self._flush_burst()
@@ -397,6 +413,7 @@ class AsyncClient(
                     exchange.unanswered()
                 if trust is not None and isinstance(error, aiohttp.ClientConnectorCertificateError):
                     await _in_thread(trust.follow, step.url)
+                    # The cluster's CA was renewed, so this failure does not count against the master.
                     if trust.context is not context:
                         continue
                 exchange.failed(step, error, clock())
@@ -407,6 +424,10 @@ class AsyncClient(
                 return answer
 
     async def _session(self) -> aiohttp.ClientSession:
+        """Returns the aiohttp session of the running event loop.
+
+        A session is bound to one loop, and the client may outlive that.
+        """
         loop = asyncio.get_running_loop()
         if loop not in self._sessions:
             session = aiohttp.ClientSession(
@@ -420,7 +441,9 @@ class AsyncClient(
         return self._sessions[loop][0]
 
     async def _close_with_loop(self, loop: asyncio.AbstractEventLoop) -> AsyncGenerator[None, None]:
-        """A loop that ends closes its generators, and tells nobody else."""
+        """Closes a loop's aiohttp session when that loop ends. asyncio has no callback for the end of a loop, but it
+        does close all suspended asynchronous generators, such as this one.
+        """
         try:
             yield
         finally:
@@ -554,18 +577,19 @@ class AsyncJobHandle(JobHandleMethods, AsyncCaller):
         return await self._client._run_in_thread(call)
 
     def _ring(self) -> None:
-        """Wakes the waiters; called by the thread of the stream."""
+        """Wakes the coroutines that wait for results of this job. The thread of the result stream calls it."""
         for waiter in self._waiters.copy():
             with contextlib.suppress(RuntimeError):  # its loop is closed
                 waiter.get_loop().call_soon_threadsafe(_wake, waiter)
 
     async def _until(self, ready: Callable[[], bool]) -> None:
+        """Waits until `ready` holds, and checks it again whenever results arrive."""
         self._core.stream.follow_here(ready)
         while not ready():
             waiter = asyncio.get_running_loop().create_future()
             self._waiters.add(waiter)
             try:
-                if not ready():  # it may have rung before the waiter was there
+                if not ready():  # Results may have arrived before the waiter was registered.
                     await waiter
             finally:
                 self._waiters.discard(waiter)
@@ -577,5 +601,8 @@ def _wake(waiter: asyncio.Future[None]) -> None:
 
 
 async def _in_thread(work: Callable[..., T], *arguments: object) -> T:
-    """Keeps blocking work off the loop, except when the program ends: asyncio's threads take nothing then."""
+    """Runs blocking work in a thread.
+
+    While the program ends it runs the work in place, because asyncio's thread pool accepts none then.
+    """
     return work(*arguments) if lifetime.ending else await asyncio.to_thread(work, *arguments)

@@ -20,7 +20,10 @@ ApiCall = Generator[Request, Response, T]
 
 
 def run(call: ApiCall[T], send: Callable[[Request], Response]) -> T:
-    """Returns what the call returns; `send` gets the answers. Errors: those of `send` that the call does not catch."""
+    """Drives an `ApiCall` to its end, passing each request to `send`, and returns its value.
+
+    An error of `send` is thrown into the generator, which may catch it. Errors: those that it does not catch.
+    """
     try:
         request = next(call)
         while True:
@@ -38,7 +41,7 @@ def run(call: ApiCall[T], send: Callable[[Request], Response]) -> T:
 
 
 async def run_async(call: ApiCall[T], send: Callable[[Request], Awaitable[Response]]) -> T:
-    """The same for asyncio."""
+    """Drives an `ApiCall` to its end as `run` does, but awaits each response."""
     try:
         request = next(call)
         while True:
@@ -83,7 +86,10 @@ class file_method(api_method[P, T]):
 
 
 class Caller:
-    """Base of classes that wait for the answers."""
+    """The base of synchronous classes.
+
+    Each inherited `api_method` becomes a method that blocks until it has its value.
+    """
 
     def _run(self, call: ApiCall[T]) -> T:
         raise NotImplementedError
@@ -102,7 +108,7 @@ class Caller:
 
 
 class AsyncCaller:
-    """Base of classes that await the answers."""
+    """The base of asynchronous classes. Each inherited `api_method` becomes a coroutine function."""
 
     async def _run(self, call: ApiCall[T]) -> T:
         raise NotImplementedError
@@ -125,10 +131,11 @@ class AsyncCaller:
 
 
 def _add_methods(cls: type, method_of: Callable[[api_method[..., Any]], Callable[..., Any]]) -> None:
+    """Replaces each `api_method` that a class inherits by the ordinary method that `method_of` makes of it."""
     attributes = {name: value for base in reversed(cls.__mro__) for name, value in vars(base).items()}
     for name, value in attributes.items():
         if isinstance(value, api_method):
             method = method_of(value)
-            # From Python 3.14 on, `wraps` takes them as they were written, not as `api_method` has changed them.
+            # From Python 3.14 on, `wraps` copies the annotations as written, without the edit by `api_method`.
             method.__annotations__ = value.generator.__annotations__
             setattr(cls, name, method)

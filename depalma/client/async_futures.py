@@ -20,6 +20,7 @@ class AsyncTaskFuture(asyncio.Future[Any], FutureArgument):
         future.add_done_callback(self._follow_soon)
 
     def _as_argument(self) -> Nested:
+        """Returns the reference that stands for this future in the pickle of another call."""
         self.add_done_callback(_retrieve_exception)
         # The result is downloaded all the same: `result()` on an event loop must not wait for that.
         return self._future._reference()
@@ -29,10 +30,12 @@ class AsyncTaskFuture(asyncio.Future[Any], FutureArgument):
             self._future.cancel()
 
     def _follow_soon(self, _: object) -> None:
+        """Schedules `_follow` on the event loop. The task's future calls this from a thread of the client."""
         with contextlib.suppress(RuntimeError):  # the loop is closed
             self.get_loop().call_soon_threadsafe(self._follow)
 
     def _follow(self) -> None:
+        """Copies the outcome of the task's future to this asyncio future."""
         if self.done():
             return
         if self._future.cancelled():
@@ -46,6 +49,9 @@ class AsyncTaskFuture(asyncio.Future[Any], FutureArgument):
 
 
 def _retrieve_exception(future: asyncio.Future[Any]) -> None:
-    """Keeps asyncio from logging an exception that nobody has looked at: it has passed to the next call."""
+    """Keeps asyncio from logging "exception was never retrieved" for a future that is an argument of another call.
+
+    That call's future raises the exception instead.
+    """
     if not future.cancelled():
         future.exception()

@@ -28,7 +28,10 @@ def ask(job: int | str | HasId, task: int | None) -> ApiCall[ExecGranted]:
 
 @contextlib.contextmanager
 def attached(connections: ConnectionPool, granted: ExecGranted) -> Iterator[socket.socket]:
-    """Yields the caller's socket, and detaches afterwards. Errors: DepalmaError, then."""
+    """Yields a socket that is connected to a task's terminal, and detaches afterwards.
+
+    Errors: DepalmaError on leaving the block, if the session broke or was taken over.
+    """
     near, far = socket.socketpair()
     with ThreadPoolExecutor(1, "depalma-attach") as pool, near:
         carrying = pool.submit(asyncio.run, _carry(connections, granted, far))
@@ -40,7 +43,7 @@ def attached(connections: ConnectionPool, granted: ExecGranted) -> Iterator[sock
 async def attached_async(
     connections: ConnectionPool, granted: ExecGranted
 ) -> AsyncIterator[tuple[asyncio.StreamReader, asyncio.StreamWriter]]:
-    """Does the same for asyncio."""
+    """Yields a reader and a writer that are connected to a task's terminal, and detaches afterwards."""
     near, far = socket.socketpair()
     reader, writer = await asyncio.open_connection(sock=near)
     carrying = asyncio.create_task(_carry(connections, granted, far))
@@ -56,10 +59,14 @@ async def attached_async(
 
 
 async def _carry(connections: ConnectionPool, granted: ExecGranted, far: socket.socket) -> None:
+    """Relays bytes between the caller's socket pair and the task's terminal.
+
+    When the caller closes its end, this detaches.
+    """
     loop = asyncio.get_running_loop()
 
     async def source() -> Source:
-        with contextlib.suppress(ConnectionError):  # it was closed with output unread
+        with contextlib.suppress(ConnectionError):  # The caller has closed its socket with output unread.
             while data := await loop.sock_recv(far, CHUNK_BYTES):
                 yield Data(STDIN, data)
         yield Data(STDIN, DETACH)

@@ -13,7 +13,7 @@ from collections.abc import Callable
 
 
 class _ClientThread(threading.Thread):
-    """A thread of a client."""
+    """Marks the client's own threads, so that `in_background` can recognise them."""
 
 
 def start_thread(work: Callable[[], None], name: str) -> threading.Thread | None:
@@ -27,12 +27,15 @@ def start_thread(work: Callable[[], None], name: str) -> threading.Thread | None
 
 
 def in_background() -> bool:
-    """Returns whether a client's thread runs this, in a future's callback: it must not wait for other futures."""
+    """Returns whether the caller runs in one of the client's threads, as a future's callback does.
+
+    Such code must not wait for other futures, which this very thread may have to complete.
+    """
     return isinstance(threading.current_thread(), _ClientThread)
 
 
 class ThreadPool:
-    """Begins work in order, in up to `size` threads that live only while there is some."""
+    """Runs work in order of submission, in up to `size` threads. A thread exits when the queue is empty."""
 
     def __init__(self, size: int, name: str) -> None:
         self._size = size
@@ -43,7 +46,10 @@ class ThreadPool:
         self._closed = False
 
     def submit(self, work: Callable[[], None]) -> None:
-        """Has the work done. Errors: RuntimeError after `shutdown`."""
+        """Queues the work, or runs it in the caller's thread if no thread can be started.
+
+        Errors: RuntimeError after `shutdown`.
+        """
         with self._changed:
             if self._closed:
                 raise RuntimeError("the client is closed")
@@ -55,12 +61,12 @@ class ThreadPool:
             self._work()
 
     def wait(self, timeout_s: float | None = None) -> bool:
-        """Returns whether all work was done in time."""
+        """Waits until all queued work is done. Returns False after the timeout."""
         with self._changed:
             return self._changed.wait_for(lambda: not self._threads, timeout_s)
 
     def shutdown(self, wait: bool = True) -> None:
-        """Takes no more work."""
+        """Refuses further work, and with `wait` lets the queued work finish."""
         self._closed = True
         if wait:
             self.wait()
@@ -75,6 +81,6 @@ class ThreadPool:
                 work = self._queue.popleft()
             try:
                 work()
-            except BaseException:  # a bug, or sys.exit in a callback: others wait for the rest
+            except BaseException:  # A bug, or sys.exit in a callback. The remaining work must still run.
                 sys.excepthook(*sys.exc_info())
             del work

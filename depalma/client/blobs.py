@@ -23,7 +23,7 @@ from depalma.model.blob_protocol import FOR_MASTERS_HEADER, INTERRUPTED, POLL_S,
 from depalma.model.digests import BadBlob, is_chunked
 from depalma.model.manifests import CHUNKED_FROM_BYTES, Bytes, Chunk, Manifest
 
-#: Is told how many bytes are done, and how many there are in all.
+#: A callback that takes the bytes transferred so far, and the total.
 Progress = Callable[[int, int], object]
 
 #: How often in a row an upload may be interrupted without having made progress.
@@ -46,7 +46,8 @@ def upload(
 ) -> ApiCall[Payload]:
     """Stores bytes, or a whole seekable file, durably. Errors: Rejected (too_large, too_few_hosts).
 
-    `for_masters`: the masters are going to open the blob, so the way over hosts would be a detour.
+    `for_masters` says that the masters are going to read the blob themselves, so sending it to a host would be a
+    detour.
     """
     size_bytes = memoryview(source).nbytes if isinstance(source, Bytes) else source.seek(0, os.SEEK_END)
 
@@ -114,6 +115,10 @@ def upload_chunks(
 
 
 def _until_done(request: Request) -> ApiCall[list[int]]:
+    """Repeats a long poll for the state of an upload until the leader has finished that step.
+
+    Returns the missing chunks.
+    """
     while True:
         answer = yield request
         state = msgspec.json.decode(answer.body, type=UploadState)
@@ -139,7 +144,10 @@ def download(payload: Payload, write: Callable[[Bytes], object], progress: Progr
 
 
 def download_whole(payload: Payload) -> ApiCall[bytearray | memoryview]:
-    """Returns the bytes of a blob in writable memory. Errors: as `download`."""
+    """Returns all bytes of a blob in writable memory, which unpickled arrays can use without a copy.
+
+    Errors: as `download`.
+    """
     if not is_chunked(payload.digest):
         return bytearray((yield from _download_plain(payload)))
     chunks = yield from manifest(payload.digest)
@@ -149,6 +157,7 @@ def download_whole(payload: Payload) -> ApiCall[bytearray | memoryview]:
 
 
 def _download_plain(payload: Payload) -> ApiCall[bytes]:
+    """Returns the bytes of a blob that is not chunked, verified by their SHA-256. A mismatch is retried once."""
     wait_s = payload.size_bytes / UPLOAD_BYTES_PER_S
     for query in ("", "?check=1"):  # the second time, the master replaces a damaged copy of its own
         answer = yield Request("GET", blob_routes.blob_path(payload.digest) + query, accept=BYTES, wait_s=wait_s)

@@ -1,5 +1,8 @@
-"""Tells the cluster of cancelled futures: many in one request, and in the background, since a future may be cancelled
-on an event loop."""
+"""Cancels the tasks of cancelled futures on the cluster.
+
+The requests are batched and sent by a background thread, because `Future.cancel` may be called on an event loop and
+must not block.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +31,7 @@ class Cancellations:
         self.refused: set[int] = set()  #: jobs with cancelled futures whose tasks go on, as a master is too old
 
     def add(self, run: Run, job: int, task: int | None = None) -> None:
-        """Cancels a task, or a whole job, soon."""
+        """Queues the cancellation of a task, or without `task` of a whole job, for the background thread."""
         with self._lock:
             first = not self._unsent
             if task is None:
@@ -39,10 +42,11 @@ class Cancellations:
             self._sender.submit(partial(self._send, run))
 
     def wait(self, timeout_s: float | None = None) -> bool:
-        """Returns whether all were answered in time."""
+        """Waits until all queued cancellations were sent. Returns False after the timeout."""
         return self._sender.wait(timeout_s)
 
     def _send(self, run: Run) -> None:
+        """Sends all queued cancellations in batches. A failure is only logged, since nobody waits for the outcome."""
         with self._lock:
             unsent, self._unsent = self._unsent, {}
         jobs = [job for job, tasks in unsent.items() if tasks is None]
@@ -56,15 +60,23 @@ class Cancellations:
             log.warning("depalma: cancelled calls may still run (`depalmactl jobs` lists them): %s", error)
 
     def _cancel_jobs(self, run: Run, jobs: list[int]) -> None:
+        """Cancels jobs in one request.
+
+        One unknown job makes the masters refuse them all, so they are then retried one by one.
+        """
         try:
             run(calls.cancel(jobs))
         except Rejected as error:
             if error.code != "unknown_job":
                 raise
-            for job in jobs if len(jobs) > 1 else ():  # one that is forgotten must not spare the others
+            for job in jobs if len(jobs) > 1 else ():
                 self._cancel_jobs(run, [job])
 
     def _cancel_tasks(self, run: Run, job: int, tasks: list[int]) -> None:
+        """Cancels tasks of one job.
+
+        If the masters are too old to cancel single tasks, the job is noted in `refused`.
+        """
         try:
             for start in range(0, len(tasks), calls.CANCEL_AT_ONCE):
                 run(calls.cancel_tasks([f"{job}.{task}" for task in tasks[start : start + calls.CANCEL_AT_ONCE]]))

@@ -46,6 +46,10 @@ class _Transfer:
         return f"{blob_path(self._manifest.digest)}/chunks?numbers={format_numbers(batch)}"
 
     def _introduction(self, method: str) -> ApiCall[Introduction]:
+        """Asks the leader which machine to exchange chunks with.
+
+        A small transfer, or one for which several holders have failed, goes through the masters without asking.
+        """
         is_little = len(self._batches) == 1 and self._manifest.size_of(self._batches[0]) < CHUNKED_FROM_BYTES
         if is_little or len(self._failed) >= _MOST_FAILED_HOLDERS:
             return _THROUGH_MASTERS
@@ -62,7 +66,10 @@ class _Transfer:
         return _THROUGH_MASTERS if answer.is_proxied else msgspec.json.decode(answer.body, type=Introduction)
 
     def _is_worth_connecting(self, holder: Introduction) -> bool:
-        """A single batch reaches a master sooner over the connection that the client has already."""
+        """Returns whether to open a pipeline.
+
+        A single batch reaches a master sooner over the connection that the client has already.
+        """
         return bool(holder.certificate) or len(self._batches) > 1
 
 
@@ -101,6 +108,11 @@ class Download(_Transfer):
                 yield from self._fetch_one()
 
     def _fetch_pipelined(self, holder: Introduction, end_s: float) -> ApiCall[None]:
+        """Downloads batches from a holder with several requests in flight.
+
+        After `end_s` it only receives those that are in flight. Errors: PipelineBroken.
+        """
+
         def receive_next(in_flight: int, pool: Connections) -> None:
             with pipeline.step():
                 for batch in islice(self._batches, len(pipeline), in_flight):
@@ -117,6 +129,7 @@ class Download(_Transfer):
                     in_flight = 0
 
     def _fetch_one(self) -> ApiCall[None]:
+        """Downloads the next batch by an ordinary request, which follows the leader and is retried."""
         answer = yield Request("GET", self._path(self._batches[0]), accept=BYTES, wait_s=POLL_S)
         try:
             self._manifest.verified(self._batches[0], answer.body)
@@ -126,11 +139,14 @@ class Download(_Transfer):
         self._deliver_next()
 
     def _next_place(self) -> memoryview:
+        """Returns the memory into which the next batch is received."""
         batch = self._batches[0]
         begin = self._manifest[batch[0]].offset if self._is_in_place else 0
         return self._memory[begin : begin + self._manifest.size_of(batch)]
 
     def _deliver_next(self) -> None:
+        """Passes the chunks of the batch that has just been verified to `take`, and removes the batch from the
+        queue."""
         rest = self._next_place()
         for number in self._batches.popleft():
             chunk = self._manifest[number]
@@ -148,7 +164,10 @@ class Upload(_Transfer):
         self._are_masters_failing = False
 
     def send(self, numbers: Iterable[int]) -> ApiCall[None]:
-        """Sends these chunks. Errors: Rejected; after `upload_interrupted` the leader knows which have arrived."""
+        """Sends these chunks.
+
+        Errors: Rejected. After `upload_interrupted`, ask the leader which chunks are still missing.
+        """
         self._batches = deque(self._manifest.batches(numbers))
         while self._batches:
             holder = yield from self._introduction("POST")
@@ -162,6 +181,11 @@ class Upload(_Transfer):
             self._are_masters_failing = False
 
     def _send_pipelined(self, holder: Introduction, end_s: float) -> ApiCall[None]:
+        """Sends batches to a holder with several requests in flight, until `end_s`.
+
+        A failure interrupts the upload, because it is not known which of the batches in flight have arrived.
+        """
+
         def send_next(request: Request, may_stay_in_flight: int, pool: Connections) -> None:
             with pipeline.step():
                 pipeline.send(pool, request.method, request.path, request.body)

@@ -206,6 +206,10 @@ class Client(
         return Graph(self)
 
     def _start(self, prepared: specs.PreparedJob, *, watch: bool) -> JobHandle:
+        """Submits a job and returns its handle.
+
+        With `watch`, the results are collected from now on, and not only when asked for.
+        """
         self._core.check_futures(prepared.pickles)
         session = self._core.stream.prepare() if watch else ""
         submitted = self._run(submitting.submit(self._core.with_project(prepared), session))

@@ -23,7 +23,7 @@ class CombinedFailure(JobFailed):
     __setattr__ = BaseException.__setattr__
 
     def __init_subclass__(cls) -> None:
-        """Keeps the combined class from the hooks of the remote class, which may enter it into a registry."""
+        """Hides the remote class's `__init_subclass__`, which might enter the combined class into a registry."""
 
     def __str__(self) -> str:
         return str(self._plain)
@@ -39,7 +39,11 @@ class CombinedFailure(JobFailed):
 
 
 def combined(failure: JobFailed) -> JobFailed:
-    """Returns the failure as an instance of its cause's class too; the failure itself where that is not possible."""
+    """Returns a copy of a `JobFailed` that is also an instance of the remote exception's class, so that `except`
+    catches it by either.
+
+    Where that is not possible, it returns the failure unchanged.
+    """
     raised = failure.__cause__
     while isinstance(raised, CombinedFailure):  # the task has let the failure of a nested task pass
         raised = raised._plain.__cause__
@@ -57,7 +61,8 @@ def combined(failure: JobFailed) -> JobFailed:
 
 
 def _may_combine(kind: type[BaseException]) -> bool:
-    # These would end the caller's program or loop without a word.
+    """Returns whether it is safe for the error of a task to be an instance of this remote exception class."""
+    # SystemExit, StopIteration and their like would silently end the caller's program or loop.
     if not issubclass(kind, Exception) or issubclass(kind, StopIteration | StopAsyncIteration):
         return False
     # The `JobTimeout` of a nested task must not pass for a timeout of this one.
@@ -66,9 +71,10 @@ def _may_combine(kind: type[BaseException]) -> bool:
 
 @functools.lru_cache(maxsize=256)
 def _combined_class(kind: type[BaseException]) -> type:
+    """Returns a class named `JobFailed` that derives from both `CombinedFailure` and the remote class."""
     namespace: dict[str, Any] = {"__module__": JobFailed.__module__}
     for base in reversed(kind.__mro__):
-        if "code" in vars(base):  # or the empty one of JobFailed would hide it
+        if "code" in vars(base):  # Otherwise the empty `code` of JobFailed would hide the remote class's.
             namespace["code"] = vars(base)["code"]
     # Not by calling the metaclass, which may have a registry too.
     creator: Any = abc.ABCMeta if isinstance(kind, abc.ABCMeta) else type
@@ -77,6 +83,7 @@ def _combined_class(kind: type[BaseException]) -> type:
 
 
 def _copy_as(kind: type, raised: BaseException) -> CombinedFailure:
+    """Returns an instance of the combined class with the arguments and attributes of the remote exception."""
     arguments, attributes = exception_parts.contents_of(raised)
     if isinstance(raised, BaseExceptionGroup):
         arguments = (*arguments, raised.exceptions)
@@ -89,6 +96,8 @@ def _copy_as(kind: type, raised: BaseException) -> CombinedFailure:
 
 
 def _unpickler(cause: bytes, plain_class: type[JobFailed]) -> Callable[[str], JobFailed]:
+    """Returns the function that rebuilds a pickled `CombinedFailure` from its message and the bytes of its cause."""
+
     def rebuild(message: str) -> JobFailed:
         failure = plain_class(message)
         failure.__cause__ = remote_exception(cause, "its host", "")

@@ -33,23 +33,25 @@ class Contexts(Struct, frozen=True, forbid_unknown_fields=True):
     contexts: dict[str, Context] = {}
 
     def adding(self, name: str, context: Context, *, use: bool) -> Contexts:
-        """Returns these with a new or replaced context, made current if `use` or if it is the only one."""
+        """Returns a copy with a new or replaced context, which becomes current if `use` is set or no context is
+        current.
+        """
         contexts = {**self.contexts, name: context}
         return Contexts(current=name if use or not self.current else self.current, contexts=contexts)
 
     def using(self, name: str) -> Contexts:
-        """Returns these with another current one. Errors: ConfigError."""
+        """Returns a copy in which the named context is current. Errors: ConfigError."""
         self.get(name)
         return Contexts(current=name, contexts=self.contexts)
 
     def removing(self, name: str) -> Contexts:
-        """Returns these without one. Errors: ConfigError."""
+        """Returns a copy without the named context. Errors: ConfigError."""
         self.get(name)
         rest = {key: value for key, value in self.contexts.items() if key != name}
         return Contexts(current="" if self.current == name else self.current, contexts=rest)
 
     def get(self, name: str) -> Context:
-        """Returns the context of that name. Errors: ConfigError that names those there are."""
+        """Returns the context of that name. Errors: ConfigError, which lists the existing contexts."""
         name = normalised(name)
         if name not in self.contexts:
             raise ConfigError(f"no context {name!r}; there are: {', '.join(sorted(self.contexts)) or 'none'}")
@@ -76,8 +78,8 @@ def load(file: Path | None = None) -> Contexts:
 
 
 def save(contexts: Contexts, file: Path | None = None) -> None:
-    """Writes the contexts: all or nothing, readable by the user alone."""
-    from depalma.files.durable import replace_file  # loads tempfile, and nearly every command only reads
+    """Replaces the configuration file atomically. Only the user can read it."""
+    from depalma.files.durable import replace_file  # loads tempfile, and nearly every subcommand only reads
 
     file = file or path()
     file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)

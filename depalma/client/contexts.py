@@ -1,6 +1,6 @@
-"""Which cluster to use: arguments, then environment, then the current context of the user's file (context_file.py).
+"""Chooses the cluster: by the arguments, then the environment, then the current context (context_file.py).
 
-What only one of these needs is imported when it is used: YAML, msgspec and TLS are slow to import.
+YAML, msgspec and TLS are slow to import, so each is imported only where it is needed.
 """
 
 from __future__ import annotations
@@ -105,6 +105,7 @@ def _trust(urls: Sequence[str], ca: str | os.PathLike[str], origin: str) -> Trus
 
 
 def _urls(masters: Sequence[str] | str | None) -> tuple[str, ...]:
+    """Returns the masters' base URLs from a list or a comma-separated text. Errors: ConfigError for a malformed one."""
     given = masters.split(",") if isinstance(masters, str) else masters or ()
     parts = list(given) if isinstance(given, Iterable) else [given]
     if not all(isinstance(part, str) for part in parts):
@@ -124,6 +125,10 @@ def _urls(masters: Sequence[str] | str | None) -> tuple[str, ...]:
 
 
 def _token(token: str | None, token_file: str | os.PathLike[str] | None, environ: Mapping[str, str]) -> str:
+    """Returns the token from the arguments, or else from the environment; empty if there is none.
+
+    Errors: ConfigError.
+    """
     if token:
         return saved_text.pasted_secret(token) if isinstance(token, str) else token
     if token_file is None:

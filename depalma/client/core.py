@@ -84,7 +84,7 @@ class ClientCore:
         self.projects = ClientProjects(" ".join(settings.masters), project_options or {})
         self.executors: WeakList[ForkAware] = WeakList()
         self.closed = False
-        self.given_up = False  #: the end of the program does not wait for it
+        self.given_up = False  #: The end of the program does not wait for this client's futures.
         #: Its jobs were named after Ctrl-C already, or have ended with their cluster.
         self.keeps_quiet = False
         self._begin_in_process()
@@ -93,7 +93,9 @@ class ClientCore:
         self._finalizer.atexit = False
 
     def _begin_in_process(self) -> None:
-        """Makes what a forked child cannot take over."""
+        """Creates the thread pools and the records of submitted work, which a forked child must not share with its
+        parent.
+        """
         self._fetchers = ThreadPool(_FETCHERS, "depalma-fetch")
         self.single_calls = SingleCalls(self.connections, self.stream)
         self.cancellations = Cancellations()
@@ -122,7 +124,7 @@ class ClientCore:
             self.cancellations.wait(_CLOSE_S)
             self.stream.notices.echo.finish()
             self.submitted.extend(self.single_calls.pending.jobs())
-            if is_ctrl_c(sys.exception()):  # The program may catch it, and then its end would say nothing.
+            if is_ctrl_c(sys.exception()):  # If the program catches Ctrl-C, its end would name no jobs.
                 self.tell_of_unfinished_jobs()
             self._end_fetchers()
         finally:
@@ -130,15 +132,15 @@ class ClientCore:
             large_data.recent.forget()
 
     def run(self, call: ApiCall[T]) -> T:
-        """Returns the result of a call of the API."""
+        """Drives an `ApiCall` over this client's connections, and returns its value."""
         return api_call.run(call, self.request)
 
     def with_project(self, prepared: PreparedJob, *, in_loop: bool = False) -> PreparedJob:
-        """Returns a job with its project, if it has one, once the cluster has that."""
+        """Uploads a job's project and image, if it has any, and returns the job with references to them."""
         return self.projects.attach(prepared, self.run, in_loop=in_loop)
 
     def flush(self, timeout_s: float | None, *, close_jobs: bool = False) -> bool:
-        """Returns whether all submitted calls were sent in time."""
+        """Waits until all submitted calls are sent, those of executors too. Returns False after the timeout."""
         jobs = [job.flush(timeout_s, close=close_jobs) for job in self.executor_jobs]
         return self.single_calls.flush(timeout_s) and all(jobs)
 
@@ -147,6 +149,10 @@ class ClientCore:
         return [self.single_calls.pending, *(job.pending for job in self.executor_jobs)]
 
     def _end_fetchers(self) -> None:
+        """Waits for the background downloads of results.
+
+        After `_CLOSE_S` their requests are refused, so that `close` does not hang while no master answers.
+        """
         ended = threading.Event()
 
         def refuse_late() -> None:
@@ -174,6 +180,7 @@ class ClientCore:
             return api_call.run(call, pool.call)
 
     def _new_pool(self) -> contextlib.closing[ConnectionPool]:
+        """Returns temporary connections, for requests that must work after the client's own were closed."""
         settings, deadline_s = self._settings, self.connections.deadline_s
         return contextlib.closing(
             ConnectionPool(self.endpoints, settings.token, deadline_s=deadline_s, trust=settings.trust)
@@ -203,7 +210,7 @@ class ClientCore:
         return sorted(view.id for view in views if view.id in jobs and not view.reason.startswith("cancelled"))
 
     def check_futures(self, pickles: Iterable[bytes]) -> None:
-        """Errors: ValueError if these calls have a future of another cluster."""
+        """Refuses pickled calls that contain a future of another cluster. Errors: ValueError."""
         sources.check_cluster(sources.futures_in(pickles), self.endpoints)
 
     def with_data(
@@ -224,11 +231,14 @@ class ClientCore:
 
         try:
             self._fetchers.submit(fetch)
-        except RuntimeError as error:  # the client is closed: do not leave it pending
+        except RuntimeError as error:  # The client is closed, and the future must not stay pending.
             fail(DepalmaError(f"the result of {payload.size_bytes} bytes was not fetched: {error}"))
 
     def cancel_soon(self, job: int, task: int | None = None) -> None:
-        """Has a job or a task cancelled in the background."""
+        """Queues the cancellation of a job or a task for a background thread.
+
+        It does nothing once the client is closed.
+        """
         if self._finalizer.alive:
             self.cancellations.add(self.run, job, task)
 
@@ -244,18 +254,25 @@ class ClientCore:
 
 
 class CoreOwner:
-    """Holds a core. As the base of `Client`, it lets the modules that `Client` imports recognise a client."""
+    """Holds a `ClientCore`.
+
+    It is the base of `Client`, so that handles and executors can take a client without importing `Client`.
+    """
 
     def __init__(self, core: ClientCore) -> None:
         self._core = core
 
 
 def core_of(client: CoreOwner) -> ClientCore:
-    """Returns the inside of a client. It is no public attribute, so that users do not come to depend on it."""
+    """Returns a client's `ClientCore`. That is no public attribute, so that users do not come to depend on it."""
     return client._core
 
 
 def _end(connections: ConnectionPool, stream: ResultStream) -> None:
+    """Closes a client's result stream and connections.
+
+    As the client's finalizer, it must not refer to the client itself.
+    """
     connections.refuse()
     stream.close()
     connections.close()

@@ -31,14 +31,14 @@ def logins() -> str:
 
 
 def expiry_warning(expires: str) -> str:
-    """Returns what to tell the user about a value of EXPIRES_HEADER."""
+    """Returns the warning that the user's token expires soon. `expires` is the value of EXPIRES_HEADER, a Unix time."""
     is_time = expires.isdecimal() and len(expires) <= 10
     when = time.strftime("at %Y-%m-%d %H:%M UTC", time.gmtime(int(expires))) if is_time else "soon"
     return f"your token expires {when}; ask an administrator for a new one (depalmactl user token NAME)"
 
 
 def log_warning(text: str) -> None:
-    """Logs it: a Python warning would end programs that take warnings for errors."""
+    """Logs a warning. `warnings.warn` would end programs that turn warnings into errors."""
     import logging  # slow to import, and depalmactl prints its warnings itself
 
     logging.getLogger("depalma").warning("%s", text)

@@ -7,13 +7,16 @@ from contextlib import contextmanager
 
 
 def is_ctrl_c(error: BaseException | None) -> bool:
-    """Returns whether Ctrl-C has raised it. Within a wait of `threading` that may become an error about the lock."""
+    """Returns whether an exception comes from Ctrl-C.
+
+    If KeyboardInterrupt hits a wait of `threading`, it may surface as a RuntimeError about the lock.
+    """
     return isinstance(error.__context__ if type(error) is RuntimeError else error, KeyboardInterrupt)
 
 
 @contextmanager
 def plain_ctrl_c() -> Iterator[None]:
-    """Raises the KeyboardInterrupt itself in place of an error about a lock that it has caused."""
+    """Raises the original KeyboardInterrupt if Ctrl-C has surfaced as a RuntimeError about a lock of `threading`."""
     try:
         yield
     except RuntimeError as error:

@@ -53,7 +53,10 @@ class Rows(list[T]):
 
 
 def glance(connections: ConnectionPool, call: ApiCall[T]) -> T | DepalmaError:
-    """Returns what the first master says that answers, or why none does, within GLANCE_S."""
+    """Runs a call for display only, without retries and for at most GLANCE_S.
+
+    Returns its value, or the error instead of raising it.
+    """
     seen: list[T | DepalmaError] = [NoLeader("no master answers")]
 
     def ask() -> None:
@@ -63,13 +66,16 @@ def glance(connections: ConnectionPool, call: ApiCall[T]) -> T | DepalmaError:
         except DepalmaError as error:
             seen.append(error)
 
-    if thread := start_thread(ask, "depalma-glance"):  # looking up a name has no timeout
+    if thread := start_thread(ask, "depalma-glance"):  # A thread is needed because a DNS lookup has no timeout.
         thread.join(GLANCE_S)
     return seen[-1]
 
 
 def log_warnings(answer: Mapping[str, Any]) -> None:
-    """Logs what the masters have said about jobs that cannot start. A Python warning might raise, with the job made."""
+    """Logs the warnings in the answer to a submission, which are about jobs that cannot start.
+
+    `warnings.warn` is not used, since a filter could make it raise although the job exists.
+    """
     for warning in filter(None, (answer.get("warning"), *answer.get("warnings", ()))):
         import logging  # depalmactl starts faster without it
 
@@ -77,7 +83,7 @@ def log_warnings(answer: Mapping[str, Any]) -> None:
 
 
 def client_html(urls: Sequence[str], masters: list[MasterView] | DepalmaError) -> str:
-    """Returns a client's masters."""
+    """Returns the HTML for a client: a table of its masters, or why they cannot be listed."""
     if isinstance(masters, DepalmaError):
         return f"<b>Depalma</b> {escaped(', '.join(urls))}: <i>{escaped(masters)}</i>"
     note = "" if any(master.role == "leader" for master in masters) else " <i>no leader</i>"
@@ -85,7 +91,7 @@ def client_html(urls: Sequence[str], masters: list[MasterView] | DepalmaError) -
 
 
 def job_html(job: int, view: JobView | DepalmaError) -> str:
-    """Returns a job with its progress."""
+    """Returns the HTML for a job: its progress bar, or why the job cannot be shown."""
     if isinstance(view, DepalmaError):
         return f"<b>Job {job}</b> <i>{escaped(view)}</i>"
     return bar_html(f"Job {job} {view.name}", view.tasks, job_note(view), reported_fraction(view))
@@ -140,6 +146,7 @@ def _row(tag: str, values: Iterable[Any]) -> str:
 
 
 def _cell(value: object) -> str:
+    """Returns a value as the text of a table cell. Of several lines, such as a traceback, only the last is kept."""
     if isinstance(value, TaskCounts):
         return counts_text(value)
     return "" if value is None else str(value).strip().rpartition("\n")[2][:200]

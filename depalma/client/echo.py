@@ -57,7 +57,7 @@ class Echo:
         self._jobs: dict[int, None] = {}  #: those whose running tasks are read, oldest first
         self._ended: deque[tuple[str, TaskResult]] = deque()  #: tasks whose output is still to be shown
         self._wants_summaries = False
-        # Only the thread uses these two.
+        # Only the echo thread uses the next two attributes, so they need no lock.
         self._running: dict[str, _Attempt] = {}
         self._repeats = RepeatFilter()
 
@@ -68,7 +68,11 @@ class Echo:
             self._wake()
 
     def tasks_ended(self, job: int, results: Iterable[TaskResult]) -> None:
-        """Shows the rest of these tasks' output. It waits for that only as long as the thread keeps up."""
+        """Queues the remaining output of tasks that have ended.
+
+        It blocks for a moment, so that output appears before the program sees the results, but not if the echo thread
+        is already behind.
+        """
         printed = [(f"{job}.{result.task}", result) for result in results if result.tail is not None]
         if not printed:
             return
@@ -80,7 +84,10 @@ class Echo:
                 self._changed.wait_for(lambda: not self._ended or self._thread is None, _HOLD_RESULTS_S)
 
     def job_ended(self, job: int, *, sum_up: bool) -> None:
-        """Stops following a job. With `sum_up`, repeated lines are counted now instead of when their time is over."""
+        """Stops following a job.
+
+        With `sum_up`, the counts of folded lines are printed at once, and not after FOLD_S.
+        """
         with self._changed:
             self._jobs.pop(job, None)
             self._wants_summaries |= sum_up
@@ -110,6 +117,7 @@ class Echo:
     # ------------------------------------------------------------ the thread
 
     def _run(self) -> None:
+        """Shows the output of ended tasks first, polls running tasks in between, and exits when no job is followed."""
         pauses = self._read_running_tasks()
         next_read_at = time.monotonic() + _ROUND_S
         while True:
@@ -162,7 +170,10 @@ class Echo:
             yield _ROUND_S
 
     def _attempt(self, task: str, number: int) -> _Attempt:
-        """Returns the record of an attempt, after showing the rest of an earlier one."""
+        """Returns the record of how much of an attempt's output was shown.
+
+        If the task was retried, the rest of the earlier attempt's output is shown first.
+        """
         known = self._running.get(task)
         if known is not None and known.number == number:
             return known
@@ -173,6 +184,9 @@ class Echo:
         return self._running[task]
 
     def _show_ended(self, task: str, result: TaskResult) -> None:
+        """Shows the unseen output of a task that has ended: from its result if the output came inline, or else by a
+        request.
+        """
         attempt = self._attempt(task, result.attempt)
         del self._running[task]
         try:
@@ -187,7 +201,7 @@ class Echo:
             _say(f"the output of task {task} cannot be shown: {error}")
 
     def _read(self, attempt: _Attempt, *, has_ended: bool) -> None:
-        """Shows the next piece of both streams. Errors: DepalmaError."""
+        """Downloads and shows the next piece of an attempt's stdout and stderr. Errors: DepalmaError."""
         for stream, splitter in attempt.splitters.items():
             request = calls.output_chunk(attempt.task, stream, splitter.offset, 0.0, attempt.number, _PIECE_BYTES)
             chunk = self._call(request)
@@ -211,6 +225,7 @@ def _say(text: str) -> None:
 
 
 def _write(lines: list[Line]) -> None:
+    """Writes lines to this program's stdout and stderr, escaping characters that their encoding lacks."""
     for name in _STREAMS:
         text = "".join(f"{line.text}\n" for line in lines if line.stream == name)
         if not text:

@@ -15,7 +15,7 @@ _MOST_REMEMBERED = 10_000
 
 
 class Line(NamedTuple):
-    """A line without its end."""
+    """A line of a task's output, without its line break."""
 
     stream: str  #: `stdout` or `stderr`
     text: str
@@ -29,7 +29,7 @@ class LineSplitter:
         self._unfinished = b""
 
     def feed(self, data: bytes, *, is_last: bool) -> list[str]:
-        """Returns the lines that are complete now."""
+        """Takes the next bytes of the stream, and returns the lines that they complete."""
         *lines, self._unfinished = (self._unfinished + data).split(b"\n")
         if self._unfinished and (is_last or len(self._unfinished) > _LONGEST_LINE_BYTES):
             lines.append(self._unfinished)
@@ -47,7 +47,7 @@ class _Repeats:
 
 
 class RepeatFilter:
-    """Decides which lines are shown, and counts the others."""
+    """Folds lines that several tasks print alike: the first is shown, and its repeats are counted."""
 
     def __init__(self) -> None:
         self._recent: OrderedDict[Line, _Repeats] = OrderedDict()  #: oldest first
@@ -66,7 +66,9 @@ class RepeatFilter:
         return shown
 
     def summaries(self, now: float) -> list[Line]:
-        """Forgets the lines whose time is over, and returns how often they were repeated."""
+        """Forgets the lines that were first seen FOLD_S ago, and returns a line with the count for each that was
+        repeated.
+        """
         shown = []
         while self._recent:
             line, repeats = next(iter(self._recent.items()))

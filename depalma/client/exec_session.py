@@ -63,9 +63,10 @@ async def converse(
     watcher: Watcher | None = None,
     outlasts_resets: bool = False,
 ) -> Exited:
-    """Carries an exec session to its end and returns its last message, after all output was given to `sink`.
+    """Runs an exec session to its end and returns its last message, after all output was given to `sink`.
 
-    A cut may last `patience_s`. Errors: ExecNotStarted; what `source` and `sink` raise, which ends the session.
+    The connection may be interrupted for up to `patience_s`. Errors: ExecNotStarted; what `source` and `sink` raise,
+    which ends the session.
     """
     if not granted.stream:
         return await _converse_once(connections, granted, source, sink)
@@ -82,6 +83,10 @@ async def converse(
 
 
 async def _converse_once(connections: ConnectionPool, granted: ExecGranted, source: Source, sink: Sink) -> Exited:
+    """Runs an exec session over a single WebSocket, for agents and masters before 0.4.
+
+    It cannot resume after a disconnection.
+    """
     endpoints, trust = connections.endpoints, connections.trust
     url = endpoints.leader or endpoints.urls[0]
     headers = {"Authorization": f"Bearer {connections.token}"}
@@ -120,7 +125,8 @@ async def _converse_once(connections: ConnectionPool, granted: ExecGranted, sour
 
 
 async def _close(socket: aiohttp.ClientWebSocketResponse) -> None:
-    """Closes a connection, and waits a moment for the TLS shutdown: the loop may end with this call."""
+    """Closes a WebSocket, and waits briefly for the TLS shutdown, because the event loop may end right after this
+    call."""
     raw = socket.get_extra_info("socket")
     await socket.close()
     for _ in range(_TLS_CLOSE_CHECKS):
@@ -130,7 +136,7 @@ async def _close(socket: aiohttp.ClientWebSocketResponse) -> None:
 
 
 async def _over_socket(socket: aiohttp.ClientWebSocketResponse, source: Source, sink: Sink) -> Exited | None:
-    """Returns the last message; None if the connection ended without one."""
+    """Runs an exec session over one WebSocket. Returns its `Exited`; None if the connection ended without that."""
 
     async def send(message: bytes) -> None:
         with contextlib.suppress(ConnectionError, aiohttp.ClientError):  # `receive` notices it
@@ -149,7 +155,10 @@ async def _over_socket(socket: aiohttp.ClientWebSocketResponse, source: Source, 
 
 
 class _Conversation:
-    """The messages of one session. They are always taken, so that no master waits for a slow consumer of the output."""
+    """The input and output of one exec session, with flow control in both directions.
+
+    Incoming messages are queued at once, so that no master waits for a slow consumer of the output.
+    """
 
     def __init__(self, send: Callable[[bytes], Awaitable[None]], source: Source, sink: Sink, sizes: Sizes) -> None:
         self.last: Exited | None = None
@@ -162,7 +171,8 @@ class _Conversation:
         self._received: asyncio.Queue[Data | None] = asyncio.Queue()
 
     async def run(self, receiving: Coroutine[Any, Any, object]) -> None:
-        """Returns when `receiving` has, and all output was written."""
+        """Sends input and writes output until the coroutine `receiving` returns, and then writes the remaining
+        output."""
         receiver, writer = asyncio.create_task(receiving), asyncio.create_task(self._write_output())
         tasks: set[asyncio.Task[Any]] = {receiver, writer, asyncio.create_task(self._send_input())}
         waiting = set(tasks)
@@ -191,12 +201,14 @@ class _Conversation:
             self._received.put_nowait(message)
 
     async def _write_output(self) -> None:
+        """Passes the task's output to the sink, and gives the task credit for each piece that was consumed."""
         while (data := await self._received.get()) is not None:
             await self._sink(data.stream, data.data)
             self._output.consumed(len(data.data))
             await self._send(Credit(len(data.data)))
 
     async def _send_input(self) -> None:
+        """Sends the user's input in chunks, and waits whenever the task has not given enough credit."""
         async for message in self._source:
             if not isinstance(message, Data):
                 await self._send(message)
@@ -219,7 +231,10 @@ class _Conversation:
 async def run_in(
     connections: ConnectionPool, grant: Callable[[], Awaitable[ExecGranted]], data: bytes, timeout_s: float | None
 ) -> ExecResult:
-    """Runs a command with this input and returns its result. Errors: DepalmaError, TimeoutError; it is ended then."""
+    """Runs a command with this input inside a task, and returns its result.
+
+    A session that never started is requested again. Errors: DepalmaError, TimeoutError; the command is then ended.
+    """
     written = {STDOUT: bytearray(), STDERR: bytearray()}
 
     async def sink(stream: int, part: bytes) -> None:
@@ -240,13 +255,16 @@ async def run_in(
                     raise
     if exited.exit_code is None:
         raise DepalmaError(exited.error)
-    if exited.error:  # it could not be started
+    if exited.error:  # The command could not be started.
         written[STDERR] += f"{exited.error}\n".encode()
     return ExecResult(granted.task, granted.host, exited.exit_code, *map(bytes, written.values()))
 
 
 def in_a_thread(coroutine: Coroutine[Any, Any, T]) -> T:
-    """Returns what a coroutine returns, run in a loop of its own, whether the caller has one or not."""
+    """Runs a coroutine in a new thread and returns its result.
+
+    `asyncio.run` would fail in a caller that has a running loop.
+    """
     done: list[T] = []
     failed: list[BaseException] = []
 

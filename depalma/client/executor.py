@@ -44,10 +44,10 @@ class ExecutorOptions(specs.FunctionOptions, total=False):
 
 
 class _Callee(NamedTuple):
-    """The function of some calls, as they send it."""
+    """The function of an executor's calls, in the form in which they send it."""
 
     job: PreparedJob
-    value: object  #: stands for it in each call; None if it is the job's own function
+    value: object  #: stands for the function in each call; None if it is the job's own function
     pickled: bytes = b""  #: empty if it is pickled with each call
     with_initializer: object = None  #: the function itself, if it runs after an initializer
 
@@ -86,6 +86,7 @@ class Executor(StandardExecutor):
         self._core.executors.add(self)
 
     def _begin(self) -> None:
+        """Gives the executor a new open job, which is closed when the executor is garbage-collected."""
         self._lock = threading.RLock()
         self._job = ExecutorJob(self._core)
         self._core.executor_jobs.add(self._job)
@@ -237,6 +238,7 @@ class Executor(StandardExecutor):
         return future
 
     def _add(self, future: TaskFuture, callee: _Callee, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+        """Pickles one call, attaches the user code that it needs, and queues it for the open job."""
         call = functions.pack_call(callee.value, args, kwargs, callee.pickled)
         if callee.with_initializer is not None and isinstance(call, Packed) and call.has_bytecode:
             # Functions among the arguments are sure to share the initializer's globals only within one pickle.
@@ -248,7 +250,11 @@ class Executor(StandardExecutor):
         self._job.add(Call(future, call, callee.job))
 
     def _prepare(self, fn: Function) -> PreparedJob:
-        """Returns the job without tasks. If the first call is of a plain function, that becomes the job's own."""
+        """Returns the executor's job without tasks, made at the first call.
+
+        If that call is of a plain function, the function is stored with the job, so that later calls of it need not
+        carry it.
+        """
         with self._lock:
             if self._prepared is None:
                 own, options = fn, self._options
@@ -265,9 +271,10 @@ class Executor(StandardExecutor):
             return self._prepared
 
     def _callee(self, fn: Function, *, may_change: bool = False) -> _Callee:
-        """Returns the function with the values that it has now.
+        """Returns the function as calls are to send it, with the current values of its globals and closure.
 
-        `may_change`: code of the user runs before the last of the calls is pickled.
+        `may_change` says that user code runs before the last of the calls is pickled, so a callable object is pickled
+        at once.
         """
         job = self._prepared or self._prepare(fn)
         if self._initializer is not None:
@@ -288,23 +295,30 @@ class Executor(StandardExecutor):
         return _Callee(job, fn)
 
     def _finish_if_late(self) -> None:
-        """In an atexit handler nobody may come later to wait for the calls, and there may be no threads."""
+        """Sends the calls at once if nothing else will.
+
+        In an atexit handler no later hook waits for them, and the interpreter may start no threads.
+        """
         if lifetime.is_late() or not self._job.has_thread:
             self._job.flush()
             self._core.stream.follow_here(lambda: not len(self._job.pending))
 
     def _jobs(self) -> list[ExecutorJob]:
+        """Returns the open job of this executor, and those of the executors that `with_options` has made."""
         with self._lock:
             return [self._job, *(job for sibling in self._siblings.values() for job in sibling._jobs())]
 
     def _wait(self, jobs: list[ExecutorJob]) -> None:
+        """Waits until the futures of these jobs are done and their cancellations are sent, and then ends their own
+        workers.
+        """
         for job in jobs:
             job.flush()
             job.pending.wait()
         cancellations = self._core.cancellations
         cancellations.wait()
         for job in jobs:
-            if job.id in cancellations.refused:  # all that is left of it was cancelled here
+            if job.id in cancellations.refused:  # Old masters cannot cancel single tasks, and only those remain.
                 cancellations.refused.discard(job.id)
                 job.cancel()
         cancellations.wait()
@@ -314,7 +328,7 @@ class Executor(StandardExecutor):
             self._core.close()
 
     def _interrupt(self) -> None:
-        """Does what Ctrl-C does to the processes of a pool."""
+        """Cancels all jobs of the executor after Ctrl-C, which would also kill the processes of a local pool."""
         jobs = self._jobs()
         for job in jobs:
             job.cancel()
@@ -322,7 +336,7 @@ class Executor(StandardExecutor):
             self._core.cancellations.wait(_INTERRUPTED_S)
 
     def _after_fork(self) -> None:
-        """The child's calls get a job of their own."""
+        """Gives the executor a job of its own in a forked child, since the results of the old job go to the parent."""
         closed = self._job.closed
         self._begin()
         if closed:
@@ -330,6 +344,7 @@ class Executor(StandardExecutor):
 
 
 def _values(futures: deque[MapFuture], deadline: float | None) -> Iterator[Any]:
+    """Yields the values of a map in order, and cancels the remaining calls if the iteration ends early."""
     try:
         while futures:
             yield _take_first(futures, deadline)
@@ -338,6 +353,7 @@ def _values(futures: deque[MapFuture], deadline: float | None) -> Iterator[Any]:
 
 
 def _buffered_values(futures: deque[TaskFuture], later: Iterator[TaskFuture], deadline: float | None) -> Iterator[Any]:
+    """Yields the values of a map in order, and submits one more call from `later` for each value that is taken."""
     try:
         while futures:
             futures[0].result(None if deadline is None else deadline - time.monotonic())
@@ -348,6 +364,10 @@ def _buffered_values(futures: deque[TaskFuture], later: Iterator[TaskFuture], de
 
 
 def _take_first(futures: deque[MapFuture], deadline: float | None) -> Any:
+    """Returns the first future's value.
+
+    The future stays in the queue on an error, so that it is cancelled with the rest.
+    """
     value = futures[0].take(None if deadline is None else deadline - time.monotonic())
     futures.popleft()
     return value

@@ -1,7 +1,12 @@
 """The open job of an executor: sends calls to it as tasks, and gives results to their futures.
 
-A thread sends all calls that were submitted since its last request as one; a single call is sent at once, and under
-load batches grow by themselves. Nothing here refers to the `Executor`, so that one that is dropped ends its job.
+A program may submit one call and wait, or a million in a loop. The first case needs low latency, and the second cannot
+afford a request for each call. So a thread sends all calls that were submitted since its last request as one batch. A
+single call is sent at once, and under load the batches grow by themselves, without a timer. A job for each call would
+cost more, because every master keeps a record of each job (docs/adr/0043).
+
+The result of a task may arrive before the response that tells which call became that task, so `_Tasks` keeps such
+results. Nothing here refers to the `Executor`, so that an executor that is dropped can be collected and close its job.
 """
 
 from __future__ import annotations
@@ -43,7 +48,7 @@ class Call(Struct, gc=False):
 
 
 class _Mark(Struct):
-    """A place in the queue: `reached` is set when all before it is sent."""
+    """A barrier in the queue of calls: `reached` is set when all calls before it are sent."""
 
     reached: threading.Event
     close: bool = False  #: the job is closed here
@@ -67,7 +72,7 @@ class ExecutorJob:
         self._with_own_workers: list[_Tasks] = []  #: of the jobs whose workers may not have exited yet
 
     def add(self, call: Call) -> None:
-        """Has a call sent. Errors: RuntimeError after `close`."""
+        """Queues a call for the sender thread, which is started if necessary. Errors: RuntimeError after `close`."""
         with self._lock:
             if self.closed:
                 raise RuntimeError("cannot schedule new futures after shutdown")
@@ -78,11 +83,14 @@ class ExecutorJob:
 
     @property
     def has_thread(self) -> bool:
-        """Whether calls are sent without `flush`."""
+        """Whether a sender thread runs. Without one, calls are sent only by `flush` and `close`."""
         return self._sender is not None
 
     def flush(self, timeout_s: float | None = None, *, close: bool = False) -> bool:
-        """Returns whether all calls so far were sent in time. With `close`, later ones begin a new job."""
+        """Waits until all calls so far are sent, and returns False after the timeout.
+
+        With `close`, later calls begin a new job.
+        """
         with self._lock:
             reached = self._all_sent if self.closed else threading.Event()
             if not self.closed:
@@ -119,11 +127,12 @@ class ExecutorJob:
                 log.warning("depalma: workers of job %d may not have run their exit handlers: %s", tasks.job, problem)
 
     def cancel_task(self, job: int, task: int) -> None:
-        """Has the task of a cancelled future cancelled."""
+        """Queues the cancellation of one task, unless its whole job is being cancelled anyway."""
         if not self._cancelled or job != self.id:
             self._core.cancel_soon(job, task)
 
     def _put_mark(self, mark: _Mark) -> None:
+        """Queues a barrier. If there is no sender thread, the caller sends everything up to the barrier itself."""
         self._queue.put(mark)
         while self._sender is None and not mark.reached.is_set():
             self._send_next()
@@ -136,7 +145,7 @@ class ExecutorJob:
             pass
 
     def _send_next(self) -> bool:
-        """Waits for calls, and sends those that are there. Returns whether more may come."""
+        """Waits for calls, and sends those that are queued as one batch. Returns whether more may come."""
         batch: list[Call] = []
         size = 0
         while True:
@@ -158,20 +167,27 @@ class ExecutorJob:
                 return True
 
     def _waits_for_other_sender(self, call: Call) -> bool:
-        """Returns whether an argument is still to be sent by another executor, which may be waiting for our batch."""
+        """Returns whether a future among the call's arguments is still to be sent by another executor.
+
+        That executor may in turn wait for our batch, so the batch must go first to avoid a deadlock.
+        """
         futures = call.data.futures if isinstance(call.data, Packed) else ()
         return bool(futures) and any(not future._job and future._pending is not self.pending for future in futures)
 
     def _send(self, batch: list[Call]) -> None:
+        """Adds a batch of calls to the open job, or begins a job with them.
+
+        An error fails their futures, and is not raised.
+        """
         batch, together = _with_sources(batch)
         try:
             if batch and not self._add_to_job(batch, together):
                 self._begin_job(batch, together)
         except BaseException as error:  # any error belongs to the futures of these calls
             failed = [call.future for call in batch]
-            if isinstance(error, NoLeader):  # the rest would wait as long again, batch by batch
+            if isinstance(error, NoLeader):  # Each later batch would wait for the whole deadline again.
                 failed = self.pending.unsent()
-            if self.closed or lifetime.ending:  # perhaps nobody looks at them
+            if self.closed or lifetime.ending:  # Nobody may look at these futures any more.
                 log.warning("depalma: submitting failed for %d of the calls: %s", len(failed), error)
             for future in failed:
                 future._refusal = error
@@ -179,7 +195,7 @@ class ExecutorJob:
         self.pending.note_sent()
 
     def _add_to_job(self, batch: list[Call], together: SentTogether) -> bool:
-        """Returns False if the calls need a new job."""
+        """Adds a batch of calls to the open job as tasks. Returns False if there is no job that can take them."""
         tasks = self._tasks
         if tasks is None:
             return False
@@ -190,7 +206,7 @@ class ExecutorJob:
             adding = submitting.add_tasks(tasks.job, [call.data for call in batch], tasks.confirmed, together)
             first = self._core.run(adding)
         except Rejected as error:
-            # The cluster closes a job that was idle for a day, as that of a notebook is. Who cancels one means it.
+            # The cluster closes a job that was idle for a day, as in a notebook. A cancelled job gets no successor.
             if error.code == "unknown_job" or (error.code == "job_closed" and not self._was_cancelled(tasks.job)):
                 self._tasks = None
                 return False
@@ -202,6 +218,7 @@ class ExecutorJob:
         return self._core.run(calls.job(job)).reason.startswith("cancelled")
 
     def _begin_job(self, batch: list[Call], together: SentTogether) -> None:
+        """Submits a new open job with this batch as its first tasks, and begins to watch its results."""
         core, empty = self._core, batch[0].job
         prepared = replace(empty, spec=replace(empty.spec, count=len(batch)), arguments=[call.data for call in batch])
         session = core.stream.prepare()
@@ -227,7 +244,10 @@ class ExecutorJob:
 
 
 def _with_sources(batch: list[Call]) -> tuple[list[Call], SentTogether]:
-    """Returns the calls whose arguments have tasks or get them now, and their places. The others fail."""
+    """Returns the calls that can be sent, and for each future its position in the batch.
+
+    A call fails here if a future among its arguments will never get a task.
+    """
     sendable: list[Call] = []
     together: dict[TaskFuture, tuple[int, int]] = {}
     for call in batch:
@@ -242,7 +262,7 @@ def _with_sources(batch: list[Call]) -> tuple[list[Call], SentTogether]:
 
 
 class _Tasks:
-    """The sink of one job: which future waits for which index."""
+    """The `ResultSink` of an executor's job: it matches results to futures by the index of the task."""
 
     def __init__(self, core: ClientCore, job: int, prepared: PreparedJob) -> None:
         self.job = job
@@ -258,7 +278,9 @@ class _Tasks:
         self._error: Exception | None = None
 
     def sent(self, first: int, batch: Sequence[Call]) -> None:
-        """Notes that calls became tasks `first` and following."""
+        """Notes that the calls have become the tasks from index `first` on, and completes those whose results have
+        arrived already.
+        """
         futures = {index: call.future for index, call in enumerate(batch, first)}
         for index, future in futures.items():
             future._became(self.job, index)
@@ -274,7 +296,7 @@ class _Tasks:
             self._fail(error)
 
     def deliver(self, results: Sequence[TaskResult]) -> None:
-        """Takes results."""
+        """Completes the futures of these results. A result whose future is not known yet is kept for `sent`."""
         self.hosts.update(result.host for result in results if result.host)
         for result in results:
             with self._lock:

@@ -68,7 +68,10 @@ def one_call_each(items: Iterable[object]) -> Iterator[Arguments]:
 
 
 def _explain(error: Exception, values: dict[str, object]) -> None:
-    """Adds to the error which object cannot be pickled. It keeps its class: programs catch that."""
+    """Adds to a pickling error which part of `values` cannot be pickled.
+
+    The error keeps its class, because programs catch it by that.
+    """
     from depalma.shipping.unpicklable import culprit, refuses
 
     name = next((name for name, value in values.items() if refuses(pickling.dumps, value)), None)
@@ -86,7 +89,7 @@ def _explain(error: Exception, values: dict[str, object]) -> None:
 
 
 def code_of(pickles: Sequence[bytes]) -> Version | None:
-    """Returns the user code that these pickles need together, as it is now."""
+    """Returns the current version of the user code that these pickles need together; None if they need none."""
     found = {one.modules for one in pickles if isinstance(one, Packed) and one.modules}
     return _user_code(frozenset[str]().union(*found)).for_calls(pickles).version() if found else None
 
@@ -107,7 +110,10 @@ def with_code(pickled: bytes, code: Version | None) -> bytes:
 
 
 class ExecutorCode:
-    """The user code of an executor's calls. Each gets what any before it needed, so that they can share workers."""
+    """The user code of an executor's calls.
+
+    Each call also gets the modules that earlier calls needed, so that all can share workers.
+    """
 
     def __init__(self) -> None:
         self._code: UserCode | None = None
@@ -119,7 +125,10 @@ class ExecutorCode:
         return _NO_MODULES if self._code is None else self._code.modules
 
     def add_to(self, call: bytes, function: bytes) -> bytes:
-        """Returns the call with its code as it is now; `function` is the pickle of the job's own function."""
+        """Returns the pickled call with the current version of its user code.
+
+        `function` is the pickle of the job's own function.
+        """
         code = self._code
         for pickled in (call, function):
             if isinstance(pickled, Packed) and pickled.modules:
@@ -150,7 +159,6 @@ class Reference:
         self.name = name_of(name)
 
     def __call__(self, /, *arguments: Any, **keywords: Any) -> Any:
-        """Calls the function."""
         return find(self.name)(*arguments, **keywords)
 
     def __reduce__(self) -> tuple[type[Reference], tuple[str]]:
@@ -170,7 +178,7 @@ class Pickled(Snapshot):
     _step = "shared_function"
 
     def __call__(self, /, *arguments: Any, **keywords: Any) -> Any:
-        """Calls the function."""
+        """Loads the function, or takes it from the worker's cache for this job, and calls it."""
         return loaded_functions.function_of(self.data, os.environ.get("DEPALMA_JOB_ID"))(*arguments, **keywords)
 
     def _opener(self) -> Callable[[bytes], Any]:

@@ -1,6 +1,13 @@
 """Futures of remote tasks: real `concurrent.futures.Future`s.
 
-For the base class they are pending until they are done, so that they can be cancelled while their task runs.
+Programs pass these futures to `concurrent.futures.wait` and to other libraries, so they must be subclasses of `Future`.
+But a `Future` that is running cannot be cancelled, whereas a remote task can be stopped. So for the base class they
+stay pending until they are done, and `running` is overridden.
+
+A future can be cancelled, or become the argument of another call, before its own call was sent and has a task.
+`_became` therefore passes a cancellation on later, and pickles refer to a future by a key of this process, and not by
+the id of its task. Passing each value through the client was rejected, because a pipeline would then stop with the
+client (docs/adr/0043).
 """
 
 from __future__ import annotations
@@ -56,7 +63,7 @@ class ResultFetcher(Protocol):
 
 
 class _RemoteValue:
-    """The value of a future that is done, as long as the program has not asked for it."""
+    """The value of a future that is done, which stays on the cluster until the program asks for it."""
 
     def __init__(self, job: int, result: TaskResult, download: Download, *, original: bool) -> None:
         self._download = partial(download, job, result)
@@ -65,7 +72,10 @@ class _RemoteValue:
         self._values: list[Any] = []  #: Threads that ask at once each download it, and all return the first.
 
     def get(self, timeout_s: float | None) -> Any:
-        """Returns the value. After an error the next call tries again."""
+        """Downloads and unpickles the value the first time, and returns it.
+
+        After an error the next call tries again.
+        """
         if not self._values:
             result, data = self._download(timeout_s)
             value, error = _unpickled(self._job, result, data, self._original)
@@ -90,44 +100,47 @@ class PendingFutures:
         return len(self._futures)
 
     def add(self, future: TaskFuture) -> None:
-        """Keeps a future until it is done."""
+        """Keeps a future alive, and counts it as pending, until it is done."""
         future._pending = self
         self._futures.add(future)
 
     def discard(self, future: TaskFuture) -> None:
-        """Forgets a future."""
+        """Forgets a future, and wakes the threads in `wait` if it was the last."""
         self._futures.discard(future)
         if not self._futures:
             with self._changed:
                 self._changed.notify_all()
 
     def unsent(self) -> list[TaskFuture]:
-        """Returns those that have no task yet."""
+        """Returns the futures whose calls have no task on the cluster yet."""
         return [future for future in self._futures.copy() if not future._job]
 
     def jobs(self) -> set[int]:
-        """Returns the jobs of those that have a task."""
+        """Returns the ids of the jobs that the pending futures belong to."""
         return {future._job for future in self._futures.copy() if future._job}
 
     def note_sent(self) -> None:
-        """Wakes those who wait until a future has a task, or is known never to get one."""
+        """Wakes the threads in `wait_until_sent`, after a batch of calls was sent or has failed."""
         with self._changed:
             self._changed.notify_all()
 
     def wait_until_sent(self, future: TaskFuture) -> None:
-        """Waits for that, unless nobody else is there to send the call."""
+        """Waits until a future has a task, or is known never to get one.
+
+        It returns at once in the sender thread and in a forked child, where the wait would never end.
+        """
         if not self.of_parent and self.sender is not threading.current_thread():
             with self._changed:
                 self._changed.wait_for(lambda: future._job or future._refusal is not None or future.done())
 
     def cancel(self) -> None:
-        """Cancels all."""
+        """Cancels all pending futures."""
         for future in self._futures.copy():
             if future.cancel():
                 self.discard(future)  # Ctrl-C may have interrupted an earlier `cancel`
 
     def wait(self, timeout_s: float | None = None) -> bool:
-        """Returns whether none was left in time."""
+        """Waits until no future is pending. Returns False after the timeout."""
         with self._changed:
             return self._changed.wait_for(lambda: not self._futures, timeout_s)
 
@@ -217,8 +230,11 @@ class TaskFuture(Future[R], FutureArgument):
     def settle(
         self, job: int, result: TaskResult, with_data: WithData, *, original: bool, download: Download | None = None
     ) -> None:
-        """Completes the future with the task's result. `original`: raise what the function raised, as executors do, not
-        JobFailed. With `download`, a value that may never be wanted is left where it is."""
+        """Completes the future with the task's result.
+
+        With `original` it raises what the function raised, as executors do, and not JobFailed. With `download`, a large
+        value that may never be wanted stays on the cluster until `result` is called.
+        """
         self._job, self.index, self.host, self.attempt = job, result.task, result.host, result.attempt
         if self.done():
             return
@@ -232,7 +248,7 @@ class TaskFuture(Future[R], FutureArgument):
         with_data(payload, partial(self._arrived, result, original), self.fail)
 
     def fail(self, error: BaseException) -> None:
-        """Completes it with an error, unless it was cancelled or is done."""
+        """Completes the future with an error, unless it was cancelled or is done."""
         self._complete(self.set_exception, error)
 
     def _as_argument(self) -> Nested:
@@ -240,18 +256,24 @@ class TaskFuture(Future[R], FutureArgument):
         return self._reference()
 
     def _reference(self) -> Nested:
-        """Returns what a task finds the value by. A small one that is here goes with the call, and needs no waiting."""
+        """Returns what stands for this future in the pickle of another call.
+
+        A small value that has arrived already is embedded, so that the other task need not depend on this one.
+        """
         if self._small_result:
             data = Packed(self._small_result)
         else:
             data = Packed(pickle.dumps(Applied(source_results.value_of, self._key), PROTOCOL))
             data.futures = (self,)
         data.modules = self._modules
-        data.has_definitions = True  # for all that is known
+        data.has_definitions = True  # The value is not known, so it may hold classes of the script.
         return ResultOfTask(data)
 
     def _await_task(self) -> BaseException | None:
-        """Waits until the cluster has its task. If it never will, returns the error for calls that need its value."""
+        """Waits until the cluster has this future's task, and returns None.
+
+        If it never will, returns the error for the calls that need its value.
+        """
         if not self._job and self._pending is not None:
             self._pending.wait_until_sent(self)
         if self._job:
@@ -266,6 +288,7 @@ class TaskFuture(Future[R], FutureArgument):
         self._complete(self.set_result, _RemoteValue(self._job, result, download, original=original))
 
     def _arrived(self, result: TaskResult, original: bool, data: Data | None) -> None:
+        """Unpickles the downloaded result, and completes the future with its value or its error."""
         value, error = _unpickled(self._job, result, data, original)
         if error is None:
             self._complete(self.set_result, value)
@@ -273,6 +296,8 @@ class TaskFuture(Future[R], FutureArgument):
             self.fail(error)
 
     def _complete(self, set_outcome: Callable[[Any], None], outcome: object) -> None:
+        """Sets the result or the exception unless the future was cancelled, and stops counting the future as
+        pending."""
         try:
             set_outcome(outcome)
             self._cancel_remotely = None
@@ -283,7 +308,10 @@ class TaskFuture(Future[R], FutureArgument):
                 self._pending.discard(self)
 
     def _became(self, job: int, index: int) -> None:
-        """Notes which task it is; if it was cancelled while it was being sent, the cluster is told now."""
+        """Notes the future's job and index.
+
+        If the future was cancelled while its call was being sent, the task is cancelled now.
+        """
         self.index, self._job = index, job
         if self.cancelled():
             self._tell_cancelled()
@@ -294,12 +322,16 @@ class TaskFuture(Future[R], FutureArgument):
             tell(self._job, self.index)
 
     def _await_job(self) -> None:
-        """Waits for the job's id, where one is promised."""
+        """Waits until `job_id` is known. Only a `LoneFuture` promises that, so this does nothing."""
 
     def _is_parents(self) -> bool:
+        """Returns whether this process is a forked child, and the future was pending at the fork."""
         return self._pending is not None and self._pending.of_parent and self in self._pending._futures
 
     def _refuse_parents(self) -> None:
+        """Raises DepalmaError for a future that was pending at a fork, since waiting for it in the child would never
+        end.
+        """
         if self._is_parents() and self._state == "PENDING":  # not `done()`: a thread of the parent may have the lock
             raise DepalmaError(
                 "this future was pending when the process forked, and its result goes to the parent: "
@@ -308,7 +340,10 @@ class TaskFuture(Future[R], FutureArgument):
 
 
 def _follow_cancellation(future: Any) -> None:
-    """The first callback of each future."""
+    """Cancels the task of a cancelled future, and wakes the threads that wait for it.
+
+    This is the first callback of each future.
+    """
     if future.cancelled():
         future._tell_cancelled()
         future.set_running_or_notify_cancel()  # wakes `wait` and `as_completed`
@@ -329,7 +364,10 @@ def _unpickled(job: int, result: TaskResult, data: Data | None, original: bool) 
 
 
 class MapFuture(TaskFuture[Any]):
-    """A call of `Executor.map`. Its value is unpickled by who takes it, so that no other thread ever refers to it."""
+    """The future of a call of `Executor.map`.
+
+    The consumer unpickles its value, so that no thread of the client ever refers to that value.
+    """
 
     def take(self, timeout_s: float | None) -> Any:
         """Returns what the function returned. Errors: as `result`."""
@@ -365,16 +403,16 @@ class LoneFuture(TaskFuture[R]):
     # ------------------------------------------------------------ sink
 
     def deliver(self, results: Sequence[TaskResult]) -> None:
-        """Takes the one result."""
+        """Completes the future with the result of its job's only task."""
         for result in results:
             self.settle(self._job, result, self._core.with_data, original=False, download=self._core.download)
 
     def ended(self, state: str) -> None:
-        """Fails if the job was forgotten before its result arrived."""
+        """Fails the future if the cluster has forgotten its job before the result arrived."""
         # Not `done()`: a large result may still be downloaded.
         if state == "unknown":
             self.fail(DepalmaError(f"there is no job {self._job} (any more)"))
 
     def broken(self, error: Exception) -> None:
-        """Fails: no result will come."""
+        """Fails the future, because the result stream has ended for good."""
         self.fail(error)

@@ -26,7 +26,10 @@ def gang_secret() -> str:
 
 
 def _token_of_job() -> str:
-    """Reads a `TaskAccess` without msgspec, which a project with another Python than the agent's may lack."""
+    """Asks the agent for the token of this task's job.
+
+    It reads the `TaskAccess` without msgspec, which a project with another Python than the agent's may lack.
+    """
     with socket.socket(socket.AF_UNIX) as agent, agent.makefile("rb") as answer:
         agent.settimeout(None)
         agent.connect(f"\0{os.environ[AGENT_SOCKET]}")

@@ -102,7 +102,10 @@ def with_projects(core: ClientCore, jobs: Mapping[str, PreparedJob]) -> dict[str
 
 
 def expect_notices(core: ClientCore, jobs: Iterable[PreparedJob], ids: Iterable[int]) -> None:
-    """Announces the function jobs of a graph. Those that are echoed are watched at once, not only when asked for."""
+    """Registers the submitted jobs of a graph with the client.
+
+    A function job whose output is echoed is watched at once, and not only when the program asks for its results.
+    """
     for prepared, job in zip(jobs, ids, strict=True):
         core.submitted.append(job)
         if prepared.spec.kind == "function" and core.stream.notices.expect(job, prepared.echo):
@@ -181,7 +184,7 @@ def specs_of(document: object, defaults: Mapping[str, Any] | None = None) -> dic
 
 
 def _with_defaults(options: dict[str, Any], defaults: Mapping[str, Any]) -> dict[str, Any]:
-    """A key of a job replaces its default, except that variables add up."""
+    """Returns a job's options on top of the defaults. An option replaces its default, except that `env` is merged."""
     if isinstance(options.get("env"), Mapping):
         options["env"] = {**defaults.get("env", {}), **options["env"]}
     if "arguments" in options:
@@ -190,7 +193,10 @@ def _with_defaults(options: dict[str, Any], defaults: Mapping[str, Any]) -> dict
 
 
 def _with_id_lists(where: str, given: object, names: Mapping[str, object]) -> list[object]:
-    """Returns what a job of a file waits for, lists of ids such as `3,4,7-9` written out. Errors: GraphError."""
+    """Returns the dependencies of a job in a YAML file, with lists of ids such as `3,4,7-9` expanded.
+
+    Errors: GraphError.
+    """
     found: list[object] = []
     for one in given if isinstance(given, list) else [given]:
         jobs, colon, when = str(one).partition(":")
@@ -205,7 +211,10 @@ def _with_id_lists(where: str, given: object, names: Mapping[str, object]) -> li
 
 
 def _split(name: str, options: dict[str, Any]) -> tuple[list[_Named], dict[str, Any]]:
-    """Returns the dependencies within the graph, and the options without them."""
+    """Separates a job's dependencies on names in the graph from its options.
+
+    Returns both; dependencies on ids stay in the options.
+    """
     dependencies: list[_Named] = []
     for option in ("after", "after_each"):
         given = options.pop(option, ())
@@ -236,7 +245,11 @@ def _split(name: str, options: dict[str, Any]) -> tuple[list[_Named], dict[str, 
 
 
 def resolved(prepared_jobs: Mapping[str, tuple[PreparedJob, list[_Named]]]) -> dict[str, PreparedJob]:
-    """Returns the jobs with the names in their dependencies replaced by positions. Errors: GraphError."""
+    """Returns the jobs with the names in their dependencies replaced by positions in the graph, which are -1, -2 and so
+    on.
+
+    Errors: GraphError.
+    """
     positions = {normalised(name): -1 - position for position, name in enumerate(prepared_jobs)}
     if len(positions) < len(prepared_jobs):
         raise GraphError(f"two of the names {list(prepared_jobs)!a} are the same but for how their accents are coded")
@@ -257,7 +270,9 @@ def resolved(prepared_jobs: Mapping[str, tuple[PreparedJob, list[_Named]]]) -> d
 
 
 def _in_graph(one: Dependency, positions: Mapping[str, int]) -> Dependency:
-    """In `checkpoint: ckpt=job:NAME`, a job of the graph comes before an earlier job of that name."""
+    """Resolves the name in `checkpoint: ckpt=job:NAME` to a job of the graph, which takes precedence over an earlier
+    job of that name.
+    """
     if isinstance(one, NamedDependency) and one.checkpoint:
         name, task = _job_and_task(normalised(one.name), positions)
         if name in positions:
@@ -266,6 +281,9 @@ def _in_graph(one: Dependency, positions: Mapping[str, int]) -> Dependency:
 
 
 def _job_and_task(text: str, names: Mapping[str, int]) -> tuple[str, int | None]:
-    """Reads `NAME` or `NAME.TASK`. A job that is named `lr0.1` comes before task 1 of `lr0`."""
+    """Splits `NAME` or `NAME.TASK` into job and task.
+
+    A job that is named `lr0.1` takes precedence over task 1 of `lr0`.
+    """
     match = re.fullmatch(r"(.+)\.([0-9]{1,9})", text)
     return (text, None) if match is None or text in names else (match[1], int(match[2]))

@@ -39,7 +39,10 @@ class Loss(StrEnum):
 
 
 def loss_of(task: str, attempt: int | None = None) -> ApiCall[Loss]:
-    """Asks the host of an attempt, by default of the last. The masters know only what was there when it ended."""
+    """Returns which files of an attempt (by default the last) its host has removed.
+
+    The host has to be asked, because the masters know only what was there when the attempt ended.
+    """
     answer = yield _request(task, "left-files", attempt=attempt)._replace(raw=True)
     if answer.status != 200:
         return Loss.ALL if ALL_REMOVED.encode() in answer.body else Loss.UNKNOWN
@@ -76,7 +79,10 @@ def _add_directories(index: list[LeftoverFile], writer: DirectoryWriter) -> None
 def _write_in_a_row(
     files: list[LeftoverFile], request: Callable[..., Request], writer: DirectoryWriter
 ) -> ApiCall[None]:
-    """Writes files whose bytes come one after the other."""
+    """Downloads and writes left files.
+
+    The host serves their contents as one concatenated stream, in the order of the index.
+    """
     offset, rest = 0, memoryview(b"")
     for left in files:
         name, extents, position = _decoded(left.path), sparse.whole(left.size_bytes), 0
@@ -129,7 +135,7 @@ def fetch_live(task: str, attempt: int, directory: Path, warn: Warn, *, everythi
 def _fetch_live_file(
     file: LeftoverFile, request: Callable[..., Request], writer: DirectoryWriter, directory: Path
 ) -> ApiCall[str]:
-    """Returns why the file is left out, if it is."""
+    """Downloads one file of a running attempt. Returns why it was left out; empty if it was written."""
     with tempfile.TemporaryFile(dir=directory) as copy:
         try:
             modified_ns = yield from read_consistently(partial(request, path=file.path), copy)
@@ -168,6 +174,7 @@ def read_consistently(request: Callable[..., Request], copy: IO[bytes]) -> ApiCa
 
 
 def _begins_with(request: Callable[..., Request], copy: IO[bytes]) -> ApiCall[bool]:
+    """Returns whether the remote file still begins with the bytes in `copy`, by downloading them again."""
     size_bytes = copy.tell()
     copy.seek(0)
     while copy.tell() < size_bytes:
@@ -198,10 +205,15 @@ def _make_links(task: str, index: list[LeftoverFile], directory: Path, warn: War
 
 
 def _decoded(encoded: str) -> str:
+    """Returns the file name for a percent-encoded path from a host, which need not be valid UTF-8."""
     return unquote(encoded) if os.name == "nt" else os.fsdecode(unquote_to_bytes(encoded))
 
 
 def _relative(encoded: str) -> PurePath:
+    """Returns a percent-encoded path from a host as a relative path.
+
+    Errors: OSError if it would leave the target directory.
+    """
     name = _decoded(encoded)
     path = PurePath(name)
     if path.anchor or ".." in path.parts or not path.parts or "\0" in name:

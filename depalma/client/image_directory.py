@@ -9,7 +9,10 @@ from depalma.model.images import HOST_CWD, JOB_IMAGE, REQUIRED_CWD
 
 
 def host_cwd_variables(cwd: str, *, was_relative: bool) -> dict[str, str]:
-    """Returns the variable that says so. It returns none for a path such as `/app`, which may mean the image's."""
+    """Returns the variable HOST_CWD if `cwd` is a directory of the user.
+
+    It returns none for a path such as `/app`, which may mean the image's.
+    """
     if not cwd or cwd == "/":
         return {}
     ending = ""

@@ -47,7 +47,10 @@ class ImageSender:
         self._cache = Path(os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache"), "depalma", "images")
 
     def send(self, request: ProjectRequest) -> Image:
-        """Returns the image as a job holds it. Errors: ConfigError, Rejected, NoLeader."""
+        """Pins an image to its digest, uploads the layers that hosts cannot download, and returns it for a job's spec.
+
+        Errors: ConfigError, Rejected, NoLeader.
+        """
         name, packages = request.image, packages_of(request)
         try:
             image = self._from_archive(Path(name)) if os.path.isabs(name) else self._from_registry(name)
@@ -64,6 +67,10 @@ class ImageSender:
             return self._with_blobs(archive.describe(archive.pin(), self._ask("").machines), archive)
 
     def _from_registry(self, name: str) -> Image:
+        """Pins an image of a registry, and uploads its layers if the hosts cannot pull it.
+
+        The hosts' answer is cached for `_RECHECK_S`.
+        """
         try:
             digest = Registry(name, may_log_in=True, patience_s=_PIN_PATIENCE_S).pin()
         except (TransferFailed, AccessDenied):
@@ -85,6 +92,9 @@ class ImageSender:
         return self._with_blobs(image, registry) if answer.problem else image
 
     def _ask(self, reference: str) -> ImageAnswer:
+        """Asks the leader for the hosts' architectures, and whether hosts can pull the image `reference`, if that is
+        given.
+        """
         try:
             answer: ImageAnswer = self._run(_check(ImageQuestion(reference)))
         except Rejected as error:
@@ -118,6 +128,7 @@ class ImageSender:
         return replace(image, platforms=tuple(platforms))
 
     def _upload(self, layer: Layer, source: ImageOrigin) -> str:
+        """Copies a layer from its source to a temporary file, uploads that, and returns the digest of the blob."""
         from depalma.client import blobs
         from depalma.client.transfer_bar import TransferBar
 
@@ -131,12 +142,14 @@ class ImageSender:
                 return str(self._run(blobs.upload(file, sending)).digest)
 
     def _recall(self, key: str, shape: type[T], max_age_s: float) -> T | None:
+        """Returns a value from the cache on disk; None if it is missing, damaged or older than `max_age_s`."""
         with suppress(OSError, msgspec.DecodeError):
             if abs(time.time() - (self._cache / key).stat().st_mtime) < max_age_s:
                 return msgspec.json.decode((self._cache / key).read_bytes(), type=shape)
         return None
 
     def _remember(self, key: str, value: object) -> None:
+        """Writes a value to the cache on disk, and evicts the entries that are older than `_CACHED_FOR_S`."""
         with suppress(OSError):  # The cache only saves time.
             self._cache.mkdir(mode=0o700, parents=True, exist_ok=True)
             (self._cache / key).write_bytes(msgspec.json.encode(value))

@@ -61,7 +61,7 @@ def is_in_task() -> bool:
 
 
 class _Warning:
-    """The agent's last answer about one attempt."""
+    """Caches the agent's answer to whether one attempt should stop."""
 
     def __init__(self, attempt: tuple[int, int, int]) -> None:
         self._request = {"type": "warning", "attempt": attempt}
@@ -69,6 +69,10 @@ class _Warning:
         self._next_question_s = 0.0
 
     def has_come(self) -> bool:
+        """Returns whether the attempt was warned to stop.
+
+        The agent is asked at most every `_ASK_EVERY_S`, and a warning is final.
+        """
         if not self._has_come and time.monotonic() >= self._next_question_s:
             pause_s = _ASK_EVERY_S
             try:
@@ -90,6 +94,7 @@ def _own_attempt() -> tuple[int, int, int]:
 
 
 def _ask(request: object, timeout_s: float | None) -> Any:
+    """Sends one JSON request to the agent's abstract Unix socket, and returns the decoded answer."""
     with socket.socket(socket.AF_UNIX) as agent, agent.makefile("rb") as answer:
         agent.settimeout(timeout_s)
         agent.connect(f"\0{os.environ[AGENT_SOCKET]}{SOCKET_SUFFIX}")

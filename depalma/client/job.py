@@ -199,11 +199,16 @@ class JobHandle(JobHandleMethods, Caller, Generic[R]):
         return self._core.run(call)
 
     def _latest_view(self) -> ApiCall[JobView]:
+        """Returns the job's view. Once the job has ended, the cached view is used and no request is made."""
         if self._view is None or self._view.state not in FINAL_STATES:
             self._view = yield from super()._latest_view()
         return self._view
 
     def _await(self, results: JobResults, ready: Callable[[], bool], deadline: float | None) -> None:
+        """Blocks until `ready` holds.
+
+        If the result stream has no thread, the caller reads the stream itself. Errors: TimeoutError.
+        """
         self._core.stream.follow_here(lambda: ready() or _left(deadline) == 0)
         results.wait(ready, _left(deadline))
 

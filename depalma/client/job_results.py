@@ -26,12 +26,12 @@ class JobResults:
     # ------------------------------------------------------------ sink
 
     def deliver(self, results: Sequence[TaskResult]) -> None:
-        """Takes results."""
+        """Stores results that have arrived, and wakes the waiters."""
         with self._changed:
             for result in results:
                 earlier = self.by_index.get(result.task)
                 self.by_index[result.task] = result
-                if earlier is None or not earlier.on_host_only:  # a result that was computed again is no news
+                if earlier is None or not earlier.on_host_only:  # A recomputed result is not yielded twice.
                     self.order.append(result)
         self._tell()
 
@@ -50,6 +50,7 @@ class JobResults:
         self._tell()
 
     def _tell(self) -> None:
+        """Wakes the threads and the coroutines that wait for results."""
         with self._changed:
             self._changed.notify_all()
         if self._notify is not None:

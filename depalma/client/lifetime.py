@@ -1,7 +1,12 @@
 """The open clients of this process, and what becomes of them when it forks or ends.
 
-A program that ends waits for its futures, as with the standard executors. Like them it does so before the atexit
-handlers run, which remove directories and stop local clusters; and once more after these, for what they have submitted.
+A program that ends waits for its futures, as it does with the standard executors. The difficulty is the order of
+Python's shutdown. An ordinary atexit handler would run too late, because other handlers remove directories and stop
+local clusters that the tasks still need. But those handlers may also submit calls, and children of multiprocessing run
+no atexit handlers at all.
+
+So `_at_end` runs several times: first from the hook of `threading` that `concurrent.futures` uses, which comes before
+all atexit handlers, and finally after the last of these, for what they have submitted.
 """
 
 from __future__ import annotations
@@ -43,19 +48,23 @@ def open_clients() -> list[ClientCore]:
 
 
 def is_late() -> bool:
-    """Returns whether this is an atexit handler: nothing may come after it that sends what it leaves."""
+    """Returns whether the caller is an atexit handler. No later hook may then send the calls that it leaves queued."""
     return ending and threading.current_thread() is threading.main_thread()
 
 
 def send_all() -> None:
-    """Sends all that was submitted and closes executors' jobs, for a process that may end without Python's help."""
+    """Sends all submitted calls and closes the jobs of executors, in a process that may exit without running Python's
+    exit hooks.
+    """
     for client in open_clients():
         client.flush(None, close_jobs=True)
         client.cancellations.wait()
 
 
 def cluster_stopped(masters: Collection[str]) -> None:
-    """Notes that this program has stopped a cluster: its end does not wait for it."""
+    """Notes that this program has stopped a cluster, so that the program's end does not wait for that cluster's
+    futures.
+    """
     for client in clients:
         if not set(masters).isdisjoint(client.endpoints.urls):
             client.keeps_quiet = True
@@ -63,6 +72,10 @@ def cluster_stopped(masters: Collection[str]) -> None:
 
 
 def _at_end() -> None:
+    """Waits for all pending futures when the program ends, and closes the jobs of executors.
+
+    After Ctrl-C it cancels those jobs instead, and names the other jobs, which go on.
+    """
     global ending
     ending = True
     awaited = [client for client in open_clients() if not client.given_up]
@@ -92,6 +105,10 @@ def _at_end() -> None:
 
 
 def _wait(awaited: list[ClientCore], *, for_results: bool) -> None:
+    """Waits until the clients' calls are sent, and with `for_results` until their futures are done.
+
+    A client is given up if no master answers for its deadline.
+    """
     announce_at = time.monotonic() + ANNOUNCE_S
     for client in awaited:
         while pending := [futures for futures in client.pending() if len(futures)]:
@@ -108,6 +125,7 @@ def _wait(awaited: list[ClientCore], *, for_results: bool) -> None:
 
 
 def _interrupt(client: ClientCore) -> None:
+    """Stops waiting for a client after Ctrl-C, and cancels the jobs of its executors that have pending futures."""
     client.given_up = True
     for job in client.executor_jobs:
         if len(job.pending):
@@ -115,6 +133,7 @@ def _interrupt(client: ClientCore) -> None:
 
 
 def _calls(awaited: list[ClientCore]) -> str:
+    """Returns the number of pending calls as a text, such as `3 calls`."""
     count = sum(len(futures) for client in awaited for futures in client.pending())
     return f"{count:,} call{'' if count == 1 else 's'}"
 
@@ -125,7 +144,11 @@ def _after_fork() -> None:
 
 
 class _AfterAllHandlers:
-    """An atexit handler that is registered by another one is not called. But all are dropped after the last."""
+    """Runs `_at_end` after the last atexit handler.
+
+    A handler that another one registers is never called, but atexit releases all handlers after the last, which
+    triggers `__del__`.
+    """
 
     process = os.getpid()
 
@@ -139,7 +162,7 @@ class _AfterAllHandlers:
 
 atexit.register(_AfterAllHandlers())
 try:
-    # What concurrent.futures uses. Children of multiprocessing run these, and no atexit handlers.
+    # concurrent.futures uses this hook too. Children of multiprocessing run it, but no atexit handlers.
     threading._register_atexit(_at_end)  # type: ignore[attr-defined]
 except RuntimeError:  # first imported by an atexit handler
     ending = True

@@ -31,7 +31,9 @@ class Notices:
         self._has_warned = False
 
     def expect(self, job: int, echo: bool | None = None) -> bool:
-        """Notes a job of functions that was just submitted with this option. Returns whether it is echoed."""
+        """Notes a function job that was just submitted with the option `echo`, and returns whether its output is shown
+        here.
+        """
         if echo is None:
             echo = self.echo_by_default
         if echo is None:
@@ -40,7 +42,10 @@ class Notices:
         return echo
 
     def around(self, job: int, sink: ResultSink) -> ResultSink:
-        """Returns what takes the results of a job in the place of `sink`."""
+        """Wraps a job's result sink so that its results also cause echo and warnings.
+
+        Jobs that `expect` was not told of keep their sink.
+        """
         is_echoed = self._expected.pop(job, None)
         if is_echoed is None:
             return sink
@@ -50,7 +55,9 @@ class Notices:
         return _NoticingSink(self, job, sink, is_echoed=is_echoed)
 
     def catch_up(self, job: int) -> None:
-        """Waits a moment for the last results of a job that is known to be over, since the program may end next."""
+        """Waits briefly for the last results of a job that is over, so that their output is shown before the program
+        can end.
+        """
         with self._changed:
             self._changed.wait_for(lambda: job not in self._open, _CATCH_UP_S)
 
@@ -77,7 +84,7 @@ class Notices:
 
 
 class _NoticingSink:
-    """Passes the results of one job on, after the notices that they cause."""
+    """A `ResultSink` that shows the output and the warnings of a job's results, and then passes the results on."""
 
     def __init__(self, notices: Notices, job: int, sink: ResultSink, *, is_echoed: bool) -> None:
         self._notices = notices

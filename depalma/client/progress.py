@@ -60,6 +60,10 @@ def _futures(work: object) -> set[Future[Any]]:
 
 
 def _steps_of_job(job: JobHandle) -> Iterator[_Step]:
+    """Polls a job and yields its progress.
+
+    Without a leader it shows what a follower knows, and it raises NoLeader only after `patience_s` without any master.
+    """
     counts, heard_at = _counts(job._count or 0), time.monotonic()
     yield _Step(counts)
     while True:
@@ -79,6 +83,7 @@ def _steps_of_job(job: JobHandle) -> Iterator[_Step]:
 
 
 def _steps_of_futures(futures: set[Future[Any]]) -> Iterator[_Step]:
+    """Yields every PERIOD_S how many of the futures have succeeded, failed or were cancelled."""
     done: queue.SimpleQueue[Future[Any]] = queue.SimpleQueue()
     for future in futures:
         future.add_done_callback(done.put)

@@ -54,6 +54,7 @@ class ProgressBar:
                 self._log()
 
     def _log(self) -> None:
+        """Writes the latest state of the bar as a line to stderr, unless that was written already."""
         if self._unlogged_line:
             sys.stderr.write(f"{self._unlogged_line}\n")
             self._unlogged_line, self._next_log_at = "", time.monotonic() + _LOG_PERIOD_S

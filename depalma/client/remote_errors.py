@@ -15,14 +15,15 @@ from depalma.shipping.results import Data
 
 
 def remote_exception(data: Data, host: str, traceback: str) -> BaseException | None:
-    """Returns what the function raised, from the bytes of its result."""
+    """Rebuilds the exception that a function raised from the bytes of its result, and adds advice for common
+    mistakes."""
     details = results.details_of(data)
     if "exceptions" not in details:
         return _of_older_worker(data, traceback)
     python = details["python"]
     errors = exception_parts.put_together(details["exceptions"], partial(results.loads, python=python))
     for error in errors:
-        # One that has a note of ours comes from a task that this task submitted, and is about another host.
+        # An exception with a remote traceback comes from a nested task, and has got its advice already.
         is_new = not any(is_remote_traceback(note) for note in getattr(error, "__notes__", ()))
         if isinstance(error, ModuleNotFoundError) and error.name and is_new:
             text = f"{error.msg} on {host}. {_advice(error.name, python, details.get('project', ''))}"
@@ -62,7 +63,9 @@ def _advice_on_futures(error: BaseException, traceback: str) -> str:
 
 
 def _missing_global(error: BaseException, traceback: str) -> str | None:
-    """Returns the global of this program for lack of which a task has failed, if it looks like that."""
+    """Returns the name of the script's global whose absence seems to have made a task fail; None if the error does not
+    look like that.
+    """
     message = exception_parts.message_of(error)
     is_failed_lookup = (
         (isinstance(error, NameError) and "is not defined" in message)  # `eval`, annotations, pandas' `query`
@@ -78,6 +81,7 @@ def _missing_global(error: BaseException, traceback: str) -> str | None:
 
 
 def _of_older_worker(data: Data, traceback: str) -> BaseException | None:
+    """Returns the exception from a result without a trailer, in which an older worker has pickled it whole."""
     try:
         value = pickle.loads(data)
     except Exception as error:  # user classes may refuse to be rebuilt in any way; the traceback text remains
@@ -87,6 +91,7 @@ def _of_older_worker(data: Data, traceback: str) -> BaseException | None:
 
 
 def _advice(module: str, python: str, project: str) -> str:
+    """Returns advice on how to provide a module that a task could not import."""
     top = module.partition(".")[0]
     if top in sys.stdlib_module_names:
         return f"Its Python {python} lacks this part of the standard library; this program runs on {results.PYTHON}."

@@ -45,6 +45,10 @@ def report(metrics: Mapping[str, SupportsFloat] | None = None, /, **values: Supp
 
 @lru_cache(maxsize=256)
 def _line_format(*names: str) -> bytes:
+    """Returns the %-format of a report with these names, after checking them.
+
+    It is cached, because loops report at every step.
+    """
     for name in names:
         if not isinstance(name, str):
             raise TypeError(f"report: the name {name!r} must be a str")
@@ -64,7 +68,7 @@ def _open() -> bool:
 
 
 def end_task() -> None:
-    """Closes the file, since this process may run another task next."""
+    """Closes the file of reports, since this process may run another task next."""
     while _descriptors:
         with suppress(OSError):
             os.close(_descriptors.pop())

@@ -16,10 +16,10 @@ from depalma.model.wire import TaskResult
 
 
 def download(job: int, result: TaskResult, timeout_s: float | None = None) -> ApiCall[Downloaded]:
-    """Returns a result with its bytes. If the task had to run again, it is that of the new attempt, which may have
-    failed.
+    """Downloads the bytes of a task's result.
 
-    Errors: TimeoutError if that takes longer than `timeout_s`, JobLost if the task cannot run again.
+    If the only host that had them has lost them, the task runs again. The result is then that of the new attempt, which
+    may have failed. Errors: TimeoutError if that takes longer than `timeout_s`, JobLost if the task cannot run again.
     """
     deadline = None if timeout_s is None else time.monotonic() + timeout_s
     while result.result is not None:
@@ -42,18 +42,26 @@ def bytes_of(task: str) -> ApiCall[bytes]:
 
 
 def _request_for_result(task: str) -> Request:
-    """The range applies only to a result that is a blob, which is then downloaded and verified by its digest."""
+    """Returns the request for a task's result.
+
+    An inline result comes whole. Of a blob only one byte is requested, since the headers give the digest by which it is
+    then downloaded and verified.
+    """
     return Request("GET", f"{jobs.task_path(task)}/result", accept=BYTES, headers=(("Range", "bytes=0-0"),))
 
 
 def _payload_in(answer: Response) -> Payload:
+    """Returns the result that a response names by digest in its headers, or carries inline as its body."""
     if "depalma-digest" in answer.headers:
         return Payload(digest=answer.headers["depalma-digest"], size_bytes=int(answer.headers["depalma-size"]))
     return Payload(inline=answer.body)
 
 
 def _computed_again(task: str, deadline: float | None) -> ApiCall[TaskResult]:
-    """Asks for the result of a task until there is one. A leader that is asked for a lost one queues its task."""
+    """Waits until a task whose result was lost has run again, and returns the new result.
+
+    Asking the leader for a lost result is what queues the task.
+    """
     while True:
         view = yield from _when_final(task, deadline)
         try:
@@ -72,6 +80,7 @@ def _computed_again(task: str, deadline: float | None) -> ApiCall[TaskResult]:
 
 
 def _when_final(task: str, deadline: float | None) -> ApiCall[TaskView]:
+    """Long-polls a task until it has ended, and returns its view. Errors: TimeoutError after the deadline."""
     while True:
         left_s = calls.SLICE_S if deadline is None else deadline - time.monotonic()
         if left_s <= 0:

@@ -1,8 +1,11 @@
-"""The results that a client waits for: per job a cursor, and the sinks that get them. No I/O, no thread.
+"""The results that a client waits for: for each job a cursor, and the sinks that get them. No I/O, no thread.
 
-Each result reaches its sink once, however often streams break: a batch says which results it holds (those up to
-`cursor`), and the registry takes only the new ones. Results of a job without a sink (they may arrive before the
-response to its submission) are kept until there is one.
+The stream of results may break at any moment, and continue at another master. No result may be missed or delivered
+twice. The replicated state keeps the order in which the tasks of a job ended, so a plain count, the cursor, says what a
+client has. A batch says which results it holds (those up to `cursor`), and the registry takes only the new ones.
+Clients therefore acknowledge nothing, and masters have nothing to clean up when one disappears (docs/adr/0005).
+
+Results may arrive before the response to their job's submission. They are kept until the job has a sink.
 """
 
 from __future__ import annotations
@@ -42,7 +45,7 @@ class _Reader:
 
 
 class _Entry:
-    """One job."""
+    """The sinks of one job, and the results that have arrived before it had any."""
 
     __slots__ = ("final", "lock", "readers", "unclaimed")
 
@@ -55,7 +58,7 @@ class _Entry:
 
     @property
     def cursor(self) -> int:
-        """The first result that is still needed."""
+        """The position of the first result that some sink has not received yet."""
         return min(map(_CURSOR, self.readers), default=len(self.unclaimed))
 
 
@@ -77,7 +80,7 @@ class ResultRegistry:
         return job in self._entries
 
     def cursors(self) -> dict[int, int]:
-        """Returns how many results of each awaited job are known: what a stream is opened with."""
+        """Returns for each awaited job how many results have arrived. A stream is opened with these cursors."""
         with self._lock:
             return {job: entry.cursor for job, entry in self._entries.items() if not entry.final}
 
@@ -107,12 +110,14 @@ class ResultRegistry:
             return True
 
     def discard(self, job: int) -> None:
-        """Forgets a job."""
         with self._lock:
             self._entries.pop(job, None)
 
     def accept(self, batch: ResultBatch) -> None:
-        """Takes one batch of a stream. Errors: CursorGap."""
+        """Delivers the results of a batch to the sinks that have not had them.
+
+        Errors: CursorGap if results before the batch are missing.
+        """
         if batch.state == "unknown" and batch.job not in self._entries:
             return
         entry = self._entry(batch.job)

@@ -1,4 +1,5 @@
-"""Keeps the user's end of a stream connected: to whichever master leads, again after each cut."""
+"""Keeps the user's end of a resumable stream connected: to whichever master leads, and again after each
+disconnection."""
 
 from __future__ import annotations
 
@@ -25,7 +26,7 @@ _FIRST_CONNECTION_S = 20.0
 _PAUSE_S = 0.1
 _GOODBYE_S = 2.0
 
-#: Is told False when the connection is lost, and True when it is back.
+#: A callback that gets False when the connection is lost, and True when it is back.
 Watcher = Callable[[bool], None]
 
 
@@ -43,9 +44,10 @@ async def connected(
     *,
     outlasts_resets: bool = False,
 ) -> AsyncIterator[None]:
-    """Carries a stream meanwhile, and ends it afterwards. A cut may last `patience_s`.
+    """Keeps a stream connected during the block, and ends it afterwards. A disconnection may last `patience_s`.
 
-    Unless it `outlasts_resets`, the host soon takes a closed connection for a killed client. Errors: ExecNotStarted.
+    Without `outlasts_resets`, the host assumes soon after a closed connection that the client was killed, and ends the
+    session. Errors: ExecNotStarted.
     """
     async with aiohttp.ClientSession(headers={"Authorization": f"Bearer {connections.token}"}) as http:
         carrier = _Carrier(connections, http, granted, stream, patience_s, watcher, outlasts_resets)
@@ -67,6 +69,8 @@ async def connected(
 
 
 class _Carrier:
+    """Connects one stream to the leader's relay again and again, until the stream is over."""
+
     def __init__(
         self,
         connections: ConnectionPool,
@@ -95,7 +99,7 @@ class _Carrier:
         self.has_outcome.set()
 
     async def run(self) -> None:
-        """Returns when the stream is over."""
+        """Reconnects until the stream is over, and abandons the stream if it stays disconnected for too long."""
         stream, problem = self._stream, "the host does not answer"
         try:
             while not stream.over.is_set():
@@ -144,7 +148,10 @@ class _Carrier:
                 exchange.failed(step, error, time.monotonic())
 
     def _refusal(self, url: str, status: int) -> str:
-        """Returns what a status means; aiohttp drops the body of a refused upgrade."""
+        """Returns the message for a refused WebSocket upgrade.
+
+        Only its status is known, because aiohttp drops the body.
+        """
         meanings = {
             401: "the token is not valid any more",
             403: f"you may not enter task {self._granted.task} any more",

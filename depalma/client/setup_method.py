@@ -11,7 +11,7 @@ from depalma.model.kept_state import KEEP_STATE, PRIVATE
 
 
 def private_workers() -> dict[str, str]:
-    """Returns the variables for workers that keep their state and serve nobody else."""
+    """Returns the environment variables that give a job workers of its own, which keep their state between tasks."""
     return {KEEP_STATE: PRIVATE + os.urandom(8).hex()}
 
 

@@ -1,8 +1,13 @@
 """Sends the calls of `Client.submit` and the bursts of `AsyncClient.submit`, each a job of its own.
 
-A call is sent by its caller, who gets its errors, and has its job when `submit` returns. That costs a commit each, so
-a thread that submits in a tight loop does not wait: its calls go together, as a graph. Whatever could
-tell the difference waits for them first: `future.job_id`, any other request of the client, `close`, the program's end.
+Normally the caller sends its call itself, gets its errors, and has its job when `submit` returns. That costs one commit
+of the log for each call, which is too slow for a tight loop. So once a thread has made BURST_CALLS calls in quick
+succession, it no longer waits: a background thread sends its calls in batches, as graphs. Everything that could observe
+the difference waits for the batches first: `future.job_id`, any other request of the client, `close`, and the program's
+end.
+
+Making the calls tasks of a hidden job was rejected. It would have changed their ids, `cancel`, and what a worker checks
+between two jobs (docs/adr/0043).
 """
 
 from __future__ import annotations
@@ -32,7 +37,7 @@ BURST_GAP_S = 0.05
 #: One batch is on its way and one is filled; then `submit` waits.
 BATCH_CALLS = 250
 BATCH_BYTES = 512 * 1024
-#: What a call counts at least of which the master makes a blob: it syncs one after the other before it answers.
+#: The least that a call counts towards BATCH_BYTES if the master stores it as a blob, since each blob costs an fsync.
 _BLOB_BYTES = BATCH_BYTES // 16
 
 _Call = tuple[PreparedJob, LoneFuture]
@@ -75,16 +80,18 @@ class SingleCalls:
         self._notifier = ThreadPool(1, "depalma-submitted")
 
     def submit(self, prepared: PreparedJob, future: LoneFuture, *, at_once: bool) -> None:
-        """Makes the job of a future. Errors, unless the call is part of a burst: NoLeader, Rejected."""
+        """Submits one call as the job of `future`: in the background if it is part of a burst, and otherwise before
+        returning.
+        """
         if not self.await_sources(prepared, future):
             return
-        overlaps = len(self.pending) > 0  # who waits for each result gains nothing
+        overlaps = len(self.pending) > 0  # A caller that waits for each result gains nothing from batches.
         if self.is_in_burst(prepared) and overlaps and not at_once:
             self.enqueue(prepared, future)
         else:
             self.flush()
             session = self._stream.prepare()
-            # Beside large data the question costs little, and restores what the masters have lost.
+            # With large data, asking which blobs are missing costs little, and restores those that were lost.
             has_data = any(isinstance(one, Packed) and one.blobs for one in prepared.pickles)
             submission = submitting.submit(prepared, session, None if has_data else self._confirmed_code)
             try:
@@ -105,18 +112,22 @@ class SingleCalls:
         return streak.calls > BURST_CALLS and sum(map(len, prepared.pickles)) < BATCH_BYTES
 
     def note_return(self) -> None:
-        """Keeps the time that a call has taken from counting as a pause of its thread."""
+        """Notes when `submit` returned, so that the time spent inside it does not count as a gap in the thread's
+        burst."""
         self._streak.last_at = time.monotonic()
 
     def end_burst(self) -> None:
-        """Makes the next calls wait for their answers, so that they raise the errors."""
+        """Ends the bursts of all threads after an error, so that the next calls are sent by their callers and raise
+        their errors.
+        """
         self._streak = _Streak()
 
     def await_sources(self, prepared: PreparedJob, future: LoneFuture) -> bool:
-        """Waits until the futures in a call have tasks, or are ahead of it in a burst. If one will never have a task,
-        this fails the call's own future and returns False. Errors: ValueError for a future of another cluster.
+        """Waits until the futures among a call's arguments have tasks, or are ahead of it in a burst.
 
-        The caller waits, and not the sender, because the senders of executors wait for that one.
+        If one will never have a task, this fails the call's own future and returns False. The caller's thread waits,
+        and not the sender thread, because the senders of executors wait for that thread and could deadlock with it.
+        Errors: ValueError for a future of another cluster.
         """
         pickles = prepared.pickles
         future._modules = sources.modules_in(pickles)
@@ -132,7 +143,7 @@ class SingleCalls:
         return error is None
 
     def watch(self, future: LoneFuture, submitted: submitting.Submitted, session: str) -> None:
-        """Lets a future wait for its job."""
+        """Gives a future the id of its job, and subscribes it to the job's result."""
         future.job_id = submitted.id
         self.pending.add(future)
         self._stream.notices.expect(submitted.id)
@@ -140,7 +151,7 @@ class SingleCalls:
         self._stream.follow_here(future.done)
 
     def flush(self, timeout_s: float | None = None) -> bool:
-        """Returns whether all calls so far were answered in time."""
+        """Waits until the cluster has answered all batches so far. Returns False after the timeout."""
         batch = self._newest
         return batch is None or batch.answered.wait(timeout_s)
 
@@ -163,6 +174,7 @@ class SingleCalls:
         return True
 
     def _send(self, batch: _Batch) -> None:
+        """Closes a batch to further calls, sends it, and wakes the threads that wait for it."""
         with self._changed:
             batch.taken = True
             self._changed.notify_all()
@@ -176,6 +188,10 @@ class SingleCalls:
             self.pending.note_sent()
 
     def _send_together(self, batch: list[_Call]) -> None:
+        """Submits calls in one request, each as a job.
+
+        If the request is refused, they are retried one by one, so that only the faulty call fails.
+        """
         futures = [future for _, future in batch]
         session = self._stream.prepare()
         together: dict[TaskFuture, tuple[int, int]] = {future: (-1 - place, 0) for place, future in enumerate(futures)}
@@ -185,7 +201,7 @@ class SingleCalls:
         except Exception as error:  # any error belongs to the futures of these calls
             self.end_burst()
             if isinstance(error, Rejected) and len(batch) > 1 and error.code != FORGOTTEN:
-                for call in batch:  # nothing was done, and perhaps only one is to blame
+                for call in batch:
                     self._send_together([call])
                 return
             log.warning("depalma: submitting failed for %d of the calls: %s", len(batch), error)

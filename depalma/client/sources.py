@@ -30,7 +30,10 @@ def modules_in(pickles: Iterable[bytes]) -> frozenset[str]:
 
 
 def check_cluster(futures: Iterable[TaskFuture], endpoints: Endpoints) -> None:
-    """Refuses a future of another cluster, whose job has a namesake in this one. Errors: ValueError."""
+    """Refuses a future of another cluster, because its job id would mean a different job in this one.
+
+    Errors: ValueError.
+    """
     for future in futures:
         theirs = future._pending.endpoints if future._pending is not None else None
         if theirs is not endpoints and (theirs is None or set(theirs.urls).isdisjoint(endpoints.urls)):
@@ -38,7 +41,10 @@ def check_cluster(futures: Iterable[TaskFuture], endpoints: Endpoints) -> None:
 
 
 def first_unsent(futures: Iterable[TaskFuture], together: SentTogether) -> BaseException | None:
-    """Waits until the futures have tasks, but for those sent `together`. Returns why one never will, if that is so."""
+    """Waits until the futures have tasks, except those that are sent `together` with the caller's.
+
+    Returns the error of the first that never will, or None.
+    """
     for future in futures:
         error = None if future in together else future._await_task()
         if error is not None:

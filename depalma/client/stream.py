@@ -1,8 +1,13 @@
 """The result stream of a client, and the thread that reads it.
 
-The stream is opened with the cursors of all awaited jobs, and again whenever it breaks, falls silent, or may not carry
-a job. Jobs submitted while it is open name its session, so that the leader adds them to it; this works only if the
-master that took the submission also serves the stream.
+A client waits for the results of many jobs, and the master that sends them may die at any moment. A request for each
+result would be too slow, so one streamed request carries all jobs (docs/adr/0005). It is opened with their cursors, and
+again whenever it breaks or falls silent.
+
+Reopening it for each new job would be slow too. So a submission names the session of the open stream, and the leader
+adds the job to it. That works only if the master that took the submission also serves the stream, and nothing confirms
+it. A job that was added in this way is therefore *in doubt* until its first result. If it stays silent for DOUBT_S, the
+stream is opened anew with the job's id.
 """
 
 from __future__ import annotations
@@ -64,12 +69,15 @@ class ResultStream:
 
     @property
     def down_s(self) -> float:
-        """For how long it has been trying in vain to open the stream."""
+        """For how long opening the stream has been failing; 0 while it is open."""
         since = self._down_since
         return 0.0 if since is None else time.monotonic() - since
 
     def follow_here(self, until: Callable[[], bool]) -> None:
-        """Does the thread's work until a condition holds, if no thread could be started."""
+        """Reads the stream in the caller's thread until a condition holds.
+
+        It does nothing if the stream has a thread, which it lacks only when none could be started.
+        """
         if self._thread is None:
             self._go_on(lambda: until() or not len(self.registry))
 
@@ -83,7 +91,11 @@ class ResultStream:
             return self._session
 
     def watch(self, job: int, sink: ResultSink, session: str = "", master: str = "") -> None:
-        """Gives the results of a job to `sink`, from its first on."""
+        """Delivers all results of a job to `sink`.
+
+        The stream is reopened, unless the job was submitted with the `session` of the open stream to the `master` that
+        serves it.
+        """
         in_step = self.registry.claim(job, self.notices.around(job, sink))
         if job not in self.registry:  # it ended before it was claimed
             return
@@ -104,6 +116,7 @@ class ResultStream:
             self._thread = start_thread(self._run, "depalma-results")
 
     def _ask_again(self) -> None:
+        """Makes the reading thread reopen the stream with the current cursors. The caller holds the lock."""
         self._reopen = True
         if self._stream is not None:
             self._stream.stop()
@@ -142,6 +155,10 @@ class ResultStream:
             raise
 
     def _go_on(self, enough: Callable[[], bool]) -> None:
+        """Opens and reads the stream again and again, until `enough` holds or the client is closed.
+
+        All sinks fail if no leader is found for `patience_s`, or if the cluster refuses.
+        """
         process = os.getpid()
         failing_since: float | None = None
         while not enough() and self._await_need() and os.getpid() == process:
@@ -164,20 +181,21 @@ class ResultStream:
                 time.sleep(0.02)
 
     def _await_need(self) -> bool:
+        """Waits until there is a reason to open the stream. Returns False if the client is closed."""
         with self._changed:
             first = self._generation == 0
             self._changed.wait_for(lambda: self._closed or first or len(self.registry) or self._reopen)
             return not self._closed
 
     def _follow(self, enough: Callable[[], bool]) -> None:
-        """Opens the stream and reads it to its end."""
+        """Opens the stream with a new session and the cursors of all awaited jobs, and reads it until it ends."""
         with self._changed:
             self._generation += 1
             session = f"{self._id}.{self._generation}"
             self._reopen = False
             self._in_doubt.clear()
         cursors = self.registry.cursors()
-        if len(cursors) > _MAX_JOBS:  # the rest is asked for when it has been silent for long
+        if len(cursors) > _MAX_JOBS:  # The other jobs count as in doubt, and so cause a later reopening.
             self._in_doubt.extend((job, time.monotonic()) for job in islice(cursors, _MAX_JOBS, None))
             cursors = dict(islice(cursors.items(), _MAX_JOBS))
         request = submitting.results_request(session, cursors)
@@ -202,6 +220,9 @@ class ResultStream:
             stream.close()
 
     def _read(self, stream: HttpStream, enough: Callable[[], bool]) -> None:
+        """Passes the stream's batches to the registry, until the stream ends, has been idle for IDLE_S, or has to be
+        reopened.
+        """
         reader, watch = FrameReader(), deadlocks.DeadlockWatch()
         while not enough():
             data = stream.read()
@@ -223,8 +244,10 @@ class ResultStream:
                     return
 
     def _doubtful(self, now: float) -> bool:
-        """Returns whether a job that was added through its session only has been silent for long; drops those that were
-        not."""
+        """Returns whether a job that was added only through the stream's session has had no result for DOUBT_S.
+
+        Jobs that have had one are no longer in doubt.
+        """
         while self._in_doubt:
             job, since = self._in_doubt[0]
             if job in self.registry and not self.registry.cursor(job):

@@ -16,7 +16,10 @@ from depalma.model.task_access import TaskAccess
 
 
 def access_of_task(environ: Mapping[str, str]) -> TaskAccess | None:
-    """Returns how to reach it; None if the task names a cluster itself, or got no token. Errors: ConfigError."""
+    """Returns the masters and token of the cluster that runs this task.
+
+    It returns None if the task's variables name a cluster themselves, or if the task got no token. Errors: ConfigError.
+    """
     named = {name: environ[name] for name in CLUSTER_VARIABLES if environ.get(name)}
     try:
         access = _ask(environ[AGENT_SOCKET])
@@ -39,7 +42,9 @@ def _ask(name: str) -> TaskAccess:
 
 @cache
 def file_with(text: str) -> str:
-    """Returns the path of a nameless file that lasts as long as this process; empty for no text."""
+    """Returns the path of an unlinked temporary file with this text, which lasts as long as the process; empty for no
+    text.
+    """
     if not text:
         return ""
 

@@ -33,6 +33,10 @@ def value_of(job: int, result: TaskResult, data: Data | None) -> Any:
 
 
 def _loaded(job: int, result: TaskResult, data: Data) -> Any:
+    """Unpickles a function's value.
+
+    If that fails, the error says whether the host's Python or its packages are the likely cause.
+    """
     try:
         return results.load_value(data)
     except Exception as error:  # unpickling runs user code
@@ -79,6 +83,7 @@ def error_of(job: int, result: TaskResult, data: Data | None) -> DepalmaError:
 
 
 def _failed(where: str, message: str, result: TaskResult, data: Data | None) -> JobFailed:
+    """Returns the `JobFailed` of a task, with the remote exception as its cause and the remote traceback as a note."""
     if result.signal:
         how = f"was ended by signal {result.signal}"
     elif result.exit_code:

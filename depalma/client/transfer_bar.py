@@ -12,7 +12,7 @@ _REDRAW_S = 0.2
 
 
 class TransferBar(ProgressBar):
-    """Is called with the bytes done and the total, which is 0 if it is not known.
+    """A progress callback that draws a bar. It takes the bytes done and the total, which is 0 if it is not known.
 
     If `shown` is None, the bar is shown only at a terminal.
     """

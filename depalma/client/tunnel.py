@@ -15,7 +15,7 @@ from depalma.streams.stream import Stream
 
 
 class Tunnel:
-    """Leads to the ports of one attempt, across cuts and changes of the leader."""
+    """Leads to the ports of one attempt, and survives disconnections and changes of the leader."""
 
     def __init__(self, granted: ExecGranted, stream: Stream) -> None:
         self.granted = granted
@@ -25,20 +25,20 @@ class Tunnel:
 
     @property
     def is_retired(self) -> bool:
-        """Whether it takes no new connections. Those that are open may still bring their last answers."""
+        """Whether the tunnel takes no new connections. Those that are open may still deliver their remaining data."""
         return self.is_over or self._channels.retired.is_set()
 
     async def wait_retired(self) -> None:
-        """Returns once it takes no new connections."""
+        """Returns once the tunnel takes no new connections."""
         await self._channels.retired.wait()
 
     @property
     def is_over(self) -> bool:
-        """Whether it has ended for good, as it does with the attempt and with the token."""
+        """Whether the tunnel has ended for good, as it does when the attempt ends or the token is revoked."""
         return self._stream.over.is_set()
 
     async def wait_over(self) -> str:
-        """Returns why it has ended, once it has."""
+        """Waits until the tunnel has ended, breaks its channels, and returns the reason."""
         await self._stream.over.wait()
         self._channels.ended()
         return self._stream.reason
@@ -48,7 +48,10 @@ class Tunnel:
         return await self._channels.open(port)
 
     async def check(self, port: str) -> None:
-        """Returns if a server listens on that port. Errors: ChannelError."""
+        """Checks that a server listens on a port of the task, by opening and closing a channel.
+
+        Errors: ChannelError.
+        """
         (await self._channels.open(port, only_asks=True)).close()
 
 
@@ -56,7 +59,11 @@ class Tunnel:
 async def open_tunnel(
     connections: ConnectionPool, grant: Callable[[], Awaitable[ExecGranted]]
 ) -> AsyncIterator[Tunnel]:
-    """Yields a connected tunnel. Errors: those of `grant`; ExecNotStarted."""
+    """Yields a connected tunnel.
+
+    If it fails before the agent was heard, a new grant is requested, up to TRIES times. Errors: those of `grant`;
+    ExecNotStarted.
+    """
     for left in reversed(range(TRIES)):
         stream = Stream()
         tunnel = Tunnel(await grant(), stream)

@@ -11,14 +11,17 @@ T = TypeVar("T")
 
 
 class WeakList(Generic[T]):
-    """Objects that live, oldest first. Unlike a `WeakSet` it can be read while another thread adds to it."""
+    """Weak references to objects, oldest first.
+
+    Unlike a `WeakSet`, it can be iterated while another thread adds to it.
+    """
 
     def __init__(self) -> None:
         self._numbers = itertools.count()
         self._references: dict[int, weakref.ref[T]] = {}
 
     def add(self, value: T) -> None:
-        """Appends an object."""
+        """Appends an object, which leaves the list when it is garbage-collected."""
         number, references = next(self._numbers), self._references
         references[number] = weakref.ref(value, lambda _: references.pop(number, None))
 

@@ -120,7 +120,10 @@ class DepalmaCluster(SpecCluster):  # type: ignore[misc]
         return f"{self.scheduler.dashboard_url}status" if self.scheduler else ""
 
     def _give_up_if_none_starts(self, reason: str) -> None:
-        """Without workers, a computation would wait for ever."""
+        """Closes the cluster if every worker has failed `_STARTS` times in a row to start.
+
+        Without workers, a computation would wait for ever.
+        """
         if self.status == Status.running and all(each.failed_starts >= _STARTS for each in self.workers.values()):
             self._failure = f"each of Dask's workers has failed {_STARTS} times to start, the last with: {reason}"
             log.error("%s; the cluster is closed", self._failure)
@@ -128,6 +131,7 @@ class DepalmaCluster(SpecCluster):  # type: ignore[misc]
             self.loop.add_callback(self.close)
 
     async def _wait_for_workers(self, n_workers: int = 0, timeout: float | None = None) -> None:
+        """Waits for workers as Dask does, but raises RuntimeError if the cluster gives up because none starts."""
         waits = [asyncio.create_task(super()._wait_for_workers(n_workers, timeout))]
         waits.append(asyncio.create_task(self._failed.wait()))
         try:
@@ -141,7 +145,11 @@ class DepalmaCluster(SpecCluster):  # type: ignore[misc]
 
 
 def _check_worker_options(options: Mapping[str, Any]) -> None:
-    """Errors: TypeError, which otherwise each worker would meet at its start."""
+    """Raises TypeError for an option that `distributed.Worker` does not take, which would otherwise fail each worker at
+    its start.
+
+    Errors: TypeError, which otherwise each worker would meet at its start.
+    """
     known = {*inspect.signature(Worker).parameters, *inspect.signature(Server).parameters}
     for name in options:
         if name in _OWN_WORKER_OPTIONS:
@@ -160,6 +168,8 @@ def _is_local(client: Client) -> bool:
 
 
 class _SchedulerJob(ProcessInterface):  # type: ignore[misc]
+    """Dask's scheduler as a job, whose ports are forwarded to this machine."""
+
     job: JobHandle
     addresses: list[str]  #: at which workers look for it
 
@@ -186,7 +196,10 @@ class _SchedulerJob(ProcessInterface):  # type: ignore[misc]
         self._settings_watch: asyncio.Task[None] | None = None
 
     def submit(self) -> None:
-        """Returns when the scheduler answers; otherwise its job is cancelled. Errors: DepalmaError."""
+        """Submits the scheduler's job, and returns when the scheduler answers.
+
+        After an error the job is cancelled. Errors: DepalmaError.
+        """
         credentials = json.dumps([self._security.tls_ca_file, self._security.tls_client_key])
         options: Any = {"echo": False} | self.job_options
         options["env"] = {
@@ -209,6 +222,7 @@ class _SchedulerJob(ProcessInterface):  # type: ignore[misc]
             raise
 
     def _forward(self, port: str) -> PortForward:
+        """Forwards a port of the scheduler to this machine. If its job has failed, this raises the job's own error."""
         try:
             return self._resources.enter_context(self.client.forward(self.job, port))
         except Rejected:
@@ -217,6 +231,9 @@ class _SchedulerJob(ProcessInterface):  # type: ignore[misc]
             raise
 
     async def start(self) -> None:
+        """Starts the scheduler's job if necessary, and opens the HOLD connection, with whose end the scheduler ends
+        too.
+        """
         try:
             if not self.address:
                 await asyncio.to_thread(self.submit)
@@ -231,7 +248,10 @@ class _SchedulerJob(ProcessInterface):  # type: ignore[misc]
         await super().start()
 
     async def _close_cluster_after(self, hold: Comm) -> None:
-        """Without its scheduler, the jobs of a cluster's workers would wait for hosts in vain."""
+        """Reads the scheduler's news until its connection ends, and then closes the cluster.
+
+        Without a scheduler, the jobs of the workers would wait for hosts in vain.
+        """
         with contextlib.suppress(OSError):
             while True:
                 self._take_news(*await hold.read())
@@ -242,6 +262,7 @@ class _SchedulerJob(ProcessInterface):  # type: ignore[misc]
             await self.close()
 
     def _take_news(self, kind: str, subject: Any) -> None:
+        """Logs a warning of the scheduler, or notes that a worker has joined or retired."""
         if kind == "warning":
             log.warning("%s", subject)
         elif worker := self._owner.workers.get(subject):
@@ -254,6 +275,9 @@ class _SchedulerJob(ProcessInterface):  # type: ignore[misc]
             self._warn_of_late_settings()
 
     def _warn_of_late_settings(self) -> None:
+        """Warns once of each setting of the scheduler that was changed in `dask.config` after its start, and so has no
+        effect.
+        """
         for path, value in dask_caller.changed_settings().items():
             if path[:2] == ("distributed", "scheduler") and self._settings.get(path, self) != value:
                 self._settings[path] = value
@@ -271,8 +295,13 @@ class _SchedulerJob(ProcessInterface):  # type: ignore[misc]
 
 
 class _WorkerJob(ProcessInterface):  # type: ignore[misc]
+    """One of Dask's workers as a job, which is submitted again when it fails."""
+
     def __init__(self, _: str, *, name: int, cluster: DepalmaCluster, job_options: dict[str, Any], **size: Any) -> None:
-        """`size` is in the options only for `scale(cores=…)` and `scale(memory=…)`."""
+        """Takes the arguments that SpecCluster passes.
+
+        `size` is among them only so that `scale(cores=…)` and `scale(memory=…)` can read it.
+        """
         super().__init__()
         self._name = name
         self._owner = cluster  # SpecCluster overwrites `_cluster`
@@ -291,6 +320,7 @@ class _WorkerJob(ProcessInterface):  # type: ignore[misc]
         await super().start()
 
     async def _submit(self) -> None:
+        """Submits the worker's job as a copy of the scheduler's job, with the worker's own resources and variables."""
         scheduler: _SchedulerJob = self._owner.scheduler
         common = scheduler.job_options
         arguments = {"name": self._name, "addresses": scheduler.addresses, "has_cwd": bool(common.get("cwd"))}
@@ -305,7 +335,10 @@ class _WorkerJob(ProcessInterface):  # type: ignore[misc]
             self._job._watched()
 
     async def _replace_after_failures(self) -> None:
-        """Dask replaces only workers that it has seen, and does not know why one is missing."""
+        """Submits the worker's job again, with back-off, each time it fails.
+
+        Dask replaces only workers that it has seen, and does not know why one is missing.
+        """
         while True:
             view = await self._ended_job()
             if view.state == "succeeded":
@@ -328,6 +361,10 @@ class _WorkerJob(ProcessInterface):  # type: ignore[misc]
                 log.warning("%s cannot be submitted again: %s", who, error)
 
     async def _ended_job(self) -> JobView:
+        """Returns the worker's job once it has ended.
+
+        The job is polled only while the worker is not connected to the scheduler.
+        """
         while True:
             await asyncio.sleep(_LOOK_S)
             if self._job is None or self._name in self._owner.observed:
@@ -356,5 +393,7 @@ class _WorkerJob(ProcessInterface):  # type: ignore[misc]
 
 
 async def _in_thread(function: Callable[[], T]) -> T:
-    """Dask closes its clusters at the program's end, when no thread can be started any more."""
+    """Runs a blocking function in a thread, or in place at the program's end: Dask closes its clusters then, when no
+    thread can be started.
+    """
     return function() if lifetime.ending else await asyncio.to_thread(function)

@@ -34,6 +34,7 @@ def changed_settings() -> Settings:
 
 
 def _changes(now: Mapping[str, Any], defaults: object, path: tuple[str, ...]) -> Iterator[tuple[tuple[str, ...], Any]]:
+    """Yields the path and value of each nested setting that differs from its default."""
     for key, value in list(now.items()):
         default = defaults.get(key, _UNSET) if isinstance(defaults, dict) else _UNSET
         if isinstance(value, dict) and value:
@@ -43,7 +44,9 @@ def _changes(now: Mapping[str, Any], defaults: object, path: tuple[str, ...]) ->
 
 
 def packed_settings() -> str:
-    """Returns `changed_settings` as the text of a variable, and warns of each that has to be left out."""
+    """Returns `changed_settings` as the text of an environment variable, and warns of each setting that has to be left
+    out.
+    """
     pickles, room = {}, _SETTINGS_BYTES
     for path, value in changed_settings().items():
         try:
@@ -65,13 +68,19 @@ def dotted(path: tuple[str, ...]) -> str:
 
 
 def nanny_variables() -> dict[str, str]:
-    """Returns what a nanny here would set, such as `OMP_NUM_THREADS`. On a host it would yield to the agent's value."""
+    """Returns the variables that a nanny on this machine would set, such as `OMP_NUM_THREADS`.
+
+    They are sent with the job, because a nanny on a host would keep the agent's value.
+    """
     wanted = dask.config.get("distributed.nanny.pre-spawn-environ", {})
     return {name: os.environ.get(name, str(value)) for name, value in wanted.items() if value is not None}
 
 
 def job_function(worker_options: Mapping[str, Any]) -> Callable[[dict[str, Any]], None]:
-    """Returns what the jobs call. It brings the source of `dask_processes`, since a host may have another release."""
+    """Returns the function that the jobs of scheduler and workers call.
+
+    It carries the source of `dask_processes`, since a host may have another release.
+    """
     brought = inspect.getsource(dask_processes), _OwnModules(_preloaded_modules(worker_options))
 
     def main(options: dict[str, Any]) -> None:  # A local function is pickled by value.
@@ -103,7 +112,7 @@ class _OwnModules(Nested):
 
 
 def _imports_of_script() -> set[str]:
-    """Returns also those within functions, and those further down, which have not run yet."""
+    """Returns the modules that the script's source imports, including imports that have not run yet."""
     main = sys.modules["__main__"]
     with suppress(OSError, AttributeError, TypeError), open(main.__file__ or "", errors="replace") as file:
         return import_scan.in_source(file.read(), main.__package__ or "")

@@ -68,7 +68,7 @@ def main(worker_options: dict[str, Any]) -> None:
 
 
 def _apply_settings(packed: str) -> None:
-    """Makes what `dask_caller.packed_settings` has packed hold."""
+    """Writes the caller's settings, as `dask_caller.packed_settings` has packed them, into `dask.config`."""
     for path, data in pickle.loads(zlib.decompress(base64.b64decode(packed))).items():
         section = dask.config.config
         for key in path[:-1]:
@@ -109,6 +109,7 @@ class _News(SchedulerPlugin):  # type: ignore[misc]
         self._queue.put_nowait(("warning", text))
 
     async def _broadcast(self, *, msg: dict[str, Any], **arguments: Any) -> Any:
+        """Broadcasts as the scheduler does, but warns once if `Client.run` is called before all workers have joined."""
         if msg.get("op") == "run" and arguments.get("workers") is None and len(self._joined) < self._awaited:
             self.warn(
                 f"Dask's `run` reaches {len(self._joined)} of the {self._awaited} workers, as the others have not "
@@ -118,6 +119,10 @@ class _News(SchedulerPlugin):  # type: ignore[misc]
         return await self._scheduler.broadcast(msg=msg, **arguments)
 
     async def send(self, comm: Comm | None) -> None:
+        """Sends the queued news to the calling program until the connection ends.
+
+        Without a connection, the news is discarded.
+        """
         with contextlib.suppress(OSError):
             while True:
                 piece = await self._queue.get()
@@ -126,6 +131,7 @@ class _News(SchedulerPlugin):  # type: ignore[misc]
 
 
 async def _schedule(security: Security, n_workers: int = 0, is_local: bool = False) -> None:
+    """Runs the scheduler until it is closed, or the calling program's HOLD connection ends or is not opened in time."""
     port = int(os.environ["DEPALMA_PORT_SCHEDULER"])
     # Dask's HTTP servers ask nobody who they are, so they stay on the loopback.
     dashboard = f"127.0.0.1:{os.environ['DEPALMA_PORT_DASHBOARD']}"
@@ -167,6 +173,10 @@ def _addresses() -> list[str]:
 async def _work(
     security: Security, options: dict[str, Any], name: int, addresses: list[str], has_cwd: bool = True
 ) -> None:
+    """Runs a worker under a nanny until it is closed.
+
+    On SIGTERM, which means eviction, the worker first hands its results to the others.
+    """
     address = await _find_scheduler(security, addresses, name)
     dask.config.set({"distributed.worker.daemon": False})  # or tasks could not use `multiprocessing`
     options = {"silence_logs": logging.WARNING} | options
@@ -211,7 +221,9 @@ class _Nanny(Nanny):  # type: ignore[misc]
 
 
 def _make_worker(pickled_options: bytes, has_cwd: bool, /, **from_nanny: Any) -> Worker:
-    """Runs in the process that the nanny has started."""
+    """Creates the worker inside the process that the nanny has started, and makes it survive the SIGTERM of an
+    eviction.
+    """
     sys.stdout.reconfigure(line_buffering=True)  # type: ignore[union-attr]
     options = from_nanny | pickle.loads(pickled_options)
     if not (options["host"] or options["interface"]):
@@ -221,7 +233,10 @@ def _make_worker(pickled_options: bytes, has_cwd: bool, /, **from_nanny: Any) ->
     worker = Worker(**options)
 
     async def end_unless_evicted() -> None:
-        """An eviction signals the whole job. Then this process has to live until it has handed over its results."""
+        """Dies of SIGTERM as usual, unless the job is being evicted.
+
+        Then this process has to live until it has handed over its results.
+        """
         with contextlib.suppress(OSError):
             if await getattr(worker.rpc(worker.nanny), _IS_EVICTED)():
                 return
@@ -235,6 +250,7 @@ def _make_worker(pickled_options: bytes, has_cwd: bool, /, **from_nanny: Any) ->
 
 
 def _forget_sigterm() -> None:
+    """Restores the default handling of SIGTERM in a forked child, and detaches it from the parent's event loop."""
     signal.set_wakeup_fd(-1)
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
 
@@ -258,7 +274,7 @@ class _NewFiles(WorkerPlugin):  # type: ignore[misc]
             return None
 
     def _entries(self) -> set[tuple[str, int]]:
-        """Returns the name and time of change of each entry."""
+        """Returns the name and modification time of each visible entry in the job's directory."""
         entries = set()
         for name in os.listdir(self._directory):
             path = os.path.join(self._directory, name)
@@ -268,6 +284,8 @@ class _NewFiles(WorkerPlugin):  # type: ignore[misc]
         return entries
 
     def transition(self, key: object, start: str, finish: str, **_: object) -> None:
+        """Checks for new files in the job's directory whenever a task of Dask has finished, until it has warned
+        once."""
         if self._known is None or finish != "memory":
             return
         entries = self._entries()
@@ -283,7 +301,11 @@ class _NewFiles(WorkerPlugin):  # type: ignore[misc]
 
 
 async def _find_scheduler(security: Security, addresses: list[str], name: int) -> str:
-    """Returns the first address at which it answers. Errors: ConnectionError."""
+    """Returns the first of the addresses at which the scheduler answers, after unregistering an earlier attempt of this
+    worker.
+
+    Errors: ConnectionError.
+    """
     for address in addresses:
         with contextlib.suppress(OSError):
             async with rpc(address, connection_args=security.get_connection_args("worker"), timeout=_CONNECT_S) as peer:

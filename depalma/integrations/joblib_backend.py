@@ -79,13 +79,13 @@ class DepalmaBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mi
         return max(2, int(slots / self._options.get("cpus", 1)) + 1 + n_jobs)
 
     def start_call(self) -> None:
-        """Between two calls of a `Parallel`, arrays may have changed."""
+        """Forgets the arrays that were sent, since the program may change them between two calls of a `Parallel`."""
         self._arrays.forget()
 
     stop_call = start_call
 
     def submit(self, func: Callable[[], Any], callback: Any) -> Future[Any]:
-        """Sends one batch."""
+        """Submits one batch of joblib's calls as a task. An error is put into the future, and not raised."""
         future: Future[Any]
         before = steady_arrays.set(self._arrays)
         try:
@@ -127,6 +127,7 @@ class DepalmaBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mi
         return make, (None, self.nesting_level, self.inner_max_num_threads)
 
     def _executor_of(self, parallel: Any) -> Executor:
+        """Returns the executor of a `Parallel`, which is made at its first batch with `n_jobs` as its limit."""
         if parallel not in self._executors:
             options: ExecutorOptions = {"name": "joblib", **self._options, **self._worker_options.get(parallel, {})}
             if parallel.n_jobs != -1:

@@ -114,6 +114,7 @@ class Executor(RemoteExecutor):  # type: ignore[misc]
         self._client.close()
 
     def _report(self, job_id: int, info: Any) -> None:
+        """Tells Snakemake how a job has ended, for a failure with the task's error and the end of its stderr."""
         job = self._client.job(job_id)
         if job.state == "succeeded":
             self.report_job_success(info)

@@ -13,7 +13,7 @@ _STATES = ",".join(state for state in get_args(TaskState) if state not in FINAL_
 
 
 def unfinished_jobs(client: Client, tag: str | None = None) -> set[int]:
-    """Returns the ids of all such jobs, or of those with a tag."""
+    """Returns the ids of all jobs that have not ended, or of those among them with a tag."""
     found: set[int] = set()
     while page := client.jobs(state=_STATES, tag=tag, limit=1000, before=min(found, default=None)):
         found.update(job.id for job in page)

@@ -23,13 +23,17 @@ def unpacked(blob: str, parent: str) -> str:
 
 
 def _hold(directory: str) -> int | None:
-    """Returns a descriptor that keeps a directory from being removed; None if it is not there."""
+    """Takes a shared lock on a directory, which keeps other workers from evicting it.
+
+    Returns the file descriptor that holds the lock; None if the directory is not there.
+    """
     try:
         descriptor = os.open(directory, os.O_RDONLY)
     except FileNotFoundError:
         return None
     fcntl.flock(descriptor, fcntl.LOCK_SH)
     with suppress(FileNotFoundError):
+        # Another worker may have evicted the directory between `open` and `flock`.
         if os.path.samestat(os.fstat(descriptor), os.stat(directory)):
             os.utime(descriptor)
             return descriptor
@@ -38,6 +42,7 @@ def _hold(directory: str) -> int | None:
 
 
 def _unpack(blob: str, directory: str) -> None:
+    """Unpacks a bundle under a temporary name and renames it, so that no worker sees a partial directory."""
     building = _beside(directory)
     os.makedirs(building, mode=0o700)
     descriptor = _hold(building)
@@ -56,6 +61,7 @@ def _unpack(blob: str, directory: str) -> None:
 
 
 def _remove_unused(parent: str) -> None:
+    """Evicts the unpacked bundles beyond the KEPT most recently used, unless a worker holds a lock on them."""
     directories = []
     for name in os.listdir(parent):
         with suppress(FileNotFoundError):
@@ -76,6 +82,7 @@ def _remove_unused(parent: str) -> None:
 
 
 def _beside(directory: str) -> str:
+    """Returns a new temporary name in the same parent, so that a rename to or from it is atomic."""
     return f"{os.path.dirname(directory)}/part.{os.urandom(8).hex()}"
 
 

@@ -12,9 +12,11 @@ from depalma.shipping import bundle
 
 
 def install(directory: str, *, before_code_log: bool) -> list[str]:
-    """Makes the modules of a bundle importable, but for those that the code log has. Returns their names.
+    """Makes the modules of a bundle importable, and returns their names.
 
-    `before_code_log`: those too. Or whoever adds `helpers.py` there would have it run as each user who has one.
+    A module that the code log has too is skipped, unless `before_code_log` is set. That is needed for the tasks of
+    users: otherwise whoever adds `helpers.py` to the code log would have it run as each user who has a module of that
+    name.
     """
     with open(f"{directory}/{bundle.MODULES}", encoding="utf-8") as file:
         names = [name for name in file.read().splitlines() if before_code_log or not _in_code_log(name)]
@@ -31,6 +33,7 @@ def install(directory: str, *, before_code_log: bool) -> list[str]:
 
 
 def _in_code_log(name: str) -> bool:
+    """Returns whether the code log, which is the first entry of a worker's `sys.path`, has a module of this name."""
     *packages, last = name.split(".")
     spec = PathFinder.find_spec(last, [os.path.join(sys.path[0], *packages)])
     return spec is not None and spec.origin is not None
@@ -53,6 +56,7 @@ def _same_on_host(name: str, directory: str) -> str:
 
 
 def _spec_on_host(name: str) -> ModuleSpec | None:
+    """Returns how this host would import a top-level module without any bundle."""
     finders = (finder for finder in sys.meta_path if hasattr(finder, "find_spec") and not isinstance(finder, _Finder))
     return next(filter(None, (finder.find_spec(name, None) for finder in finders)), None)
 
@@ -72,8 +76,11 @@ def _read(path: str) -> bytes:
 
 
 class _Finder:
-    """Finds the modules of a bundle. `homes`: by top-level name, the directory in which they appear to be. `first`:
-    modules that are looked for nowhere else, even in a namespace package."""
+    """Finds the modules of a bundle.
+
+    `homes` gives for each top-level name the directory in which the module appears to be. The modules in `first` are
+    looked for only there, even within a namespace package.
+    """
 
     def __init__(self, directory: str, homes: dict[str, str], first: frozenset[str]) -> None:
         self._first = first

@@ -77,13 +77,16 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             reduced = self.reduce_first(value) or self._reduce_object(value)
             if reduced:
                 return reduced
-        # Of an object that is not callable, the class comes by.
+        # For an object that is not callable, the module is noted when its class is pickled.
         module = getattr(value, "__module__", None) if callable(value) else None
         if type(module) is str:
             self.modules.add(module)
         return NotImplemented
 
     def _amend(self, value: Any, reduced: Reduction) -> Reduction:
+        """Returns cloudpickle's reduction of a function or class that goes by value, with the steps of `rebuilding.py`
+        added.
+        """
         if type(value) is FunctionType:
             return self._reduce_function(value, reduced)
         is_built_in_type = len(reduced) == 2  # such as `NoneType`, which has no attributes to send
@@ -92,14 +95,22 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         return standard_objects.reduce_type_of_ctypes(value) or self._reduce_class(value, reduced)
 
     def _is_named(self, value: object, name: str) -> bool:
+        """Returns whether the value is the script's global of this name."""
         return self._script.get(name) is value
 
     def _reduce_code(self, code: CodeType) -> Reduction:
-        """Keeps the name of the file, which cloudpickle drops since 3.1.3."""
+        """Returns cloudpickle's reduction of a code object with the file name restored, which cloudpickle drops since
+        3.1.3.
+        """
         make, fields = self.dispatch_table[CodeType](code)
         return make, tuple(code.co_filename if type(one) is str and one == "<dynamic-code>" else one for one in fields)
 
     def _reduce_function(self, function: FunctionType, reduced: Reduction) -> Reduction:
+        """Amends cloudpickle's reduction of a function with shared closure cells, the globals that it misses, and the
+        source lines for tracebacks.
+
+        It also notes the modules that the function imports.
+        """
         make, (code, namespace, name, defaults, closure), state, _, _, fill = reduced
         self.has_bytecode = True
         self.modules |= import_scan.in_code(code, function.__globals__.get("__package__") or "")
@@ -122,6 +133,9 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         return make, (code, namespace, name, defaults, closure), state, None, None, fill
 
     def _shared_globals(self, attributes: dict[str, Any]) -> Applied:
+        """Returns the one object that stands for the script's globals in this pickle, so that all functions of the
+        script share them.
+        """
         if self._script_globals is None:
             self._script_globals = Applied(step("globals", dict), attributes)
         return self._script_globals
@@ -139,6 +153,9 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         return {name: function.__globals__[name] for name in names if name in function.__globals__}
 
     def _reduce_class(self, cls: type, reduced: Reduction) -> Reduction:
+        """Returns the reduction of a class that goes by value, together with its subclasses and the globals in its
+        annotations if some function asks for them.
+        """
         self.has_classes = True
         self._allow_per_process(vars(cls).values())
         companions: list[object] = []
@@ -153,11 +170,16 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         return class_parts.reduce_class(cls, reduced, is_named=is_named, companions=companions)
 
     def _allow_per_process(self, values: Iterable[object]) -> None:
+        """Notes the locks and similar objects among these values as safe to make anew in the worker, instead of
+        refusing them.
+        """
         for value in values:
             if type(value) in standard_objects.PER_PROCESS:
                 self._per_process.add(id(value))
 
     def _reduce_object(self, value: Any) -> Reduction | None:
+        """Returns a special reduction for an instance that pickle would refuse or copy wrongly; None for the usual
+        one."""
         kind: Any = type(value)
         if id(value) in self._per_process:
             return standard_objects.PER_PROCESS[kind](value)
@@ -178,13 +200,20 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         return None
 
     def _reduce_by_own_method(self, value: Any) -> Reduction:
-        """The `__reduce__` of a singleton returns the name of a global, which the other side does not have yet."""
+        """Returns the reduction of an object of the script that has its own `__reduce__`.
+
+        That of a singleton returns the name of a global, which the other side does not have yet, so a singleton is sent
+        by value under that name.
+        """
         reduced: Reduction | str = value.__reduce_ex__(self.proto)
         if not isinstance(reduced, str):
             return reduced
         return self._by_name(value, reduced, (object.__new__, (type(value),), getattr(value, "__dict__", None)))
 
     def _reduce_sentinel(self, value: object) -> Reduction | None:
+        """Returns a reduction that looks a module's sentinel up by name, because a copy would fail an `is` test; None
+        for other objects.
+        """
         if type(value) is object:
             self._bare_objects += 1
             if self._bare_objects > _MOST_BARE_SENTINELS:
@@ -199,7 +228,9 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         return getattr, (sys.modules[module], name, Applied(object.__new__, type(value)))
 
     def _by_name(self, value: object, name: str, reduced: Reduction) -> Reduction:
-        """Returns the reduction such that the other side has the value once, if it is the global of that name."""
+        """Wraps a reduction so that the other side gets only one copy of the value, if that is the script's global of
+        this name.
+        """
         make, arguments, attributes = reduced
         fill = step("set_attributes", operator.is_)  # older releases do without them
         if self._is_named(value, name):

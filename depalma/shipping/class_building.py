@@ -64,6 +64,9 @@ def make(outline: Outline) -> Any:
 
 
 def _create(metaclass: Any, name: str, bases: tuple[type, ...], namespace: dict[str, Any]) -> Any:
+    """Creates an empty class without calling its metaclass, so that only a metaclass from an imported module runs its
+    hooks.
+    """
     imported = _imported_metaclass(metaclass)
     if issubclass(metaclass, enum.EnumType):
         namespace = {**namespace, "_member_map_": {}, "_value2member_map_": {}}
@@ -89,7 +92,10 @@ def _imported_metaclass(metaclass: type) -> Any:
 
 @contextmanager
 def _without_hooks_of_script(bases: tuple[type, ...]) -> Iterator[None]:
-    """Takes `__init_subclass__` from the bases that came by value: Python has no way to create a class without it."""
+    """Temporarily removes `__init_subclass__` from the bases that came by value.
+
+    Python has no way to create a subclass without calling that hook.
+    """
     hooks = {
         ancestor: vars(ancestor)["__init_subclass__"]
         for base in bases
@@ -120,7 +126,7 @@ def add_members(cls: Any, members: list[Member]) -> None:
 
 
 def set_attributes(cls: type, attributes: dict[str, Any]) -> None:
-    """Sets attributes without asking a metaclass of the script."""
+    """Sets attributes of a class, bypassing the `__setattr__` of a metaclass that the script defines."""
     metaclass = _imported_metaclass(type(cls))
     for name, value in attributes.items():
         # A name that was set early moves to the end, so that `vars(cls)` has the order of the class statement.
@@ -130,7 +136,9 @@ def set_attributes(cls: type, attributes: dict[str, Any]) -> None:
 
 
 def fill(cls: Any, body: Body) -> None:
-    """Gives a class its body."""
+    """Sets the attributes of a class that `make` has created, and restores its registrations with abstract base
+    classes.
+    """
     set_attributes(cls, body.attributes)
     for name, attributes in body.member_attributes.items():
         vars(cls.__members__[name]).update(attributes)

@@ -26,7 +26,7 @@ _UNSET = object()
 
 @contextmanager
 def keeping_changes() -> Iterator[None]:
-    """Makes the data that is changed in place in the script's classes this worker's, as if a task had assigned it.
+    """Marks the class attributes that the block changes in place as this worker's own, as if a task had assigned them.
 
     The pickles of later calls then do not replace it.
     """
@@ -38,6 +38,10 @@ def keeping_changes() -> Iterator[None]:
 
 
 def _may_have_changed(name: str, value: object, earlier: bytes | None) -> bool:
+    """Returns whether a class attribute differs from its `earlier` fingerprint.
+
+    One without a fingerprint counts as changed, unless it is a method or a special attribute.
+    """
     if earlier is None:
         is_method_or_special = hasattr(type(value), "__get__") or name.startswith("__")
         return not is_method_or_special

@@ -31,8 +31,10 @@ _REGISTRIES = (
 
 
 def reduce_class(cls: type, reduced: tuple[Any, ...], *, is_named: bool, companions: list[object]) -> tuple[Any, ...]:
-    """Returns cloudpickle's reduction with our steps. `companions` are sent along, though the class has no reference
-    to them."""
+    """Returns cloudpickle's reduction of a class, with the steps of `rebuilding.py` in place of its own.
+
+    `companions` are sent along, though the class has no reference to them.
+    """
     if _has_native_fields(cls):
         raise pickle.PicklingError(f"the fields of the class {cls.__qualname__} are known only to its metaclass")
     make, arguments, state, _, _, fill = reduced
@@ -62,6 +64,9 @@ def _has_native_fields(cls: type) -> bool:
 
 
 def _attributes(cls: type) -> dict[str, Any]:
+    """Returns the attributes of a class that have to be sent, leaving out caches and what creating the class makes
+    anew.
+    """
     attributes = {name: value for name, value in vars(cls).items() if not _is_made_anew(cls, name, value)}
     if attributes.pop("__annotations_cache__", None) or vars(cls).get("__annotate_func__"):
         with suppress(NameError):  # since Python 3.14 they are computed on demand, and may name what does not exist
@@ -80,6 +85,10 @@ def _is_made_anew(cls: type, name: str, value: object) -> bool:
 
 
 def _outline(cls: type, attributes: dict[str, Any]) -> Outline:
+    """Returns what is needed to create the empty class.
+
+    Its namespace has the constants, which hooks of base classes may read.
+    """
     namespace: dict[str, Any] = {"__module__": cls.__module__, "__qualname__": cls.__qualname__}
     if isinstance(vars(cls).get("__dict__"), property):
         namespace["__dict__"] = vars(cls)["__dict__"]
@@ -95,6 +104,9 @@ def _outline(cls: type, attributes: dict[str, Any]) -> Outline:
 
 
 def _has_hook_of_library(cls: type) -> bool:
+    """Returns whether a metaclass or an `__init_subclass__` of an installed third-party package runs when the class is
+    created.
+    """
     metaclass: type = type(cls)
     owners = [*metaclass.__mro__, *(base for base in cls.__mro__ if "__init_subclass__" in vars(base))]
     packages = {str(owner.__module__).partition(".")[0] for owner in owners} - {"__main__"}
@@ -130,6 +142,9 @@ def _members(cls: type) -> collections.abc.Mapping[str, Any]:
 
 
 def _member(key: str, member: Any) -> Member:
+    """Returns the parts from which `class_building.add_members` rebuilds a member of an enum without calling the enum's
+    `__new__`.
+    """
     data_type: Any = next(
         base for base in type(member).__mro__ if isinstance(vars(base).get("__new__"), types.BuiltinFunctionType)
     )

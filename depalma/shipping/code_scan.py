@@ -38,7 +38,8 @@ def globals_read(code: CodeType) -> set[str]:
 
 @lru_cache(maxsize=1024)
 def facts_of(code: CodeType) -> CodeFacts:
-    """Returns the facts of a function's code."""
+    """Scans a function's bytecode for globals that cloudpickle would miss, and for uses of subclasses and
+    annotations."""
     parts = list(nested_code(code))
     names = {name for part in parts for name in part.co_names}
     hidden = [
@@ -58,7 +59,10 @@ def facts_of(code: CodeType) -> CodeFacts:
 
 @lru_cache(maxsize=1024)
 def source_of(code: CodeType, file: str) -> Source | None:
-    """Returns the lines of a function of the user. Code of two files may be equal, so the cache needs the file too."""
+    """Returns the source lines of a user's function, for tracebacks in the worker.
+
+    Code objects of two files may compare equal, so `file` is part of the cache key.
+    """
     if file == "<string>" or (not file.startswith("<") and installed.is_installed(file)):
         return None
     ends = [end for part in nested_code(code) for _, end, _, _ in part.co_positions() if end]
@@ -67,7 +71,9 @@ def source_of(code: CodeType, file: str) -> Source | None:
 
 
 def names_in_annotations(annotations: Iterable[object]) -> Iterator[str]:
-    """Yields the names in those parts of annotations that are text."""
+    """Yields the names in annotations that are strings or forward references, which `get_type_hints` looks up in the
+    globals.
+    """
     for annotation in annotations:
         if isinstance(annotation, ForwardRef):
             annotation = annotation.__forward_arg__

@@ -27,7 +27,7 @@ _CHAIN = 200
 
 
 def take_apart(error: BaseException, dumps: Dumps) -> dict[str, Any]:
-    """Returns an exception, and all that it refers to, in built-in types."""
+    """Returns an exception, with its causes, contexts and group members, as records of built-in types."""
     found, places, records = [error], {id(error): 0}, []
 
     def place_of(other: BaseException) -> int:
@@ -69,6 +69,10 @@ def contents_of(error: BaseException) -> tuple[tuple[Any, ...], dict[str, Any]]:
 
 
 def _record(error: BaseException, dumps: Dumps) -> dict[str, Any]:
+    """Returns one exception as a dictionary.
+
+    Its class, arguments and attributes are pickled separately, so that one failure does not lose the rest.
+    """
     kind, base = type(error), _built_in_base(type(error))
     arguments, attributes = contents_of(error)
     reduces_itself = (kind.__reduce__, kind.__reduce_ex__) != (base.__reduce__, base.__reduce_ex__)
@@ -85,12 +89,16 @@ def _record(error: BaseException, dumps: Dumps) -> dict[str, Any]:
 
 
 def _built_in_base(kind: Any) -> Any:
+    """Returns the nearest base of an exception class that is one of Python's built-in exceptions."""
     while kind.__module__ != "builtins" or getattr(sys.modules["builtins"], kind.__name__, None) is not kind:
         kind = kind.__base__
     return kind
 
 
 def _part(value: object, dumps: Dumps) -> _Part:
+    """Returns the pickle of an argument or attribute, and the repr that replaces it if it cannot be pickled or
+    unpickled.
+    """
     return pickle_or_none(value, dumps), "" if type(value) in (str, bytes, int) else _text(repr, value)[:1000]
 
 
@@ -103,13 +111,13 @@ def pickle_or_none(value: object, dumps: Dumps) -> bytes | None:
 
 
 def name_of(error: BaseException) -> str:
-    """Returns the name of its class, as a traceback shows it."""
+    """Returns the name of an exception's class, as a traceback shows it."""
     kind = type(error)
     return f"{kind.__module__}.{kind.__qualname__}".removeprefix("builtins.").removeprefix("__main__.")
 
 
 def message_of(error: BaseException) -> str:
-    """Returns its message, also if its `__str__` fails."""
+    """Returns an exception's message, or a placeholder if its `__str__` fails."""
     return _text(str, error)
 
 
@@ -121,7 +129,9 @@ def _text(show: Callable[[object], str], value: object) -> str:
 
 
 def _why_not_sent(error: BaseException) -> list[str]:
-    """Returns a note for a file that is missing beside user code."""
+    """Returns a note that says why a file was left out of the bundle, if the error is a FileNotFoundError for such a
+    file.
+    """
     if not isinstance(error, FileNotFoundError) or not isinstance(error.filename, str | os.PathLike):
         return []
     for directory in loading.directories:
@@ -159,6 +169,9 @@ def put_together(records: list[dict[str, Any]], loads: Loads) -> list[BaseExcept
 
 
 def _rebuilt(record: dict[str, Any], members: list[BaseException], loads: Loads) -> BaseException:
+    """Rebuilds one exception: from its own pickle if that gives the same name and message, or else from its parts, or
+    else as a RemoteError.
+    """
     whole = _value((record.get("whole"), ""), loads)
     # A subclass may inherit a `__reduce__` that does not fit it.
     if isinstance(whole, BaseException) and (name_of(whole), message_of(whole)) == (record["name"], record["message"]):
@@ -176,6 +189,10 @@ def _rebuilt(record: dict[str, Any], members: list[BaseException], loads: Loads)
 
 
 def _from_parts(record: dict[str, Any], members: list[BaseException], loads: Loads) -> BaseException:
+    """Rebuilds an exception from its class, arguments and attributes.
+
+    Errors: whatever unpickling the class, or its `__str__`, raises.
+    """
     kind = loads(record["class"])
     arguments = [_value(part, loads) for part in record["arguments"]] + ([members] if members else [])
     attributes = {name: _value(part, loads) for name, part in record["attributes"].items()}
@@ -196,6 +213,7 @@ def from_contents(kind: type, arguments: Sequence[object], attributes: dict[str,
 
 
 def _value(part: _Part, loads: Loads) -> Any:
+    """Unpickles an argument or attribute of an exception, and falls back on its repr."""
     data, text = part
     try:
         return text if data is None else loads(data)
@@ -204,7 +222,7 @@ def _value(part: _Part, loads: Loads) -> Any:
 
 
 def stand_in(name: str, message: str, problem: str) -> RemoteError:
-    """Returns what stands for an exception that cannot be rebuilt."""
+    """Returns the RemoteError that takes the place of an exception that cannot be rebuilt."""
     error = RemoteError(f"{name}: {message}" if message else name)
     error.type_name, error.message = name, message
     error.add_note(f"the remote exception could not be unpickled: {problem}")
@@ -212,10 +230,10 @@ def stand_in(name: str, message: str, problem: str) -> RemoteError:
 
 
 def set_field(error: BaseException, name: str, value: object) -> None:
-    """Sets an attribute, also of a frozen dataclass."""
+    """Sets an attribute of an exception, even if its class is a frozen dataclass."""
     BaseException.__setattr__(error, name, value)
 
 
 def add_note(error: BaseException, note: str) -> None:
-    """Adds a note, also to a frozen dataclass."""
+    """Adds a note to an exception, even if its class is a frozen dataclass."""
     vars(error).setdefault("__notes__", []).append(note)

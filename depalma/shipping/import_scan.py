@@ -22,7 +22,10 @@ _PICKLED = rb"(?s)\x8c.([A-Za-z_][\w.]*)[\x94{%:]"
 
 
 def in_source(source: str, package: str) -> set[str]:
-    """Returns the names for the text of a module of this package."""
+    """Returns the names of the modules that a source file may import.
+
+    Relative imports are resolved within `package`.
+    """
     found: set[str] = set()
     for origin, listed in re.findall(_STATEMENT, source.replace("\\\n", " ")):
         names = [part.split()[0] for part in re.sub(r"#.*|[()]", "", listed).split(",") if part.strip()]
@@ -34,7 +37,7 @@ def in_source(source: str, package: str) -> set[str]:
 
 @lru_cache(maxsize=1024)
 def in_code(code: CodeType, package: str) -> frozenset[str]:
-    """Returns the names for a compiled function."""
+    """Returns the names of the modules that a compiled function, or one nested in it, may import."""
     import dis
 
     found = {COMPUTED} if any(word in code.co_names for word in _IMPORTERS) else set()
@@ -52,6 +55,7 @@ def in_pickle(data: bytes) -> set[str]:
 
 
 def _from(origin: str, names: Iterable[str], package: str) -> list[str]:
+    """Returns the modules that `from origin import names` may load: the origin, and each name as its submodule."""
     if level := len(origin) - len(origin.lstrip(".")):
         if not package:
             return []
@@ -60,7 +64,10 @@ def _from(origin: str, names: Iterable[str], package: str) -> list[str]:
 
 
 def _as_names(texts: Iterable[str]) -> set[str]:
-    """`plugin_` and `plugins.` are taken for the beginnings of names."""
+    """Returns the texts that could be names of modules.
+
+    Those that end like `plugin_` or `plugins.` become prefix patterns.
+    """
     names = (text for text in texts if text.strip("_") and not text.startswith("__") and _is_name(text.rstrip(".")))
     return {f"{name}*" if name.endswith(("_", ".")) else name for name in names}
 

@@ -42,7 +42,11 @@ def anchor_of(initializer: Callable[..., object]) -> FunctionType:
 
 
 def call_after(setup: bytes, anchor: FunctionType, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-    """Calls a function in a worker. `setup`: the pickle of anchor, initializer and its arguments."""
+    """Calls a function in a worker, after running the initializer if this is the worker's first call.
+
+    `setup` is the pickle of the anchor, the initializer and its arguments. The globals that were kept are copied to the
+    function before the call, and those that it assigns are copied back.
+    """
     global _kept
     if _kept is None:
         _kept = _initialize(*script.load(setup, "initializer"))
@@ -67,12 +71,17 @@ def forget_globals() -> None:
 
 
 def _assigned(namespace: dict[str, Any], before: dict[str, Any]) -> dict[str, Any]:
+    """Returns the globals that were added or rebound since the copy `before` was taken."""
     # A thread of the initializer may be adding names.
     return {name: now for name, now in namespace.copy().items() if name not in before or now is not before[name]}
 
 
 def _warn_if_seen_late(by_call: Collection[str], by_initializers_code: Collection[str]) -> None:
-    """Takes the globals that were assigned during a call. `warnings` is not used, as a filter could fail the call."""
+    """Warns once for each global that was assigned during a call, but that the call and the initializer's objects have
+    separate copies of.
+
+    `warnings` is not used, as a filter could fail the call.
+    """
     for name in {*_read_by_objects.intersection(by_call), *by_initializers_code} - _warned:
         _warned.add(name)
         with suppress(OSError):  # The function has closed its standard error.
@@ -84,6 +93,9 @@ def _is_copy(one: object, other: object) -> bool:
 
 
 def _initialize(anchor: FunctionType, initializer: Callable[..., object], arguments: Iterable[Any]) -> dict[str, Any]:
+    """Runs the initializer, notes whether it has changed the working directory, and returns the globals that it has set
+    up.
+    """
     from depalma.shipping import class_changes, code_scan  # Only workers that need them pay for them.
 
     global _directory

@@ -17,7 +17,10 @@ _STANDARD = os.path.dirname(os.path.realpath(os.__file__)) + os.sep, os.path.joi
 
 
 def may_be_own(module: str) -> bool:
-    """Returns False if the module is known to be installed; quick enough for every call."""
+    """Returns False if a module is known to be installed, and so is not user code.
+
+    It is quick enough for every call.
+    """
     top = module.partition(".")[0]
     if top in _NEVER_SENT:
         return False
@@ -26,7 +29,9 @@ def may_be_own(module: str) -> bool:
 
 
 def attributes_of(module: str) -> dict[str, object]:
-    """Returns the globals of an imported module, without waking a lazy one; none of any other."""
+    """Returns the globals of an imported module, without triggering the load of a lazy one; empty if it is not
+    imported.
+    """
     try:
         found: dict[str, object] = object.__getattribute__(sys.modules.get(module), "__dict__")
     except AttributeError:
@@ -74,7 +79,9 @@ def requirement_for(module: str) -> str:
 
 @lru_cache(maxsize=256)
 def metadata_of(name: str) -> dict[str, bytes]:
-    """Returns the files that `importlib.metadata` reads of a package, if it is an editable install or came as one."""
+    """Returns by path the metadata files of an editable package, so that `importlib.metadata` finds it in a worker;
+    empty for other packages.
+    """
     from importlib import metadata
 
     try:

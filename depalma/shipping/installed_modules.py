@@ -11,8 +11,11 @@ from pathlib import Path
 
 
 def installed_among(names: Iterable[str], environments: Path | None = None) -> tuple[str, ...]:
-    """Returns those of these lower-case names that this Python has, or a virtual environment in a directory
-    (blocks)."""
+    """Returns those of these lower-case module names that are installed for this Python, or in a virtual environment
+    below `environments`.
+
+    It blocks on the file system.
+    """
     directories = sys.path[0 if sys.flags.safe_path else 1 :]  # the first is merely where the process was started
     if environments is not None:
         directories += map(str, environments.glob("*/lib/python*/site-packages"))

@@ -1,7 +1,12 @@
 """Recognises large data by its content, so that what several calls have in common becomes one attachment.
 
-Data is compared with copies of what was seen lately. That is several times faster than hashing it again, and still
-sees every change that was made in place.
+A loop often passes the same array or model to thousands of calls, and it should be uploaded once. But the program may
+change the object in place between two calls, so its identity proves nothing, and hashing it for each call is slow. So
+data is compared with copies of what was seen lately. That is several times faster than hashing, and still sees every
+change.
+
+Data without a buffer of its own, such as a list, is found by cutting the bytes of the pickle. Pickling the arguments
+one by one was rejected, because it would break the identity of objects that they share, and miss what is nested.
 """
 
 from __future__ import annotations
@@ -43,7 +48,7 @@ class Blob:
 
     @cached_property
     def manifest(self) -> Manifest | None:
-        """Their chunks, if they are large."""
+        """The list of the blob's chunks; None if it is too small to be chunked."""
         if len(self.data) < LARGE_BYTES:
             return None
         from depalma.files.chunking import manifest_of  # A worker may lack the libraries, and never gets here.
@@ -52,16 +57,16 @@ class Blob:
 
     @cached_property
     def sha256(self) -> str:
-        """Their name on a cluster that takes no chunks."""
+        """The blob's name on a cluster that takes no chunked blobs."""
         return hashlib.sha256(self.data).hexdigest()
 
     @property
     def digest(self) -> str:
-        """Their name on any other."""
+        """The blob's name on a cluster that takes chunked blobs."""
         return self.sha256 if self.manifest is None else self.manifest.digest
 
     def name(self, *, chunked: bool) -> str:
-        """Returns the one of these two names that a cluster knows them by."""
+        """Returns the blob's name on a cluster that does or does not take chunked blobs."""
         return self.digest if chunked else self.sha256
 
 
@@ -92,14 +97,16 @@ class RecentData:
         self.forget()
 
     def forget(self) -> None:
-        """Frees the copies."""
+        """Frees the copies. It also makes a new lock, since a forked child may have inherited a held one."""
         self._lock = threading.RLock()
         self._kept: dict[Blob, bool] = {}  #: oldest first; whether it is a part of a pickle, and not a buffer
         #: by a sample and by digest; calls that wait to be sent keep more alive than `_kept` does
         self._alive: weakref.WeakValueDictionary[object, Blob] = weakref.WeakValueDictionary()
 
     def blob_of(self, buffer: memoryview) -> Blob:
-        """Returns a blob with the bytes that the buffer has now."""
+        """Returns a blob with the buffer's current bytes, which is the same object as before if these bytes were seen
+        lately.
+        """
         sample = _sample(buffer)
         with self._lock:
             blob = self._alive.get(sample)
@@ -136,6 +143,7 @@ class RecentData:
         return [BlobRange(blob, 0, len(data))]
 
     def _keep(self, blob: Blob, *, is_pickle: bool) -> None:
+        """Marks a blob as the most recently used, and evicts the oldest ones beyond the limits of number and size."""
         kept = self._kept
         kept.pop(blob, None)
         if len(blob.data) <= _KEPT_BYTES:
@@ -157,13 +165,16 @@ class SteadyArrays:
         self.has_writable_map = False  #: whether some call holds a writable `numpy.memmap`, or a view of one
 
     def note(self, array: object) -> None:
-        """Takes an array of NumPy that is being pickled, wherever it stands in a call."""
+        """Notes whether a NumPy array that is being pickled is a writable memmap, or a view of one."""
         while array is not None:
             self.has_writable_map |= getattr(array, "mode", None) in ("r+", "w+")
             array = getattr(array, "base", None)  # the array of which it is a view
 
     def blob_of(self, buffer: memoryview) -> Blob | None:
-        """Returns the attachment for a buffer; None if it is to stay in its pickle."""
+        """Returns the attachment for a buffer; None if it is to stay in its pickle.
+
+        A small buffer becomes an attachment when it is seen for the second time.
+        """
         if len(buffer) < STEADY_BYTES:
             return None
         known, key, sample = self._known, id(buffer.obj), _sample(buffer)
@@ -184,6 +195,9 @@ class SteadyArrays:
 
 
 def _sample(buffer: memoryview) -> tuple[int, bytes]:
+    """Returns the length and some 256 evenly spaced bytes of a buffer, as a cheap key under which to look for equal
+    data.
+    """
     return len(buffer), bytes(buffer[:: len(buffer) // 256 | 1])
 
 
@@ -205,14 +219,20 @@ def _common_range(new: bytes, old: bytes) -> _Match | None:
 
 
 def _grown(new: memoryview, at: int, old: bytes, found: int) -> tuple[int, int]:
-    """Returns the longest range around `at` that equals the one around `found`."""
+    """Extends a match in both directions: returns the longest range of `new` around `at` that equals `old` around
+    `found`.
+    """
     before = _equal_for(min(at, found), lambda near, far: old.startswith(new[at - far : at - near], found - far))
     after = _equal_for(len(new) - at, lambda near, far: old.startswith(new[at + near : at + far], found + near))
     return at - before, at + after
 
 
 def _equal_for(most: int, is_equal: Callable[[int, int], bool]) -> int:
-    """Returns the distance, up to `most`, of the first difference; `is_equal` compares between two distances."""
+    """Returns for how many bytes, up to `most`, two sequences are equal.
+
+    `is_equal` compares them between two distances. Whole blocks are compared first, and the block that differs is then
+    bisected.
+    """
     near = 0
     while near < most and is_equal(near, min(most, near + REPEATED_BYTES)):
         near = min(most, near + REPEATED_BYTES)

@@ -26,7 +26,7 @@ watch: Callable[[Function], HasChanged] | None = None
 
 
 def load(source: bytes | str) -> Function:
-    """Returns a function from its pickle, or from the file with that. Errors: whatever unpickling raises."""
+    """Unpickles a function from bytes, or from the file whose path `source` is. Errors: whatever unpickling raises."""
     if isinstance(source, str):
         with open(source, "rb") as file:
             source = file.read()
@@ -35,7 +35,10 @@ def load(source: bytes | str) -> Function:
 
 
 def function_of(source: bytes | str, job: object) -> Function:
-    """Does the same for the tasks of a job, which share the function as long as none of them changes it."""
+    """Returns the function of a pickle from a cache.
+
+    The tasks of a job share one copy, which is loaded anew once a task has changed its globals or closure.
+    """
     key = source, job
     known = _small.get(key) or _large.get(key)
     if known is not None and not (known.has_changed and known.has_changed()) and script.resume(known.script):
@@ -61,6 +64,7 @@ def forget_all() -> None:
 
 
 def _or_written(has_changed: HasChanged, arrays: list[memoryview]) -> HasChanged:
+    """Extends a function's check for changes so that it also notices writes to the function's mapped arrays."""
     if not arrays:
         return has_changed
     from depalma.shipping.mapped_files import WriteWatch

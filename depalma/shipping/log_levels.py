@@ -9,7 +9,9 @@ from depalma.model.log_levels import LOG_LEVELS, format_levels, parse_levels
 
 
 def variables() -> dict[str, str]:
-    """In the caller: returns the variable for its jobs, or nothing if it has set no level."""
+    """In the caller: returns the environment variable that carries the levels of its loggers to its jobs; empty if it
+    has set none.
+    """
     import logging
 
     levels = {}

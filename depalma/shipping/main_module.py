@@ -72,6 +72,9 @@ class _NameForChildren(str):
 
 
 def _load_in_child(root: str, pickles: dict[bytes, script.Role], results: bytes) -> None:
+    """Loads the task's script in a child process of `multiprocessing`, so that the child finds its functions in
+    `__main__`.
+    """
     if script.current() is not None:
         return  # the task itself has copied the name
     install()

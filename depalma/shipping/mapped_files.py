@@ -45,7 +45,10 @@ class WriteWatch:
         self._faults = -1
 
     def was_written(self) -> bool:
-        """Returns whether one of them was, or may have been."""
+        """Returns whether any of the views was written to, or may have been.
+
+        Without a page fault since the last check, nothing has to be read.
+        """
         usage = resource.getrusage(resource.RUSAGE_SELF)
         before, self._faults = self._faults, usage.ru_minflt + usage.ru_majflt
         if before == self._faults != 0:  # the first write to a page is a fault
@@ -61,6 +64,7 @@ class WriteWatch:
 
 
 def _has_copied_pages(pagemap: int, view: memoryview) -> bool:
+    """Returns whether /proc/self/pagemap shows a page of a copy-on-write view that no longer belongs to the file."""
     first = ctypes.addressof(ctypes.c_ubyte.from_buffer(view)) // mmap.PAGESIZE
     entries = os.pread(pagemap, 8 * -(-len(view) // mmap.PAGESIZE), 8 * first)
     return bool(entries[_HIGHEST_BYTE::8].translate(None, _UNWRITTEN))

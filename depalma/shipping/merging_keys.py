@@ -27,6 +27,7 @@ def sizes_at_risk(pickled: Iterable[object], placeholders: tuple[type, ...]) -> 
 
 
 def _has_placeholder(keys: Iterable[object], placeholders: tuple[type, ...], depth: int) -> bool:
+    """Returns whether any key is a future or stored value, or contains one and is compared by its parts."""
     for key in keys:
         if type(key) in _PLAIN_KEYS:
             continue
@@ -39,7 +40,10 @@ def _has_placeholder(keys: Iterable[object], placeholders: tuple[type, ...], dep
 
 
 def check_sizes(sizes: Sizes) -> None:
-    """Refuses collections that have lost members. Errors: ValueError."""
+    """In a worker: refuses sets and dictionaries that have fewer members than they had in the caller.
+
+    Errors: ValueError.
+    """
     for collection, size in sizes:
         if len(collection) < size:
             members = "keys" if isinstance(collection, dict) else "members"

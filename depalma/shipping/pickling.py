@@ -32,7 +32,10 @@ _STORED_BYTES = 1024
 
 
 class Packed(bytes):
-    """A pickle that needs more than its bytes. One that does not is plain `bytes`."""
+    """A pickle together with what else it needs, such as attachments and modules.
+
+    A pickle that needs nothing is plain `bytes`.
+    """
 
     blobs: tuple[Blob, ...] = ()  #: its large data
     modules: frozenset[str] = frozenset()  #: those that it refers to, and that may be user code
@@ -98,7 +101,11 @@ def dumps(value: object, *, stored: bool = False) -> bytes:
 
 
 def dumps_call(function: object, arguments: object, keywords: object, extras: Extras | None = None) -> bytes:
-    """Returns the pickle of a call. A function of None is that of the job; `extras` are what that one wants."""
+    """Returns the pickle of a call.
+
+    A `function` of None means the job's own function, and `extras` are what that function needs of the arguments'
+    classes.
+    """
     plain = _dumps_plain((function, arguments, keywords), stored=False)
     if plain is not None:
         return plain
@@ -109,7 +116,10 @@ def dumps_call(function: object, arguments: object, keywords: object, extras: Ex
 
 
 def _dumps_plain(value: object, stored: bool) -> bytes | None:
-    """Returns the pickle of a value whose functions and classes a worker can import; None for any other."""
+    """Pickles a value with the standard pickler, which avoids importing cloudpickle.
+
+    Returns None if anything in the value has to go by value.
+    """
     if _by_value_wanted():
         return None
     dump = _Dump(stored)
@@ -123,6 +133,10 @@ def _dumps_plain(value: object, stored: bool) -> bytes | None:
 
 
 def _dumps_by_value(value: object, stored: bool, extras: Extras | None, *, has_sizes: bool = False) -> bytes:
+    """Pickles a value with cloudpickle.
+
+    It starts over if the first pass finds that extras, or the sizes of sets with futures, have to be sent too.
+    """
     from depalma.shipping import by_value  # importing cloudpickle takes time, and many programs do without it
 
     dump = _Dump(stored)
@@ -143,7 +157,7 @@ def _dumps_by_value(value: object, stored: bool, extras: Extras | None, *, has_s
 
 
 def as_packed(data: bytes) -> Packed:
-    """Returns the pickle in the form that can carry more than its bytes."""
+    """Returns a pickle as a `Packed`, so that attributes can be set on it."""
     return data if isinstance(data, Packed) else Packed(data)
 
 
@@ -200,7 +214,10 @@ class _Dump:
         self.write = self._written.append
 
     def result(self) -> bytes:
-        """Returns the pickle that was written."""
+        """Returns the pickle that was written, with its large parts as attachments.
+
+        It is a `Packed` if it needs user code, definitions or futures.
+        """
         data: bytes = self._written[0]
         if self._buffers or len(self._written) > 1 or self._stored:
             data = self._with_attachments()
@@ -218,7 +235,9 @@ class _Dump:
         return packed
 
     def reduce_object(self, value: Any) -> tuple[Any, ...] | None:
-        """Does what `reduce_nested` does, for an object that may also be an array."""
+        """Notes an array for `steady_arrays`, and returns the reduction of a future or a `Nested`; None for any other
+        value.
+        """
         _note_if_array(value)
         return self.reduce_nested(value)
 
@@ -249,7 +268,9 @@ class _Dump:
         return merging_keys.sizes_at_risk(pickled, (FutureArgument, Nested))
 
     def stays_inside(self, buffer: pickle.PickleBuffer) -> bool:
-        """Returns whether a buffer stays in the pickle; takes it as an attachment otherwise."""
+        """The pickler's `buffer_callback`: returns whether a buffer stays in the pickle, and takes it as an attachment
+        otherwise.
+        """
         view = buffer.raw()
         if isinstance(view.obj, Packed):
             self._buffers.append(view.obj)
@@ -271,6 +292,9 @@ class _Dump:
         return recent.pieces_of(data, STEADY_BYTES if self._buffers and steady_arrays.get() else REPEATED_BYTES)
 
     def _with_attachments(self) -> bytes:
+        """Cuts the large and the repeated parts out of the written pickle, and returns a small pickle that reassembles
+        it in the worker.
+        """
         pieces: list[Piece] = []
         small: list[memoryview] = []
         for view in _without_frames(self._written):
@@ -293,6 +317,7 @@ class _Dump:
 
 
 def _note_if_array(value: object) -> None:
+    """Shows a NumPy array to the active `SteadyArrays`, without importing NumPy."""
     if type(value).__module__ == "numpy" and type(value).__name__ in ("ndarray", "memmap"):
         steady = steady_arrays.get()
         if steady is not None:
@@ -320,6 +345,10 @@ def _without_frames(written: list[Any]) -> Iterator[memoryview]:
 
 
 class _PlainPickler(pickle.Pickler):
+    """The standard pickler, which notes the modules that a value refers to, and fails on anything that has to go by
+    value.
+    """
+
     found: _Dump
 
     def reducer_override(self, value: Any) -> Any:

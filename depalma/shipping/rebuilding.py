@@ -1,5 +1,10 @@
 """Steps that replace those of cloudpickle when a function or class that was sent by value is unpickled.
 
+cloudpickle's copies do not always behave like the originals: each pickle gets its own globals, and a result replaces
+the methods of the caller's classes. A pickle format of our own would mend that, but a client cannot know the release of
+the worker, nor a worker that of the reader. So the pickle stays one of cloudpickle, and each of our steps is looked up
+when it is loaded.
+
 cloudpickle rebuilds a definition in two steps: it *makes* an empty one, which other objects can refer to, and later
 *fills* it. `by_value.py` wraps these in `step(...)`. A process that has this module runs the function of that name
 below. Any other, such as a worker or client of an older release, runs cloudpickle's own step, here called `default`.
@@ -41,14 +46,17 @@ class Applied:
         return self._reduced
 
     def __call__(self, *arguments: object) -> Any:
-        """Calls what it stands for. Pickle wants a callable wherever the value is going to be called."""
+        """Evaluates the application, and calls its result.
+
+        This exists because pickle insists that the function of a reduction is callable.
+        """
         return pickle.loads(pickle.dumps(self))(*arguments)
 
 
 def if_loaded(function: Callable[[Any, Any], Any]) -> Applied:
-    """Returns what is unpickled as `function(details, default)` by a process that has imported it.
+    """Returns an object that is unpickled as `function`, in a process that has imported the function's module.
 
-    Any other gets `typing.cast`, which returns its second argument: the default.
+    Any other process gets `typing.cast`. Called as `function(details, default)`, that returns the default.
     """
     modules = Applied(getattr, Applied(__import__, "sys"), "modules")
     module = Applied(dict.get, modules, function.__module__)
@@ -80,21 +88,32 @@ def _unfilled() -> MutableMapping[int, object]:
 
 
 def _job_function(default: Default) -> object:
+    """Loads the function of the task's job, so that the definitions in a call's arguments can join those of the
+    function.
+    """
     load = running_load.get()
     return default() if load is None else load.task.job_function()
 
 
 def _shared_function(default: Default, data: bytes) -> object:
+    """Returns a function that a call carries as a pickle, from the worker's cache for this job."""
     if running_load.get() is None:
         return default(data)
     return loaded_functions.function_of(data, os.environ.get("DEPALMA_JOB_ID"))
 
 
 def _stored_value(default: Default, data: bytes) -> object:
+    """Unpickles a value of `Client.put`, or the result of another task.
+
+    Its globals do not replace those of the call.
+    """
     return default(data) if running_load.get() is None else script.load(data, "stored")
 
 
 def _check_sizes(default: Default, value_and_sizes: tuple[object, merging_keys.Sizes]) -> object:
+    """Returns an unpickled value, after checking that none of its sets has lost members because futures had equal
+    values.
+    """
     value, sizes = value_and_sizes
     merging_keys.check_sizes(sizes)
     return value
@@ -115,7 +134,10 @@ def _globals(default: Default, attributes: dict[str, Any]) -> object:
 
 
 def _make_named(default: Default, name: str, *arguments: object) -> object:
-    """Returns the object that plain pickle would refer to as `__main__.name`."""
+    """Makes an object that plain pickle would refer to as `__main__.name`.
+
+    If the script has an equal definition of that name already, that one is returned, so that it exists only once.
+    """
     made = default(*arguments)
     load = running_load.get()
     if load is None or load.role == "call":
@@ -131,6 +153,8 @@ def _make_named(default: Default, name: str, *arguments: object) -> object:
 
 
 def _define(load: Load, name: str, value: object) -> None:
+    """Adds a name to the task's script unless it exists, and notes the pickle, which child processes need to load
+    too."""
     current = load.script_to_extend()
     names = current.globals if load.role == "call" else current.other_names
     if name not in names:
@@ -139,6 +163,7 @@ def _define(load: Load, name: str, value: object) -> None:
 
 
 def _fill_named(default: Default, target: object, state: object) -> None:
+    """Fills an object that `_make_named` has just made. One that existed before is left unchanged."""
     if _unfilled().pop(id(target), None) is not None:
         default(target, state)
 
@@ -149,6 +174,10 @@ def _set_attributes(default: Default, target: object, attributes: dict[str, Any]
 
 
 def _fill_function(default: Default, source: Source | None, function: FunctionType, state: tuple[Any, Any]) -> None:
+    """Fills a function as cloudpickle does.
+
+    In a task, it also registers the source lines, and keeps the globals that the script has already.
+    """
     load = running_load.get()
     if load is not None:
         if source is not None:
@@ -181,11 +210,15 @@ def _has_identity(value: object) -> bool:
 
 
 def _original(load: Load, value: object) -> object:
+    """Returns the script's own object if `value` is this pickle's duplicate of it, and otherwise `value`."""
     _, original = load.duplicates.get(id(value), (None, value))
     return original
 
 
 def _add_source(load: Load, function: FunctionType, file: str, first_line: int, text: str) -> None:
+    """Adds a function's source lines to the task's script, so that tracebacks can show them although the host lacks the
+    file.
+    """
     if function.__globals__.get("__name__") != "__main__" and os.path.exists(file):
         return  # the host may import this module, and then needs all of its lines
     lines = load.script_to_extend().sources.setdefault(file, [])
@@ -199,6 +232,9 @@ def _add_source(load: Load, function: FunctionType, file: str, first_line: int, 
 
 
 def _make_class(default: Default, class_id: str, is_named: bool, outline: tuple[Any, ...], *_: object) -> type:
+    """Returns the class with cloudpickle's id `class_id`: the one that the process or task has already, or else a new
+    empty one.
+    """
     load = running_load.get()
     if load is None:
         cls = script_classes.tracked(class_id)
@@ -214,6 +250,10 @@ def _make_class(default: Default, class_id: str, is_named: bool, outline: tuple[
 
 
 def _class_of_task(load: Load, class_id: str, outline: class_building.Outline) -> type:
+    """Returns the task's one copy of a class, creating it if necessary, and decides whether this pickle may fill it.
+
+    A worker that keeps its state reuses the class of earlier tasks.
+    """
     current = load.script_to_extend()
     if class_id in current.classes:
         cls = current.classes[class_id]
@@ -232,6 +272,7 @@ def _class_of_task(load: Load, class_id: str, outline: class_building.Outline) -
 
 
 def _add_members(default: Default, members: list[tuple[Any, ...]], cls: Any) -> None:
+    """Gives an enum that was just made its members, before any attribute that refers to them is unpickled."""
     if id(cls) in _unfilled() and not cls.__members__:
         class_building.add_members(cls, [class_building.Member(*member) for member in members])
 
@@ -246,6 +287,10 @@ def _set_early(default: Default, attributes: dict[str, Any], cls: type) -> None:
 def _fill_class(
     default: Default, class_id: str, _done: Iterable[object], fields: tuple[Any, ...], cls: type, _state: object
 ) -> None:
+    """Sets the attributes of a class that this pickle is to fill.
+
+    Other classes, such as the caller's own, are left unchanged.
+    """
     if id(cls) not in _unfilled():
         return
     body = class_building.Body(*fields)
@@ -259,6 +304,10 @@ def _fill_class(
 
 
 def _fill_class_of_task(load: Load, class_id: str, cls: type, body: class_building.Body) -> None:
+    """Fills a class of the task's script.
+
+    In a worker that keeps its state, attributes that earlier tasks have assigned keep their values.
+    """
     current = load.script_to_extend()
     assigned_by_tasks = {}
     if class_id in script.lasting_classes:

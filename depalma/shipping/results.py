@@ -42,7 +42,7 @@ class _BufferPlace(NamedTuple):
 
 
 class _Parts(list[_Written]):
-    """The file of a pickler."""
+    """A file for a pickler that keeps each write as it is, so that large buffers are not copied."""
 
     write = list.append
 
@@ -52,8 +52,10 @@ class _Parts(list[_Written]):
 
 
 def dump_pieces(value: object) -> list[Data]:
-    """Returns the bytes of what a function returned, in pieces. Errors: RuntimeError that says what is wrong with
-    it."""
+    """Pickles what a function returned, in pieces that refer to large buffers without copying them.
+
+    Errors: RuntimeError that names the part that cannot be pickled.
+    """
     if type(value) in _SCALARS:  # the results of most short tasks
         return [pickle.dumps(value, 5)]
     try:
@@ -75,7 +77,10 @@ def dump_pieces(value: object) -> list[Data]:
 
 
 def _aligned(parts: _Parts) -> tuple[list[Data], list[_BufferPlace]]:
-    """Returns the pickle with padding before each large buffer, and where these are then."""
+    """Inserts padding into a pickle so that each large buffer is aligned.
+
+    Returns the pieces, and the positions of the buffers.
+    """
     pieces: list[Data] = []
     places: list[_BufferPlace] = []
     size_bytes = 0
@@ -104,7 +109,10 @@ def _header_of(before: Data, size_bytes: int) -> bytes:
 
 
 def dump_error(error: BaseException, limit_bytes: int) -> bytes:
-    """Returns the bytes of what a function raised; of one that is too large, its name and the start of its message."""
+    """Returns the bytes of the exception that a function raised.
+
+    If they exceed `limit_bytes`, only its name and the start of its message are kept.
+    """
     from depalma.shipping import exception_parts
 
     name, message = exception_parts.name_of(error), exception_parts.message_of(error)[:200]
@@ -126,6 +134,7 @@ def dumps(value: object) -> bytes:
 
 
 def _dump(value: object) -> _Parts:
+    """Pickles a result with the standard pickler, or by value if that fails or the result refers to the script."""
     by_name = _Parts()
     try:
         pickle.dump(value, by_name, 5)
@@ -147,7 +156,7 @@ def _dump(value: object) -> _Parts:
 
 
 def details_of(data: Data) -> dict[str, Any]:
-    """Returns what the trailer says; nothing if there is none."""
+    """Returns the details in a result's trailer; empty if it has none."""
     if data[-len(MAGIC) :] != MAGIC:
         return {}
     length = int.from_bytes(data[-_END_BYTES : -len(MAGIC)], "little")
@@ -177,7 +186,10 @@ def load_value(data: Data) -> Any:
 
 
 def loads(data: Data, python: str, buffers: Iterable[memoryview] = ()) -> Any:
-    """Returns the value of a pickle that this version of Python made. Errors: whatever unpickling raises."""
+    """Unpickles data that was made by the Python version `python`.
+
+    Bytecode of another version is refused. Errors: whatever unpickling raises.
+    """
     if python != PYTHON:
         data = bytes(data)
         # This is how cloudpickle names code. That of another version may crash the interpreter.

@@ -142,7 +142,10 @@ def load_function(data: bytes) -> Any:
 
 
 def resume(script: Script | None) -> bool:
-    """Gives the task the script of a function that was loaded earlier. Returns False if it must be loaded again."""
+    """Gives the task the script of a cached function.
+
+    Returns False if the function must be loaded again, because another script has taken over one of its classes.
+    """
     if _task is None or script is None:
         return True
     for class_id, cls in script.classes.items():
@@ -157,6 +160,7 @@ def resume(script: Script | None) -> bool:
 
 
 def _register(script: Script) -> None:
+    """Makes `copyreg` use the script's reducers, and `linecache` its source lines."""
     copyreg.dispatch_table.update(script.reducers)
     for file, lines in script.sources.items():
         # An entry without a time of modification is never compared with the disk. IPython shows its cells this way.
@@ -164,6 +168,7 @@ def _register(script: Script) -> None:
 
 
 def _leave_script() -> None:
+    """Undoes `_register`, and removes what the task's arguments have added to a script that later tasks share."""
     if _task is None or _task.script is None:
         return
     script = _task.script

@@ -12,12 +12,14 @@ _names: list[tuple[type, set[str]]] = []
 
 
 def _tables() -> Any:
+    """Returns the module of cloudpickle that holds its tables of classes."""
     # Only the steps of a pickle by value get here, and that pickle has imported it.
     return sys.modules["cloudpickle.cloudpickle"]
 
 
 def track(class_id: str, cls: type) -> None:
-    """Makes this the class of an id, also for a task that uses cloudpickle itself."""
+    """Registers a class under its id in cloudpickle's tables, so that a task that uses cloudpickle itself finds it
+    too."""
     _tables()._DYNAMIC_CLASS_TRACKER_BY_ID[class_id] = cls
     _tables()._DYNAMIC_CLASS_TRACKER_BY_CLASS[cls] = class_id
 
@@ -34,14 +36,14 @@ def is_tracked(cls: type) -> bool:
 
 
 def note() -> None:
-    """In a worker: notes the attributes of the script's classes, when something was loaded for a task."""
+    """In a worker: notes which attributes the script's classes have after loading, for `put_back`."""
     if known := getattr(sys.modules.get("cloudpickle.cloudpickle"), "_DYNAMIC_CLASS_TRACKER_BY_ID", None):
         classes = (each for each in known.values() if isinstance(each, type) and each.__module__ == "__main__")
         _names[:] = [(each, set(vars(each))) for each in classes]
 
 
 def put_back() -> None:
-    """Removes the attributes that the task has added.
+    """In a worker: removes the attributes that a task has added to the script's classes since `note`.
 
     A class of a client before 0.4 is made once a process. Loading it again sets its attributes anew, but removes none.
     """

@@ -17,7 +17,10 @@ _table: dict[int, bytes | str] = {}
 
 
 def begin_task(pickled: bytes) -> None:
-    """Takes the table of the next task. Errors: OSError."""
+    """Loads the table of source results for the next task, from its pickle or from the blob that the pickle names.
+
+    Errors: OSError.
+    """
     global pickled_table, _table
     table = pickle.loads(pickled) if pickled else {}
     if isinstance(table, str):

@@ -39,7 +39,9 @@ def _with_keywords(function: Callable[..., Any], *arguments: object, **keywords:
 
 
 def reduce_plain(value: Any) -> Reduction | None:
-    """Returns the reduction of an object that needs one wherever it stands; None for any other."""
+    """Returns the reduction of a standard object that pickle refuses or copies wrongly, such as a `cached_property`;
+    None for any other.
+    """
     kind = type(value)
     if issubclass(kind, functools.cached_property):
         # Before Python 3.12 it has a lock, which `__init__` makes.
@@ -85,8 +87,11 @@ def _initialized(value: object, base: Any, attributes: dict[str, Any], *argument
 
 
 def reduce_definition(value: Any) -> Reduction | None:
-    """Returns maker, arguments and attributes of an object that pickle would refer to by a name that the other side
-    cannot import; None for any other."""
+    """Returns the maker, arguments and attributes of a cached function, type variable or similar definition; None for
+    any other value.
+
+    Pickle would refer to these by a name that the other side cannot import.
+    """
     kind = type(value)
     if kind not in _DEFINITIONS or _is_importable(value):
         return None
@@ -119,7 +124,9 @@ def _is_importable(definition: Any) -> bool:
 
 
 def _reduce_type_variable(variable: Any) -> Reduction | None:
-    """Keeps what Python 3.12 and 3.13 have added. A variable without that is left to cloudpickle."""
+    """Returns the reduction of a TypeVar with the features of Python 3.12 and 3.13; None for one that cloudpickle can
+    copy.
+    """
     options = {}
     if getattr(variable, "__infer_variance__", False):
         options["infer_variance"] = True
@@ -132,7 +139,11 @@ def _reduce_type_variable(variable: Any) -> Reduction | None:
 
 
 def _reduce_type_alias(alias: Any) -> Reduction:
-    """An alias may refer to itself, and only the `type` statement makes one whose value is computed later."""
+    """Returns the reduction of a type alias.
+
+    An alias may refer to itself, and only the `type` statement makes one whose value is evaluated lazily, so the pickle
+    executes such a statement.
+    """
     if alias.__type_params__ or not alias.__name__.isidentifier():
         return *_with_keywords(type(alias), alias.__name__, alias.__value__, type_params=alias.__type_params__), None
     namespace = {"__name__": alias.__module__}
@@ -143,6 +154,7 @@ def _reduce_type_alias(alias: Any) -> Reduction:
 
 
 def _reduce_context_variable(variable: contextvars.ContextVar[Any]) -> Reduction:
+    """Returns a reduction that makes a new ContextVar with the same name and default. The current value is not sent."""
     try:
         default = contextvars.Context().run(variable.get)
     except LookupError:
@@ -175,11 +187,13 @@ def home_of_sentinel(value: object) -> tuple[str, str] | None:
 
 @functools.lru_cache(maxsize=1024)
 def _home_of_bare_object(value: object) -> tuple[str, str] | None:
+    """Returns the module and name under which a bare `object()` was defined, by searching all imported modules."""
     # A module moves to the end of `sys.modules` when its import ends, so it stands before those that import from it.
     return _find(value, [name for name in list(sys.modules) if name not in ("__main__", "__mp_main__", "builtins")])
 
 
 def _find(value: object, modules: list[str]) -> tuple[str, str] | None:
+    """Returns the first of these modules that has `value` as a global, together with the name of that global."""
     for module in modules:
         attributes = installed.attributes_of(module)
         if attributes.get("__spec__") is not None:

@@ -77,6 +77,7 @@ def refuses(dumps: Callable[[object], object], value: object) -> bool:
 
 
 def _parts(name: str, value: object) -> Iterator[Part]:
+    """Yields the parts that pickling a value would reach next, each with a path for the error message."""
     if isinstance(value, dict):
         yield from (Part(f"{name}[{key!r:.40}]", part) for key, part in value.items())
     elif isinstance(value, list | tuple):
@@ -103,6 +104,7 @@ def _parts(name: str, value: object) -> Iterator[Part]:
 
 
 def _parts_of_function(name: str, function: types.FunctionType) -> Iterator[Part]:
+    """Yields the closure variables, the globals and the defaults that are pickled with a function."""
     is_top_level = "<" not in function.__qualname__  # then its variables are those of a decorator
     for variable, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
         with suppress(ValueError):  # not assigned yet

@@ -18,20 +18,23 @@ _AVERAGE_S = 0.25
 
 
 class Version:
-    """User code as it was at a call, or, in a burst of calls, at the next look after it. Never as it was before."""
+    """The user code for one call.
+
+    It is never older than the call. In a burst of calls, it is the code at the next check for edits after the call.
+    """
 
     def __init__(self, code: UserCode) -> None:
         self._pending: UserCode | None = code
         self._bundle: Blob | None = None
 
     def bundle(self) -> Blob | None:
-        """Returns the bundle; None if there is no user code."""
+        """Returns the bundle, after checking for edits if that was put off; None if there is no user code."""
         if (code := self._pending) is not None:
             code.look()
         return self._bundle
 
     def settle(self, bundle: Blob | None) -> None:
-        """Takes the outcome of a look."""
+        """Fixes the bundle, once the files were checked for edits."""
         self._bundle = bundle
         self._pending = None
 
@@ -54,7 +57,10 @@ class UserCode:
         return version
 
     def look(self) -> None:
-        """Looks for edits."""
+        """Checks the files for edits, and packs a new bundle if there are any.
+
+        The next check is put off so that checking takes at most `_SHARE` of the time.
+        """
         with _lock:
             began_s = time.perf_counter()
             # Calls that come during this look belong to the next one.
@@ -71,7 +77,10 @@ class UserCode:
             self._due_s = min(max(self._due_s, time.perf_counter() - _AVERAGE_S), time.perf_counter()) + pause_s
 
     def for_calls(self, pickles: Iterable[bytes]) -> UserCode:
-        """Returns itself, or, if it imports by computed names, the code with the modules that these pickles name."""
+        """Returns the user code for these pickled calls.
+
+        If the code imports by computed names, the modules that texts in the pickles name are added.
+        """
         if not (importable := self._files.importable):
             return self
         names = {name for data in pickles for name in import_scan.in_pickle(data)} - self.modules
@@ -81,6 +90,7 @@ class UserCode:
 
 
 def _begins_one(pattern: str, names: Iterable[str]) -> bool:
+    """Returns whether `pattern` ends with `*`, and some name begins with the rest of it."""
     return pattern.endswith("*") and any(name.startswith(pattern[:-1]) for name in names)
 
 

@@ -44,7 +44,9 @@ class Stamp(NamedTuple):
 
     @property
     def is_young(self) -> bool:
-        """Whether another edit could still get the same time: clocks of file systems tick in steps."""
+        """Whether the file was modified so recently that another edit could get the same time, since clocks of file
+        systems tick in steps.
+        """
         step_ns = 50_000_000 if self.modified_ns % 1_000_000_000 else 2_100_000_000
         return abs(time.time_ns() - self.modified_ns) < step_ns
 
@@ -79,7 +81,7 @@ class OwnFiles:
         self._limit_data()
 
     def is_current(self) -> bool:
-        """Returns whether looking again would find the same."""
+        """Returns whether no file, directory or search path has changed since these files were found."""
         return (
             not self._young
             and self._search_path == _search_path()
@@ -88,12 +90,12 @@ class OwnFiles:
         )
 
     def has_files_of(self, earlier: OwnFiles) -> bool:
-        """Returns whether it surely gives the same bundle."""
+        """Returns whether these files are certain to give the same bundle as the `earlier` ones."""
         is_certain = earlier._young.isdisjoint(path for path, _ in earlier.files.values())
         return is_certain and (self.files, self.left_out) == (earlier.files, earlier.left_out)
 
     def packed(self) -> bytes:
-        """Returns the bundle."""
+        """Reads the files, and returns them as a bundle, with the lists of its modules and of what was left out."""
         contents, left_out = dict(self._metadata), dict(self.left_out)
         for name, (path, _) in self.files.items():
             try:
@@ -108,7 +110,10 @@ class OwnFiles:
     # ------------------------------------------------------------ from names to modules
 
     def _follow(self, name: str) -> None:
-        """Takes the outermost regular package of a module, or the module alone; a namespace may be any directory."""
+        """Adds the files for the name of a module: its outermost regular package, or else the module alone.
+
+        A namespace package is never added whole, because it may be any directory.
+        """
         if name == import_scan.COMPUTED:
             self.importable = frozenset(self._names_in(self._own_directories()))
             return
@@ -127,6 +132,10 @@ class OwnFiles:
             prefix += f"{part}."
 
     def _locate(self, name: str, within: list[str] | None) -> tuple[str, list[str]]:
+        """Returns the file of a module, or the directories of a namespace package.
+
+        If it has no file, its possible directories are watched.
+        """
         if name not in self._located:
             file, _ = self._located[name] = _locate(name, within)
             if not file:  # it may be written later
@@ -140,6 +149,7 @@ class OwnFiles:
         ]
 
     def _names_in(self, directories: list[str]) -> set[str]:
+        """Returns the entries of these directories that could be imported by name, and watches the directories."""
         names: set[str] = set()
         for directory in directories:
             self._watch(directory)
@@ -148,6 +158,7 @@ class OwnFiles:
         return {name for name in names if name.isidentifier() and not name.startswith("__")}
 
     def _watch(self, path: str) -> Stamp | None:
+        """Returns the stamp of a path, and notes it so that `is_current` sees a change."""
         if path not in self._watched:
             stamp = self._watched[path] = stamp_of(path)
             if stamp is not None and stamp.is_young:
@@ -157,6 +168,9 @@ class OwnFiles:
     # ------------------------------------------------------------ from modules to files
 
     def _take(self, name: str, file: str) -> None:
+        """Adds a whole package, or a single module with the files beside it that its source names, unless it is
+        installed or ignored.
+        """
         if name in self._units or installed.is_installed(file) or (stamp := self._watch(file)) is None:
             return
         directory, base = os.path.split(file)
@@ -179,7 +193,10 @@ class OwnFiles:
                     self._add(beside, path, found)
 
     def _walk(self, directory: str, target: str, ruled_by: list[str], above: tuple[str, ...]) -> None:
-        """`above`: the real paths of the directories from the package down to this one."""
+        """Adds the files below a directory of a package.
+
+        `above` has the real paths from the package down to this directory, which stops cycles of links.
+        """
         self._watch(directory)
         for name in _listing(directory):
             path, inner = os.path.join(directory, name), f"{target}/{name}"
@@ -194,6 +211,7 @@ class OwnFiles:
                 self._add(inner, path, stamp)
 
     def _may_go(self, path: str, target: str, ruled_by: list[str], home: str) -> bool:
+        """Returns whether a path may be sent, and otherwise notes the reason in `left_out`."""
         if self._is_ignored(path, os.path.isdir(path), ruled_by):
             self.left_out[target] = "it is hidden, looks like a secret or a log, or is listed in .depalmaignore"
         elif os.path.islink(path) and not _is_code(path) and not os.path.realpath(path).startswith(home + os.sep):
@@ -201,8 +219,11 @@ class OwnFiles:
         return target not in self.left_out
 
     def _is_ignored(self, path: str, is_directory: bool, ruled_by: list[str]) -> bool:
-        """`ruled_by`: directories whose `.depalmaignore` counts; the last one that differs from the defaults
-        decides."""
+        """Returns whether the default patterns, or a `.depalmaignore` in one of the directories `ruled_by`, leave a
+        path out.
+
+        The last such file that differs from the defaults decides.
+        """
         is_package = is_directory and _is_code(path)
         relative = path[len(ruled_by[0]) + 1 :].replace(os.sep, "/")
         ignored = _rules("", None, is_package).leaves_out(relative, is_directory=is_directory)
@@ -216,9 +237,14 @@ class OwnFiles:
         return ignored
 
     def _add(self, target: str, path: str, stamp: Stamp) -> _Mentions:
+        """Adds one file to the bundle.
+
+        For Python source it also queues the modules that it imports, and returns what it refers to.
+        """
         self.files[target] = path, stamp
         if not target.endswith(".py"):
             return _Mentions()
+        # The stamp of a file that was just modified may miss a further edit, so the cache is bypassed.
         read = _mentions.__wrapped__ if path in self._young else _mentions
         mentions = read(path, stamp, target.rpartition("/")[0].replace("/", "."))
         self._wanted.update(mentions.modules)
@@ -227,6 +253,7 @@ class OwnFiles:
         return mentions
 
     def _limit_data(self) -> None:
+        """Leaves out the largest data files until the rest fit into DATA_BYTES."""
         room = DATA_BYTES
         for size_bytes, name in sorted((stamp.size_bytes, name) for name, (_, stamp) in self.files.items()):
             if not name.endswith(_CODE):
@@ -246,6 +273,10 @@ class _Mentions(NamedTuple):
 
 @lru_cache(maxsize=20_000)
 def _mentions(path: str, stamp: Stamp, package: str) -> _Mentions:
+    """Scans a source file for the modules, data files and distributions that it refers to.
+
+    `stamp` is only part of the cache key.
+    """
     try:
         with open(path, encoding="utf-8-sig", errors="replace") as file:
             source = file.read()
@@ -263,6 +294,10 @@ def _mentions(path: str, stamp: Stamp, package: str) -> _Mentions:
 
 @lru_cache(maxsize=256)
 def _rules(file: str, stamp: Stamp | None, for_package: bool) -> IgnoreRules:
+    """Returns the rules of an ignore file, with the default patterns unless they are `for_package`.
+
+    `stamp` is only part of the cache key.
+    """
     try:
         contents = whole_files.read(file)
     except OSError as error:
@@ -313,8 +348,11 @@ def _is_code(path: str) -> bool:
 
 
 def _why_no_code(directory: str) -> str:
-    """Returns why a directory in a package is not a part of it; empty if it is. Looks at a bounded number of
-    entries."""
+    """Returns why a directory in a package is taken for an environment or a data set, and not sent; empty if it is
+    sent.
+
+    It looks at a bounded number of entries.
+    """
     if _is_code(directory):
         return ""
     if any(os.path.exists(os.path.join(directory, name)) for name in ("pyvenv.cfg", "conda-meta")):

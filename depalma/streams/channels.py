@@ -63,21 +63,24 @@ class Channel:
         return not self._may_send_bytes
 
     async def wait_ended(self) -> None:
-        """Returns when nothing more comes or goes. What has come can still be read."""
+        """Returns when the channel is closed or broken. Bytes that have arrived can still be read."""
         await self._has_ended.wait()
 
     def accept(self) -> None:
-        """Tells the end that opened it that it is connected."""
+        """Tells the end that opened the channel that it is connected."""
         self._send(_ACCEPT)
 
     async def accepted(self) -> None:
-        """Returns when the other end has accepted it. Errors: ChannelError."""
+        """Returns when the other end has accepted the channel. Errors: ChannelError."""
         await self._writable.wait()
         if not self._is_accepted:
             raise ChannelError(self._error or "the connection was refused")
 
     async def read(self) -> bytes:
-        """Returns the next bytes; none at the end. Errors: ChannelError, after all that has arrived."""
+        """Returns the next bytes; empty at the end.
+
+        Errors: ChannelError, but only after all bytes that have arrived were read.
+        """
         while not self._unread:
             if self._at_eof or self._error == "":
                 return b""
@@ -92,6 +95,9 @@ class Channel:
         return data
 
     def _give_credit(self) -> None:
+        """Lets the other end send as many bytes as were read, and doubles the window as far as the stream's budget
+        allows.
+        """
         allowed = min(MAX_WINDOW_BYTES, 2 * self._window_bytes, self._channels.spare_bytes // _BUDGET_SHARES)
         growth = max(0, allowed - self._window_bytes)
         self._channels.spare_bytes -= growth
@@ -101,7 +107,7 @@ class Channel:
         self._send(_CREDIT, credit.to_bytes(4))
 
     async def write(self, data: bytes | memoryview) -> None:
-        """Returns when all of it has fitted into the window. Errors: ChannelError."""
+        """Sends data, and waits whenever the other end's window is full. Errors: ChannelError."""
         rest = memoryview(data)
         while rest:
             if self._error is not None:
@@ -116,12 +122,15 @@ class Channel:
                 await self._writable.wait()
 
     def write_eof(self) -> None:
-        """Says that nothing more is written; reading goes on."""
+        """Half-closes the channel: this end writes nothing more, but goes on reading."""
         self._has_written_eof = True
         self._send(_EOF)
 
     def close(self, error: str = "") -> None:
-        """Frees the channel; each end has to. What was written still arrives, and then the error, if there is one."""
+        """Frees the channel, which both ends have to do.
+
+        The other end still gets what was written, and then the error, if there is one.
+        """
         if self._channels.by_number.pop(self._number, None) is not None:
             self._send(_CLOSE, error.encode(errors="replace")[:_TEXT_BYTES])
             self._channels.spare_bytes += self._window_bytes - FIRST_WINDOW_BYTES
@@ -133,7 +142,7 @@ class Channel:
             self._channels.send(kind, self._number, body)
 
     def ended(self, error: str) -> None:
-        """Notes that nothing more comes or goes."""
+        """Marks the channel as closed, or with `error` as broken, and wakes its reader and its writer."""
         if self._error is None:
             self._error = error
         self._has_ended.set()
@@ -166,7 +175,10 @@ class Channel:
 
 
 class Channels:
-    """The channels of one end of a stream. The client opens them, and the agent's `on_open` is given each."""
+    """The channels of one end of a stream.
+
+    The client opens them, and the agent's end passes each new one to `on_open`.
+    """
 
     def __init__(self, stream: Stream, on_open: Callable[[Channel], None] | None = None) -> None:
         self.by_number: dict[int, Channel] = {}
@@ -221,10 +233,13 @@ class Channels:
         self._stream.send(_HEADER.pack(kind, number) + body)
 
     def _refusal(self) -> str:
+        """Returns why no further channel can be opened; empty if one can."""
         is_full = len(self.by_number) >= MAX_CHANNELS
         return self._error or (f"{MAX_CHANNELS} connections are open already, the most at once" if is_full else "")
 
     def _take(self, message: memoryview) -> None:
+        """Passes a message of the stream to its channel, or handles it if it opens a channel or winds the tunnel
+        down."""
         if len(message) < _HEADER.size:
             raise ProtocolViolation(f"a message of {len(message)} bytes, which is shorter than its header")
         (kind, number), body = _HEADER.unpack_from(message), message[_HEADER.size :]

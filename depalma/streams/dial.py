@@ -19,7 +19,10 @@ _CLOSE_CHECKS = 200
 async def dial(
     http: aiohttp.ClientSession, url: str, trust: Trust | None, timeout_s: float
 ) -> AsyncIterator[aiohttp.ClientWebSocketResponse]:
-    """Yields a WebSocket, and drops it afterwards. Errors: aiohttp.ClientError, OSError."""
+    """Yields a WebSocket, and afterwards closes it without a closing handshake.
+
+    Errors: aiohttp.ClientError, OSError.
+    """
     async with asyncio.timeout(timeout_s):
         websocket = await http.ws_connect(url, max_msg_size=MAX_FRAME_BYTES + 1, ssl=verifying(trust))
     raw = websocket.get_extra_info("socket")
@@ -31,7 +34,7 @@ async def dial(
             with contextlib.suppress(OSError):
                 raw.shutdown(socket.SHUT_RDWR)
         await websocket.close()
-        for _ in range(_CLOSE_CHECKS):  # the loop may end with this call
+        for _ in range(_CLOSE_CHECKS):  # Wait for the socket to close, since the event loop may end next.
             if raw is None or raw.fileno() < 0:
                 break
             await asyncio.sleep(0.005)

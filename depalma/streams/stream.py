@@ -58,14 +58,16 @@ class Stream:
         self._has_frames.set()
 
     def abandon(self, reason: str) -> None:
-        """Ends the stream here and now."""
+        """Ends the stream at once, without waiting for the other end to receive what was sent."""
         self.finish(reason)
         self.over.set()
 
     async def carry(self, websocket: aiohttp.ClientWebSocketResponse, *, speaks_first: bool) -> bool:
-        """Returns when this connection or the stream is over: whether the connection was working until then.
+        """Carries the stream over one WebSocket, until either of them ends.
 
-        The agent `speaks_first`. So a client that has never heard it knows that nothing was started.
+        Returns whether the connection worked until then.
+
+        The agent `speaks_first`. So a client that has never heard the agent knows that nothing was started.
         """
         async with self._carrying:
             self._end.connected()
@@ -90,6 +92,9 @@ class Stream:
         return silence not in done and self._end.is_greeted and not self._peer_hears_nothing
 
     async def _read(self, websocket: aiohttp.ClientWebSocketResponse) -> None:
+        """Passes the messages from a WebSocket to `on_message`, until the connection ends or the other end says that it
+        hears nothing.
+        """
         end = self._end
         while (frame := await websocket.receive()).type is aiohttp.WSMsgType.BINARY:
             if frame.data == _HEARS_NOTHING:
@@ -111,6 +116,10 @@ class Stream:
             self._has_frames.set()
 
     async def _write(self, websocket: aiohttp.ClientWebSocketResponse, speaks_first: bool) -> None:
+        """Sends the stream's frames as they become ready.
+
+        Unless this end `speaks_first`, it waits for the other end's greeting.
+        """
         end = self._end
         with contextlib.suppress(OSError, aiohttp.ClientError):
             while True:
@@ -123,6 +132,7 @@ class Stream:
         await self.over.wait()  # the reader ends the connection, after the frames that have arrived
 
     async def _beat(self) -> None:
+        """Sends heartbeats, and returns when the other end has been silent for too many of them."""
         while self._silent_beats < (_CATCH_UP_BEATS if self._end.is_catching_up else _SILENT_BEATS):
             await asyncio.sleep(HEARTBEAT_S)
             self._silent_beats += 1

@@ -41,7 +41,7 @@ async def join(connection: socket.socket, channel: Channel) -> None:
 
 
 def reset_on_close(connection: socket.socket) -> None:
-    """Makes the peer see an error instead of the end of the data."""
+    """Makes closing the socket send a TCP reset, so that the peer sees an error instead of the end of the data."""
     with contextlib.suppress(OSError):  # It is broken already.
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET)
 
@@ -51,6 +51,7 @@ def reset_on_close(connection: socket.socket) -> None:
 
 
 async def _to_channel(connection: socket.socket, channel: Channel) -> bool:
+    """Copies bytes from the socket to the channel until EOF. Returns False if the channel ended first."""
     loop = asyncio.get_running_loop()
     try:
         while data := await loop.sock_recv(connection, CHUNK_BYTES):
@@ -62,6 +63,7 @@ async def _to_channel(connection: socket.socket, channel: Channel) -> bool:
 
 
 async def _to_socket(channel: Channel, connection: socket.socket) -> bool:
+    """Copies bytes from the channel to the socket until EOF. Returns False if the socket broke first."""
     loop = asyncio.get_running_loop()
     while True:
         data = await channel.read()

@@ -30,7 +30,7 @@ LOOPBACK = "127.0.0.1"
 #: So long a new connection waits for a task that is moving, or for a server that is starting.
 _HOLD_S = 30.0
 _FIRST_PAUSE_S, _LONGEST_PAUSE_S = 0.05, 1.0
-#: Refusals that end by themselves.
+#: The codes of transient refusals, after which the tunnel is requested again.
 _PASSING = frozenset({"not_running", "host_away", "too_many", "unknown_visit"})
 
 
@@ -50,7 +50,7 @@ class LocalPort:
 
 
 class Observer:
-    """Is told what happens, in the forwarder's thread."""
+    """Receives the events of a `Forwarder`, in the forwarder's thread."""
 
     def no_tunnel(self, error: DepalmaError) -> None:
         """The task cannot be reached for now. This repeats at each try."""
@@ -66,7 +66,7 @@ class Observer:
 
 
 class Forwarder:
-    """Forwards from its creation until `close`, the end of the job, or a refusal that would not pass."""
+    """Forwards local ports to a task from its creation until `close`, the end of the job, or a permanent refusal."""
 
     def __init__(
         self, connections: ConnectionPool, target: Target, ports: Sequence[LocalPort], observer: Observer
@@ -86,7 +86,7 @@ class Forwarder:
 
     @property
     def has_connections(self) -> bool:
-        """Whether any is open."""
+        """Whether any forwarded connection is open."""
         return bool(self._carriers)
 
     def close(self) -> None:
@@ -106,10 +106,14 @@ class Forwarder:
             self.ended.set_exception(error)
 
     async def _serve(self) -> None:
-        """Ends by an error or by cancellation; `asyncio.run` then cancels what is left."""
+        """Forwards until an error occurs or `close` cancels it. `asyncio.run` then cancels the remaining tasks."""
         await asyncio.gather(asyncio.wrap_future(self._closing), self._forward())
 
     async def _forward(self) -> None:
+        """Accepts connections and follows the task.
+
+        When the job ends, it stops listening but lets open connections receive the rest of their data.
+        """
         accepting = asyncio.gather(*map(self._accept, self._ports))
         try:
             await asyncio.gather(self._follow_task(), accepting)
@@ -125,6 +129,9 @@ class Forwarder:
     # ------------------------------------------------------------ the task
 
     async def _follow_task(self) -> None:
+        """Keeps a tunnel open to the task's current attempt, and opens a new one, with back-off, whenever that attempt
+        ends.
+        """
         # A name outlives its job: the next job with that name takes over.
         passing = _PASSING | {ENDED, "unknown_job"} if isinstance(self._target.job, str) else _PASSING
         pauses = _pauses()
@@ -146,6 +153,7 @@ class Forwarder:
         return await _in_daemon_thread(lambda: api_call.run(self._target.ask_tunnel(), self._connections.call))
 
     async def _use(self, tunnel: Tunnel) -> None:
+        """Routes new connections through this tunnel until it takes no more."""
         self._tunnel = tunnel
         try:
             await asyncio.gather(tunnel.wait_retired(), *(self._await_server(tunnel, port) for port in self._ports))
@@ -154,7 +162,10 @@ class Forwarder:
                 port.answers.clear()
 
     async def _retire(self, tunnel: Tunnel, opened: contextlib.AsyncExitStack) -> None:
-        """Returns when the connections of a tunnel have had their last answers, or their time for that."""
+        """Closes a tunnel that takes no new connections.
+
+        Its open connections get LAST_ANSWERS_S to deliver their data, and are then cut.
+        """
         async with opened:
             await tunnel.wait_over()
         if carriers := [carrier for carrier, its in self._carriers.items() if its is tunnel]:
@@ -163,6 +174,9 @@ class Forwarder:
             carrier.cancel()
 
     async def _await_server(self, tunnel: Tunnel, port: LocalPort) -> None:
+        """Polls a port of the task until its server accepts a connection, and then releases the connections that wait
+        for it.
+        """
         waited_s = 0.0
         for pause_s in _pauses():
             try:
@@ -180,6 +194,7 @@ class Forwarder:
     # ------------------------------------------------------------ connections
 
     async def _accept(self, port: LocalPort) -> None:
+        """Accepts connections on a local port for ever, and pauses while MAX_CHANNELS are open."""
         while True:
             async with self._room:
                 pass
@@ -195,6 +210,10 @@ class Forwarder:
             await asyncio.sleep(0)  # The carrier takes its room, and owns the socket, before the next one is accepted.
 
     async def _carry(self, connection: socket.socket, port: LocalPort) -> None:
+        """Joins one accepted connection to a channel into the task.
+
+        If no channel can be opened, the connection is reset.
+        """
         with connection:
             async with self._room:
                 try:
@@ -229,7 +248,10 @@ def _pauses() -> Iterator[float]:
 
 
 async def _in_daemon_thread(ask: Callable[[], ExecGranted]) -> ExecGranted:
-    """With `asyncio.to_thread`, Ctrl-C would have to wait for a request that no master answers."""
+    """Runs a blocking request in a daemon thread.
+
+    With `asyncio.to_thread`, Ctrl-C would have to wait for a request that no master answers.
+    """
     answer: Future[ExecGranted] = Future()
     answer.set_running_or_notify_cancel()
 

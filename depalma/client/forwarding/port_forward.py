@@ -81,13 +81,15 @@ class PendingForward(Observer):
         return self._forward
 
     async def wait_async(self, timeout_s: float | None) -> PortForward:
-        """The same for asyncio."""
+        """Returns the forward once the server answers, without blocking the event loop."""
         with self._closing_on_error():
             await asyncio.wait_for(asyncio.wrap_future(self._answered), timeout_s)
         return self._forward
 
     @contextmanager
     def _closing_on_error(self) -> Iterator[None]:
+        """Stops listening if the wait fails, and gives a TimeoutError the last reason why the server was not
+        reached."""
         try:
             yield
         except BaseException as error:
@@ -107,6 +109,7 @@ class PendingForward(Observer):
             self._answered.set_result(None)
 
     def refused(self, reason: str) -> None:
+        """Logs why a connection was not forwarded, unless that repeats the last reason."""
         if reason != self._reason:
             self._reason = reason
             log.warning("%s", reason)

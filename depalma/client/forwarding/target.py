@@ -35,7 +35,10 @@ class Target(NamedTuple):
     task: int | None = None
 
     def find(self) -> ApiCall[JobView]:
-        """Returns the job that is meant now. Errors: Rejected (unknown_job, unknown_task, job_ended)."""
+        """Returns the job that the id or name refers to at present, if it has not ended.
+
+        Errors: Rejected (unknown_job, unknown_task, job_ended).
+        """
         view = yield from calls.job(self.job if isinstance(self.job, int) else (yield from id_of_name(self.job)))
         if view.state in FINAL_STATES:
             raise Rejected(f"job {view.id} has ended ({view.state}), so its ports are closed", code=ENDED)
@@ -46,7 +49,10 @@ class Target(NamedTuple):
         return view
 
     def ask_tunnel(self) -> ApiCall[ExecGranted]:
-        """Asks for a tunnel to the task that is meant now; in a gang, by default to its first. Errors: Rejected."""
+        """Asks the leader for a tunnel to the target's task.
+
+        For a gang, the default is its first member. Errors: Rejected.
+        """
         view = yield from self.find()
         task = self.task
         if task is None and view.asked is not None and view.asked.gang in (-1, view.tasks.total):
@@ -54,7 +60,10 @@ class Target(NamedTuple):
         return (yield from ask_tunnel(view.id, task))
 
     def ports(self, wanted: str = "") -> ApiCall[tuple[str, ...]]:
-        """Returns the wanted port, or else all of the job. Errors: Rejected (unknown_port, and those of `find`)."""
+        """Returns the port `wanted` after checking it, or without one the names of all of the job's ports.
+
+        Errors: Rejected (unknown_port, and those of `find`).
+        """
         view = yield from self.find()
         if view.asked is None:
             raise masters_lack(Capability.STREAMS, "forwarding a port")
@@ -83,6 +92,8 @@ def id_of_name(name: str) -> ApiCall[int]:
 
 
 def _hint_at_colleagues(name: str) -> ApiCall[str]:
+    """Returns the end of an error message that lists other users' running jobs of this name; empty if there are
+    none."""
     running = yield from calls.jobs({"name": name, "state": "running", "limit": _HINTED})
     jobs = ", ".join(f"{job.id} (of {job.user!r})" for job in running)
     return f"; for the job of another user, give its number: {jobs}" if jobs else ""

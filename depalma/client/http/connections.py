@@ -29,7 +29,7 @@ NEEDS_CA = (
 IDLE_PER_MASTER = 8
 #: Bodies up to this size are sent with their headers (one packet, one wake-up of the master).
 _JOIN_BYTES = 256 * 1024
-#: What a server that closed an idle connection looks like from here: most likely the request was not processed.
+#: The errors on a kept-alive connection that the server has closed. Most likely the request was not processed.
 _STALE = (ConnectionResetError, BrokenPipeError)
 FAILURES = (OSError,)
 _REQUEST_LINE = re.compile(r"[!-~]+ [!-~]+")
@@ -72,7 +72,10 @@ class HttpConnection:
         return connection
 
     def connect(self) -> socket.socket:
-        """Connects; with https, returns after the other side has proved who it is."""
+        """Opens the connection, and with https verifies the server.
+
+        If verification fails because the cluster's CA was renewed, it follows the renewal and tries once more.
+        """
         if self._trust is None:
             return self._connect()
         import ssl  # not for plain http; a Trust has imported it
@@ -130,7 +133,6 @@ class HttpConnection:
         return self.getresponse()
 
     def close(self) -> None:
-        """Closes the connection, if it is open."""
         for part in (self._reader, self.sock):
             if part is not None:
                 part.close()
@@ -148,7 +150,7 @@ class HttpStream:
         self._socket = connection.sock
 
     def read(self) -> bytes:
-        """Returns the next bytes, none at the end. Errors: TimeoutError and other FAILURES."""
+        """Returns the next bytes of the response; empty at its end. Errors: TimeoutError and other FAILURES."""
         return self._response.read_piece()
 
     def read_timeout(self, seconds: float) -> None:
@@ -157,7 +159,7 @@ class HttpStream:
             self._socket.settimeout(seconds)
 
     def stop(self) -> None:
-        """Makes a read in another thread return."""
+        """Shuts the socket down, so that a `read` that blocks in another thread returns."""
         try:
             if self._socket is not None:
                 # The socket below TLS: the reading thread sees the end of the stream, not a broken TLS object.
@@ -166,7 +168,7 @@ class HttpStream:
             return
 
     def close(self) -> None:
-        """Frees the connection; for the reading thread."""
+        """Closes the connection. Only the reading thread may call this; other threads use `stop`."""
         self._connection.close()
 
 
@@ -197,7 +199,9 @@ class ConnectionPool:
         return self.carry(self.exchange(request, deadline_s=self.deadline_s if deadline_s is None else deadline_s))
 
     def call_once(self, request: Request, *, deadline_s: float) -> Response:
-        """The same, but gives up when each master was asked."""
+        """Returns the cluster's response as `call` does, but raises NoLeader after one round over the masters instead
+        of backing off.
+        """
         answer = self._drive(self.exchange(request, deadline_s=deadline_s), again=False)
         assert isinstance(answer, Response)
         return answer
@@ -219,6 +223,10 @@ class ConnectionPool:
         return stream
 
     def _drive(self, exchange: Exchange, *, again: bool = True) -> Response | HttpStream:
+        """Performs the steps of an `Exchange` with blocking I/O until it has its final response.
+
+        Without `again`, it gives up in place of the first pause.
+        """
         while True:
             if self.is_closed:
                 raise DepalmaError("the client is closed")
@@ -244,6 +252,10 @@ class ConnectionPool:
     def _send(
         self, attempt: SendTo, request: Request, headers: dict[str, str], exchange: Exchange
     ) -> Response | HttpStream:
+        """Makes one attempt at one master.
+
+        If a kept-alive connection turns out to be closed, the request is sent again on a new one.
+        """
         connection = self.take(attempt.url)
         reused = connection is not None
         while True:
@@ -257,7 +269,7 @@ class ConnectionPool:
                 connection.close()
                 if not reused:
                     raise
-                exchange.unanswered()  # or the master did it, and died before it could answer
+                exchange.unanswered()  # The master may also have done the request, and died before it answered.
                 connection, reused = None, False
             except BaseException:
                 connection.close()
@@ -266,6 +278,10 @@ class ConnectionPool:
     def _converse(
         self, connection: HttpConnection, attempt: SendTo, request: Request, headers: dict[str, str]
     ) -> Response | HttpStream:
+        """Sends a request and reads the response.
+
+        The connection then returns to the pool, unless it is closing or carries a stream.
+        """
         response = connection.exchange(request, headers)
         is_web_page = response.getheader("content-type").startswith("text/html")  # such as the login of a proxy
         if request.stream and response.status < 300 and not is_web_page:
@@ -278,7 +294,10 @@ class ConnectionPool:
         return answer
 
     def take(self, url: str) -> HttpConnection | None:
-        """Returns an idle connection to a base URL, if there is one."""
+        """Removes and returns an idle connection to a base URL, if there is one.
+
+        Those inherited through a fork are dropped.
+        """
         with self._lock:
             if self._process != os.getpid():
                 self._idle.clear()
@@ -287,7 +306,7 @@ class ConnectionPool:
             return idle.pop() if idle else None
 
     def put(self, url: str, connection: HttpConnection) -> None:
-        """Keeps an idle connection, or closes it."""
+        """Keeps an idle connection for reuse, or closes it if the pool is full or closed."""
         with self._lock:
             idle = self._idle.setdefault(url, [])
             if not self.is_closed and len(idle) < IDLE_PER_MASTER:
@@ -309,7 +328,10 @@ class ConnectionPool:
                 connection.close()
 
     def after_fork(self) -> None:
-        """Makes the copy in a forked child usable: the lock may have been held by a thread that is not there."""
+        """Resets the pool in a forked child.
+
+        The sockets belong to the parent, and a thread that no longer exists may hold the lock.
+        """
         self._lock = threading.RLock()
         self._idle = {}
         self._process = os.getpid()

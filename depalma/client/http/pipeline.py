@@ -47,7 +47,10 @@ class Pipeline:
 
     @contextlib.contextmanager
     def step(self) -> Iterator[None]:
-        """Must surround `send` and `receive`. Errors: PipelineBroken."""
+        """Surrounds calls of `send` and `receive`, so that `close` cannot run in the middle of them.
+
+        Errors: PipelineBroken for any failure of the transfer.
+        """
         try:
             with self._in_step:
                 yield
@@ -80,7 +83,10 @@ class Pipeline:
             self._idle.append(self._waiting.popleft())
 
     def close(self) -> None:
-        """Closes the connections. A cancelled coroutine may have left a step running in a thread, which then does."""
+        """Closes the connections.
+
+        If a cancelled coroutine has left a step running in a thread, that step closes them when it ends.
+        """
         self._is_closed = True
         if self._in_step.acquire(blocking=False):
             try:
@@ -90,6 +96,7 @@ class Pipeline:
                 self._in_step.release()
 
     def _connect(self, pool: Connections) -> HttpConnection:
+        """Opens a connection to the holder or master. After a holder has timed out, none is tried for `_HIDDEN_S`."""
         holder, now_s = self._holder, time.monotonic()
         if holder.name and now_s < pool.holders_hidden_until_s:
             raise ConnectionError("holders could not be reached a moment ago")

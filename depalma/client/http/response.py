@@ -60,7 +60,6 @@ class HttpResponse:
             raise BadResponse(f"its Content-Length is no number: {length[:40]!r}")
 
     def getheader(self, name: str, default: str = "") -> str:
-        """Returns the value of a header."""
         return self.headers.get(name.lower(), default)
 
     def read(self) -> bytes:
@@ -77,7 +76,7 @@ class HttpResponse:
         return body.getvalue()
 
     def read_into(self, target: memoryview) -> None:
-        """Receives the body at its final place, which it must fill exactly."""
+        """Reads the body directly into `target`, whose length it must match exactly."""
         if self._left == len(target) and not self._more_chunks:
             if self._file.readinto(target) != len(target):
                 raise _incomplete()
@@ -106,6 +105,8 @@ class HttpResponse:
         return piece
 
     def _next_chunk(self) -> int:
+        """Reads the header of the next chunk of a chunked body, and returns the chunk's size; 0 at the end of the
+        body."""
         if self._in_chunk and self._line() not in _EMPTY_LINES:
             raise BadResponse("a chunk of the response is longer than it says")
         line = self._line()
@@ -118,6 +119,7 @@ class HttpResponse:
         return size
 
     def _headers(self) -> dict[str, str]:
+        """Reads header lines up to the empty line, and returns them by their names in lower case."""
         headers: dict[str, str] = {}
         name = ""
         for _count in range(MAX_HEADERS + 1):

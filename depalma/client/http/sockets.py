@@ -16,8 +16,12 @@ LITTLE_BYTES = 64 * 1024
 
 
 def connect(host: str, port: int, timeout_s: float | None) -> socket.socket:
-    """Returns a connection without delay of small packets. Errors: OSError."""
-    # For a text it would import the codec of international names.
+    """Returns a TCP connection with TCP_NODELAY.
+
+    If the name has several addresses, each first gets only a short try, so that a silent one does not use up the
+    timeout. Errors: OSError.
+    """
+    # Given a str, `getaddrinfo` would import the IDNA codec.
     found = socket.getaddrinfo(host.encode() if host.isascii() else host, port, type=socket.SOCK_STREAM)
     tries = [(entry, _FIRST_TRY_S if len(found) > 1 else timeout_s) for entry in found]
     problem = OSError(f"{host} has no address")
@@ -39,7 +43,11 @@ def connect(host: str, port: int, timeout_s: float | None) -> socket.socket:
 
 
 def send_large(sock: socket.socket, data: bytes | bytearray | memoryview) -> None:
-    """Returns when nearly all has arrived. The socket's timeout limits a standstill, not the whole. Errors: OSError."""
+    """Sends data, and returns when the kernel's send queue is nearly empty.
+
+    The socket's timeout applies to a stall and not to the whole transfer, so a slow link does not fail. Errors:
+    OSError.
+    """
     rest = memoryview(data).cast("B")
     while rest:
         try:
@@ -52,7 +60,7 @@ def send_large(sock: socket.socket, data: bytes | bytearray | memoryview) -> Non
 
 
 def _drains(sock: socket.socket) -> bool:
-    """Returns whether some of what the kernel holds arrives within a second."""
+    """Returns whether the socket's send queue shrinks within a second, which tells a slow link from a dead one."""
     before = _queued_bytes(sock)
     if not before:
         return False
@@ -66,6 +74,7 @@ def _drains(sock: socket.socket) -> bool:
 
 
 def _queued_bytes(sock: socket.socket) -> int:
+    """Returns how many bytes in the socket's send queue are not acknowledged yet; 0 where the system does not tell."""
     if sys.platform != "linux":
         return 0
     try:

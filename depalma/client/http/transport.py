@@ -1,8 +1,13 @@
 """One call to the cluster, whichever master answers it: what to send next and when to give up. No I/O here.
 
-`Exchange` is driven by `connections.py` (threads) and `aio.py` (asyncio): they ask `next` for the next step, do it, and
-report the outcome. All attempts of one call carry the same Idempotency-Key, so that a write whose response was lost is
-not done twice.
+The leader may change, freeze or die in the middle of a call. The client cannot tell a lost request from a lost
+response, so a plain retry could submit a job twice. Therefore all attempts of one call carry the same Idempotency-Key,
+by which the masters recognise a repeated write. That makes retries safe, so the first attempt gets only a short timeout
+before another master is asked. If the deadline passes, the error says whether any attempt may have reached a leader.
+
+A general library for retries was rejected, because the retry policy is part of the protocol (docs/adr/0002). It is
+written once, as the state machine `Exchange`, which `connections.py` (threads) and `aio.py` (asyncio) drive: they ask
+`next` for the next step, do it, and report the outcome.
 """
 
 from __future__ import annotations
@@ -129,7 +134,7 @@ class Response(NamedTuple):
 
     @property
     def is_proxied(self) -> bool:
-        """Whether a reverse proxy has passed it on, or made it."""
+        """Whether the response has passed through a reverse proxy, or was made by one."""
         return "via" in self.headers or self.headers.get("server", "depalma") != "depalma"
 
 
@@ -168,7 +173,7 @@ class Endpoints:
         self._avoid_until: dict[str, float] = {}
 
     def heard(self, url: str, answer: Response) -> None:
-        """Notes that `url` answered, where the next request should go, and the version of the state."""
+        """Learns from a response of `url` who leads, the version of the state, and whether the token expires soon."""
         headers = answer.headers
         self._avoid_until.pop(url, None)
         self._choose_leader(url, answer)
@@ -180,9 +185,9 @@ class Endpoints:
             self.seen = int(index)  # not the highest one: a cluster that was restored counts from an earlier one
 
     def _choose_leader(self, url: str, answer: Response) -> None:
-        """Goes to the leader that a master names, but stays with a proxy or a tunnel that works.
+        """Chooses the URL for the next request: the leader that the response names, unless a proxy or a tunnel works.
 
-        Whoever uses one of these often cannot reach the masters' own addresses.
+        The user of a proxy or tunnel often cannot reach the masters' own addresses.
         """
         if answer.is_proxied:
             self.leader = self.leader or url
@@ -202,15 +207,18 @@ class Endpoints:
             self.leader = self._ours(leader)
 
     def keyed(self, request: Request) -> Request:
-        """Returns a write with a key, and the version seen before; unchanged if it has a key."""
+        """Returns a write with a new idempotency key and the last version of the state that was seen.
+
+        Reads, and writes that have a key, are unchanged.
+        """
         if request.key or request.method not in _WRITES:
             return request
         return request._replace(key=new_key(), seen=self.seen)
 
     def learn(self, masters: str) -> None:
-        """Notes the URLs of the masters, as one of them reports them, separated by commas: they may change meanwhile.
+        """Adds the masters' URLs from a response, where commas separate them, since masters may join or leave.
 
-        Those given by the user are asked first.
+        The URLs that the user has configured stay first.
         """
         if masters and masters != self._masters:
             self._masters = masters
@@ -222,17 +230,21 @@ class Endpoints:
         return url in self._own_urls
 
     def way_to(self, master_url: str, now: float) -> str:
-        """Returns the base URL of that master. If it is unknown, or the client uses a tunnel, returns the usual one."""
+        """Returns the base URL by which to reach a certain master.
+
+        If that master is unknown, or the client uses a proxy or tunnel, it returns the URL that ordinary requests use.
+        """
         usual, wanted = self.order(now)[0], self._ours(master_url)
         return wanted if self.is_direct(usual) and self.is_direct(wanted) else usual
 
     def _ours(self, url: str) -> str:
-        """Returns a base URL with the scheme given by the user, whatever masters report: after https nothing is sent in
-        plain text."""
+        """Returns a reported URL with the scheme that the user has configured, so that https is never downgraded to
+        plain text.
+        """
         return f"{self._scheme}://{url.rstrip('/').partition('://')[2]}"
 
     def unreachable(self, url: str, now: float) -> None:
-        """Notes that `url` did not answer."""
+        """Notes that `url` did not answer, so that it is asked last for the next AVOID_S."""
         self._avoid_until[url] = now + AVOID_S
         if self.leader == url:
             self.leader = ""
@@ -276,7 +288,7 @@ class Exchange:
 
     @property
     def headers(self) -> list[tuple[str, str]]:
-        """What to send with the next attempt."""
+        """The HTTP headers for the next attempt, without the token."""
         request = self.request
         headers = [("Accept", request.accept), (LOGIN_HEADER, self._endpoints.logins), *request.headers]
         headers.append(("User-Agent", "depalma"))  # see Capability.USER_AGENT
@@ -306,7 +318,10 @@ class Exchange:
         return self._back_off(now)
 
     def answered(self, attempt: SendTo, answer: Response, now: float) -> bool:
-        """Takes a response; True = it is the final one. Errors: Rejected, DepalmaError (an error of the master)."""
+        """Takes a response, and returns True if it is final and False if the request has to be sent again.
+
+        Errors: Rejected, DepalmaError (an error of the master).
+        """
         if not answer.master:
             _check_foreign(attempt.url, answer)
         self._endpoints.heard(attempt.url, answer)
@@ -337,16 +352,16 @@ class Exchange:
         raise error
 
     def _is_new(self) -> bool:
-        """Returns whether a request that may have been done long ago, as far as the masters know, was not.
+        """Returns whether a write that was refused as `request_forgotten` is certainly not done, and may get a new key.
 
-        They assume so if its sender has not seen the cluster's state for long. No attempt before this one came through,
-        and the state has been seen since.
+        The masters refuse a write if its `seen` version is so old that they may have forgotten its key. A new key is
+        safe if no earlier attempt can have reached a leader, and helps if a newer version has been seen since.
         """
         seen = self.request.seen
         return seen is not None and not self._maybe_done and self._endpoints.seen > seen
 
     def failed(self, attempt: SendTo, error: BaseException, now: float) -> None:
-        """Takes a connection that failed, or an attempt that was not answered in time."""
+        """Notes that an attempt has failed to connect, or has timed out, so that `next` chooses another master."""
         self._errors[attempt.url] = _describe(error)
         self._maybe_done |= getattr(error, "errno", None) not in _NEVER_SENT
         self._timeouts += isinstance(error, TimeoutError)
@@ -356,12 +371,15 @@ class Exchange:
             self._tried.discard(leader)
 
     def unanswered(self) -> None:
-        """Notes that the request was sent and will be sent again: a later failure to connect does not mean it was not
-        done."""
+        """Notes that an attempt was sent without getting a response, so the write may have taken effect."""
         self._maybe_done = True
 
     def _ask_proxy_again(self, attempt: SendTo, answer: Response, now: float) -> None:
-        """Asks the other URLs, and then this one again. If they give only followers, the leader is asked directly."""
+        """Plans the retry after a proxy has passed the request to a follower, or has failed.
+
+        The other URLs are asked first, and then the proxy again. After PROXY_TRIES followers, the leader is asked
+        directly.
+        """
         endpoints = self._endpoints
         endpoints.unreachable(attempt.url, now)
         if answer.status != 421:
@@ -374,7 +392,10 @@ class Exchange:
             self._tried.discard(attempt.url)
 
     def _look_elsewhere(self, attempt: SendTo, now: float) -> None:
-        """A new leader is asked at once; otherwise the next master, and after all of them a pause."""
+        """Plans the retry after a master could not serve the request.
+
+        A leader that it has named is asked even if it was tried before, but then after a pause.
+        """
         leader = self._endpoints.leader
         if leader and leader != attempt.url and not self._endpoints.avoided(leader, now):
             if leader in self._errors:  # two masters that point at each other must not spin
@@ -382,12 +403,17 @@ class Exchange:
             self._tried.discard(leader)
 
     def _back_off(self, now: float) -> Wait:
+        """Begins a new round over all masters after a pause, which grows each time."""
         pause = next(self._pauses)
         self._resume_at = now + pause
         self._tried.clear()
         return Wait(min(pause, max(0.0, self._deadline - now)))
 
     def _attempt_timeout_s(self, now: float) -> float:
+        """Returns the timeout of the next attempt.
+
+        It doubles after each timeout, up to 16 times ATTEMPT_S, and allows for long polls and uploads.
+        """
         request = self.request
         patience = ATTEMPT_S * (1 << min(self._timeouts, 4)) + request.wait_s
         return max(0.05, min(patience + self._upload_s, self._deadline - now))
@@ -405,6 +431,10 @@ class Exchange:
 
 
 def _describe(error: BaseException) -> str:
+    """Returns a short reason for a failed connection.
+
+    It begins with UNTRUSTED if TLS has failed in a way that no retry can mend.
+    """
     ssl = sys.modules.get("ssl")  # a client of plain http does without it
     if isinstance(error, TimeoutError):
         return "no answer in time"
@@ -418,7 +448,10 @@ def _describe(error: BaseException) -> str:
 
 
 def _check_foreign(url: str, answer: Response) -> None:
-    """Explains a response that a proxy or another web server has made. Errors: DepalmaError, Rejected."""
+    """Raises an error with advice if a response is from a proxy or another web server, and a retry cannot help.
+
+    Errors: DepalmaError, Rejected.
+    """
     status, content_type = answer.status, answer.headers.get("content-type", "")
     is_our_refusal = status >= 400 and bool(answer.problem().get("code"))
     if is_our_refusal or status == 421 or status in _RETRY_STATUS:

@@ -48,7 +48,11 @@ class BuiltSource(Struct, frozen=True):
 
     @classmethod
     def now(cls, directory: Path, root: str) -> BuiltSource:
-        """Reads the source. Errors: ConfigError, OSError."""
+        """Returns the current fingerprint of a package's source.
+
+        It also covers sources for compilers elsewhere in the project or its repository, which the build may use.
+        Errors: ConfigError, OSError.
+        """
         files = files_of_package(directory, root)
         if root and Path(root) != directory:
             files += [found for found in ProjectSnapshot(Path(root)).files if found.name.endswith(COMPILED_SUFFIXES)]
@@ -148,7 +152,7 @@ def fingerprint(path: str) -> str:
 
 
 def short_hash(value: object) -> str:
-    """Returns a name for a value that is made of texts and numbers."""
+    """Returns a short hash of a value that is made of texts and numbers, for use as a cache key or file name."""
     return hashlib.sha256(ascii(value).encode()).hexdigest()[:24]
 
 
@@ -163,7 +167,10 @@ class CacheEntry:
         self._file = directory / "resolution.json"
 
     def load(self) -> Resolution | None:
-        """Returns the stored resolution, if it still holds. Otherwise it is removed, before its files are replaced."""
+        """Returns the stored resolution if it is still valid.
+
+        A stale one is deleted at once, because resolving anew replaces the files that it names.
+        """
         with suppress(OSError, msgspec.DecodeError):
             resolution = msgspec.json.decode(self._file.read_bytes(), type=Resolution)
             if resolution.is_current():
@@ -172,13 +179,16 @@ class CacheEntry:
         return None
 
     def save(self, resolution: Resolution) -> None:
-        """Stores a resolution."""
+        """Stores a resolution atomically."""
         replace_file(self._file, msgspec.json.encode(resolution))
 
 
 @contextmanager
 def cache_entry(request: ProjectRequest) -> Iterator[CacheEntry]:
-    """Yields the entry of a request. Concurrent submissions wait for its lock, and then reuse the result."""
+    """Yields the cache entry of a request, under a file lock.
+
+    Concurrent submissions wait for the lock, and then reuse the result.
+    """
     variables = sorted(item for item in os.environ.items() if item[0].startswith(_VARIABLES))
     key = short_hash((request._replace(here=""), variables, sys.prefix, sys.version_info[:2], _FORMAT))
     directory = Path(os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache"), "depalma", "projects", key)
@@ -200,6 +210,7 @@ def cache_entry(request: ProjectRequest) -> Iterator[CacheEntry]:
 
 
 def _remove_unused(cache: Path) -> None:
+    """Evicts the cache entries that were not used for `_UNUSED_S`."""
     for directory in cache.glob("*"):
         with suppress(OSError):  # Another process may be removing it.
             if time.time() - directory.stat().st_mtime > _UNUSED_S:

@@ -37,14 +37,17 @@ class CleanCopy:
         return self._top.joinpath(original.drive.rstrip(":"), *original.parts[1:])
 
     def original_of(self, path: Path) -> Path:
-        """Undoes `place_of`. Other paths stay as they are."""
+        """Returns the user's path for a path in the copy. Other paths stay as they are."""
         if not path.is_relative_to(self._top):
             return path
         parts = path.relative_to(self._top).parts
         return Path(f"{parts[0]}:/", *parts[1:]) if path.drive else Path("/", *parts)
 
     def open(self, directory: Path) -> None:
-        """Makes a directory and those above it real ones. Those that were not copied get links to their entries."""
+        """Makes a directory and its ancestors real directories in the copy, in place of links.
+
+        A directory that was not copied gets a link for each entry of its original.
+        """
         for original in (*reversed(directory.parents), directory):
             place = self.place_of(original)
             if place.is_symlink():
@@ -56,7 +59,7 @@ class CleanCopy:
                         self._link(original / name)
 
     def bring(self, original: Path) -> None:
-        """Makes something readable at its place, even if the snapshot leaves it out."""
+        """Links a file or directory into the copy, even if the project snapshot leaves it out."""
         if original.exists():
             self.open(original.parent)
             self._link(original)
@@ -85,7 +88,10 @@ class CleanCopy:
         self.bring(directory / ".hg")
 
     def lead_to_copy(self, directory: Path) -> None:
-        """Makes a path that goes through a link end at the copy of its target. `open` at or below it undoes that."""
+        """Makes a directory that is reached through a symbolic link point to the copy of its target.
+
+        A later `open` at or below it undoes that.
+        """
         if directory != directory.resolve():
             self.open(directory)
             shutil.rmtree(self.place_of(directory))
@@ -124,7 +130,7 @@ class CleanCopy:
 
 @contextmanager
 def clean_copy(packages: Iterable[Path], root: str) -> Iterator[CleanCopy]:
-    """Yields a copy of these directories. `root` is that of the project's snapshot, if it has one.
+    """Yields a temporary copy of these package directories. `root` is the top of the project snapshot, if there is one.
 
     A PackageProblem from within gets the user's own paths, and names the files that the copy lacks.
     """
@@ -151,6 +157,10 @@ def clean_copy(packages: Iterable[Path], root: str) -> Iterator[CleanCopy]:
 
 
 def _link(original: Path, place: Path, *, is_needed: bool = False) -> None:
+    """Makes `place` a symbolic link to `original`.
+
+    Where Windows refuses that, only what is needed and small configuration files are copied.
+    """
     try:
         place.symlink_to(original)
     except OSError:  # Windows lets few users make links.
@@ -163,6 +173,7 @@ def _link(original: Path, place: Path, *, is_needed: bool = False) -> None:
 
 
 def _git(directory: Path, *words: str, stdin: bytes = b"") -> bytes:
+    """Runs Git in a directory, and returns its output. Errors: CalledProcessError."""
     # In a hook of Git, these variables would lead from the copy to the user's own index.
     redirections = ("GIT_DIR", "GIT_INDEX_FILE", "GIT_WORK_TREE")
     variables = {name: value for name, value in os.environ.items() if name not in redirections}

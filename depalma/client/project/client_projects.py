@@ -80,10 +80,13 @@ class ClientProjects:
         return settings.entrypoint() if settings else None
 
     def _request_for(self, of_job: Mapping[str, Any]) -> ProjectRequest | None:
+        """Returns the project that a job asks for: its options on top of the client's, and those on top of
+        `[tool.depalma]`.
+        """
         return request_of(**layered(default_options(), self._options, of_job))
 
     def has_project(self, prepared: PreparedJob) -> bool:
-        """Returns False if `attach` has nothing to do."""
+        """Returns whether a job has a project, an image or `hf://` data, so that `attach` may have to block."""
         if prepared.spec.data and _needs_hub(prepared):
             return True
         return bool(prepared.project_options or self._inherited or self._inherited_image or self._default)
@@ -115,6 +118,10 @@ class ClientProjects:
         *,
         in_loop: bool,
     ) -> PreparedJob:
+        """Uploads the job's `hf://` data, image and project, and returns the job with references to them.
+
+        In a loop, a recent upload is reused.
+        """
         if prepared.spec.data and _needs_hub(prepared):
             from depalma.client.hub.sending import pinned
 
@@ -140,6 +147,7 @@ class ClientProjects:
         return _with_project(prepared, sent.project)
 
     def _image_for(self, request: ProjectRequest, run: Callable[[ApiCall[Any]], Any], *, in_loop: bool) -> Image:
+        """Returns the pinned image of a request. In a loop, the last answer is reused for `_REFRESH_S`."""
         image, sent_at = self._images.get(request, (None, 0.0))
         if image is None or not (in_loop and 0 <= time.time() - sent_at < _REFRESH_S):
             from depalma.client.images import ImageSender
@@ -149,6 +157,10 @@ class ClientProjects:
         return image
 
     def _seems_current(self, sent: SentProject) -> bool:
+        """Returns whether a project is unchanged since it was sent.
+
+        Once a loop has used up its time budget for this check, the answer is True without looking.
+        """
         began_s = time.monotonic()
         pause_s = began_s - self._called_s
         self._credit_s = _ADVANCE_S if pause_s > _PAUSE_S else min(_ADVANCE_S, self._credit_s + pause_s * _SHARE)
@@ -180,11 +192,18 @@ def _needs_hub(prepared: PreparedJob) -> bool:
 
 
 def _has_bytecode(prepared: PreparedJob) -> bool:
-    """Calls that are added to an open job later may have bytecode too."""
+    """Returns whether a job's pickles contain bytecode, or may later because the job is open.
+
+    Bytecode needs the caller's version of Python.
+    """
     return prepared.spec.open or any(isinstance(one, Packed) and one.has_bytecode for one in prepared.pickles)
 
 
 def _with_image(prepared: PreparedJob, image: Image) -> PreparedJob:
+    """Returns the job with its image, and with the Python version that its functions need there.
+
+    Errors: HostMismatch.
+    """
     needed = functions.python_version() if _has_bytecode(prepared) else ANY_PYTHON
     image = replace(image, python=needed if prepared.spec.kind == "function" else "")
     # The official images of Python name their version. Other images are tried by the first host that installs them.
@@ -196,6 +215,10 @@ def _with_image(prepared: PreparedJob, image: Image) -> PreparedJob:
 
 
 def _with_project(prepared: PreparedJob, project: Project) -> PreparedJob:
+    """Returns the job with its project.
+
+    Errors: HostMismatch if the job has bytecode, and the project another version of Python.
+    """
     spec = prepared.spec
     if spec.kind == "function" and _has_bytecode(prepared):
         own = functions.python_version()

@@ -90,19 +90,23 @@ def python_packages(records: Sequence[dict[str, Any]]) -> dict[str, str]:
 
 
 def _unmasked(url: str, channels: list[str]) -> str:
-    """micromamba prints stars for the password and the token of a channel, and a download needs the real ones."""
+    """Returns a package's URL with the credentials of its channel. micromamba prints stars in their place, but a
+    download needs the real ones.
+    """
     subdirectory, name = url.split("/")[-2:]
     candidates = (f"{channel.rstrip('/')}/{subdirectory}/{name}" for channel in channels)
     return next((one for one in candidates if public_url(one) == public_url(url)), public_url(url))
 
 
 def _texts(given: object, file: Path, key: str) -> list[str]:
+    """Returns a list of texts from `environment.yml`, with environment variables expanded. Errors: ProjectError."""
     if not isinstance(given, list) or not all(isinstance(one, str) for one in given):
         raise ProjectError(f"{file}: '{key}' must be a list of names, but has {given!r}")
     return [os.path.expandvars(one) for one in given]
 
 
 def _solve_for(platform: Platform, channels: list[str], specs: list[str]) -> list[dict[str, Any]]:
+    """Returns the records of the packages that micromamba would install on a platform, from a dry run."""
     variables = {"CONDA_OVERRIDE_GLIBC": platform.libc.split()[1]}
     with tempfile.TemporaryDirectory() as temporary:
         # A channel may have a token, which other users could read on a command line. JSON is valid YAML.

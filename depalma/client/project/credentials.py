@@ -47,7 +47,7 @@ def public_url(url: str) -> str:
 
 
 def without_credentials(message: str) -> str:
-    """Returns a message in which all URLs are public."""
+    """Returns a message with the logins, signatures and tokens removed from all its URLs."""
     return re.sub(_URL, lambda url: public_url(url[0]), message)
 
 
@@ -77,6 +77,9 @@ class Credentials:
             self._read(text)
 
     def _read(self, text: str) -> None:
+        """Collects the logins from the URLs in a text, and if it is TOML also from uv's tables of indexes and
+        credentials.
+        """
         text = os.path.expandvars(re.sub(r"(?m)^\s*#.*", "", text))
         for match in re.finditer(rf"(?:([\w-]+)=)?({_URL})", text):  # UV_INDEX has the form NAME=URL.
             self._add_index(match[1] or "", match[2])
@@ -90,6 +93,8 @@ class Credentials:
             self._add(stored.get("service", ""), stored.get("username", ""), stored.get("password", ""))
 
     def _add_index(self, name: str, url: str) -> None:
+        """Notes the login of an index. uv's variables for the index's name take precedence over the login in its
+        URL."""
         with suppress(ValueError):  # The text may only look like a URL.
             parts = urlsplit(url)
             prefix = f"UV_INDEX_{re.sub('[^A-Z0-9]', '_', name.upper())}_"
@@ -124,7 +129,7 @@ class Credentials:
         return with_login(url, user, password)
 
     def headers_for(self, url: str) -> dict[str, str]:
-        """Returns the headers for a download."""
+        """Returns the Authorization header for downloading a URL; empty if no login is known."""
         login = self._login_for(url) or _netrc_login(url)
         return {"Authorization": f"Basic {base64.b64encode(login.encode()).decode()}"} if login else {}
 

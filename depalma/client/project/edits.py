@@ -33,5 +33,6 @@ def changed_files(root: Path, digest: str) -> ApiCall[list[str]]:
 
 
 def _contents(entries: Iterable[Entry]) -> dict[str, object]:
+    """Returns for each of the user's own files in a project snapshot a value that changes with its content."""
     files = (one for one in entries if one.kind != Kind.DIRECTORY and not one.name.startswith(f"{OWN_PACKAGES}/"))
     return {entry.name: (entry.kind, entry.fingerprint, entry.link_text) for entry in files}

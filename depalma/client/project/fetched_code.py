@@ -16,9 +16,10 @@ def fetched_around(directory: Path) -> Path | None:
 
 
 def check_is_sent(directory: Path, root: Path | None) -> None:
-    """Errors: ProjectError if a directory lies in fetched code that tasks will not find.
+    """Raises ProjectError if a directory lies in fetched code that would not be sent, so that tasks would run other
+    code.
 
-    `root` is that of the snapshot. Without one, tasks import from the current directory.
+    `root` is the top of the project snapshot. Without one, tasks import from the current directory.
     """
     fetched = fetched_around(directory)
     if fetched is None or (root or Path()).resolve().is_relative_to(fetched):

@@ -36,7 +36,9 @@ class Fetcher:
         self._credentials = Credentials(resolution.watched, texts)
 
     def question(self) -> EnvironmentCheck:
-        """Returns what to ask the cluster: a file of each public server, and the Python."""
+        """Returns what the hosts are to check: whether they reach one file of each public server, and whether they have
+        the Python.
+        """
         packages = tomllib.loads(self._environment.pylock).get("packages", ())
         urls = [file["url"] for package in packages for file in file_entries(package) if "url" in file]
         urls += [package.url for of_platform in self._environment.conda.values() for package in of_platform]
@@ -82,6 +84,9 @@ class Fetcher:
         return files
 
     def _download(self, files: list[PackageFile], platform: Platform) -> list[Path]:
+        """Downloads package files into the cache, builds wheels for those that are source archives, and returns the
+        paths of both.
+        """
         if not all((self._downloads / file.name).exists() for file in files):
             self._tell(f"downloading the packages that the hosts cannot get themselves ({len(files)})")
         private = self._resolution.private_urls
@@ -96,7 +101,11 @@ class Fetcher:
         return [*(self._downloads / file.name for file in files), *filter(None, wheels)]
 
     def _wheel_of(self, source: PackageFile, platform: Platform) -> Path | None:
-        """Builds a package without a wheel here, since a host without an index cannot get the tools for that."""
+        """Builds a wheel from a source archive on this machine, since a host without an index cannot get the build
+        tools.
+
+        Returns None if a host has to build it after all.
+        """
         python = self._resolution.python
         target = Target(python, platform)
         settings = self._environment.builds.get(source.package, BuildSettings())
@@ -115,6 +124,10 @@ class Fetcher:
         return built / name if name else None
 
     def _python_for(self, platform: Platform) -> list[Path]:
+        """Downloads the project's Python for a platform, and returns its archive.
+
+        After a failure the list is empty, and a host tries it.
+        """
         python = self._resolution.python
         directory = self._downloads / f"python-{python}-{platform.machine}-{platform.libc.split()[0]}"
         if not any(directory.glob("*.tar.*")):

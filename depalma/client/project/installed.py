@@ -26,7 +26,10 @@ class Installed(NamedTuple):
 
 
 def installed_in(prefix: str, watched: WatchedFiles) -> Installed:
-    """Returns what a virtual or conda environment has; without `prefix`, this process. Errors: PackageProblem."""
+    """Returns the Python version and packages of the environment at `prefix`; without one, those of this process.
+
+    Errors: PackageProblem.
+    """
     minor, import_paths = sys.version_info.minor, sys.path
     if prefix:
         python = Path(prefix, "Scripts" if os.name == "nt" else "bin", "python")
@@ -45,6 +48,7 @@ def installed_in(prefix: str, watched: WatchedFiles) -> Installed:
 
 
 def _requirement(distribution: metadata.Distribution) -> str:
+    """Returns the requirement that installs a distribution again: by its version, or by the URL that it came from."""
     origin = json.loads(distribution.read_text("direct_url.json") or "{}")
     url = origin.get("url", "")
     # Packages of conda name the directory in which they were built, which is why `uv pip freeze` would not do.

@@ -34,7 +34,11 @@ _BUILD_FILES = ("pyproject.toml", "setup.py", "setup.cfg", "requirements.txt")
 
 
 class LocalPackages:
-    """Prepares such packages in a cache entry. Errors of all methods: ConfigError, PackageProblem, OSError."""
+    """Turns local directories and Git repositories in a lock into something that hosts can install, within a cache
+    entry.
+
+    Errors of all methods: ConfigError, PackageProblem, OSError.
+    """
 
     def __init__(
         self, entry: CacheEntry, python: str, watched: WatchedFiles, credentials: Credentials, root: str
@@ -51,7 +55,10 @@ class LocalPackages:
             shutil.rmtree(directory, ignore_errors=True)
 
     def prepare(self, package: Package, settings: BuildSettings) -> Package | None:
-        """Returns a package with files that hosts can install; None if it goes with the source, as one of `own`."""
+        """Returns a package of the lock with files that hosts can install.
+
+        It returns None for a pure Python package, which is added to `own` and travels as source.
+        """
         if "vcs" in package:
             return self._of_repository(package, settings)
         if "directory" not in package:
@@ -85,7 +92,10 @@ class LocalPackages:
         return _with_files(package, built)
 
     def _add_as_source(self, name: str, directory: Path) -> bool:
-        """Learns from an editable installation where the modules are. Returns False unless it is pure Python."""
+        """Adds a package to `own` if it is pure Python, and returns whether it is.
+
+        An editable installation in a clean copy reveals its import paths, metadata and programs.
+        """
         with tempfile.TemporaryDirectory() as temporary, clean_copy([directory], self._root) as copy:
             target, source = Path(temporary), copy.place_of(directory)
             times_before = {found.name: found.status.st_mtime_ns for found in walk(str(source))}
@@ -138,7 +148,10 @@ class LocalPackages:
                 shutil.copymode(found.path, kept)
 
     def _keep_products_of_wheel(self, wheel: Path, directory: Path) -> None:
-        """Keeps the built modules, since a program beside a package's source imports that, and not the wheel."""
+        """Keeps the modules that a build has generated or compiled, for the project snapshot.
+
+        A program beside a package's source imports that source, and not the wheel.
+        """
         sent = {found.name for found in files_of_package(directory, self._root)}
         with zipfile.ZipFile(wheel) as archive:
             for member in (name for name in archive.namelist() if name.endswith(_MODULE_SUFFIXES)):
@@ -149,6 +162,7 @@ class LocalPackages:
                         self._keep_product(directory / name, archive.read(member))
 
     def _keep_product(self, place: Path, data: bytes) -> Path:
+        """Stores a build product in the cache, and notes that it belongs at `place` beside the source."""
         file = self._entry.products / short_hash(str(place))
         file.parent.mkdir(exist_ok=True)
         file.write_bytes(data)
@@ -162,6 +176,10 @@ class LocalPackages:
         return file
 
     def _of_repository(self, package: Package, settings: BuildSettings) -> Package:
+        """Clones a package's commit, and returns the package with a wheel built from it.
+
+        With build settings it gets an archive instead, which hosts build.
+        """
         vcs = package["vcs"]
         url, commit = vcs.get("url") or vcs.get("path", ""), vcs.get("commit-id", "")
         if vcs.get("type") != "git" or not re.fullmatch("[0-9a-f]+", commit):
@@ -259,6 +277,7 @@ def _new_directory(target: Path) -> Iterator[Path]:
 
 
 def _with_files(package: Package, built: Path) -> Package:
+    """Returns a package's entry for the lock, pointing to the wheel or source archive in the directory `built`."""
     result: Package = {key: package[key] for key in ("name", "marker") if key in package}
     wheel = next(built.glob("*.whl"), None)
     if wheel is None:

@@ -46,7 +46,10 @@ def read_lock(text: str, base: Path, python: str, where: object) -> list[Package
 
 
 def _with_default_groups(marker: str, groups: list[str]) -> str:
-    """Decides the conditions on extras and groups, which PDM writes: no extra is chosen, and the default groups."""
+    """Returns a marker in which the conditions on extras and groups, which PDM writes, are replaced by constants.
+
+    No extra counts as chosen, and the default groups do.
+    """
 
     def decided(condition: re.Match[str]) -> str:
         is_chosen = condition["kind"] == "dependency_groups" and condition["name"] in groups
@@ -82,7 +85,10 @@ def file_name(entry: dict[str, Any]) -> str:
 
 
 def overlaid(base: list[Package], added: list[Package]) -> list[Package]:
-    """Returns the packages of both. As with `uv run --with`, an added one wins where the versions differ."""
+    """Returns the packages of `base` together with the `added` ones.
+
+    As with `uv run --with`, an added one wins where the versions differ.
+    """
     # `torch 2.5.0` of PyPI must not replace the project's `2.5.0+cu121`. Directories and repositories always stay.
     releases = {_release(package) for package in base}
     own = {package["name"] for package in base if "directory" in package or "vcs" in package}

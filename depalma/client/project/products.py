@@ -16,7 +16,10 @@ from depalma.model.projects import FETCHED_FILES, OWN_PACKAGES, PRODUCTS_LIST
 
 
 def products_at(places: dict[Path, str], products: dict[str, str]) -> list[Found]:
-    """Names `Resolution.products` for a snapshot that has these directories at these places. Errors: OSError."""
+    """Returns the cached build products as files of a project snapshot.
+
+    `places` says where the snapshot has each source directory. Errors: OSError.
+    """
     files = []
     for original, kept in products.items():
         directory = next((parent for parent in Path(original).parents if parent in places), None)
@@ -27,7 +30,10 @@ def products_at(places: dict[Path, str], products: dict[str, str]) -> list[Found
 
 
 def list_of(products: list[Found], file: Path) -> Found:
-    """Returns PRODUCTS_LIST, which it keeps in `file`. Errors: OSError."""
+    """Returns the file PRODUCTS_LIST for a project snapshot, which names its build products.
+
+    The content is kept in `file`. Errors: OSError.
+    """
     data = json.dumps(sorted({found.name for found in products})).encode()
     if not file.exists() or file.read_bytes() != data:  # A new time would make a new snapshot.
         file.write_bytes(data)

@@ -80,6 +80,10 @@ class ProjectSnapshot:
             raise self._too_large(f"{size_text(total_bytes)}, and {size_text(MAX_BYTES)} are allowed", by_count=False)
 
     def _leaves_out(self, name: str, is_directory: bool) -> bool:
+        """Returns whether a path is left out of the project snapshot, and notes it for the user.
+
+        For a directory that is kept, its ignore files are read.
+        """
         parent = name.rpartition("/")[0]
         left_out = _decide(self._own_rules[parent], name, is_directory)
         # Within a `node_modules` that was asked for, names such as `dist` and `credentials.js` are parts of packages.
@@ -103,6 +107,8 @@ class ProjectSnapshot:
         return bool(left_out)
 
     def _is_cache(self, name: str, is_directory: bool) -> bool:
+        """Returns whether a path that is left out is a cache or an environment, which the user need not be told
+        about."""
         listed = _decide([_Rules(_CACHES), _Rules(_JUNK)], name, is_directory)
         return listed or (is_directory and self._is_environment(name))
 
@@ -110,7 +116,10 @@ class ProjectSnapshot:
         return any(os.path.exists(f"{self._root}/{name}/{sign}") for sign in ("pyvenv.cfg", "conda-meta"))
 
     def _is_private(self, name: str, is_directory: bool) -> bool:
-        """Returns whether it belongs to this machine alone: a Python environment, or a secret."""
+        """Returns whether a path belongs to this machine alone: a Python environment, or a secret.
+
+        Secrets are noted.
+        """
         if is_directory:
             if self._is_environment(name):
                 return True
@@ -122,6 +131,7 @@ class ProjectSnapshot:
         return is_secret
 
     def _too_large(self, amount: str, *, by_count: bool) -> ProjectError:
+        """Returns the error for a project that exceeds a limit, with its largest top-level parts."""
         counts: Counter[str] = Counter()
         sizes: Counter[str] = Counter()
         for found in self.files:
@@ -165,7 +175,9 @@ def left_out_line(snapshots: Iterable[ProjectSnapshot]) -> str:
 
 
 def _with_patterns(names: list[str]) -> set[str]:
-    """Writes `logs/*.txt` for many such files, so that they do not crowd out the one that matters."""
+    """Returns the names with many similar ones replaced by a pattern such as `logs/*.txt`, so that they do not crowd
+    out the one that matters.
+    """
     patterns = {name: posixpath.join(posixpath.dirname(name), f"*{posixpath.splitext(name)[1]}") for name in names}
     uses = Counter(pattern for pattern in patterns.values() if not pattern.endswith("*"))
     return {pattern if uses[pattern] > _MOST_ALIKE else name for name, pattern in patterns.items()}
@@ -176,6 +188,7 @@ def _bytes_of(found: Found) -> int:
 
 
 def _decide(rules: list[_Rules], name: str, is_directory: bool) -> bool | None:
+    """Returns whether a path is left out by the first ignore file that has a rule for it; None if none has."""
     for file, cut, before in rules:
         left_out = file.leaves_out(before + name[cut:], is_directory)
         if left_out is not None:
@@ -245,7 +258,7 @@ def tracked_files(directory: Path) -> list[str]:
 
 
 def _ask_git(directory: Path, *words: str) -> bytes:
-    """Returns the output of a command; nothing outside of a repository, or if Git is not installed."""
+    """Returns the output of Git; empty outside of a repository, or if Git is not installed."""
     if repository_of(directory) is None:
         return b""
     argv = ["git", "--no-optional-locks", *words]

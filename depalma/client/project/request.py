@@ -65,7 +65,10 @@ class Settings(NamedTuple):
     table: dict[str, Any]
 
     def project_options(self) -> dict[str, Any]:
-        """Returns its `project`, `with`, `python` and `image`, as the options of `request_of`. Errors: ProjectError."""
+        """Returns the table's `project`, `with`, `python` and `image`, as the options of `request_of`.
+
+        Errors: ProjectError.
+        """
         project = self._value("project", bool | str, "true, false, or a path in quotes")
         if project is True:
             project = "."
@@ -83,7 +86,10 @@ class Settings(NamedTuple):
         return {name: value for name, value in options.items() if value is not None}
 
     def entrypoint(self) -> str | None:
-        """Returns its `entrypoint`, which Python programs take together with its image. Errors: ProjectError."""
+        """Returns the table's `entrypoint`, which Python programs take together with the table's image.
+
+        Errors: ProjectError.
+        """
         program: str | None = self._value("entrypoint", str, 'a program in quotes, or "" for none')
         return program
 
@@ -129,6 +135,7 @@ def layered(*layers: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _nearest_with(*names: str) -> Path | None:
+    """Returns the nearest directory, at or above the current one, that has one of these files."""
     here = Path.cwd()
     for directory in (here, *here.parents):
         # Anybody can put a file into /tmp, and would then choose the packages of those who work below it.
@@ -139,7 +146,7 @@ def _nearest_with(*names: str) -> Path | None:
 
 
 def parse_toml(text: str, where: object) -> dict[str, Any]:
-    """Returns the document. Errors: ProjectError that begins with `where`."""
+    """Parses a TOML document. Errors: ProjectError that begins with `where`."""
     import tomllib
 
     try:
@@ -172,7 +179,10 @@ def request_of(
     python: str | os.PathLike[str] | None = None,
     image: str | os.PathLike[str] | None = None,
 ) -> ProjectRequest | None:
-    """Returns what the options ask for; None if they ask for nothing. Errors: ProjectError."""
+    """Returns the project that these options ask for, with absolute paths; None if they ask for nothing.
+
+    Errors: ProjectError.
+    """
     if not (project or packages or python or image):
         return None
     request = ProjectRequest(here=os.getcwd(), packages=_requirements(packages or ()))
@@ -193,6 +203,7 @@ def request_of(
 
 
 def _with_image(request: ProjectRequest, image: object, python: str | os.PathLike[str] | None) -> ProjectRequest:
+    """Returns the request with an image. `python` then names an interpreter inside the image, or its version."""
     if not isinstance(image, str | os.PathLike):
         raise ProjectError(f"the image must be a name such as 'debian:12', or a path, not {image!r}")
     if request.packages_from:
@@ -223,6 +234,10 @@ def nearest_project() -> Path:
 
 
 def _project_path(project: object) -> Path:
+    """Returns the directory or file that the option `project` names.
+
+    For True, that is the project around the current directory.
+    """
     if project is True:
         # `docs/requirements.txt` does not hide the `pyproject.toml` of the same repository.
         nearest, top = nearest_project(), _nearest_with("pyproject.toml")
@@ -239,6 +254,7 @@ def _project_path(project: object) -> Path:
 
 
 def _requirements(packages: object) -> tuple[str, ...]:
+    """Returns the option `packages` as single requirements, with relative paths made absolute. Errors: ProjectError."""
     given = [packages] if isinstance(packages, str) else packages
     if not isinstance(given, Sequence | set) or not all(isinstance(one, str) for one in given):
         raise ProjectError(f"packages must be a list of texts, such as ['numpy>=2'], not {packages!r}")
@@ -251,6 +267,9 @@ def _requirements(packages: object) -> tuple[str, ...]:
 
 
 def _with_python(request: ProjectRequest, python: object) -> ProjectRequest:
+    """Returns the request with the option `python`, which is a version or the path of an interpreter that the hosts
+    share.
+    """
     text = os.fspath(python) if isinstance(python, str | os.PathLike) else ""
     version = re.fullmatch(r"(?:python)?(3\.[0-9]+(?:\.[0-9]+)?t?)", text)
     if version:

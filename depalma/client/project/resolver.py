@@ -107,7 +107,7 @@ class Resolver:
         return packages
 
     def credentials(self) -> Credentials:
-        """Returns the logins in all that was read so far."""
+        """Returns the logins of indexes in all files and options that were read so far."""
         texts = [*self._request.packages, self._request.script_metadata or "", *self.indexes]
         return Credentials(self.watched.fingerprints, texts)
 
@@ -135,6 +135,10 @@ class Resolver:
         return workspace
 
     def _find_source(self) -> str:
+        """Returns the file that the project's packages come from; empty if there is none.
+
+        A lock takes precedence over a list of requirements.
+        """
         if self.watched.watch(self._directory / FETCHED_LOCK):
             return str(self._directory / FETCHED_LOCK)
         others = [self._directory / name for name in ("pylock.toml", "pixi.lock", *_PINNED_LOCKS, "conda-lock.yml")]
@@ -175,6 +179,10 @@ class Resolver:
     # ------------------------------------------------------------ each source
 
     def _of_source(self) -> list[Package]:
+        """Returns the packages of the project's source, by the reader for its kind of file.
+
+        This also chooses the Python.
+        """
         file = Path(self.source)
         if self._request.script_metadata is not None:
             lock = Path(self._request.root or file.parent, FETCHED_LOCK)
@@ -218,7 +226,10 @@ class Resolver:
         return self._with_itself(self._compile([f"-r {file}"]))
 
     def _of_fetched_lock(self, file: Path) -> list[Package]:
-        """Takes the environment of an earlier job as it was. Nothing is built, so no repository is needed."""
+        """Returns the packages of the earlier job whose code was fetched, unchanged.
+
+        Nothing is built, so no repository is needed.
+        """
         try:
             fetched = msgspec.convert(table_at(self.watched.toml(file), "tool", "depalma"), FetchedSettings)
         except msgspec.ValidationError as error:
@@ -254,6 +265,9 @@ class Resolver:
             )
 
     def _of_pyproject(self, file: Path) -> list[Package]:
+        """Resolves a `pyproject.toml` or `setup.py` that has no lock, with its default groups and the extras that were
+        asked for.
+        """
         self._note_other_tool(file)
         groups, lines = self._default_groups()
         options = [f"--group=pyproject.toml:{name}" for name in groups]
@@ -317,6 +331,7 @@ class Resolver:
         return [*(package for package in packages if package["name"] != itself["name"]), itself]
 
     def _of_script(self, script: Path, metadata: str) -> list[Package]:
+        """Returns the packages of a script with inline metadata (PEP 723), from the script's lock if it has one."""
         document = parse_toml(metadata, f"the metadata of {script.name}")
         self.python = choose_python(self.python, [], document.get("requires-python"), self.watched)
         lock = script.with_name(f"{script.name}.lock")
@@ -335,6 +350,7 @@ class Resolver:
         return self._export(lock if has_lock else None, document.get("requires-python"), script=script)
 
     def _of_installed(self) -> list[Package]:
+        """Returns the packages of the caller's own environment, at exactly their installed versions."""
         installed = installed_in(self._request.caller_prefix, self.watched)
         self.python = self.python or installed.python
         self.is_locked = True
@@ -343,6 +359,9 @@ class Resolver:
         return self._compile(installed.requirements, "--no-deps", *(f"--torch-backend={one}" for one in backends))
 
     def _of_conda(self, file: Path) -> list[Package]:
+        """Solves an `environment.yml`, stores its conda packages in `conda`, and returns the packages of its section
+        `pip`.
+        """
         solution = conda.solve(file, self.python, self.platforms, self.watched)
         self.conda, self.python, self._from_conda = solution.packages, solution.python, solution.provided
         if solution.has_variables:
@@ -350,6 +369,7 @@ class Resolver:
         return self._compile(solution.pip, base=file.parent) if solution.pip else []
 
     def _of_pixi(self, file: Path) -> list[Package]:
+        """Reads a `pixi.lock`, stores its conda packages in `conda`, and returns its Python packages."""
         manifest = pixi.manifest_in(file.parent, self.watched)
         with _reading(file):
             locked = pixi.read(file, self.platforms, self.watched)
@@ -364,6 +384,10 @@ class Resolver:
         return locked.packages
 
     def _of_pinned_lock(self, file: Path) -> list[Package]:
+        """Returns the packages of a lock of Poetry, PDM or Pipenv.
+
+        These locks have no URLs, so uv looks the files up, and only those with locked hashes are kept.
+        """
         with _reading(file):
             lock = _PINNED_LOCKS[file.name](file, self.watched)
             self._choose_python(lock.requires_python, lock.environment())
@@ -419,6 +443,10 @@ class Resolver:
         requirements: Sequence[str] = (),
         indexes: Mapping[str, str] | None = None,
     ) -> str:
+        """Runs uv in a directory and returns its output.
+
+        Unless `indexes` are given, it uses the index that pip is configured for.
+        """
         variables = {"UV_FROZEN": "0"}  # With UV_FROZEN set, uv would accept a stale lock.
         if "--locked" not in words:  # With another index, uv would take a lock for stale.
             variables |= indexes or pip_index_variables(
@@ -427,6 +455,10 @@ class Resolver:
         return run_tool(uv_program(), "--directory", directory, *words, variables=variables)
 
     def _export(self, lock: Path | None, requires: object, *options: str, script: Path | None = None) -> list[Package]:
+        """Returns the packages from `uv export` of the project or of a script.
+
+        Errors also: ProjectError if `lock` is out of date.
+        """
         self.is_locked = lock is not None
         words = ["export", "--format=pylock.toml", *options, *(["--locked"] if lock else [])]
         # The result is the same with every Python that the project allows, so uv need not find or download another.
@@ -489,7 +521,10 @@ class Resolver:
         return [one for one in packages if self._from_conda.get(one["name"], "") != one.get("version")]
 
     def _plain_copy(self, text: str, directory: Path, including: tuple[Path, ...]) -> Path:
-        """Writes requirements as UTF-8, and likewise the files that they include, which are watched too."""
+        """Writes requirements to a temporary UTF-8 file for uv, and returns its path.
+
+        The files that they include are copied in the same way, and watched.
+        """
 
         def include(line: re.Match[str]) -> str:
             name = os.path.expandvars(line["name"]).strip("\"'")

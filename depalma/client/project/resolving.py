@@ -52,6 +52,9 @@ def _advice_for_fetched_code(root: Path) -> str:
 
 
 def _resolve(request: ProjectRequest, entry: CacheEntry, resolver: Resolver) -> Resolution:
+    """Resolves the packages, builds the local ones, and takes paths and credentials out of the lock that is sent to the
+    cluster.
+    """
     locked = resolver.packages()
     local = LocalPackages(entry, resolver.python, resolver.watched, resolver.credentials(), request.root)
     packages, builds = _for_hosts(locked, local, resolver.uv_settings)
@@ -118,12 +121,17 @@ class _PrivateParts:
         self._watched = watched
 
     def take_from_url(self, url: str) -> str:
+        """Returns a URL without its credentials, and keeps the original for downloads on this machine."""
         public = public_url(url)
         if public != url.partition("#")[0]:
             self.urls[public] = url
         return public
 
     def take_from(self, file: dict[str, Any]) -> None:
+        """Removes the credentials or the local path from the entry of a package file.
+
+        A local file is then named by its file name and hash.
+        """
         file.pop("upload-time", None)
         if "url" in file:
             file["url"] = self.take_from_url(file["url"])

@@ -108,6 +108,7 @@ def _reachable(first: Iterable[Path]) -> set[Path]:
 
 
 def _paths_in(value: Any, base: Path, key: str = "") -> Iterator[Path]:
+    """Yields the existing paths that requirements or settings name, at any depth of lists and tables."""
     if isinstance(value, dict):
         for name in value.keys() - {"workspace", "cache-keys", "build-backend"}:
             yield from _paths_in(value[name], base, name)
@@ -136,6 +137,7 @@ def _is_package(path: Path) -> bool:
 
 
 def _needs_backend(package: Path) -> bool:
+    """Returns whether uv would run a package's build backend to learn its version or dependencies."""
     document = pyproject_of(package)
     if project := table_at(document, "project"):
         return any(field in project.get("dynamic", ()) for field in _RESOLVED_FIELDS)

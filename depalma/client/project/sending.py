@@ -66,7 +66,10 @@ class SentProject:
             ) from error
 
     def is_current(self) -> bool:
-        """Returns whether nothing has changed since. This does not ask the cluster. Errors: ConfigError."""
+        """Returns whether the project's files and packages are unchanged since it was sent.
+
+        This does not ask the cluster. Errors: ConfigError.
+        """
         if self._resolution is not None and not self._resolution.is_current():
             return False
         try:
@@ -75,6 +78,7 @@ class SentProject:
             return False
 
     def _send(self) -> None:
+        """Lists the project's files, resolves its packages unless the cache has them, and uploads both."""
         request, root = self._request, Path(self._request.root)
         files: list[Found] = []
         if request.root:
@@ -112,6 +116,7 @@ class SentProject:
     # ------------------------------------------------------------ the source
 
     def _files_of(self, directory: Path) -> list[Found]:
+        """Returns the files of a directory that are sent, and keeps the listing for `is_current`."""
         snapshot = self._snapshots[directory] = ProjectSnapshot(directory)
         return list(snapshot.files)
 
@@ -185,6 +190,7 @@ class SentProject:
     # ------------------------------------------------------------ the environment
 
     def _platforms(self) -> list[Platform]:
+        """Returns the platforms of the cluster's hosts, or a guess if it has no host."""
         from depalma.client.project.fetching import likely_platform
 
         needs: ClusterNeeds = self._cluster.run(_check(EnvironmentCheck()))
@@ -206,6 +212,10 @@ class SentProject:
         return resolution
 
     def _delivery(self, resolution: Resolution, entry: CacheEntry) -> Delivery:
+        """Returns the package files that the hosts cannot download, and fetches them if necessary.
+
+        The hosts are asked again after `_RECHECK_S`.
+        """
         known = resolution.deliveries.get(self._cluster.name)
         if known is not None and not all(map(os.path.exists, known.files.values())):
             known = None
@@ -225,6 +235,9 @@ class SentProject:
         return delivery
 
     def _send_environment(self, resolution: Resolution, entry: CacheEntry) -> None:
+        """Uploads the description of the environment and the package files that hosts cannot get, and enters them into
+        `project`.
+        """
         for warning in resolution.warnings:
             self._cluster.tell(f"warning: {warning}")
         paths = self._delivery(resolution, entry).files | resolution.local_files
@@ -241,6 +254,7 @@ class SentProject:
 
 
 def _check(question: EnvironmentCheck) -> ApiCall[ClusterNeeds]:
+    """Asks the leader for the hosts' platforms, and which of the question's URLs and Python they lack."""
     wait_s = _CHECK_S if question.urls or question.python else 0.0
     try:
         answer = yield Request("POST", "/v1/environments/check", msgspec.json.encode(question), JSON, wait_s=wait_s)
@@ -260,6 +274,7 @@ def _moved(files: list[Found], place: str) -> list[Found]:
 
 
 def _stamps(snapshot: ProjectSnapshot) -> list[tuple[str, int, int, int]]:
+    """Returns the name, size and times of each file, which reveal edits without reading the contents."""
     return [(one.name, one.status.st_size, one.status.st_mtime_ns, one.status.st_ctime_ns) for one in snapshot.files]
 
 

@@ -35,6 +35,7 @@ def read_settings(workspace: Path, watched: WatchedFiles) -> dict[str, Any]:
 
 
 def _with_absolute_paths(key: str, value: Any, directory: Path) -> Any:
+    """Returns a setting of uv with its relative paths resolved against the directory of its file."""
     if isinstance(value, dict) and key in ("pip", "index"):
         return {name: _with_absolute_paths(name, one, directory) for name, one in value.items()}
     if isinstance(value, list):

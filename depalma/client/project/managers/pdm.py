@@ -55,6 +55,10 @@ class PdmLock:
                 yield LockedFile(package["name"], _name_of(file), file["hash"])
 
     def pins(self, python: str, extras: Sequence[str]) -> list[Pin]:
+        """Returns the locked packages as `pdm export` lists them, each with the project's indexes.
+
+        A stale lock is refused.
+        """
         for extra in extras:
             if canonicalize_name(extra) not in map(canonicalize_name, self._lock["metadata"].get("groups", ())):
                 raise unusable(self._file, f"it lacks the extra {extra!r}", f"Run `pdm lock --group {extra}`")
@@ -72,7 +76,9 @@ class PdmLock:
         return [pin._replace(indexes=indexes, find_links=find_links) for pin in pins]
 
     def _with_local_version(self, pin: Pin) -> Pin:
-        """Restores the end of a version such as `2.5.1+cu121`, which PDM has only in the names of files."""
+        """Restores the local part of a pin's version, as in `2.5.1+cu121`, which PDM's lock has only in the names of
+        files.
+        """
         release = pin.requirement.partition("===")[2]
         wheels = [
             (package.get("marker", "") == pin.marker, parse_wheel_filename(name)[1])

@@ -37,6 +37,10 @@ class PipenvLock:
             yield from (LockedFile(name, "", one) for one in package.get("hashes", ()))
 
     def pins(self, python: str, extras: Sequence[str]) -> list[Pin]:
+        """Returns the locked packages as `pipenv requirements` lists them, each with its index.
+
+        A stale lock is refused.
+        """
         if extras:
             raise ProjectError(f"{self._file} has no extras; give --with the packages themselves")
         variables = {"PIPENV_PIPFILE": str(self._file.with_name("Pipfile")), "PIPENV_DONT_LOAD_ENV": "1"}

@@ -44,7 +44,11 @@ def uv_settings_of(manifest: dict[str, Any]) -> dict[str, Any]:
 
 
 def read(lock: Path, platforms: Sequence[Platform], watched: WatchedFiles) -> PixiEnvironment:
-    """Returns the default environment, or the one that the caller runs in. Errors: ConfigError."""
+    """Returns the locked packages of pixi's default environment, or of the one that the caller runs in, for the hosts'
+    platforms.
+
+    Errors: ConfigError.
+    """
     is_active = os.path.realpath(os.environ.get("PIXI_PROJECT_ROOT", os.devnull)) == str(lock.parent)
     name = os.environ.get("PIXI_ENVIRONMENT_NAME", "default") if is_active else "default"
     locked = _variants_in(yaml_files.parse(watched.text(lock), Any, where=str(lock)), name)
@@ -123,7 +127,10 @@ def _glibc_in(text: str) -> tuple[int, ...]:
 
 
 def _dependencies_first(records: list[_Record]) -> list[_Record]:
-    """Returns the order of installing. `graphlib` would not do, because conda's packages can form cycles."""
+    """Returns conda packages in the order of installing, each after its dependencies.
+
+    `graphlib` would not do, because they can form cycles.
+    """
     waiting = {record["name"]: record for record in records}
     ordered = []
 
@@ -146,6 +153,7 @@ def _conda_package(record: _Record, lock: Path) -> CondaPackage:
 
 
 def _python_package(record: _Record, lock: Path) -> Package:
+    """Converts a Python package that pixi lists into an entry of `pylock.toml`."""
     package = {key: record[key] for key in ("name", "version") if record[key]}
     location = record["url"].removeprefix("direct+")
     if "://" not in location:

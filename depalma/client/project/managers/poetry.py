@@ -36,6 +36,8 @@ class PoetryLock:
         self.own_name = self._own_name()
 
     def _own_name(self) -> str:
+        """Returns the name of the project's own package; empty if Poetry would not install one, or could not build
+        it."""
         name: str = table_at(self._pyproject, "project").get("name") or self._settings.get("name", "")
         if not self._settings.get("package-mode", True) or not {"project", "build-system"} & self._pyproject.keys():
             return ""
@@ -62,6 +64,10 @@ class PoetryLock:
                 yield LockedFile(package["name"], file["file"], file["hash"])
 
     def pins(self, python: str, extras: Sequence[str]) -> list[Pin]:
+        """Returns the locked packages of all groups that are not optional, and of these extras.
+
+        A stale lock is refused.
+        """
         declared = {*table_at(self._pyproject, "dependency-groups"), *table_at(self._settings, "group")}
         declared |= {"main", "dev"} if "dev-dependencies" in self._settings else {"main"}
         groups = sorted(name for name in declared if not table_at(self._settings, "group", name).get("optional"))
@@ -84,7 +90,10 @@ class PoetryLock:
         return pins
 
     def _exported(self, groups: list[str], extras: Sequence[str]) -> list[Pin]:
-        """Has Poetry 1 read its lock, which does not say who needs a package."""
+        """Returns the pins from `poetry export`.
+
+        A lock of Poetry 1 needs that, because it does not say which groups need a package.
+        """
         remedy = "The lock is of Poetry 1: `poetry lock` of Poetry 2 converts it, and keeps its versions"
         options = [f"--only={','.join(groups)}", *(f"--extras={extra}" for extra in extras)]
         text = ask(self._file, "poetry", "export", "--without-hashes", *options, remedy=remedy)
@@ -92,6 +101,7 @@ class PoetryLock:
         return [pin._replace(indexes=indexes.get(pin.requirement, pin.indexes)) for pin in exported_pins(text)]
 
     def _pin(self, package: dict[str, Any]) -> Pin:
+        """Converts a package of `poetry.lock` into a requirement: a version with its index, or a URL."""
         name, source = canonicalize_name(package["name"]), package.get("source")
         release = f"{name}==={package['version']}"
         if source is None:
@@ -108,6 +118,7 @@ class PoetryLock:
         return Pin(f"{name} @ {url}{subdirectory}")
 
     def _login(self, source: str) -> tuple[str, str]:
+        """Returns the user and password of one of Poetry's sources, from its variables or from `auth.toml`."""
         directory = Path(os.environ.get("POETRY_CONFIG_DIR") or configuration_directory("pypoetry"))
         stored = table_at(self._watched.toml(directory / "auth.toml"), "http-basic", source)
         prefix = f"POETRY_HTTP_BASIC_{re.sub('[^A-Z0-9]', '_', source.upper())}_"
@@ -131,7 +142,7 @@ class PoetryLock:
 
 
 def _with_extras(marker: str, extras: Sequence[str]) -> str:
-    """Decides the conditions of a marker on the project's extras."""
+    """Returns a marker in which each condition on `extra` is replaced by a constant, according to the chosen extras."""
 
     def decided(condition: re.Match[str]) -> str:
         is_chosen = canonicalize_name(condition["name"]) in map(canonicalize_name, extras)

@@ -61,7 +61,10 @@ def installed_groups(pyproject: dict[str, Any], directory: Path) -> Groups:
 
 
 def _requirement(name: str, given: object, directory: Path) -> str:
-    """Errors: ValueError, TypeError."""
+    """Translates a dependency in Poetry's notation into a standard requirement.
+
+    Errors: ValueError or TypeError if there is none.
+    """
     table: dict[str, Any] = given if isinstance(given, dict) else {"version": given}
     if table.keys() - _KNOWN_KEYS:  # With a `source`, another index might have a stranger's package of that name.
         raise ValueError(name)
@@ -79,6 +82,9 @@ def _requirement(name: str, given: object, directory: Path) -> str:
 
 
 def _url(table: dict[str, Any], directory: Path) -> str:
+    """Returns the URL of a dependency on a path, a Git repository or a file, in Poetry's notation; empty for one from
+    an index.
+    """
     url = str(table.get("url", ""))
     if "path" in table:
         url = Path(directory, table["path"]).resolve().as_uri()

@@ -18,7 +18,7 @@ def unusable(lock: Path, reason: str, remedy: str) -> ProjectError:
 
 
 def ask(lock: Path, program: str, *words: str, variables: Mapping[str, str] | None = None, remedy: str = "") -> str:
-    """Returns the output of a command in the directory of a lock. Errors: ProjectError."""
+    """Runs the tool that owns a lock in the lock's directory, and returns its output. Errors: ProjectError."""
     if shutil.which(program) is None:
         raise unusable(lock, f"{program} is needed to read it, and is not on PATH", remedy or f"Install {program}")
     try:
