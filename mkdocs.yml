@@ -119,6 +119,7 @@ nav:
           - reference/gpus.md
           - reference/interactive.md
           - reference/progress.md
+          - reference/placement.md
       - Command line:
           - cli.md
           - values.md
@@ -127,6 +128,7 @@ nav:
           - reference/client.md
           - reference/options.md
           - reference/jobs.md
+          - reference/functions.md
           - reference/in-a-task.md
           - reference/asyncio.md
           - reference/local-cluster.md
@@ -138,6 +140,10 @@ nav:
           - reference/permissions.md
       - Cluster:
           - configuration.md
+          - reference/installation.md
+          - reference/users.md
+          - reference/storage.md
+          - reference/backup.md
           - scale.md
           - source/CHANGELOG.md
   - Explanation:

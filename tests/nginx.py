@@ -68,7 +68,7 @@ def running_nginx(masters: Sequence[str], directory: Path) -> Iterator[Nginx]:
         "listen 443": f"listen 127.0.0.1:{tls_port}",
         "/etc/nginx/lab.example.org.pem": "proxy.pem",
         "https://depalma/": f"{scheme}://depalma/",
-        **{f"10.0.0.{number}:7470": masters[number - 1].partition("://")[2] for number in (1, 2, 3)},
+        **{f"10.0.0.{number}:7070": masters[number - 1].partition("://")[2] for number in (1, 2, 3)},
     }
     example = MANUAL.read_text().partition("```nginx\n")[2].partition("```")[0]
     for written, replacement in ours.items():
