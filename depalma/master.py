@@ -98,6 +98,7 @@ _DESCRIPTORS = 65_536
 
 
 def _raise_descriptor_limit() -> None:
+    """Raises the soft limit of open files towards `_DESCRIPTORS`, since each connection takes a file descriptor."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = _DESCRIPTORS if hard == resource.RLIM_INFINITY else min(hard, _DESCRIPTORS)
     if soft != resource.RLIM_INFINITY and soft < wanted:
@@ -132,13 +133,14 @@ class Disposal:
         self._jobs: list[Job] = []
 
     def take(self, jobs: list[Job]) -> None:
-        """Frees the jobs during the next iterations of the event loop."""
+        """Takes the jobs out of the caller's list, and frees them during the next iterations of the event loop."""
         if jobs and not self._jobs:
             asyncio.get_running_loop().call_soon(self._free)
         self._jobs += jobs
         jobs.clear()
 
     def _free(self) -> None:
+        """Frees up to ROWS results of forgotten jobs, and schedules itself again while jobs are left."""
         left = self.ROWS
         while self._jobs and left > 0:
             job = self._jobs[-1]
@@ -155,6 +157,8 @@ class Disposal:
     def _free_rest(
         self, loop: asyncio.AbstractEventLoop, histories: dict[int, AttemptHistory], outcomes: list[SharedOutcome]
     ) -> None:
+        """Frees the attempt histories and shared outcomes of a job that is gone, ROWS in each iteration of the event
+        loop."""
         del outcomes[-self.ROWS :]
         for _ in range(min(self.ROWS, len(histories))):
             histories.popitem()
@@ -231,7 +235,6 @@ class Master:
 
     @property
     def term(self) -> int:
-        """The current Raft term."""
         return self.replica.term
 
     @property
@@ -249,7 +252,11 @@ class Master:
         return self._leader_services.host_capacity.now()
 
     async def execute(self, command: AnyLogCommand, origin: Origin | None = None) -> Applied:
-        """Proposes a command and returns its outcome. Errors: Rejected, NotLeader, OutcomeUnknown."""
+        """Proposes a log command and returns its outcome once it is applied.
+
+        If the log is quiet, the assignments that follow from the command go into the same entry, which saves a commit.
+        Errors: Rejected, NotLeader, OutcomeUnknown.
+        """
         leader_services = self._leader_services
         assignments = []
         if self.replica.is_quiet:
@@ -258,7 +265,7 @@ class Master:
         outcome = await self.replica.propose(
             with_origin(encode(command), origin),
             followed_by=[(encode(each), partial(leader_services.send_first_assignment, each)) for each in assignments],
-            # Both are signs of an idle cluster, where waiting for other commands to share the sync gains nothing.
+            # Both are signs of an idle cluster, where waiting for other log commands to share the sync gains nothing.
             at_once=bool(assignments) or is_single_result,
         )
         if assignments:
@@ -290,14 +297,18 @@ class Master:
     async def confirm_leadership(self) -> None:
         """Returns once it is certain that this master led after the call began. Errors: NotLeader, OutcomeUnknown.
 
-        Unlike `barrier` it does not wait for a long command, which could outlast the agents' leases.
+        Unlike `barrier` it does not wait for a long log command, which could outlast the agents' leases.
         """
         if not self.replica.is_leader:
             raise NotLeader(self.replica.leader_id)
         await self.replica.confirm_leadership()
 
     async def compute(self, work: Steps[T]) -> T:
-        """Returns the result of work that has the state to itself; long work leaves the loop to heartbeats."""
+        """Runs stepwise work during which the state does not change, and returns its result.
+
+        Short work runs at once. Longer work goes on in slices, while the replica applies nothing and other readers
+        wait, so that heartbeats are not delayed.
+        """
         await state_at_rest(self.machine, self.notifier)
         pause_at = time.monotonic() + _FIRST_SLICE_S
         try:
@@ -309,7 +320,8 @@ class Master:
         state = self.state
         state.is_in_use = True
         try:
-            with self.replica.held(), contextlib.closing(work):  # cancelled work must tidy up before the next command
+            # `closing` makes cancelled work undo its changes before the next log command is applied.
+            with self.replica.held(), contextlib.closing(work):
                 return await in_slices(work)
         finally:
             state.is_in_use = False
@@ -347,13 +359,13 @@ class Master:
         if leader is None or contact_s is None or contact_s > 1.0:
             return None
         version = await self.blobs.version_of(leader)
-        await state_at_rest(self.machine, self.notifier)  # a half-applied command already counts in the version
+        await state_at_rest(self.machine, self.notifier)  # A half-applied log command already counts in the version.
         return version
 
     async def _flush_log(self) -> bool:
         """Returns whether this master still leads, once everything that it has proposed so far is applied."""
         try:
-            await self.execute(ForgetJobs((), self.wall()))  # This command changes nothing.
+            await self.execute(ForgetJobs((), self.wall()))  # This log command changes nothing.
         except (NotLeader, OutcomeUnknown, Rejected):
             return False
         return True
@@ -412,6 +424,7 @@ class Master:
         log.info("master %s serves %s, raft on port %d", self.master_id, url, self._own_config.raft_port)
 
     def _task_ended(self, task: asyncio.Task[None]) -> None:
+        """Stops the master if one of its background tasks has failed."""
         error = None if task.cancelled() else task.exception()
         if error is not None:
             self.fail(error)
@@ -442,6 +455,7 @@ class Master:
             self.failed.set_result(error)
 
     def _leadership(self, leads: bool, term: int) -> None:
+        """Replaces the leader's services after each change of leadership, and starts them if this master leads."""
         self._leader_services.end()
         # New services each time: what an earlier leadership knew about agents is out of date.
         self._leader_services = LeaderServices(self)
@@ -452,6 +466,8 @@ class Master:
         self.notifier.publish([LEADER])
 
     def _applied(self, applied_index: int) -> None:
+        """Passes the changes of newly applied log commands to subscribers, the archives, the blob store and the
+        leader's services."""
         changes = self.machine.drain_changes()
         self.notifier.publish(_keys(changes))
         self.blobs.referenced.changed(changes.jobs, changes.forgotten)
@@ -465,6 +481,7 @@ class Master:
             self.blobs.hosts.hosts_changed(changes.hosts)
 
     def _masters_changed(self) -> None:
+        """Gives the blob store the current masters, and warns if the cluster file names other ones."""
         where = urls(self.state, self.config)
         log.info("the masters are %s", ", ".join(f"{name} at {url}" for name, url in where.items()))
         where.pop(self.master_id, None)
@@ -475,6 +492,7 @@ class Master:
 
 
 def _keys(changes: Changes) -> Iterable[Key]:
+    """Returns the notifier's keys whose subscribers these changes concern."""
     keys: list[Key] = [("job", job) for job in changes.jobs]
     if changes.hosts:
         keys.append(HOSTS)
@@ -548,7 +566,10 @@ def _unhandled(master: Master, context: dict[str, object]) -> None:
 
 
 def spare_old_objects() -> None:
-    """Long-lived objects are many and have no cycles: scanning them repeatedly would block the event loop."""
+    """Tunes the garbage collector so that it hardly ever scans long-lived objects.
+
+    They are many and have no cycles, and scanning them repeatedly would block the event loop.
+    """
     hardly_ever = 200_000
     gc.freeze()
     # Short collections of 1 or 2 ms: on a loaded machine, one of 40 ms blocked the event loop for 300 ms. The total
@@ -561,7 +582,7 @@ def spare_old_objects() -> None:
 
 
 def main(argv: list[str] | None = None) -> int:
-    """Runs the command `depalma-master`."""
+    """Runs `depalma-master`, and returns its exit code."""
     parser = argparse.ArgumentParser(prog="depalma-master", description="Runs one master of a Depalma cluster.")
     parser.add_argument("--config", required=True, type=Path, help="the cluster file")
     parser.add_argument("--id", required=True, help="which of its masters to run")

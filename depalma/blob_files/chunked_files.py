@@ -110,6 +110,8 @@ class ChunkedFiles:
         self.reserve_bytes = min(shutil.disk_usage(directory).total // 50, _RESERVE_BYTES)
 
     def _load(self) -> None:
+        """Finds the complete and partial blobs in the directory, and deletes files, such as manifests, that belong to
+        neither."""
         self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         names = set(os.listdir(self._directory))
         for name in names:
@@ -176,7 +178,12 @@ class ChunkedFiles:
         return sorted(incoming.missing) if incoming else []
 
     async def _begin(self, manifest: Manifest, reusable: Container[str] | None, reuse: Reuse | None) -> None:
+        """Creates or resumes a blob's partial file, and fills it with the chunks that this machine has.
+
+        Errors: NoRoom.
+        """
         digest, size_bytes = manifest.digest, manifest.size_bytes
+        # The space of deleted files counts as free, but cannot be allocated until they are closed.
         if self._freeing:
             await asyncio.wait(self._freeing)
         if digest not in self.part_sizes and size_bytes > self.spare_bytes() - self._promised_bytes():
@@ -191,6 +198,8 @@ class ChunkedFiles:
         self._wake_readers()
 
     def _similar(self, manifest: Manifest, reusable: Container[str] | None) -> list[Path]:
+        """Returns the files of the blobs closest in size to a new one, which are the likeliest to share chunks with
+        it."""
         newest_first = reversed(self.sizes) if len(manifest) > 1 else ()
         others = (other for other in newest_first if reusable is None or other in reusable)
         similar = heapq.nsmallest(
@@ -257,6 +266,9 @@ class ChunkedFiles:
             await self._tasks.run(("finish", digest), lambda: self._finish(digest))
 
     async def _finish(self, digest: str) -> None:
+        """Renames a complete partial file into place; with `synced`, its bytes, its manifest and the name are made
+        durable."""
+
         def rename() -> None:
             if self._synced:
                 sync_to_disk(self._part(digest))
@@ -280,6 +292,7 @@ class ChunkedFiles:
         self._completed(manifest.digest)
 
     def _completed(self, digest: str) -> None:
+        """Registers a blob whose file has just got its final name as complete and verified."""
         status = self.path(digest).stat()
         self.sizes[digest] = status.st_size
         self._verified[digest] = status.st_mtime_ns
@@ -289,7 +302,10 @@ class ChunkedFiles:
 
     @contextlib.contextmanager
     def _writing(self, digest: str) -> Iterator[None]:
-        """Gives up the part after a disk error: the page cache may show bytes that the disk does not have."""
+        """Turns a disk error into NoRoom, or an interrupted upload, and discards the partial file.
+
+        After a failed write the page cache may show bytes that the disk does not have.
+        """
         try:
             yield
         except OSError as error:
@@ -348,6 +364,11 @@ class ChunkedFiles:
         return self._verified.get(digest) == status.st_mtime_ns and 0 <= time.time() - status.st_mtime < FRESH_S
 
     async def _wait_for(self, digest: str, numbers: list[int]) -> None:
+        """Waits until a blob's manifest and these chunks are here, for as long as it is arriving, up to ARRIVAL_S.
+
+        Errors: UnknownBlob.
+        """
+
         def are_here() -> bool:
             incoming = self._incoming.get(digest)
             return digest in self.sizes or (incoming is not None and incoming.missing.isdisjoint(numbers))
@@ -360,9 +381,9 @@ class ChunkedFiles:
             raise UnknownBlob(digest, f"this machine does not have blob {digest}")
 
     async def is_sound(self, digest: str, *, read_again: bool = False) -> bool:
-        """Returns whether the blob is here and undamaged. Its file is read at first, and after a change.
+        """Returns whether a blob is here and undamaged.
 
-        Errors: Unreachable.
+        Its file is hashed at the first call, after it has changed, and with `read_again`. Errors: Unreachable.
         """
         if digest not in self.sizes:
             return False
@@ -372,6 +393,7 @@ class ChunkedFiles:
         return await self._tasks.run(("verify", digest), lambda: self._verify(digest))
 
     async def _verify(self, digest: str) -> bool:
+        """Hashes a blob's whole file, and returns whether it is sound. A damaged one becomes a partial file again."""
         with contextlib.suppress(UnknownBlob), self._reading(digest):
             changed_ns = self.path(digest).stat().st_mtime_ns
             await asyncio.to_thread(verify_file, self.path(digest))
@@ -381,7 +403,10 @@ class ChunkedFiles:
 
     @contextlib.contextmanager
     def _reading(self, digest: str) -> Iterator[None]:
-        """Makes a damaged blob a part again, so that only its damaged chunks have to be fetched."""
+        """Turns damage found during the block into UnknownBlob, and other errors of the system into Unreachable.
+
+        A damaged blob becomes a partial file again, so that only its damaged chunks have to be fetched.
+        """
         try:
             yield
         except (BadBlob, OSError) as error:
@@ -400,6 +425,8 @@ class ChunkedFiles:
             raise UnknownBlob(digest, f"this machine's copy of blob {digest} is damaged: {error}") from error
 
     def _log_damage(self, digest: str, error: BadBlob | OSError) -> None:
+        """Logs a damaged blob: as an error, unless it is an unsynced cached copy that a power cut may have left
+        incomplete."""
         is_disk_error = isinstance(error, OSError) and error.errno == errno.EIO
         if digest in self.maybe_unwritten and not is_disk_error:
             log.info("the cached blob %s is incomplete, as is usual after a power cut: %s", digest, error)
@@ -427,6 +454,7 @@ class ChunkedFiles:
                 self._discard_part(digest)
 
     def _discard_part(self, digest: str) -> None:
+        """Deletes a blob's partial file, and its manifest too unless the complete blob is here."""
         self._incoming.pop(digest, None)
         self.part_sizes.pop(digest, None)
         with contextlib.suppress(OSError):
@@ -436,7 +464,11 @@ class ChunkedFiles:
         self._wake_readers()
 
     def _unlink(self, path: Path) -> None:
-        """Freeing gigabytes takes seconds. That happens when the last descriptor is closed, so a thread closes it."""
+        """Deletes a file, if it exists, without blocking the event loop.
+
+        Freeing gigabytes takes seconds, and happens when the last file descriptor is closed. So the file is held open
+        while it is unlinked, and a thread closes it.
+        """
         with contextlib.suppress(FileNotFoundError):
             descriptor = os.open(path, os.O_RDONLY)
             try:
@@ -472,6 +504,10 @@ def _read_chunks(path: Path, manifest: Manifest, numbers: list[int]) -> bytes:
 
 
 def _write_chunks(path: Path, runs: list[tuple[int, int]], data: Bytes, *, flush: bool) -> None:
+    """Writes consecutive pieces of `data` at the (offset, size) pairs of `runs`.
+
+    `flush` starts the write-back at once.
+    """
     with path.open("r+b") as file:
         rest = memoryview(data)
         for offset, size_bytes in runs:
@@ -485,6 +521,7 @@ def _write_chunks(path: Path, runs: list[tuple[int, int]], data: Bytes, *, flush
 
 
 def _wrong_chunks(path: Path, manifest: Manifest, progress: Callable[[], None] = lambda: None) -> set[int]:
+    """Returns the numbers of the chunks in a file that do not match their hashes. Calls `progress` after each chunk."""
     wrong = set()
     with path.open("rb") as file:
         for number, chunk in enumerate(manifest):
@@ -495,7 +532,10 @@ def _wrong_chunks(path: Path, manifest: Manifest, progress: Callable[[], None] =
 
 
 def _prepare_part(part: Path, manifest: Manifest, bases: list[Path], reuse: Reuse | None) -> set[int]:
-    """Returns the chunks that are still missing after all that this machine has were put into the part."""
+    """Creates or resumes a partial file at its full size, and returns the chunks that are still missing.
+
+    Chunks are copied from the blobs in `bases` and from `reuse`, if they match their hashes. Blocks.
+    """
     missing = _wrong_chunks(part, manifest) if part.exists() else set(range(len(manifest)))
     manifest_path(part).write_bytes(manifest.encoded)
     part.touch()
@@ -525,6 +565,7 @@ def _prepare_part(part: Path, manifest: Manifest, bases: list[Path], reuse: Reus
 
 @contextlib.contextmanager
 def _chunks_in(blob: Path, wanted: set[bytes]) -> Iterator[Reuse | None]:
+    """Gives a function that reads the wanted chunks from a blob's file; None if the blob has none or cannot be read."""
     try:
         offsets = read_manifest(blob).offsets_of(wanted)
         file = blob.open("rb", buffering=0)

@@ -17,5 +17,5 @@ def was_written_before(file: Path, at: float) -> bool:
 
 
 def written_before(directory: Path, at: float) -> list[str]:
-    """Returns the blobs of a directory for which that holds. Errors: OSError."""
+    """Returns the digests of the blobs in a directory whose files are older than the time `at`. Errors: OSError."""
     return [name for name in os.listdir(directory) if is_digest(name) and was_written_before(directory / name, at)]

@@ -51,15 +51,15 @@ class Pieces(aiohttp.Payload):
 
     @property
     def size(self) -> int:
-        """Its Content-Length."""
+        """The length of the body, for Content-Length."""
         return len(self._view)
 
     def decode(self, encoding: str = "utf-8", errors: str = "strict") -> str:
-        """Returns it as text, as every payload must."""
+        """Returns the body as text; aiohttp requires this method of every payload."""
         return str(self._view, encoding, errors)
 
     async def write(self, writer: AbstractStreamWriter | StreamResponse) -> None:
-        """Sends all of it."""
+        """Sends the body in pieces that a socket takes at once, and yields to the event loop after each."""
         for begin in range(0, len(self._view), _WRITE_BYTES):
             await writer.write(self._view[begin : begin + _WRITE_BYTES])
             await asyncio.sleep(0)  # A fast reader would otherwise have the event loop to itself for the whole body.
@@ -77,11 +77,11 @@ class HttpBlobs:
         self._query = query or {}
 
     async def manifest(self, digest: str) -> Manifest:
-        """See `Holder`."""
+        """Downloads a blob's manifest and verifies it. Errors: as `request`."""
         return await asyncio.to_thread(Manifest, bytes(await self.request("GET", f"{digest}/manifest")), digest)
 
     async def read(self, digest: str, numbers: list[int]) -> Bytes:
-        """See `Holder`."""
+        """Downloads chunks of a blob; the caller has to verify them. Errors: as `request`."""
         return await self.request("GET", f"{digest}/chunks?numbers={format_numbers(numbers)}")
 
     async def write(self, digest: str, numbers: list[int], data: Bytes) -> None:
@@ -110,6 +110,7 @@ class HttpBlobs:
 
 
 async def _body_of(answer: aiohttp.ClientResponse) -> Bytes:
+    """Returns a response's body, in a recyclable buffer if it is uncompressed and no larger than a batch."""
     if not answer.content_length or answer.content_length > BATCH_BYTES or "Content-Encoding" in answer.headers:
         return await answer.read()
     return await receive_batch(answer.content, answer.content_length)
@@ -154,6 +155,10 @@ async def pull(
     batches = deque(manifest.batches(await begin(manifest)))
 
     async def take_batches(name: str) -> None:
+        """Fetches batches from one holder until none is left.
+
+        After an error the batch goes back for the other holders.
+        """
         while batches and name not in errors:
             numbers = batches.popleft()
             try:

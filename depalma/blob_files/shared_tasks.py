@@ -35,7 +35,10 @@ class SharedTasks:
         return self._tasks[key]
 
     async def run(self, key: Hashable, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        """Returns the result of that task. Cancelling the caller does not cancel it."""
+        """Returns the result of the key's task, which is started if none runs.
+
+        Cancelling the caller does not cancel the task.
+        """
         task = self.start(key, work)
         await asyncio.wait([task])
         return task.result()
@@ -47,6 +50,7 @@ class SharedTasks:
         await asyncio.gather(*self._tasks.values(), return_exceptions=True)
 
     def _ended(self, key: Hashable, task: asyncio.Task[Any]) -> None:
+        """Forgets a finished task and logs its exception, since no caller may be waiting for it any more."""
         del self._tasks[key]
         error = None if task.cancelled() else task.exception()
         if isinstance(error, BadBlob | UnknownBlob | NoMajority | DepalmaError | OSError):

@@ -73,14 +73,15 @@ def is_charged(caller: Requester) -> bool:
 
 
 class _Halves(NamedTuple):
-    """The default quota."""
+    """The default quota of a user: half of the masters' budget, and half of what the hosts can hold."""
 
     master_bytes: int
     host_bytes: int
 
 
 class Admission:
-    """Judges by the ledger, which may be a few seconds old. It is refreshed before anything is refused."""
+    """Checks quotas against the ledger, which may be a few seconds old, and so is refreshed before anything is
+    refused."""
 
     def __init__(self, blobs: BlobService, grace_s: float) -> None:
         self._blobs = blobs
@@ -100,11 +101,17 @@ class Admission:
         return inf if halves is None else halves.master_bytes - self._ledger.of(("user", user)).master_bytes
 
     def _set_quota(self, holder: Holder) -> int | None:
+        """Returns the storage quota that an administrator has set for a user, a tag or a group; None if there is
+        none."""
         most = self._blobs.state().quotas.of(holder).get(STORAGE)
         return None if most is None else int(most)
 
     def _halves(self, holder: Holder) -> _Halves | None:
-        """Returns the default quota of a user with a personal token, if it applies."""
+        """Returns the default quota of a user with a personal token.
+
+        Returns None if it does not apply: a quota is set, no other user stores anything, or the hosts' capacity is not
+        known yet.
+        """
         if holder[0] != "user" or self._set_quota(holder) is not None:
             return None
         ledger = self._ledger
@@ -145,7 +152,7 @@ class Admission:
         """
         if caller.kind == "machine":
             return True
-        # These bytes may just have been removed. Now they need the grace period again, to wait for their job.
+        # The same blob may just have been removed. Uploaded again, it needs the grace period to wait for its job.
         self._blobs.referenced.short_lived.discard(digest)
         is_small = not is_chunked(digest) and size_bytes < CHUNKED_FROM_BYTES
         # A running job must be able to submit further jobs, whose code and arguments are small blobs.
@@ -172,6 +179,10 @@ class Admission:
             await self.admit_upload(caller, digest, size_bytes)
 
     def _admit(self, caller: Requester, digest: str, size_bytes: int) -> bool:
+        """Counts an upload if it fits the caller's quota, beside the ledger and the uploads that nothing names yet.
+
+        Returns whether the masters may take the blob, or only hosts. Errors: OverQuota.
+        """
         blobs, holder = self._blobs, ("user", caller.name)
         account, uploads = self._ledger.of(holder), self._admitted[caller.name]
         if digest in account.digests:
@@ -204,7 +215,10 @@ class Admission:
         return on_masters
 
     def _are_hosts_full(self, digest: str, size_bytes: int) -> bool:
-        """If they are, the masters must stay a choice: old jobs may have to make room there."""
+        """Returns whether too few hosts have room for a blob, and no more are expected to connect.
+
+        The masters must then stay a choice even if they are full too, since deleting old jobs may make room there.
+        """
         copies = self._blobs.copies
         return len(copies.candidates(digest, size_bytes)) < copies.wanted and not self._blobs.hosts.awaited()
 
@@ -218,6 +232,7 @@ class Admission:
                     uploads.remove(digest)
 
     def _takes_room(self, digest: str) -> bool:
+        """Returns whether a blob is stored on this master or on a host, or is arriving here."""
         blobs = self._blobs
         is_stored = blobs.has(digest) or bool(blobs.copies.durable_holders(digest))
         return is_stored or blobs.store.chunked.is_arriving(digest)
@@ -241,6 +256,7 @@ class Admission:
                         account.add(digest, upload.size_bytes, on_hosts=not upload.on_masters)
 
     def _refusal(self, holder: Holder, what: str, unnamed_bytes: int = 0) -> OverQuota:
+        """Returns the error for an exceeded quota, which lists the largest things stored and how to get more room."""
         account = self._ledger.of(holder)
         if halves := self._halves(holder):
             rule = f"{_DEFAULT_RULE} ({size_text(halves.master_bytes)} and {size_text(halves.host_bytes)})"

@@ -52,7 +52,7 @@ def payloads_of_spec(spec: JobSpec) -> list[NeededPayload]:
 
 
 def transient_results(job: Job) -> Iterator[str]:
-    """Yields the digests of a job's results that stay on their hosts and may be lost; empty ones among them."""
+    """Yields the digests of a job's results that stay on their hosts and may be lost; "" for each other task."""
     if job.spec.durable:
         return
     for index, task_state in enumerate(bytes(job.states), job.first):
@@ -80,7 +80,7 @@ def attachments_of(state: ClusterState, table_of_blob: Callable[[str], Table]) -
 
 
 def table_in_file(file: IO[bytes], offset: int = 0) -> Table:
-    """Returns the table of the blob at this offset of a file, without reading the rest of it."""
+    """Returns the table of attachments of the blob at this offset of a file, without reading the rest of the blob."""
     if not os.fstat(file.fileno()).st_size:
         return ()
     with mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as mapped:
@@ -88,7 +88,7 @@ def table_in_file(file: IO[bytes], offset: int = 0) -> Table:
 
 
 def table_at(path: Path) -> Table:
-    """Returns the table of a blob's file; no rows if it is not there."""
+    """Returns the table of attachments in a blob's file; an empty one if the file does not exist."""
     try:
         with path.open("rb") as file:
             return table_in_file(file)

@@ -15,7 +15,10 @@ if TYPE_CHECKING:
 
 
 class Turn(IntEnum):
-    """The lowest goes first. The later ones are the more likely to be freed while they wait."""
+    """A blob's priority in the masters' backlog, the lowest first.
+
+    Later ones are more likely to be freed while they wait.
+    """
 
     OF_ENDED_JOB = 0
     OTHER = 1
@@ -31,7 +34,7 @@ class Claims:
     uploaders: dict[str, str] = field(default_factory=dict)  #: the user of each blob that no task has made
 
     def note_turn(self, digest: str, turn: Turn) -> None:
-        """Of several references to a blob, the most pressing counts."""
+        """Records the priority of one reference to a blob. The most urgent of its references counts."""
         self.turns[digest] = min(turn, self.turns.get(digest, turn))
 
     def choose(
@@ -53,7 +56,7 @@ class Claims:
 
 
 def claims_on(blobs: BlobService, digests: set[str]) -> Generator[None, None, Claims]:
-    """Finds the jobs and data sets that refer to these blobs."""
+    """Finds the priority and the uploader of each of these blobs, from the jobs and data sets that refer to them."""
     claims, state = Claims(), blobs.state()
     for job in list(state.jobs.values()):
         yield

@@ -122,6 +122,7 @@ def check(file: BinaryIO, blob: StoredBlob) -> None:
 
 
 def _verify(blob: StoredBlob, pieces: Iterator[bytes]) -> None:
+    """Consumes a blob's bytes, and checks them against its digest. Errors: BackupDamaged."""
     matches = _matches_manifest if is_chunked(blob.digest) else _matches_sha256
     if not matches(blob, pieces):
         raise BackupDamaged(f"the bytes of blob {blob.digest} do not match its digest")
@@ -136,6 +137,7 @@ def _matches_sha256(blob: StoredBlob, pieces: Iterator[bytes]) -> bool:
 
 
 def _matches_manifest(blob: StoredBlob, pieces: Iterator[bytes]) -> bool:
+    """Returns whether the manifest matches the blob's digest, and the bytes match each chunk's hash in the manifest."""
     try:
         manifest = Manifest(blob.manifest, blob.digest)
     except BadBlob:

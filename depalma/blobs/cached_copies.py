@@ -46,7 +46,7 @@ class CachedCopies:
         return all(spared == set() for spared in self._spared.values())
 
     async def review(self, links: Collection[HostLink]) -> None:
-        """Tells each of these hosts which of its cached blobs are still at risk."""
+        """Tells each of these hosts which of its cached blobs it must not evict, because they lack durable copies."""
         blobs = self._blobs
         unused = await in_slices(blobs.restore_hold.unused_notes())
         named = blobs.referenced.durable(await blobs.referenced.scan())
@@ -58,7 +58,10 @@ class CachedCopies:
         await asyncio.gather(*map(self._tell, links, at_risk))
 
     def _review_host(self, link: HostLink, named: set[str], unused: list[CommitNote]) -> set[str]:
-        """Starts to keep the unused checkpoints of a host, and returns all that it has to spare."""
+        """Returns the cached blobs that a host must not evict, and starts to make its unused checkpoints durable.
+
+        `named` are the durable blobs that the state refers to; `unused` the checkpoints that the state lacks.
+        """
         blobs = self._blobs
         not_here = set(link.blobs).difference(blobs.store.chunked.sizes)
         cached = {digest for digest in not_here if is_chunked(digest) and not link.is_durable(digest)}
@@ -69,6 +72,10 @@ class CachedCopies:
         return at_risk.union(note.digest for note in to_keep)
 
     async def _keep(self, link: HostLink, notes: list[CommitNote]) -> None:
+        """Has a host turn its cached checkpoints into durable copies.
+
+        One that it cannot keep is not asked for again.
+        """
         for note in notes:
             try:
                 await link.call(Keep(note.digest, note.size_bytes))
@@ -76,6 +83,7 @@ class CachedCopies:
                 self._refused.add((link.host, note.digest))
 
     async def _tell(self, link: HostLink, digests: set[str]) -> None:
+        """Tells a host which cached blobs to spare from eviction, unless it has been told just these."""
         with contextlib.suppress(BadBlob):  # The next review tries again.
             if self._spared[link] != digests and self._blobs.hosts.understands(link, Capability.COMMIT_NOTES):
                 await link.call(Spare(sorted(digests)), _ANSWER_S)

@@ -27,7 +27,10 @@ class Chains:
         self.began_s: dict[str, float] = {}
 
     def join(self, host: str, now_s: float) -> list[str]:
-        """Returns the hosts that began before this one. If it read from a later one, they might wait for each other."""
+        """Adds a host to the fetchers, and returns those that began before it.
+
+        It may read only from these: if it read from a later one, the two might wait for each other.
+        """
         self.sources.setdefault(host, "")
         self.began_s[host] = now_s
         return list(takewhile(lambda other: other != host, self.sources))
@@ -38,7 +41,11 @@ class Chains:
         self.began_s.pop(host, None)
 
     def choose(self, host: str, usable: Sequence[str], size_bytes: int) -> list[str]:
-        """Returns the source of a host that has joined, and then its spares. Of equal hosts the first is taken."""
+        """Returns the host from which a fetcher is to read, and then its spares; nothing if it has to ask the masters.
+
+        The source is the usable host with the least delay, by its depth in a chain and its other readers. Of equal
+        hosts the first is taken.
+        """
         self.sources[host] = ""
         if not usable:
             return []
@@ -52,8 +59,10 @@ class Chains:
         return list(dict.fromkeys([*self._before(host, usable), *ranked]))[:PEERS_AT_ONCE]
 
     def _before(self, host: str, usable: Collection[str]) -> list[str]:
-        """Returns the hosts just before one in its chain. They are the best spares, since its source cannot hold them
-        up, and few others have the same."""
+        """Returns the usable hosts just upstream of a host in its chain, the nearest first.
+
+        They are the best spares: a fault of the host's source does not hold them up, and few other hosts have the same.
+        """
         found = []
         for _ in range(PEERS_AT_ONCE):
             host = self.sources.get(host, "")

@@ -28,7 +28,10 @@ _ANSWER_S = 5.0
 
 
 async def note_on_hosts(blobs: BlobService, note: CommitNote, producer: str) -> None:
-    """Returns when the hosts have answered. The commit holds even if none of them can note it."""
+    """Has the hosts with a checkpoint's archive, or else its producer and one peer, store the note of its commit.
+
+    The commit holds even if none of them can.
+    """
     # After an election, the connections for blobs come a moment later.
     if blobs.hosts.of(producer) is None or len(blobs.hosts.connected()) == 1:
         await blobs.hosts.wait_for_hosts()
@@ -39,7 +42,8 @@ async def note_on_hosts(blobs: BlobService, note: CommitNote, producer: str) -> 
 
 
 async def note_on_holders(blobs: BlobService) -> None:
-    """Sends the notes of checkpoints that stay on hosts after their copies, since the first hosts may never come back.
+    """Sends commit notes to hosts that got a durable copy of a checkpoint later, since its first hosts may never
+    return.
 
     Each new connection gets them again, so neither an election nor a broken link needs a repair of its own.
     """
@@ -53,6 +57,7 @@ async def note_on_holders(blobs: BlobService) -> None:
     notes = await in_slices(_notes_by_archive(blobs, set[str]().union(*lacking.values())))
 
     async def send_to(link: HostLink) -> None:
+        """Sends one host the notes that it lacks, and stops at the first that it does not answer."""
         for digest in lacking[link]:
             for note in notes.get(digest, ()):
                 if not await _tell(blobs, link, note):
@@ -64,6 +69,7 @@ async def note_on_holders(blobs: BlobService) -> None:
 
 
 def _notes_by_archive(blobs: BlobService, digests: set[str]) -> Steps[dict[str, list[CommitNote]]]:
+    """Returns the commit notes of the checkpoints with these digests, as the state has them."""
     notes: dict[str, list[CommitNote]] = defaultdict(list)
     for job in list(blobs.state().jobs.values()):
         if job.resumption is not None and not digests.isdisjoint(blobs.referenced.of_job(job.id)):
@@ -75,7 +81,10 @@ def _notes_by_archive(blobs: BlobService, digests: set[str]) -> Steps[dict[str, 
 
 
 async def _tell(blobs: BlobService, link: HostLink, note: CommitNote) -> bool:
-    """Returns False if the host has not answered. One that cannot write notes must not hold up a drain for ever."""
+    """Sends a host one commit note. Returns False only if the host does not answer.
+
+    A host that cannot write notes counts as told, since it must not hold up a drain for ever.
+    """
     if blobs.hosts.understands(link, Capability.COMMIT_NOTES):
         blobs.hosts.locations.allow(link.host, note.digest)
         try:
@@ -87,7 +96,10 @@ async def _tell(blobs: BlobService, link: HostLink, note: CommitNote) -> bool:
 
 
 def _with_peer(blobs: BlobService, note: CommitNote, producer: str) -> list[HostLink]:
-    """Returns the producer and another host. A task keeps its peer, and different tasks get different ones."""
+    """Returns the links of a checkpoint's producer and of a host on another machine, which both get its note.
+
+    The peer is chosen by rendezvous hashing, so a task keeps its peer, and different tasks get different ones.
+    """
     machines, hosts = blobs.copies.usable_machines(), blobs.state().hosts
     others = [
         name

@@ -57,11 +57,12 @@ class DataLocations:
         _append(self._allowed[host], digest)
 
     def is_allowed(self, host: str, digest: str) -> bool:
-        """Returns whether `allow` was called."""
+        """Returns whether the leader has lately allowed a host to fetch a blob."""
         return digest in self._allowed.get(host, ())
 
 
 def _append(digests: OrderedDict[str, None], digest: str) -> None:
+    """Makes a digest the most recent one, and evicts the oldest beyond `_BLOBS_PER_HOST`."""
     digests[digest] = None
     digests.move_to_end(digest)
     if len(digests) > _BLOBS_PER_HOST:

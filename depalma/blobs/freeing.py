@@ -1,7 +1,12 @@
 """Deletes superseded checkpoints and removed data at once, without the grace period of blobs/upkeep.py.
 
-The grace period protects those who are about to read a blob or to refer to it. Here the leader asks for them instead.
-blobs/DESIGN.md says why that is safe. Whatever a round cannot decide is left to the next one, or to the grace period.
+The grace period protects those who are about to read a blob or to refer to it, but with it a task that commits often
+fills the store with dead checkpoints. So the leader asks instead. In a *round* it asks all machines which unreferenced
+blobs are in use, commits an empty log command so that every earlier proposal is applied, scans for references again,
+and has each master delete only what nobody has used there since the question. Whatever a round cannot decide is left to
+the next one, or to the grace period. A shorter grace period was rejected as both too long for fast commits and too
+short for slow readers; reference counts in the log would know nothing of readers (docs/adr/0056). blobs/DESIGN.md says
+why a round is safe.
 """
 
 from __future__ import annotations
@@ -64,7 +69,7 @@ class Freeing:
         self._reads.renew(digest)
 
     def note_reliance(self, digest: str) -> None:
-        """Protects a blob until the current asyncio task ends, since that may propose a command which names it."""
+        """Protects a blob until the current asyncio task ends, since that may propose a log command which names it."""
         task = asyncio.current_task()
         assert task is not None
         if task not in self._relied_on:
@@ -85,7 +90,12 @@ class Freeing:
                 self._reads.renew(digest, then_hold_s)
 
     def answer(self, request: FreeingRequest) -> list[str]:
-        """Carries out a request on this master. Returns those of its blobs that are in use."""
+        """Carries out the leader's question or order to delete on this master. Returns those of its blobs that are in
+        use.
+
+        An order deletes only if it belongs to the round in which this master was last asked, so a late one does no
+        harm.
+        """
         if not request.delete:
             self._round, self._asked_s = request.round, time.monotonic()
         elif request.round != self._round:
@@ -97,6 +107,8 @@ class Freeing:
         return sorted(set(request.digests).difference(unused))
 
     def _is_unused(self, digest: str) -> bool:
+        """Returns whether this master may free a blob: no backup, reader or request needs it, and none used it in this
+        round."""
         was_used_in_round = self._blobs.used_s.get(digest, 0.0) > self._asked_s
         is_relied_on = any(digest in digests for digests in self._relied_on.values())
         return not (self._pauses or was_used_in_round or is_relied_on or digest in self._reads)
@@ -104,18 +116,19 @@ class Freeing:
     # ------------------------------------------------------------ rounds
 
     def free_soon(self) -> None:
-        """Has a round begin."""
+        """Asks for a round of freeing, without waiting for it."""
         self._is_due.set()
 
     async def free_now(self) -> None:
-        """Has a round begin, and waits a few seconds at most for its end."""
+        """Asks for a round of freeing, and waits a few seconds at most for its end."""
         self.free_soon()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(_WAIT_S):
                 await self._next_round_over.wait()
 
     async def note_checkpoint(self, digest: str) -> None:
-        """Frees what a committed checkpoint has superseded, and that checkpoint when its own turn comes."""
+        """Frees the version that a committed checkpoint has superseded, and marks the new one to be freed likewise
+        later."""
         if is_chunked(digest):
             self._blobs.referenced.short_lived.add(digest)
             await self.free_now()
@@ -134,7 +147,8 @@ class Freeing:
     async def round(self, flush_log: Callable[[], Awaitable[bool]]) -> None:
         """Deletes from all machines the short-lived blobs that nothing refers to and nobody uses.
 
-        `flush_log` returns when all commands proposed so far are applied, and tells whether this master still leads.
+        `flush_log` returns when all log commands proposed so far are applied, and tells whether this master still
+        leads.
         """
         blobs, copies, self._scan_s = self._blobs, self._blobs.copies, 0.0
         if not blobs.leads or blobs.state().feature_level < Capability.FREEING:
@@ -146,6 +160,7 @@ class Freeing:
         unused.difference_update(*await asyncio.gather(self._ask_masters(question), self._ask_hosts(question.digests)))
         if not unused or not await flush_log():
             return
+        # A reference that was proposed before the question is applied by now, so this second scan finds it.
         unused &= await self._released()
         if copies is not blobs.copies:
             return  # Another master has led meanwhile.
@@ -156,13 +171,18 @@ class Freeing:
         blobs.referenced.short_lived.difference_update(gone)
 
     async def _released(self) -> set[str]:
+        """Returns the short-lived blobs that nothing refers to, and counts the scan's time, which sets the pause
+        between rounds."""
         began_s = time.thread_time()
         released = await self._blobs.referenced.released()
         self._scan_s += time.thread_time() - began_s
         return released
 
     async def _ask_masters(self, request: FreeingRequest) -> set[str]:
-        """Returns the blobs that other masters use. A master that does not answer serves no reader either."""
+        """Sends the other masters a question or an order, and returns the blobs that they use.
+
+        A master that does not answer is taken to use none, since it serves no reader either.
+        """
         in_use: set[str] = set()
 
         async def ask(peer: str) -> None:

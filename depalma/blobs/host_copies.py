@@ -1,6 +1,12 @@
 """Makes durable copies on hosts, and deletes blobs there. Run by the leader.
 
-*Peers* hold a new blob until the masters have fetched it (ADR 0065). What the masters cannot take *stays* on hosts.
+Sending every large blob through the leader limits a whole cluster to less than the speed of one link, and the masters'
+disks are small. But hosts are workstations, which are drained, switched off and lost. So a blob is acknowledged once
+hosts on enough different machines have confirmed a synced copy. *Peers* hold a new blob until the masters have fetched
+it (ADR 0065). What the masters cannot take *stays* on hosts, and lost copies are made again. Copies on hosts and on
+masters are never added up, because a master often shares its machine with a host. None of this is in the log: each
+leader derives it from the state's references and from what the hosts report. DESIGN.md says why a deletion cannot
+overtake a new reference.
 """
 
 from __future__ import annotations
@@ -33,7 +39,10 @@ _PEER_S, _SLOWEST_PEER_BYTES_PER_S = 15.0, 2_000_000
 
 @lru_cache(maxsize=4096)
 def _place_in_ring(name: str) -> bytes:
-    """Hosts with neighbouring names tend to share a room and a fuse, so the ring does not follow the names."""
+    """Returns a name's position in the ring in which peers are chosen.
+
+    It is a hash, because hosts with neighbouring names tend to share a room and a fuse.
+    """
     return hashlib.sha256(name.encode()).digest()
 
 
@@ -69,12 +78,12 @@ class HostCopies:
 
     @property
     def safe(self) -> int:
-        """On how many machines a blob outlives as many losses as it would on the masters."""
+        """The number of machines on which a blob survives as many losses as it would on a majority of masters."""
         return max(self.wanted, self.majority)
 
     @property
     def _is_local_cluster(self) -> bool:
-        """Whether all agents connect over loopback. Each of them then plays a machine."""
+        """Whether all agents connect over loopback. Each of them then counts as a machine of its own."""
         return all(map(_is_on_loopback, self._links.state().hosts.values()))
 
     def durable_holders(self, digest: str) -> list[HostLink]:
@@ -99,7 +108,8 @@ class HostCopies:
         return hosts[name].identity.machine or name
 
     def needed_from(self, host: str) -> list[str]:
-        """Returns the blobs that a host has last listed, and that it must not take with it."""
+        """Returns the blobs that have to be copied elsewhere before a host may leave, by the host's last list of
+        blobs."""
         link = self._links.latest(host)
         if link is None:
             return []
@@ -141,6 +151,7 @@ class HostCopies:
         return host in self._links.absent("") and not self._is_all_in_reach()
 
     def _is_all_in_reach(self) -> bool:
+        """Returns whether every blob whose durability rests on hosts is known to be on a connected one."""
         return self.knows_missing_data and all(map(self._links.holders, self.required))
 
     def drain_obstacle(self, name: str) -> str:
@@ -161,7 +172,10 @@ class HostCopies:
         return f"waiting for other machines to copy its data ({len(needed)} left){problem}"
 
     def _has_left_after_drain(self, host: Host) -> bool:
-        """Silence must not pass for the end of a drain. But a drained host is silent too, once it is switched off."""
+        """Returns whether a silent host was drained completely, and no blob depends on it.
+
+        Silence alone must not pass for the end of a drain. But a drained host is silent too, once it is switched off.
+        """
         if host.state != "suspect" or host.drain is None or host.drain.done_at is None:
             return False
         if self._links.latest(host.name) is not None:
@@ -169,6 +183,8 @@ class HostCopies:
         return self.knows_missing_data and not any(self._is_needed(digest, host.name) for digest in self.required)
 
     def _stays(self, name: str) -> bool:
+        """Returns whether a host's copies will last: it is not being drained or removed, and its agent is not shutting
+        down."""
         host, link = self._links.state().hosts.get(name), self._links.of(name)
         return host is not None and host.drain is None and not host.removing and not (link and link.is_leaving)
 
@@ -188,7 +204,11 @@ class HostCopies:
         return self._one_for_each_machine(sorted(usable, key=rank), digest, size_bytes)
 
     def peers(self, digest: str, size_bytes: int) -> list[HostLink]:
-        """Returns the hosts that could hold a blob until the masters have it, the best first; none if too few."""
+        """Returns the hosts that could hold a blob until the masters have it, the best first; none if too few.
+
+        Hosts that have the blob come first. The rest are ranked by their load, and then follow the producer in a fixed
+        ring, so that the next version of a checkpoint finds the chunks of the last.
+        """
         state, holders = self._links.state(), self._links.holders(digest)
         if state.feature_level < Capability.MASTERS_CATCH_UP:
             return []
@@ -214,6 +234,7 @@ class HostCopies:
         return found if len(found) >= self.safe else []
 
     def _one_for_each_machine(self, ranked: list[HostLink], digest: str, size_bytes: int) -> list[HostLink]:
+        """Returns the first host of each machine that stays, and has a durable copy of the blob or room for one."""
         by_machine: dict[str, HostLink] = {}
         is_local = self._is_local_cluster  # Asking that for each host would take quadratic time.
         for link in ranked:
@@ -243,6 +264,8 @@ class HostCopies:
         return min(sum(budgets[largest:]) // (self.wanted - largest) for largest in range(self.wanted))
 
     def _fits_if_empty(self, size_bytes: int) -> bool:
+        """Returns whether a blob of this size would fit on the masters, or on enough hosts, if nothing else were
+        stored."""
         large_enough = [budget_bytes for budget_bytes in self._machine_budgets() or () if budget_bytes >= size_bytes]
         return size_bytes <= self._master_limit_bytes or len(large_enough) >= self.wanted
 
@@ -281,10 +304,15 @@ class HostCopies:
         return await self._copying_to_peers.run(digest, partial(self._copy_to_peers, digest, size_bytes))
 
     async def _copy_to_peers(self, digest: str, size_bytes: int) -> bool:
+        """Has the chosen peers keep a blob, all at once.
+
+        Returns whether every one has confirmed its copy and still counts.
+        """
         chosen = self.peers(digest, size_bytes)[: self.safe]
         receivers = [link for link in chosen if digest not in link.blobs]
 
         async def copy_to(link: HostLink) -> bool:
+            """Returns whether one peer has confirmed its copy. Hosts that fail or are slow are avoided for a while."""
             timeout_s = _PEER_S + max(size_bytes, link.incoming_bytes) / _SLOWEST_PEER_BYTES_PER_S
             try:
                 self._links.locations.allow(link.host, digest)
@@ -313,7 +341,7 @@ class HostCopies:
         return bool(chosen) and all(confirmed) and all(map(self._still_counts, chosen))
 
     def _still_counts(self, link: HostLink) -> bool:
-        """A host may have died, or have been drained, while it or another one was still copying."""
+        """Returns whether a confirmed copy still counts: its host may have died or been drained during the copying."""
         return link.is_open and self._stays(link.host)
 
     async def ensure(self, digest: str, size_bytes: int) -> None:
@@ -321,6 +349,10 @@ class HostCopies:
         await self._ensuring.run(digest, lambda: self._ensure(digest, size_bytes))
 
     async def _ensure(self, digest: str, size_bytes: int) -> None:
+        """Has hosts on different machines keep a blob until enough have confirmed, and then releases surplus copies.
+
+        A host that fails is replaced by the next candidate. Errors: BadBlob.
+        """
         confirmed: list[HostLink] = []
         errors: dict[str, Exception] = {}
 
@@ -357,6 +389,7 @@ class HostCopies:
         self.required.discard(digest)
 
     async def _release_on(self, links: list[HostLink], digest: str) -> None:
+        """Lets these hosts evict their copies of a blob. A host that does not answer keeps its copy."""
         for link in links:
             with contextlib.suppress(BadBlob):
                 await link.call(Release(digest), _DROP_S)
@@ -366,6 +399,7 @@ class HostCopies:
         self.staying = digests
 
         def is_even(digest: str) -> bool:
+            """Returns whether a blob has neither too few nor too many copies, and none on a host that is leaving."""
             return self.wanted <= self.count(digest) == len(self.durable_holders(digest)) <= self.safe
 
         uneven = [digest for digest in digests if not is_even(digest)]
@@ -379,6 +413,7 @@ class HostCopies:
         await asyncio.gather(*(self._repairs.run(digest, partial(self._repair, digest)) for digest in last))
 
     async def _repair(self, digest: str) -> None:
+        """Brings one blob to the wanted number of copies. A failure is logged once, and kept in `problems`."""
         async with self._repair_turn:
             if self.count(digest) < self.wanted:
                 await self._links.wait_for_hosts()
@@ -400,7 +435,11 @@ class HostCopies:
         scan_all: Callable[[], Awaitable[Collection[str]]],
         held: Callable[[], set[str]] = set,
     ) -> None:
-        """Deletes from all hosts what this leader has seen unreferenced, and has not confirmed, for a grace period."""
+        """Deletes from all hosts what this leader has seen unreferenced, and has not confirmed, for a grace period.
+
+        `scan_all` finds all references again before anything is deleted. `held` returns the blobs that must stay after
+        a restore.
+        """
         now_s = asyncio.get_running_loop().time()
         since = self._unreferenced_since
         since = {digest: since.get(digest, now_s) for digest in self._links.digests() if digest not in referenced}

@@ -86,7 +86,7 @@ class HostLink:
         return reply
 
     def answer(self, number: int, reply: Reply | None) -> None:
-        """Ends a call."""
+        """Completes the pending call with this number; None makes it fail as unanswered. A late reply is ignored."""
         waiting = self._waiting.get(number)
         if waiting is not None and not waiting.done():
             waiting.set_result(reply)
@@ -99,12 +99,13 @@ class HostLink:
             self.answer(number, None)
 
     def shun(self) -> None:
-        """Notes that a transfer between this host and another one has failed, or was very slow."""
+        """Avoids this host for the first copies of new blobs for a while, after a transfer with it failed or was very
+        slow."""
         self._shunned_until_s = time.monotonic() + _SHUNNED_S
 
     @property
     def is_shunned(self) -> bool:
-        """Whether `shun` was called lately."""
+        """Whether a transfer with this host has lately failed or been very slow."""
         return time.monotonic() < self._shunned_until_s
 
     def is_durable(self, digest: str) -> bool:
@@ -119,11 +120,11 @@ class HostLink:
         return self._peer
 
     async def manifest(self, digest: str) -> Manifest:
-        """See `Holder`."""
+        """Reads a blob's manifest from this host and verifies it. Errors: UnknownBlob, BadBlob."""
         return await asyncio.to_thread(Manifest, (await self.call(Read(digest))).data, digest)
 
     async def read(self, digest: str, numbers: list[int]) -> bytes:
-        """See `Holder`."""
+        """Reads chunks of a blob from this host; the caller has to verify them. Errors: UnknownBlob, BadBlob."""
         return (await self.call(Read(digest, numbers))).data
 
 
@@ -159,6 +160,7 @@ class HostLinks:
             self._note(link, digest, holding)
 
     def _note(self, link: HostLink, digest: str, holding: Holding | None) -> None:
+        """Updates all indexes with what a host reports of one blob. `holding` is None if the host no longer has it."""
         holders = self._by_digest.setdefault(digest, {})
         if holding is None:
             link.blobs.pop(digest, None)
@@ -180,12 +182,14 @@ class HostLinks:
         self._stop_fetching(link, digest)
 
     def _stop_fetching(self, link: HostLink, digest: str) -> None:
+        """Takes a host out of the chains that fetch a blob, so that no further reader is sent to it as a fetcher."""
         if (chains := self._chains.get(digest)) is not None:
             chains.leave(link.host)
             if not chains.sources:
                 del self._chains[digest]
 
     def _remove(self, host: str) -> None:
+        """Closes a host's link, and forgets all blobs that it had or was fetching."""
         link = self._links.pop(host, None)
         if link is not None:
             link.close()
@@ -272,7 +276,8 @@ class HostLinks:
                     await self._connected.wait()
 
     async def wait_after_election(self) -> None:
-        """Does the same only at the beginning of a term, so that one silent host does not delay every upload."""
+        """Gives hosts a moment to connect, but only early in a term, so that one silent host does not delay every
+        upload."""
         if time.monotonic() - self._elected_s < _ANSWER_S:
             await self.wait_for_hosts()
 
@@ -303,7 +308,10 @@ class HostLinks:
         return self._in_turn(usable, spare_owners=spare_owners)
 
     def _in_turn(self, usable: list[HostLink], *, spare_owners: bool) -> list[HostLink]:
-        """A host whose owner is there serves only what no other host can, and with `spare_owners` nothing."""
+        """Orders hosts for serving a blob, the least recently used first.
+
+        A host whose owner is at the machine serves only if no other host can, and with `spare_owners` never.
+        """
         idle = [link for link in usable if self.state().hosts[link.host].presence is None]
         return sorted(idle if idle or spare_owners else usable, key=lambda link: link.last_served)
 
@@ -328,6 +336,7 @@ class HostLinks:
             return await self.admit(link, Admit(digest, ticket, is_for_writing=False, gives_way=not is_urgent()))
 
         async def prolong() -> None:
+            """Renews the ticket before it expires, until cancelled."""
             while True:
                 await asyncio.sleep(LEG_S / 2)
                 await admit()
@@ -380,6 +389,10 @@ class HostLinks:
         return [peer for peer in peers if peer is not None]
 
     async def _allow(self, holder: HostLink, reader: HostLink, digest: str) -> Peer | None:
+        """Has a holder accept a reader's certificate for one blob.
+
+        Returns how to reach the holder; None if that failed.
+        """
         try:
             holder_peer, reader_peer = await asyncio.gather(holder.peer(), reader.peer())
             await holder.call(Allow(digest, reader_peer.certificate), _ANSWER_S)

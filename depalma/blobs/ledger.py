@@ -1,4 +1,7 @@
-"""Adds up whose the stored bytes are. The sums are derived from the state and the files, and are not replicated."""
+"""Adds up how many stored bytes each user, tag and group has.
+
+The sums are derived from the state and the files, and are not replicated.
+"""
 
 from __future__ import annotations
 
@@ -105,6 +108,10 @@ class Ledger:
         await self._blobs.tasks.run("ledger", self._count)
 
     async def _count(self) -> None:
+        """Adds up all accounts anew and replaces the old ones.
+
+        The time that it took sets when a cheap refresh is next due.
+        """
         began_s = time.thread_time()
         await self._blobs.referenced.refresh_owners()
         count = _Count(self._blobs)
@@ -156,6 +163,7 @@ class _Count:
         self._charges: list[tuple[Thing, Account, set[str]]] = []
 
     async def charge_named_things(self) -> None:
+        """Charges the blobs of data sets and schedules to their users."""
         for data_set in list(self._state.data_sets.values()):
             thing, digests = Thing("data set", data_set.name), {data_set.tree.digest}
             await self._note_references(thing, digests)
@@ -166,7 +174,10 @@ class _Count:
             await self._charge_for(thing, self.accounts["user", schedule.spec.user], digests - self._listed)
 
     async def charge_jobs(self) -> list[tuple[Job, set[str]]]:
-        """Returns the old jobs that count for nobody, each with its blobs."""
+        """Charges each job's blobs to its user, tags and groups.
+
+        Returns the old jobs that count for nobody, with their blobs.
+        """
         old_before, keepers = self._blobs.room.old_before(), await in_slices(kept_readers(self._state))
         old_jobs = []
         for job, digests in self._blobs.referenced.charged_by_job():
@@ -185,7 +196,10 @@ class _Count:
         return old_jobs
 
     async def charge_old_jobs(self, old_jobs: list[tuple[Job, set[str]]]) -> None:
-        """Comes last, since it counts only the blobs that nothing else has been charged for."""
+        """Fills the accounts of old jobs.
+
+        Call it after the other charges, since it leaves out the blobs that those count.
+        """
         for job, digests in old_jobs:
             small = [digest for digest in digests if digest not in self.sizes and self._blobs.ledger.is_small(digest)]
             account, counted = self.old_accounts[job.spec.user], self.accounts["user", job.spec.user].digests
@@ -207,6 +221,7 @@ class _Count:
                 await self._slices.pause_if_due()
 
     async def _note_references(self, thing: Thing, digests: set[str]) -> None:
+        """Records that a thing refers to these blobs. Only the first few referrers of each blob are kept."""
         alone = (thing,)  # All its blobs share this tuple, as a job may have a million results.
         for digest in digests:
             known = self._referrers.setdefault(digest, alone)
@@ -216,12 +231,13 @@ class _Count:
             await self._slices.pause_if_due()
 
     async def _charge_for(self, thing: Thing, account: Account, digests: set[str]) -> None:
+        """Charges the blobs that an account does not have yet, and remembers the thing that brought them."""
         if new := digests - account.digests:
             self._charges.append((thing, account, new))
             await self._charge(account, new)
 
     async def _charge(self, account: Account, digests: Collection[str]) -> int:
-        """Returns the bytes of all these blobs, including those that the account had before."""
+        """Adds blobs to an account. Returns the bytes of all of them, including those that the account had before."""
         total_bytes = 0
         for digest in digests:
             size_bytes = self.sizes[digest] = self._blobs.ledger.size(digest)
@@ -232,11 +248,14 @@ class _Count:
         return total_bytes
 
     def _is_on_hosts(self, digest: str) -> bool:
+        """Returns whether a blob counts against the hosts' budget: hosts keep it, and the masters are not going to
+        fetch it."""
         if self._blobs.master_copies.will_fetch(digest):
             return False
         return digest in self._blobs.copies.required or bool(self._blobs.copies.durable_holders(digest))
 
 
 def _names(things: list[Thing]) -> tuple[str, ...]:
+    """Returns the names of the first few things, and "others" if there are more."""
     names = tuple(f"{kind} {name}" for kind, name in things[:_MOST_SHARERS])
     return (*names, "others") if len(things) > _MOST_SHARERS else names

@@ -82,13 +82,18 @@ class MasterCopies:
         return digest in self._reserved
 
     def _forget_gone(self) -> None:
+        """Frees the room reserved for blobs that no host has any more, and for those that are here and released on
+        hosts."""
         arrived = self._reserved.keys() & self._files.sizes.keys()
         done = {digest for digest in arrived if not self._copies.durable_holders(digest)}
         for digest in done.union(self._reserved.keys() - self._links.digests()) - self._under_way:
             del self._reserved[digest]
 
     async def relieve_hosts(self) -> bool:
-        """Fetches at once all that has its room, since the store seems full. Returns whether there was anything."""
+        """Fetches all blobs with reserved room at once, to free their copies on hosts in a full store.
+
+        Returns whether there were any.
+        """
         await self.review()
         self._is_full_until_s = time.monotonic() + _AGAIN_S
         reserved = list(self._reserved)
@@ -97,12 +102,17 @@ class MasterCopies:
         return bool(reserved)
 
     def _fits(self, digest: str, size_bytes: int, room_bytes: int) -> bool:
+        """Returns whether the masters would take a blob, given `room_bytes` of free room.
+
+        Small blobs need no room, nor do those whose room is counted already.
+        """
         if size_bytes > self._blobs.limit_bytes or self._refused_until_s.get(digest, 0.0) > time.monotonic():
             return False
         is_counted = self._files.has_any_of(digest) or digest in self._reserved
         return is_counted or size_bytes < CHUNKED_FROM_BYTES or size_bytes <= room_bytes
 
     def _room_bytes(self) -> int:
+        """Returns the room left in this master's budget and on its disk, after all reservations."""
         files = self._files
         in_budget_bytes = self._blobs.budget_bytes - sum(files.sizes.values()) - sum(files.part_sizes.values())
         begun_bytes = sum(self._reserved.get(digest, 0) for digest in self._under_way if files.has_any_of(digest))
@@ -128,7 +138,11 @@ class MasterCopies:
                 self._copies.knows_missing_data = True
 
     async def review_all(self) -> None:
-        """Also finds the blobs whose holders are all away, which only the next round of upkeep would do."""
+        """Reviews the backlog after asking the masters what they lack, which also finds blobs whose holders are all
+        away.
+
+        Otherwise only the next round of upkeep would find these.
+        """
         await self._links.wait_after_election()
         referenced = self._blobs.referenced
         large = set(filter(is_chunked, referenced.durable(await referenced.scan())))
@@ -136,6 +150,11 @@ class MasterCopies:
             await self.review(await self._blobs.on_no_master(large))
 
     def _review(self, referenced: set[str], lacking: set[str]) -> Generator[None, None, None]:
+        """Derives anew which blobs rest on hosts, queues those that the masters can take, and starts repairs of the
+        others.
+
+        `lacking` are the referenced blobs that no master is known to have.
+        """
         copies, now_s = self._copies, time.monotonic()
         if not self.backlog:
             self._behind_since_s = now_s
@@ -188,6 +207,8 @@ class MasterCopies:
         return chosen
 
     def _start_work(self, urgent: list[str], patient: list[str]) -> None:
+        """Replaces both queues of blobs to fetch, and starts their workers: two for urgent blobs, and one that gives
+        way."""
         for queue, digests in ((self._urgent, urgent), (self._patient, patient)):
             queue.clear()
             queue.extend(digests)
@@ -202,11 +223,14 @@ class MasterCopies:
         return self._copies.count(digest) < max(self._copies.safe, len(self._copies.durable_holders(digest)))
 
     def _must_wait(self) -> bool:
+        """Returns whether the backlog gives way: to urgent blobs, and for up to `_PATIENCE_S` to other transfers."""
         now_s = time.monotonic()
         is_busy = self._copies.is_copying_to_peers or now_s - self._links.last_transfer_s < _QUIET_S
         return bool(self._urgent) or (is_busy and now_s - self._behind_since_s < _PATIENCE_S)
 
     async def _work_off(self, queue: deque[str], must_wait: Callable[[], bool]) -> None:
+        """Fetches a queue's blobs one by one, pausing while `must_wait()`, until it is empty or this leadership
+        ends."""
         while queue and self._blobs.master_copies is self:
             if must_wait():
                 await asyncio.sleep(_LOOK_S)
@@ -216,6 +240,7 @@ class MasterCopies:
                 await self._try_to_fetch(digest)
 
     async def _try_to_fetch(self, digest: str) -> None:
+        """Brings a blob to the masters. A failure is only logged, since the next review queues the blob again."""
         size_bytes = self._links.size_bytes(digest)
         if size_bytes is None:
             return  # It was freed before its turn, or its hosts are gone.
@@ -225,7 +250,10 @@ class MasterCopies:
             log.info("blob %s stays on hosts for now: %s", digest[:12], error)
 
     def behind_for_s(self) -> float:
-        """Returns the time since the backlog was empty. Its blobs stay young when checkpoints replace each other."""
+        """Returns the time since the backlog was last empty.
+
+        The age of its blobs would hide a lag, since they stay young while checkpoints replace each other.
+        """
         return time.monotonic() - self._behind_since_s if self.backlog else 0.0
 
     async def take_over_from(self, link: HostLink) -> None:
@@ -246,6 +274,7 @@ class MasterCopies:
         await self._blobs.tasks.run((self, digest), partial(self._ensure, digest, size_bytes))
 
     async def _ensure(self, digest: str, size_bytes: int) -> None:
+        """Copies a blob from its hosts to a majority of masters, and only then lets the hosts evict it."""
         if not self.can_take(digest, size_bytes):
             raise NoRoom("the budget of the masters is used up")
         self._reserved[digest] = size_bytes
@@ -295,7 +324,10 @@ class MasterCopies:
                     return
 
     async def _answers(self, follower: str) -> bool:
-        """A frozen master would be found out only when its transfer has timed out, which takes much longer."""
+        """Returns whether a follower answers a quick request; one that does not is skipped for a while.
+
+        Otherwise a frozen master would be noticed only when its transfer times out, which takes much longer.
+        """
         if self._silent_until_s.get(follower, 0.0) > time.monotonic():
             return False
         if await self._blobs.version_of(follower) is None:
@@ -304,9 +336,14 @@ class MasterCopies:
         return True
 
     def _is_blocked(self, master: str, link: HostLink) -> bool:
+        """Returns whether a master has lately failed to fetch from a host."""
         return self._blocked_until_s.get((master, link.host), 0.0) > time.monotonic()
 
     async def _send(self, digest: str, link: HostLink, master: str) -> bool:
+        """Has one master fetch a blob from a host with a ticket.
+
+        Returns whether it did; if not, the pair is avoided for a while.
+        """
         with contextlib.suppress(UnknownBlob, BadBlob):
             async with self._links.admitted_master(link, digest, partial(self._is_urgent, digest)) as host:
                 if master == _LEADER:

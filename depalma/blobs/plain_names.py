@@ -78,6 +78,7 @@ class PlainNames:
         return self._names[digest]
 
     async def _compute(self, digest: str) -> None:
+        """Hashes a chunked blob's bytes, and records that SHA-256 as its second name on all masters."""
         manifest = await self._blobs.read_chunked(digest, methodcaller("manifest", digest))
         found = hashlib.sha256()
         async for data in self._blobs.stream(manifest, 0, manifest.size_bytes):
@@ -94,7 +95,7 @@ class PlainNames:
             (self._directory / name.sha256).symlink_to(name.digest)
 
     def keep_only(self, referenced: Container[str]) -> None:
-        """Deletes the names of all other blobs, after their grace period."""
+        """Deletes the second names of blobs that are not referenced, and have not been used for their grace period."""
         for name, digest in list(self._digests.items()):
             if digest not in referenced and digest not in self._blobs.used_s:
                 del self._digests[name]

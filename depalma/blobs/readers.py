@@ -34,6 +34,10 @@ def not_readable(digest: str) -> UnknownBlob:
 
 
 def _lets_read(owner: Owner | None, caller: Requester) -> bool:
+    """Returns whether a reference by this owner lets the caller read the blob.
+
+    A private one counts only for its owner.
+    """
     if owner is EVERYBODY:
         return True
     is_allowed = caller.is_owner if owner.is_private else caller.is_reader
@@ -79,17 +83,26 @@ class Readers:
         return frozenset(digest for digest in stored if self.is_known_reader(caller, digest))
 
     async def note_upload(self, caller: Requester, digest: str) -> None:
-        """Records that the caller has sent a blob's bytes. Another master may lead when the job comes."""
+        """Issues a receipt that the caller has sent a blob's bytes, which lets them read it and name it in a job.
+
+        The receipt goes to a majority of masters, since another one may lead when the job comes.
+        """
         if is_restricted(caller):
             await self.receipts.issue(f"user {caller.name}", digest)
 
     async def note_spared_upload(self, caller: Requester, digest: str) -> None:
-        """Does the same for a reader who was told not to send them: what refers to the blob now may soon be gone."""
+        """Issues a receipt to a caller who skipped an upload because they may read the blob already.
+
+        The reference that lets them read it may be gone before their job comes.
+        """
         if not self.receipts.has(f"user {caller.name}", digest):
             await self.note_upload(caller, digest)
 
     async def note_first_sender(self, user: str, digest: str) -> None:
-        """Records that a user has sent the manifest of a blob that was not here, which a digest does not reveal."""
+        """Records that a user began the upload of a blob that was not here, and so may resume it later.
+
+        The user has sent its manifest, which cannot be derived from the digest alone.
+        """
         await self.receipts.issue(f"sender {user}", digest)
 
     async def was_first_sender(self, user: str, digest: str) -> bool:

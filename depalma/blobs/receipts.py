@@ -43,6 +43,7 @@ class ReceiptRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def _receipt(uploader: str, digest: str) -> str:
+    """Returns the hash that stands for one uploader's upload of one blob."""
     return hashlib.blake2b(f"{digest} {uploader!a}".encode(), digest_size=16).hexdigest()
 
 
@@ -62,6 +63,8 @@ class Receipts:
         self._known = OrderedDict.fromkeys(lines[-MOST_RECEIPTS:])
 
     def _of_earlier_release(self) -> list[str]:
+        """Returns receipts for the recent blobs that a release without receipts has stored, whose jobs may still
+        come."""
         files = ((path.stat().st_mtime, path) for path in self._blobs.store.directory.glob("??/*"))
         recent = sorted((at, path) for at, path in files if at > time.time() - _BEFORE_UPGRADE_S)
         return [_receipt(UNKNOWN_UPLOADER, path.parent.name + path.name) for _, path in recent]
@@ -102,6 +105,8 @@ class Receipts:
         return answers
 
     async def _keep(self, receipts: list[str]) -> None:
+        """Stores receipts in memory, evicting the oldest, and appends them to the file, which is compacted when it is
+        long."""
         for receipt in receipts:
             self._known[receipt] = None
             self._known.move_to_end(receipt)
@@ -116,6 +121,7 @@ class Receipts:
                     await asyncio.to_thread(replace_file, self._file, "\n".join(self._known).encode())
 
     def _append(self, receipts: list[str]) -> None:
+        """Appends receipts to the file. A failure is only logged, since a lost receipt costs just another upload."""
         try:
             with self._file.open("a") as file:
                 # The line break comes first, since a crash may have cut the last line short.

@@ -1,4 +1,4 @@
-"""Which blobs the replicated state references, by which jobs, and whose these are."""
+"""Tracks which blobs the replicated state references, by which jobs, and who owns those references."""
 
 from __future__ import annotations
 
@@ -152,7 +152,10 @@ class ReferencedBlobs:
         return self._by_job.get(job, ())
 
     def sent_with(self, job: Job) -> set[str]:
-        """Returns the blobs that a job's user has sent, unlike those that its tasks have made; at least the chunked."""
+        """Returns the blobs that a job's user has uploaded, as opposed to those that its tasks have made.
+
+        Of the attachments, only the chunked ones are included.
+        """
         return {*blobs_of_spec(job.spec), *self._attached.get(job.id, ())}
 
     def jobs(self, digest: str) -> list[Job]:
@@ -177,6 +180,7 @@ class ReferencedBlobs:
                     await asyncio.sleep(0)
 
     async def _scan_jobs(self, changed: set[int]) -> None:
+        """Scans the changed jobs, and those for which a payload with unread attachments has arrived meanwhile."""
         jobs = self._state().jobs
         for number, unread in list(self._unread.items()):
             if number not in jobs or any(map(self._blobs.has, unread)):
@@ -192,7 +196,8 @@ class ReferencedBlobs:
     async def scan_all(self) -> set[str]:
         """Returns all referenced blobs by scanning every job, as a second check before some are deleted.
 
-        It leaves out the code that only a copy would need, to find which it would read a file for each finished job.
+        It leaves out attached code that only a copy of a finished job would need: finding that would mean reading a
+        file for each finished job.
         """
         found = await self.outside_jobs()
         found |= await _collected(chain.from_iterable(map(blobs_of_job, list(self._state().jobs.values()))))
@@ -219,6 +224,8 @@ class ReferencedBlobs:
         return unread
 
     async def _scan_job(self, job: Job) -> None:
+        """Records anew the blobs that one job refers to, their owner, and which of them are transient or
+        short-lived."""
         if job.removed:
             self._removed.add(job.id)
             self.short_lived.update(filter(is_chunked, self.of_job(job.id)))
@@ -265,11 +272,11 @@ class ReferencedBlobs:
 
 
 def owner_of(job: Job) -> Owner:
-    """Returns the user and the submitter of a job."""
     return Owner(job.spec.user, job.submitted_by)
 
 
 async def _collected(digests: Iterator[str]) -> set[str]:
+    """Returns the digests as a set without empty ones, and yields to the event loop during a long iteration."""
     found: set[str] = set()
     while some := list(islice(digests, _AT_ONCE)):
         found.update(some)

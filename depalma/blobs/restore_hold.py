@@ -59,10 +59,13 @@ class RestoreHold:
         return self._blobs.state().restore is not None
 
     def _after_beginning(self, seconds: float) -> float:
+        """Returns the wall time this many seconds after the restore, or after the founding of a cluster that had
+        none."""
         state = self._blobs.state()
         return state.founded_at + seconds if state.restore is None else state.restore.after(seconds)
 
     def _is_on(self) -> bool:
+        """Returns whether the hold on deleting data from before the restore, or the founding, still lasts."""
         return time.time() < self._after_beginning(HOLD_S + _MARGIN_S)
 
     def holds_here(self, digest: str) -> bool:
@@ -80,18 +83,28 @@ class RestoreHold:
         return held
 
     def _counted_on_hosts(self) -> set[str]:
-        """Returns the blobs that count as held. Most new clusters replace no other, so there only answers count."""
+        """Returns the blobs on hosts that are reported as held.
+
+        Most new clusters replace no earlier one, so without a restore a blob counts only if its host has said that it
+        is older than the cluster.
+        """
         if self._is_restored:
             return self.on_hosts()
         return {digest for found in self._found.values() for digest in found.digests} if self._is_on() else set()
 
     def among(self, unreferenced: set[str]) -> set[str]:
-        """Returns those blobs that stay here or on hosts. Superseded and removed ones are freed despite the hold."""
+        """Returns those of the unreferenced blobs that the hold keeps, here or on hosts.
+
+        Superseded checkpoints and removed data are freed despite the hold.
+        """
         on_hosts, lasting = self._counted_on_hosts(), unreferenced - self._blobs.referenced.short_lived
         return {digest for digest in lasting if digest in on_hosts or self.holds_here(digest)}
 
     async def look_for_former_cluster(self) -> None:
-        """Asks the hosts of a young cluster. After a restore, the search for checkpoints does that."""
+        """Asks the hosts of a young cluster what they have from before its founding.
+
+        After a restore, the search for checkpoints asks them instead.
+        """
         if self._is_on() and not self._is_restored:
             await self.ask_hosts()
 
@@ -103,6 +116,10 @@ class RestoreHold:
         return len(self._found) == len(links)
 
     async def _ask(self, link: HostLink) -> None:
+        """Asks a host for its blobs and commit notes from before the restore, and stores the answer if one comes.
+
+        An agent that is too old to tell is taken, after a restore, to have had all its blobs before.
+        """
         if not self._blobs.hosts.understands(link, Capability.COMMIT_NOTES):
             self._found[link] = _Found([], set(link.blobs) if self._is_restored else set())
             return
@@ -126,7 +143,7 @@ class RestoreHold:
         return {note for found in self._found.values() for note in found.notes}
 
     def has_archive(self, note: CommitNote) -> bool:
-        """Returns whether a master or a connected host is known to have it."""
+        """Returns whether a master or a connected host is known to have the archive of a noted checkpoint."""
         digest = note.digest
         return bool(self._blobs.hosts.holders(digest)) or digest in self._on_followers or self._blobs.has(digest)
 
@@ -136,9 +153,11 @@ class RestoreHold:
         self._on_followers |= lacking - await self._blobs.on_no_master(lacking)
 
     def unused_notes(self) -> Steps[list[CommitNote]]:
-        """Returns the highest version of each task if the state lacks it, for the tasks that have committed last.
+        """Returns the notes of checkpoints that the restored state lacks: each task's highest version, the latest
+        first.
 
-        One without an archive counts only if the state has its task. Other jobs may have been deleted long ago.
+        A note without an archive counts only if the state has its task, since other jobs may have been deleted long
+        ago.
         """
         candidates = []
         for note in self.notes():

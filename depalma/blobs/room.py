@@ -57,6 +57,7 @@ class Room:
         return self.old_jobs.old_before() if self.old_jobs else -inf
 
     async def _candidates(self) -> list[Job]:
+        """Returns the old jobs that may be deleted for room; none while hosts have yet to connect."""
         # A host that is yet to connect to this leader may have room, or the data of the oldest jobs.
         return [] if self._blobs.hosts.awaited() else await self.next_to_go()
 
@@ -90,6 +91,10 @@ class Room:
             await self._end(shortage, await self.next_to_go(), "small old results took a quarter of the leader's disk")
 
     async def _end(self, shortage: Shortage, candidates: list[Job], reason: str) -> bool:
+        """Ends a shortage by forgetting the oldest candidates that suffice, and freeing their blobs.
+
+        Returns False if even all candidates would not suffice, or none of the chosen jobs could be forgotten.
+        """
         referenced, slices = self._blobs.referenced, Slices()
         by_id = {job.id: job for job in candidates}
         staying = await referenced.outside_jobs()
@@ -110,7 +115,11 @@ class Room:
         return True
 
     def _shortage(self, digest: str, size_bytes: int, referenced: set[str], *, may_use_masters: bool) -> Shortage:
-        """Measures all places in one step, so that a blob that is being deleted counts exactly once."""
+        """Returns the lack of room for a blob: a test of whether freed bytes let it fit on the masters or on enough
+        hosts.
+
+        All places are measured without an await in between, so that a blob that is being deleted counts exactly once.
+        """
         blobs, files = self._blobs, self._blobs.store.chunked
         room = Counter({link.host: link.room_bytes for link in blobs.hosts.connected()})
         room.update({link.host: size_bytes for link in blobs.copies.durable_holders(digest)})
@@ -134,6 +143,8 @@ class Room:
         return Shortage(self._takes, is_over_with)
 
     def _takes(self, digest: str) -> dict[str, int]:
+        """Returns the bytes that deleting a blob would free in each place: on hosts, in the masters' budget, on this
+        disk."""
         blobs = self._blobs
         places = {link.host: link.blobs[digest].size_bytes for link in blobs.copies.durable_holders(digest)}
         if size_bytes := blobs.store.chunked.sizes.get(digest):

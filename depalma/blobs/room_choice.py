@@ -29,6 +29,7 @@ def jobs_to_delete(
         yield
 
     def delete(job: int) -> Steps[None]:
+        """Counts a job as deleted: the blobs that only it still refers to are added to `freed`."""
         for digest in oldest_first[job]:
             references[digest] -= 1
             if not references[digest] and digest not in staying:
@@ -36,6 +37,7 @@ def jobs_to_delete(
             yield
 
     def restore(job: int) -> Steps[None]:
+        """Undoes `delete`."""
         for digest in oldest_first[job]:
             if not references[digest] and digest not in staying:
                 freed.subtract(shortage.takes(digest))

@@ -1,8 +1,8 @@
 """Large values beside the log: files named by a hash, on a majority of masters or on enough hosts.
 
-A command that references a digest is proposed only after `BlobService.put` or `BlobService.ensure_majority` returned,
-so every blob that the log references outlives any one machine. Blobs never change. Unreferenced ones are deleted
-after a grace period (blobs/upkeep.py), which is renewed on all masters that a new reference relies on.
+A log command that references a digest is proposed only after `BlobService.put` or `BlobService.ensure_majority`
+returned, so every blob that the log references outlives any one machine. Blobs never change. Unreferenced ones are
+deleted after a grace period (blobs/upkeep.py), which is renewed on all masters that a new reference relies on.
 """
 
 from __future__ import annotations
@@ -159,7 +159,10 @@ class BlobService:
         )
 
     def set_leadership(self, leads: bool, locations: DataLocations) -> None:
-        """Forgets everything about hosts: their agents connect to each new leader."""
+        """Starts afresh after a change of leadership: forgets what hosts and other masters were known to have.
+
+        Agents connect to each new leader, and list their blobs again.
+        """
         self.leads = leads
         self.hosts.close()
         self.hosts = HostLinks(self.state, locations)
@@ -184,11 +187,11 @@ class BlobService:
         return self.store.path(digest)
 
     def has(self, digest: str) -> bool:
-        """Returns whether this master has it on disk."""
+        """Returns whether this master has a complete blob on disk."""
         return self.store.size(digest) is not None
 
     def use(self, digest: str) -> bool:
-        """Returns whether this master has it on disk, and renews its grace period."""
+        """Renews a blob's grace period on this master, and returns whether the blob is on disk here."""
         self.used_s[digest] = time.monotonic()
         return self.has(digest)
 
@@ -233,7 +236,10 @@ class BlobService:
         return new
 
     async def _put_everywhere(self, stream: AsyncIterable[Bytes], digest: str, size_bytes: int) -> None:
-        """Each peer verifies the bytes itself; one that has not kept up gets them from the file afterwards."""
+        """Stores a stream here while relaying it to all other masters, and returns once a majority has the blob.
+
+        Each peer verifies the bytes itself; one that has not kept up gets them from the file afterwards.
+        """
         relays = {peer: Relay(partial(self._send_chunks, peer, digest, size_bytes)) for peer in self._peers}
 
         async def finish(peer: str, digest: str) -> bool:
@@ -276,6 +282,7 @@ class BlobService:
         return self.store.size(digest) or 0
 
     async def _ensure_chunked(self, digest: str) -> int:
+        """Makes a chunked blob durable, on masters or on hosts, before a log command names it. Returns its size."""
         self.freeing.note_reliance(digest)
         # Masters open some blobs, such as the arguments of a map. The next leader must not need a host for these.
         if self.has(digest) or not self.copies.durable_holders(digest):
@@ -320,6 +327,10 @@ class BlobService:
         return self.tasks.start(("send", peer, digest), partial(self._ask_to_fetch, peer, digest, host))
 
     async def _ask_to_fetch(self, peer: str, digest: str, host: Introduction | None = None) -> bool:
+        """Has another master fetch a chunked blob, and repeats the request while that is pending.
+
+        Returns whether it has it.
+        """
         path, body = f"{digest}/fetch?source={self._master_id}", msgspec.to_builtins(host)
         try:
             while peer in self._peers:
@@ -335,6 +346,10 @@ class BlobService:
         return False
 
     async def _ensure(self, digest: str, *, ask_first: bool) -> None:
+        """Returns once a majority of masters, this one included, has a blob and has lately renewed its grace period.
+
+        `ask_first`: ask which peers have it before sending it. Errors: UnknownBlob, NoMajority.
+        """
         if self.use(digest) and self._count(digest) >= self._majority:
             return
         # Asking is useless for a new blob, which no other master has, and for a chunked one, whose copy asks anyway.
@@ -348,12 +363,17 @@ class BlobService:
         await self._confirm_majority(digest)
 
     async def _confirm_majority(self, digest: str) -> None:
+        """Checks that a majority of masters has lately confirmed a blob, asking again if need be.
+
+        Errors: NoMajority.
+        """
         # Sending may have taken longer than TRUST_S.
         await self._until_majority(digest, self._ask_head, self._peers.keys() - self._fresh(digest))
         if self._count(digest) < self._majority:
             raise NoMajority(f"{self._count(digest)} of {len(self._peers) + 1} masters have blob {digest}")
 
     def _count(self, digest: str) -> int:
+        """Returns how many masters are known to have a blob: this one, and the peers that have lately confirmed it."""
         return len(self._fresh(digest)) + self.has(digest)
 
     def _fresh(self, digest: str) -> set[str]:
@@ -362,6 +382,7 @@ class BlobService:
         return {peer for peer, at in self._peer_copies.get(digest, {}).items() if at >= since and peer in self._peers}
 
     def _note_holder(self, digest: str, peer: str) -> None:
+        """Records that a peer has just confirmed a blob, in a cache that evicts the least recently confirmed blobs."""
         self._peer_copies.setdefault(digest, {})[peer] = time.monotonic()
         self._peer_copies.move_to_end(digest)
         if len(self._peer_copies) > KNOWN_DIGESTS:
@@ -389,6 +410,7 @@ class BlobService:
             _, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
 
     async def _ask_head(self, peer: str, digest: str) -> bool:
+        """Returns whether a peer has a blob; False if it does not answer."""
         try:
             async with self._head(peer, digest) as answer:
                 return answer.status == 200
@@ -403,6 +425,7 @@ class BlobService:
         if peer not in self._peers:
             return None
         try:
+            # Every response has the version in a header, so a digest of no blob will do.
             async with self._head(peer, "0" * 64) as answer:
                 return int(answer.headers.get("Depalma-Index", ""))
         except (aiohttp.ClientError, TimeoutError, ValueError):
@@ -435,11 +458,16 @@ class BlobService:
             await asyncio.wait(telling, timeout=_TELL_S)
 
     async def _send(self, peer: str, digest: str) -> bool:
+        """Copies a blob to a peer, and returns whether that worked.
+
+        Plain blobs are pushed; the peer pulls chunked ones.
+        """
         if is_chunked(digest):
             return await self._ask_to_fetch(peer, digest)
         return await self._send_chunks(peer, digest, self.store.size(digest) or 0, self.store.chunks(digest))
 
     async def _send_chunks(self, peer: str, digest: str, size: int, chunks: AsyncIterator[Bytes]) -> bool:
+        """Uploads a plain blob's bytes to a peer. Returns whether the peer has stored them; a failure is logged."""
         if peer not in self._peers:
             return False
         url, headers, tls = self._url(peer, digest), {"Content-Length": str(size)}, verifying(self._trust)
@@ -469,6 +497,8 @@ class BlobService:
         return self.path(digest)
 
     async def _fetch_chunked(self, digest: str, source: str | Introduction) -> None:
+        """Copies a chunked blob here from the given host or master, or without a `source` from any machine that has
+        it."""
         if isinstance(source, Introduction):
             # The masters' own session has their token, which no host may see.
             async with aiohttp.ClientSession(
@@ -490,6 +520,8 @@ class BlobService:
             await asyncio.to_thread(drop_from_page_cache, self.path(digest))
 
     async def _pull(self, digest: str, holders: Mapping[str, Holder]) -> None:
+        """Fetches a chunked blob from these holders, all at once. Errors: NoRoom; UnknownBlob if all of them fail."""
+
         async def begin(manifest: Manifest) -> list[int]:
             if manifest.size_bytes > self.limit_bytes and self.copies.durable_holders(digest):
                 raise NoRoom(f"its {manifest.size_bytes:,} bytes are too much for a master to open (max_blob_bytes)")
@@ -567,6 +599,7 @@ class BlobService:
         return lacking
 
     async def _held_by(self, peer: str, digests: list[str]) -> list[str] | None:
+        """Returns those of the blobs that a peer has; None if it does not answer in time."""
         answer = None
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(_HEAD_TIMEOUT.total):
@@ -584,6 +617,7 @@ class BlobService:
         return next((self._peers[peer] for peer in self._fresh(digest)), "")
 
     async def _fetch(self, digest: str) -> Path:
+        """Downloads a plain blob from the first peer that has it, known holders first. Errors: UnknownBlob."""
         known = self._peer_copies.get(digest, {})
         for peer in sorted(self._peers, key=lambda peer: peer not in known):
             try:
@@ -659,6 +693,10 @@ class BlobService:
         return table
 
     async def _map(self, digest: str) -> memoryview:
+        """Returns a verified view of a blob's bytes, fetching the blob if need be.
+
+        Large blobs are mapped, and views cached.
+        """
         view = self._mapped.get(digest)
         if view is not None:
             self._mapped.move_to_end(digest)
@@ -706,4 +744,5 @@ async def _drain(stream: AsyncIterable[Bytes], limit_bytes: int) -> None:
 
 
 async def _start_of(answer: aiohttp.ClientResponse) -> str:
+    """Returns the beginning of a response's body as text, for the log."""
     return (await answer.content.read(300)).decode("utf-8", "replace")

@@ -57,7 +57,8 @@ class BlobStore:
         self._executor = ThreadPoolExecutor(4, thread_name_prefix="blobs")
 
     def _prepare(self) -> None:
-        """Syncs the directories in which a killed process may have left unsynced names."""
+        """Removes unfinished uploads, and syncs the directories in which a killed process may have left unsynced
+        names."""
         self._temporary.mkdir(parents=True, exist_ok=True, mode=0o700)
         for leftover in self._temporary.iterdir():
             leftover.unlink()
@@ -129,10 +130,12 @@ class BlobStore:
             self._finishing.discard(digest)
 
     def _check_reserve(self, size_bytes: int) -> None:
+        """Raises ENOSPC if writing this much would take the part of the disk that is reserved for the Raft log."""
         if size_bytes > self.chunked.spare_bytes() + self.chunked.reserve_bytes // 2:
             raise OSError(errno.ENOSPC, "the rest of the disk is reserved for the log", str(self.directory))
 
     def _finish(self, writer: _Writer, chunks: list[Bytes], digest: str, target: Path) -> None:
+        """Completes a blob's file under its final name, after creating and syncing its subdirectory if that is new."""
         if target.parent not in self._directories:
             target.parent.mkdir(exist_ok=True, mode=0o700)
             sync_to_disk(self.directory)
@@ -176,6 +179,10 @@ class BlobStore:
             self._move_aside(digest)
 
     def _move_aside(self, digest: str) -> None:
+        """Renames a damaged blob's file, so that the blob counts as missing and is fetched again.
+
+        Always raises BadBlob.
+        """
         path = self.path(digest)
         aside = path.with_name(path.name + ".damaged")
         path.rename(aside)

@@ -74,6 +74,7 @@ class BlobUpkeep:
             self._unreferenced.clear()
             self._blobs.copies.restart_grace_periods()
             return 0, 0
+        # This master lags behind the leader, and may not know the newest references.
         if self._state().version < version:
             return 0, 0
         scan_begin_s = time.monotonic()
@@ -109,6 +110,8 @@ class BlobUpkeep:
             await asyncio.wait_for(self._fetch(arriving), _BACKUP_WAITS_S)
 
     async def _tend_hosts(self, referenced: set[str], on_no_master: set[str], grace_s: float) -> None:
+        """Does the leader's part of a round: repairs the copies on hosts, and deletes unreferenced blobs and left files
+        there."""
         copies, hold = self._blobs.copies, self._blobs.restore_hold
         await self._blobs.master_copies.review(on_no_master)
         await hold.look_for_former_cluster()
@@ -116,6 +119,10 @@ class BlobUpkeep:
         await copies.remove_left_files(self.referenced.removed_jobs())  # A host may have been down during `rm`.
 
     async def _fetch(self, missing: set[str]) -> int:
+        """Fetches referenced blobs that this master lacks, a few at a time.
+
+        Returns how many arrived; failures are logged.
+        """
         queue = sorted(missing)
         fetched = 0
 

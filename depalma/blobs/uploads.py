@@ -90,6 +90,10 @@ class Uploads:
         return await self._blobs.tasks.run(key, lambda: self._with_room(begin, make_room))
 
     async def _begin(self, manifest: Manifest, sender: Sender, base: str) -> list[int]:
+        """Chooses the machine that takes an upload, registers the upload, and returns the chunks that the sender owes.
+
+        A user who may not read the blob owes even chunks that are there already, unless they resume their own upload.
+        """
         digest, user, readable = manifest.digest, sender.user, sender.readable
         reusable = frozenset([base]) if base and (readable is None or base in readable) else readable
         earlier = self._uploads.get((digest, user))
@@ -125,7 +129,12 @@ class Uploads:
     async def _begin_somewhere(
         self, manifest: Manifest, sender: Sender, reusable: frozenset[str] | None, hints: _Hints
     ) -> tuple[HostLink | None, Reply]:
-        """Returns the host that takes the chunks, or None for this master, and which of them it lacks."""
+        """Begins an upload on a host or on this master. Returns that host (None: this master), and its reply with the
+        missing chunks.
+
+        If the masters have room, a host is tried first and then this master. Otherwise enough hosts must have room.
+        Errors: BadBlob.
+        """
         digest, size_bytes, copies = manifest.digest, manifest.size_bytes, self._blobs.copies
         order, is_begun_here = Begin(manifest.encoded, reusable), self._files.has_any_of(digest)
         if is_begun_here or (sender.may_use_masters and self._blobs.master_copies.can_take(digest, size_bytes)):
@@ -149,7 +158,8 @@ class Uploads:
     async def _first_host(
         self, manifest: Manifest, sender: Sender, reusable: frozenset[str] | None, hints: _Hints
     ) -> HostLink | None:
-        """Returns the host that takes a blob for which the masters have room; None if they should do so at once."""
+        """Returns the host that first takes a blob for which the masters have room; None if the leader should take
+        it."""
         digest, links, copies = manifest.digest, self._blobs.hosts, self._blobs.copies
         if manifest.size_bytes < CHUNKED_FROM_BYTES or sender.is_for_masters:
             return None
@@ -208,6 +218,10 @@ class Uploads:
         await self._blobs.tasks.run(("commit", digest), lambda: self._with_room(commit, make_room))
 
     async def _commit(self, digest: str, upload: _Upload) -> None:
+        """Completes a blob on the machine that got its chunks, and makes it durable.
+
+        If a holder is lost meanwhile, the error tells the sender to start the upload again.
+        """
         try:
             if upload.host is None:
                 await self._files.finish(digest)
@@ -226,6 +240,7 @@ class Uploads:
             raise BadBlob(str(error), code=INTERRUPTED) from error
 
     async def _wait_for_first_copies(self, upload: _Upload) -> None:
+        """Waits a moment for the masters that fetch the blob while it arrives. Late ones are chosen last next time."""
         if 0 < len(upload.copying) < len(self._blobs.peers()):
             done, _ = await asyncio.wait(upload.copying.values(), timeout=_FIRST_COPIES_S)
             for peer, task in upload.copying.items():
@@ -233,7 +248,10 @@ class Uploads:
                     self._late_s[peer] = time.monotonic()
 
     async def _with_room(self, step: Callable[[], Awaitable[T]], make_room: Callable[[], Awaitable[bool]]) -> T:
-        """Repeats a step for which the store is full. Absent hosts, and blobs that never fit, give other errors."""
+        """Runs a step of an upload, and retries it after making room if the store is full.
+
+        Absent hosts, and blobs that can never fit, give other errors, which are not retried.
+        """
         for _ in range(_ROOM_TRIES):
             try:
                 return await step()
@@ -249,6 +267,7 @@ class Uploads:
         return self._upload(digest, user).size_bytes
 
     def _upload(self, digest: str, user: str) -> _Upload:
+        """Returns a user's upload of a blob, and marks it as active. Errors: BadBlob if none is under way."""
         upload = self._uploads.get((digest, user))
         if upload is None:
             raise BadBlob(f"no upload of blob {digest[:12]} is under way; send its manifest first", code=INTERRUPTED)
@@ -260,7 +279,10 @@ class Uploads:
         return {digest for digest, _ in self._uploads}
 
     def longest_s(self) -> float:
-        """Returns for how long the oldest upload has been going on. Its job may name blobs that were sent before it."""
+        """Returns for how long the oldest active upload has been going on.
+
+        The grace period is extended by that, since the upload's job may also name blobs that were sent before it.
+        """
         now_s = time.monotonic()
         active = (upload for upload in self._uploads.values() if now_s - upload.active_s < RESUMABLE_IF_FULL_S)
         return max((upload.active_s - upload.began_s for upload in active), default=0.0)
@@ -280,9 +302,11 @@ def _likeliest(hosts: list[HostLink], manifest: Manifest, hints: _Hints) -> Host
         return digest in link.blobs and link.blobs[digest].is_readable
 
     def signs(link: HostLink) -> tuple[bool, ...]:
+        """Ranks a host: it has the blob, is the hinted host, has a part of the blob, or has its earlier version."""
         return has(link, manifest.digest), link.host == hints.host, manifest.digest in link.parts, has(link, hints.base)
 
     def difference_bytes(link: HostLink) -> int:
+        """Returns how close one of a host's latest blobs is in size, which suggests an earlier version."""
         latest = islice(reversed(link.blobs.values()), max(1, _COMPARED_BLOBS // len(hosts)))
         sizes = [holding.size_bytes for holding in latest if holding.is_readable]
         return min(abs(other - manifest.size_bytes) for other in [0, *sizes])

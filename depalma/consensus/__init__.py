@@ -1,4 +1,4 @@
-"""Raft replication of opaque commands, with its own log on disk. It knows nothing of jobs. See DESIGN.md."""
+"""Raft replication of opaque log commands, with its own log on disk. It knows nothing of jobs. See DESIGN.md."""
 
 from depalma.consensus.errors import (
     ApplyFailed,

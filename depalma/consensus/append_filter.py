@@ -62,6 +62,7 @@ def filter_append(
 
 
 def _check_uncommitted(index: int, commit_index: int) -> None:
+    """Raise InvariantBroken if the entry that a leader contradicts is committed, which Raft rules out."""
     if index <= commit_index:
         raise InvariantBroken(
             f"a leader contradicts entry {index}, but everything up to {commit_index} is committed: "

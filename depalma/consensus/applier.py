@@ -1,4 +1,4 @@
-"""Applies committed entries in slices, so that no entry and no command keeps a replica from its heartbeats."""
+"""Applies committed entries in slices, so that no entry and no log command keeps a replica from its heartbeats."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ SLICE_S = 0.01
 
 
 class Applier:
-    """How far a replica has applied its log."""
+    """Applies one replica's committed entries to its state machine, and remembers where an entry has paused."""
 
     def __init__(self, machine: StateMachine, clock: Clock, applied_index: int = 0) -> None:
         self._machine = machine
@@ -35,7 +35,7 @@ class Applier:
         return self._rest_of_entry is not None
 
     def apply_slice(self, entry: bytes) -> list[object]:
-        """Begin or continue the entry; returns the answers of the commands that ended. Raises ApplyFailed."""
+        """Begin or continue the entry; returns the answers of the log commands that ended. Raises ApplyFailed."""
         if self._rest_of_entry is None:
             self._rest_of_entry = self._entry(envelope.unpack(entry))
         self._answers = []
@@ -49,6 +49,7 @@ class Applier:
         return self._answers
 
     def _entry(self, commands: list[bytes]) -> Iterator[None]:
+        """Apply the log commands of one entry and collect their answers; yields whenever a time slice is used up."""
         pause_at = self._now() + SLICE_S
         for position, command in enumerate(commands):
             if position and self._now() > pause_at:
@@ -62,6 +63,7 @@ class Applier:
             self._answers.append(answer)
 
     def _command(self, steps: Generator[None, None, object]) -> Generator[None, None, object]:
+        """Run the steps of one log command and return its answer; yields whenever a time slice is used up."""
         # Each command has a slice of its own: readers wait while one pauses, so short ones should never do so.
         pause_at = self._now() + SLICE_S
         while True:

@@ -1,13 +1,14 @@
-"""When a replica does the work that no caller waits for: sending to the slower followers, a follower's applying. Pure.
+"""Decides when a replica does the work that no caller waits for. Pure.
 
-Done for each of a row of small entries, it would take the processor from the next one; together it costs less.
+That work is a leader's sending to the slower followers, and a follower's applying. During a burst of small entries,
+doing it for each entry would delay the next commit, so it is done in batches.
 """
 
 from __future__ import annotations
 
 from math import inf
 
-#: a row of entries has ended, or is stuck, after this time without one
+#: a burst of entries has ended, or is stuck, after this time without a new entry
 PAUSE_S = 0.01
 #: limits of a batch; a larger one would hold up an acknowledgement for too long
 BATCH_S = 0.1
@@ -24,7 +25,11 @@ class Batching:
         self._since_bytes = 0
 
     def take(self, now: float, written_bytes: int) -> bool:
-        """Returns whether the batch is due, and begins the next one then. `written_bytes`: of the journal, so far."""
+        """Returns whether the deferred work is due, and if so begins the next batch.
+
+        It is due when the batch is old or large enough, or the burst of entries has ended. `written_bytes` is the total
+        that the journal has written so far.
+        """
         is_full = now - self._since >= BATCH_S or written_bytes - self._since_bytes >= BATCH_BYTES
         if is_full or now - self.busy_at >= PAUSE_S:
             self._since, self._since_bytes = now, written_bytes

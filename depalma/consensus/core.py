@@ -2,6 +2,12 @@
 
 The driver passes frames in (`deliver`) and calls `tick`. The core passes frames to `send` and answers to callbacks, but
 only after everything that they depend on is on disk.
+
+The difficulty is that Raft's messages are promises. A vote, an acknowledgement or an answer to a caller must still hold
+after a power cut, yet one fdatasync for each would be far too slow. So `tick` has a fixed order: it handles all frames
+and proposals in memory, flushes the journal once (group commit), and only then sends and calls back. The one exception
+is a leader's new entries, which promise nothing about its own disk and are sent before the flush. Retrying a failed
+flush was rejected: the kernel may have dropped the pages and would then report success, so the replica stops instead.
 """
 
 from __future__ import annotations
@@ -151,7 +157,7 @@ class Core:
         self._bytes_at_snapshot = self.journal.written_bytes
 
     def close(self) -> None:
-        """Close the files; `fail_all` answers those who wait."""
+        """Cancel the snapshot that is being written and close the files. Waiting callers are answered by `fail_all`."""
         self._writer.cancel()
         self._store.close()
         self.journal.close()
@@ -160,7 +166,6 @@ class Core:
 
     @property
     def term(self) -> int:
-        """The current term."""
         return self.journal.term
 
     @property
@@ -170,24 +175,24 @@ class Core:
 
     @property
     def applied_index(self) -> int:
-        """Number of the last command applied."""
+        """Number of the last log command applied."""
         return self._applier.applied_index
 
     @property
     def is_paused(self) -> bool:
-        """Whether commands wait: for a long one that the next tick continues, or because the engine is held."""
+        """Whether applying is paused: within a long log command that the next tick continues, or by `Replica.held`."""
         return self._applier.is_within_command or self.engine.is_held
 
     @property
     def commit_index(self) -> int:
-        """Number of the last command known to be committed."""
+        """Number of the last log command known to be committed."""
         first, last = self.engine.applied + 1, self.engine.commit_index
         entries = (self.journal.log.entry(index)[0] for index in range(first, last + 1))
         return self._applier.end_of_last_entry + sum(len(envelope.unpack(entry)) for entry in entries)
 
     @property
     def is_quiet(self) -> bool:
-        """Whether this replica leads, and a command proposed now would be the next one to be applied."""
+        """Whether this replica leads, and a log command proposed now would be the next one to be applied."""
         return self.leads_term is not None and not self._queue and not self._pending and not self.engine.is_held
 
     @property
@@ -198,7 +203,7 @@ class Core:
     # -- input from the driver -----------------------------------------------------------------------------------
 
     def connected(self, peer: str) -> None:
-        """A connection with the peer is open."""
+        """Note that a connection with the peer has opened; the next tick announces the member list to that peer."""
         self.engine.connected(peer)
         self._new_peers.add(peer)
 
@@ -211,7 +216,7 @@ class Core:
         self._inbox.append((peer, frame))
 
     def propose(self, command: bytes, callback: Callback) -> None:
-        """Replicate the command; a later tick calls back, exactly once.
+        """Replicate the log command; a later tick calls back, exactly once.
 
         Raises LogCommandTooLarge, and NotLeader if this replica does not lead.
         """
@@ -231,7 +236,11 @@ class Core:
         self._reads.ask(callback)
 
     def confirm_leadership(self, callback: Callback) -> None:
-        """Like `barrier`, but without waiting until the commands of this replica's own term are applied."""
+        """Call back once a majority has confirmed that this replica still leads.
+
+        Unlike `barrier`, this does not wait until the log commands of the replica's own term are applied. Raises
+        NotLeader.
+        """
         if not self.engine.leading:
             raise NotLeader(self.engine.leader_id)
         self._confirmations.ask(callback)
@@ -250,7 +259,7 @@ class Core:
         self._snapshot_requests.append((last_begun, callback))
 
     def change_members(self, members: Members, command: bytes, callback: Callback) -> None:
-        """Change the members by one; calls back with the command's answer when the change is committed.
+        """Change the members by one; calls back with the log command's answer when the change is committed.
 
         A new member first gets the log; until it has caught up, `give_up_change` can end the change.
         Raises NotLeader, MembershipRefused.
@@ -269,7 +278,11 @@ class Core:
         self._membership_changes.hand_over(target, callback, self._clock.monotonic())
 
     def tick(self) -> bool:
-        """Process queued frames and timeouts; returns True if another tick is due at once."""
+        """Process queued frames and timeouts, flush the journal, and then send and answer.
+
+        The order matters: nothing may leave the replica before what it depends on is on disk. Returns True if another
+        tick is due at once.
+        """
         inbox, self._inbox = self._inbox, []
         for peer, frame in inbox:
             try:
@@ -304,6 +317,7 @@ class Core:
         if self.applied_index != self._announced_index and not self.is_paused:
             self._announced_index = self.applied_index
             self.on_applied(self.applied_index)
+        # Unless a caller waits for a snapshot, looking after snapshots once for each periodic tick is enough.
         if engine.schedule.due_at != due_at or self._snapshot_requests:
             self._maintain_snapshots()
         return engine.needs_tick or self._reads.can_start_round or self._confirmations.can_start_round
@@ -328,7 +342,7 @@ class Core:
         self._outbox.append((peer, message))
 
     def append_proposals(self) -> None:
-        """Group commit: put the commands proposed since the last tick into as few entries as the limits allow.
+        """Group commit: put the log commands proposed since the last tick into as few entries as the limits allow.
 
         The engine has already decided this tick's commitment, so a new entry is on disk before it counts, even where
         this replica alone is the majority.
@@ -340,6 +354,10 @@ class Core:
             self._append(envelope.pack(commands), commands, callbacks)
 
     def _append(self, entry: bytes, commands: list[bytes], callbacks: list[Callback]) -> int:
+        """Append an entry, and keep the callbacks of its log commands until it is applied.
+
+        Returns the entry's index.
+        """
         index = self.engine.append(entry)
         size = sum(map(len, commands))
         self._pending[index] = (size, callbacks)
@@ -347,6 +365,7 @@ class Core:
         return index
 
     def _next_group(self) -> tuple[list[bytes], list[Callback]]:
+        """Take from the queue as many proposals as fit into one entry, and at least one."""
         commands: list[bytes] = []
         callbacks: list[Callback] = []
         size = 0
@@ -360,6 +379,10 @@ class Core:
         return commands, callbacks
 
     def apply_entry(self, index: int, entry: bytes) -> bool:
+        """Apply a slice of a committed entry, and queue the answers for callers that have proposed it here.
+
+        Returns False if the entry has paused and has to be passed again.
+        """
         answers = self._applier.apply_slice(entry)
         is_done = not self._applier.is_within_entry
         if index in self._pending:
@@ -372,6 +395,10 @@ class Core:
         return is_done
 
     def restore(self, snapshot: Snapshot, state: Iterable[bytes]) -> None:
+        """Replace the state by that of a snapshot, and abandon the snapshot that is being written.
+
+        Raises SnapshotDamaged.
+        """
         try:
             with uncollected():
                 self._machine.restore(state)
@@ -386,6 +413,11 @@ class Core:
         self._writing = None
 
     def role_changed(self, leading: bool) -> None:
+        """When leadership is lost, fail all waiting proposals and reads.
+
+        An appended log command may still be committed by the next leader, so its caller gets OutcomeUnknown. One that
+        was only queued gets NotLeader.
+        """
         if leading:
             return
         if self.leads_term is not None:
@@ -414,9 +446,10 @@ class Core:
         reconcile(self.journal, snapshot)
 
     def may_send_before_flush(self) -> bool:
-        """Whether the outbox holds only a leader's new commands, which all then write at once (Raft thesis, 10.2.1).
+        """Whether the outbox holds only a leader's new log commands, and so may be sent before the journal is flushed.
 
-        The leader counts its own copy in a later tick, and there is none unless the flush succeeds.
+        Leader and followers then write to their disks in parallel (Raft thesis, 10.2.1). That is safe because the
+        leader counts its own copy only in a later tick, and there is no later tick unless the flush succeeds.
         """
         for _, message in self._outbox:
             if type(message) is not Append:
@@ -447,6 +480,10 @@ class Core:
             self._send_frame(peer, encode(message))
 
     def _notify_leadership(self) -> None:
+        """Tell the listener of changes of leadership.
+
+        A new leader is announced only once it has applied all earlier terms.
+        """
         if self.leads_term is None and self.engine.established and not self.is_paused:
             self.leads_term = self.engine.term
             self._leadership_changes.append((True, self.leads_term))
@@ -463,6 +500,7 @@ class Core:
         return self._reads.give_up() + self._confirmations.give_up()
 
     def _fail_pending(self, reason: str) -> None:
+        """Queue OutcomeUnknown for the callers whose log commands are in the log but not applied yet."""
         for _, callbacks in self._pending.values():
             self._answers.extend((callback, None, OutcomeUnknown(reason)) for callback in callbacks)
         self._pending = {}
@@ -471,6 +509,8 @@ class Core:
     # -- snapshots -----------------------------------------------------------------------------------------------
 
     def _maintain_snapshots(self) -> None:
+        """Finish the snapshot that is being written, or begin one if it is due; then answer callers that wait for
+        one."""
         if self._writing is not None:
             self._finish_snapshot(self._writing)
         elif self._snapshot_due():
@@ -484,18 +524,22 @@ class Core:
             self._answer_snapshot_requests()
 
     def _snapshot_due(self) -> bool:
+        """Whether to begin a snapshot: a caller has asked for one, or the log has grown enough since the last."""
         newest = self._store.newest
         entries = self.engine.applied - (newest.index if newest else FIRST_INDEX)
+        # A snapshot holds whole entries, and must not see the state while a computation is using it.
         if not entries or self._applier.is_within_entry or self.engine.is_held:
             return False
         if self._snapshot_requests:
             return True
+        # A new snapshot would make the transfer of the current one to a follower start again.
         if self.engine.transferring or self._clock.monotonic() < self._retry_snapshot_at:
             return False
         written = self.journal.written_bytes - self._bytes_at_snapshot
         return entries >= self._settings.snapshot_every_entries or written >= self._settings.snapshot_every_bytes
 
     def _finish_snapshot(self, writing: Header) -> None:
+        """If the writer is done, publish the snapshot and compact the journal. After a failure, schedule a retry."""
         written = self._writer.poll()
         if written is None:
             return
@@ -512,6 +556,7 @@ class Core:
             self.journal.compact(self.journal.log.keep_behind(snapshot.index, self._settings.keep_entries, KEEP_BYTES))
 
     def _answer_snapshot_requests(self) -> None:
+        """Answer the callers whose log index the newest snapshot includes; the others keep waiting."""
         newest = self._store.newest
         reached = newest.index if newest else FIRST_INDEX
         requests, self._snapshot_requests = self._snapshot_requests, []

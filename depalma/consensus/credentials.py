@@ -39,7 +39,7 @@ class CredentialStore:
         self._warned: tuple[bool, float] | None = None  # whether it had expired, and when that was logged
 
     def load(self) -> None:
-        """Read the files for the first time. Raises ConfigError."""
+        """Renew the certificate if that is due, and read the files for the first time. Raises ConfigError."""
         self._renew()
         self._loaded_fingerprints = self._fingerprints()
         self.credentials = tls.load(self._files, self._me)
@@ -67,6 +67,7 @@ class CredentialStore:
             self._warn_of_expiry()
 
     def _renew(self) -> None:
+        """Switch the certificate file to the next pre-issued certificate, if one is due. A failure is only logged."""
         self._renewed_at = time.time()
         if self._files.renew_for:
             try:
@@ -75,6 +76,8 @@ class CredentialStore:
                 logger.error("the certificate cannot be renewed: %s", error)
 
     def _read_if_changed(self) -> Credentials | None:
+        """Return new credentials if the certificate files have changed, else None. Blocks. Raises ConfigError."""
+        # The wall clock may have been set back, hence `abs`.
         if abs(time.time() - self._renewed_at) > RENEW_S or self._fingerprints() != self._loaded_fingerprints:
             self._renew()
         fingerprints = self._fingerprints()
@@ -87,6 +90,7 @@ class CredentialStore:
         return [_fingerprint(file) for file in (self._files.authority, self._files.member)]
 
     def _replace(self, credentials: Credentials) -> None:
+        """Use these credentials for new connections, and log that."""
         self.credentials = credentials
         self._warned = None
         end = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(credentials.expires_at))
@@ -99,6 +103,7 @@ class CredentialStore:
         )
 
     def _warn_of_expiry(self) -> None:
+        """Log that the certificate expires soon or has expired, unless the same was logged recently."""
         left = self.seconds_left()
         expired = left <= 0
         pause = EXPIRED_REMIND_S if expired else REMIND_S

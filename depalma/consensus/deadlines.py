@@ -1,4 +1,4 @@
-"""The timeouts of a replica's callers, with one timer for all: nearly every caller is answered long before."""
+"""Timeouts for a replica's callers. Nearly every caller is answered in time, so all share one timer."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from math import inf
 
 from depalma.consensus.errors import OutcomeUnknown
 
-#: timeouts may be late by so much, so that many of them share a look at all callers
+#: timeouts may be late by this much, so that one scan of all callers serves many of them
 _LATE_S = 0.05
 
 
@@ -16,21 +16,21 @@ class Deadlines:
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
-        #: each with its deadline and its timeout; whoever has awaited one removes it
+        #: future → its deadline and its timeout; the caller that awaits a future removes it
         self.waiting: dict[asyncio.Future[object], tuple[float, float]] = {}
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = inf
         self._postponed_until = -inf
 
     def add(self, future: asyncio.Future[object], timeout_s: float) -> None:
-        """Watch a future."""
+        """Make the future fail with OutcomeUnknown unless it is done within `timeout_s`."""
         deadline = self._loop.time() + timeout_s
         self.waiting[future] = deadline, timeout_s
         if deadline < self._timer_at:
             self._look_at(deadline)
 
     def postpone(self, seconds: float) -> None:
-        """Let no future time out for so long."""
+        """Let no future time out during the next `seconds`."""
         self._postponed_until = self._loop.time() + seconds
 
     def close(self) -> None:
@@ -40,10 +40,12 @@ class Deadlines:
         self._timer, self._timer_at = None, inf
 
     def _look_at(self, when: float) -> None:
+        """Set the one timer to this time of the event loop."""
         self.close()
         self._timer, self._timer_at = self._loop.call_at(when, self._look), when
 
     def _look(self) -> None:
+        """Fail the futures whose deadline has passed, and set the timer for the next deadline."""
         now, first = max(self._loop.time(), self._timer_at), inf
         self.close()
         if now < self._postponed_until:

@@ -63,9 +63,7 @@ class Disk(Protocol):
         """The whole file."""
         ...
 
-    def size(self, name: str) -> int:
-        """How many bytes the file has."""
-        ...
+    def size(self, name: str) -> int: ...
 
     def read_at(self, name: str, offset: int, size: int) -> bytes:
         """At most `size` bytes from `offset` on."""
@@ -131,6 +129,7 @@ class _File:
         os.fdatasync(self._fd)
 
     def close(self) -> None:
+        """Close the file without syncing it, after cutting off the reserved zeros that were not overwritten."""
         if self._fd >= 0:
             if self._reserved_to > self._end:
                 with suppress(OSError):  # the disk has failed; zeros do no harm
@@ -217,6 +216,7 @@ class FileDisk:
         os.rename(self.path(old), self.path(new))
 
     def remove(self, name: str) -> None:
+        """Delete the file; durable after `sync_dir`. A thread frees the space of a large one."""
         path = self.path(name)
         if os.stat(path).st_size < LARGE_BYTES:
             os.unlink(path)

@@ -39,7 +39,7 @@ class ElectionTiming:
         return min(self.random.uniform(*LEADER_GONE_S), self.election_s[0])
 
     def yield_to_other(self) -> float:
-        """How long a replica that has granted a pre-vote leaves the election to the other one."""
+        """How long a replica that has granted a pre-vote delays its own election, so that the candidate can win."""
         return self.random.uniform(self.election_s[0] / 6, self.election_s[0] / 3)
 
 

@@ -1,4 +1,12 @@
-"""One replica's Raft: elections, commitment and replication, with the guards that PySyncObj lacks. No I/O."""
+"""One replica's Raft: elections, commitment and replication, with the guards that PySyncObj lacks. No I/O.
+
+PySyncObj's elections and commitment hold up under faults, but its handling of messages does not: it truncates matching
+entries, counts a repeated vote twice, accepts acknowledgements of earlier terms, and has no pre-vote. So the library
+never sees a peer's message directly. The engine checks each one first and passes on only what is safe. The guards on
+elections only withhold votes or delay elections, which Raft always allows. A Raft of our own was rejected: it would
+need the same disk and wire code, and a new election core to prove (docs/adr/0003). DESIGN.md gives the argument for
+each guard.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +43,7 @@ logger = logging.getLogger(__name__)
 
 #: committed entries are applied for at most this long at a time, so that the event loop is not blocked
 APPLY_S = 0.02
-#: an entry that comes this long after the last commit begins a new row, and goes to all followers at once
+#: an entry that comes this long after the last commit begins a new burst, and goes to all followers at once
 ROW_GAP_S = 0.03
 
 
@@ -47,7 +55,7 @@ class EngineCallbacks(Protocol):
         ...
 
     def append_proposals(self) -> None:
-        """Append the proposed commands; called while this replica leads."""
+        """Append the proposed log commands; called while this replica leads."""
         ...
 
     def apply_entry(self, index: int, entry: bytes) -> bool:
@@ -126,7 +134,7 @@ class Engine:
         self._raft = Raft(self, me=me, journal=journal, clock=clock, timing=timing)
 
     def start(self, snapshot: Snapshot | None) -> None:
-        """Begin after this snapshot, which has been restored already."""
+        """Set the applied and the commit index at start-up. `snapshot` is the one that was restored, if any."""
         applied = snapshot.index if snapshot is not None else self.applied
         self._raft.start(applied, min(max(self._journal.commit_index, applied), self._log.last_index))
         self._update_members()
@@ -147,7 +155,6 @@ class Engine:
 
     @property
     def term(self) -> int:
-        """The current term."""
         return self._raft.term
 
     @property
@@ -163,7 +170,6 @@ class Engine:
 
     @property
     def last_index(self) -> int:
-        """The last log entry."""
         return self._log.last_index
 
     @property
@@ -189,7 +195,10 @@ class Engine:
     # -- events --------------------------------------------------------------------------------------------------
 
     def connected(self, peer: str) -> None:
-        """A connection with the peer is open."""
+        """Note a new connection with the peer.
+
+        A leader probes that follower again, since messages in flight are lost.
+        """
         self._raft.enter()
         self.connected_peers.add(peer)
         self._connected_since_election.discard(peer)
@@ -226,9 +235,9 @@ class Engine:
         return self.leader_state.round
 
     def tick(self, *, busy: bool = False) -> None:
-        """Run elections, commit and apply entries, and replicate to the followers.
+        """Run elections, commit and apply entries, replicate to the followers, and plan the next periodic tick.
 
-        `busy`: the owner waits for something that no event will tell.
+        `busy`: the owner polls for something, such as the end of a snapshot, so ticks have to stay frequent.
         """
         raft = self._raft
         now = raft.enter()
@@ -238,6 +247,7 @@ class Engine:
         was_cut_short, self.needs_tick = self.needs_tick, False
         batching, written_bytes = self._batching, self._journal.written_bytes
         if self.leader_state is not None:
+            # The library's tick is skipped unless it has something to commit, apply or time out.
             if periodic or self._got_reply or self._majority == 1 or raft.applied < raft.commit_index:
                 raft.tick()
             else:
@@ -247,7 +257,7 @@ class Engine:
         else:
             if self._got_entries:
                 batching.busy_at = now
-            # A leader that waits for an acknowledgement does not wait for this too.
+            # Applying is deferred while entries arrive, so that it does not delay their acknowledgement.
             if (periodic or not self._got_entries) and (was_cut_short or batching.take(now, written_bytes)):
                 self.on_commit()
             else:
@@ -260,21 +270,24 @@ class Engine:
             is_first = now - batching.busy_at >= ROW_GAP_S
             to_all = busy or ((periodic or is_first) and batching.take(now, written_bytes))
             self._lead(self.leader_state, commit_index, now, to_all=to_all)
-            # With a silent follower it may have to step down.
+            # Keep ticking often while a follower is silent: the leader may have to step down.
             busy = busy or (periodic and raft.all_heard_at < now - 2 * self._timing.heartbeat_s)
         seen, self._indexes_seen = self._indexes_seen, (self._log.last_index, commit_index)
         deadline = raft.deadline if self.leader_state is None else raft.heartbeat_at
-        # A follower has nothing to put off but applying.
+        # The only work that a follower defers is applying.
         has_work = raft.applied < commit_index if self.leader_state is None else seen != self._indexes_seen
         self.schedule.plan(now, deadline, busy=busy or has_work)
 
     def _lead(self, leader: LeaderState, commit_index: int, now: float, *, to_all: bool) -> None:
+        """Do the leader's part of a tick: help replicas to join, and send the followers what they lack."""
+        # The first leader of a new cluster joins once its first entry is committed.
         if not self._journal.joined and commit_index >= leader.first_index:
             self._journal.set_joined()
         if leader.needs_no_op(self.connected_peers, commit_index):
             self.append(bytes([NO_OP]))
         heartbeat, self._heartbeat_due = self._heartbeat_due, False
         leader.replicate(self.connected_peers, commit_index, heartbeat=heartbeat, to_all=to_all, now=now)
+        # A single replica gets no reply that would cause the tick in which its entries are committed.
         if self._majority == 1 and commit_index < self._log.last_index:
             self.needs_tick = True
 
@@ -306,6 +319,8 @@ class Engine:
     # -- elections -----------------------------------------------------------------------------------------------
 
     def _run_election(self, now: float) -> None:
+        """Handle an expired election deadline: start a pre-vote, or the election itself if `_start_election` asked for
+        it."""
         if self._raft.deadline != ELECTION_DUE:
             self._start_pre_vote(now)
         was_candidate = self._raft.is_candidate
@@ -332,6 +347,7 @@ class Engine:
         self._raft.deadline = ELECTION_DUE
 
     def _on_pre_vote(self, peer: str, message: PreVote, now: float) -> None:
+        """Tell a candidate whether this replica would vote for it. Neither term nor vote changes."""
         candidate = CandidateLog(message.last_term, message.last_index, message.joined)
         granted = not self._sticks_to_leader(now) and self._candidate_log.accepts(candidate)
         if candidate.joined != self._candidate_log.joined and not self._sticks_to_leader(now):
@@ -343,12 +359,19 @@ class Engine:
             self._start_pre_vote(now)
 
     def _is_only_successor(self, now: float) -> bool:
-        """After refusing a shorter log: whether the leader of three is gone, so that waiting avoids no collision."""
+        """Whether this replica should stand for election at once, after it has refused a candidate's shorter log.
+
+        That is so if a majority is two and the leader is gone: the refused candidate cannot win, so the random election
+        timeout would avoid no split vote.
+        """
         waits = self.is_member and not self._pre_vote_round.open and self._raft.deadline != ELECTION_DUE
         return waits and self._majority == 2 and self._raft.leader is not None and not self._sticks_to_leader(now)
 
     def _warn_not_joined(self, peer: str) -> None:
-        """Log once why there is no leader although a majority runs: nothing else shows it."""
+        """Log once that a replica that has joined and one that has not refuse to elect each other.
+
+        Nothing else would show why there is no leader although a majority runs.
+        """
         if self._warned_not_joined:
             return
         self._warned_not_joined = True
@@ -356,6 +379,7 @@ class Engine:
         logger.warning(JOINED_MISMATCH, old, new, new)
 
     def _on_pre_vote_reply(self, peer: str, message: PreVoteReply) -> None:
+        """Count a pre-vote, and start the real election once a majority would vote for this replica."""
         self._raft.adopt_term(message.term)
         if self.leading or peer not in self._peers:
             return
@@ -363,6 +387,11 @@ class Engine:
             self._start_election()
 
     def _on_vote(self, peer: str, message: Vote, now: float) -> None:
+        """Pass a request for a vote to the library, unless a guard withholds the vote.
+
+        A request is ignored while the leader is heard, except in a leadership transfer, and if only one of the two
+        replicas has joined (see CandidateLog).
+        """
         candidate = CandidateLog(message.last_term, message.last_index, message.joined)
         if (message.transfer or not self._sticks_to_leader(now)) and self._candidate_log.joined == candidate.joined:
             self._raft.receive_vote_request(peer, message.term, message.last_index, message.last_term)
@@ -374,7 +403,11 @@ class Engine:
         return self.leader_id is not None and now - self._leader_heard_at < self._timing.election_s[0]
 
     def _allow_for_late_tick(self, now: float) -> None:
-        """Wait once more before an election: messages may be unread, because this process was not scheduled."""
+        """Extend the timeouts after this process was not scheduled, since the peers' messages may be waiting unread.
+
+        A leader delays stepping down. A follower delays its election, but only once for each silence of the leader, so
+        that a slow machine still elects.
+        """
         if self.leading:
             self._raft.count_followers_heard(now - self._timing.fallback_s + 2 * self._timing.heartbeat_s)
         elif not self._grace_given and self.leader_id is not None:
@@ -389,6 +422,7 @@ class Engine:
     # -- as a follower -------------------------------------------------------------------------------------------
 
     def _on_leader_message(self, peer: str, message: Append | Install, now: float) -> None:
+        """Handle entries or a piece of a snapshot as a follower. A leader of an earlier term is refused."""
         if message.term < self.term:
             # A stale leader. The library would not answer, and the sender would never learn of the new term.
             self._callbacks.send(peer, AppendReply(self.term, message.round, accepted=False))
@@ -406,6 +440,8 @@ class Engine:
             self._raft.deadline = min(self._raft.deadline, now + self._timing.leader_gone())
 
     def _on_append(self, peer: str, message: Append) -> None:
+        """Refuse an AppendEntries that does not fit the log, or pass its new entries to the library, which
+        acknowledges."""
         found = self.filter_append(self._log, self.commit_index, message.prev_index, message.prev_term, message.entries)
         if not isinstance(found, AppendAccepted):
             self._raft.receive_heartbeat(peer, message.term)
@@ -422,6 +458,7 @@ class Engine:
         self._reply_match = found.matched
         if found.entries:
             self._got_entries = True
+        # With the log up to `join_index`, this replica has all that it may ever have acknowledged, and may vote.
         if 0 < message.join_index <= found.matched:
             self._journal.set_joined()
         self._raft.receive_append(peer, message.term, message.commit_index, found)
@@ -429,8 +466,10 @@ class Engine:
             self._update_members()
 
     def _on_install(self, peer: str, message: Install) -> None:
+        """Store a piece of the leader's snapshot, install the snapshot after the last piece, and reply."""
         self._raft.receive_heartbeat(peer, message.term)
         offset = match = 0
+        # This replica already has all that the snapshot holds, so the leader can go on with entries.
         if message.index <= self.commit_index:
             match = self.commit_index
             self._snapshots.discard_received()
@@ -459,6 +498,7 @@ class Engine:
     # -- as the leader -------------------------------------------------------------------------------------------
 
     def _on_reply(self, peer: str, message: AppendReply | InstallReply, now: float) -> None:
+        """Handle a follower's reply. One with a later term ends this replica's leadership."""
         self._raft.adopt_term(message.term)
         # An acknowledgement from an earlier term does not count: the follower may have replaced entries since.
         if self.leader_state is not None and message.term == self.leader_state.term:
@@ -517,6 +557,7 @@ class Engine:
                 return
 
     def on_role(self, leads: bool) -> None:
+        """Create the state of a new leadership, or drop that of the old one, and tell the owner."""
         self.leader_state = None
         if leads:
             self._heartbeat_due = True
@@ -525,6 +566,7 @@ class Engine:
                 log=self._log,
                 snapshots=self._snapshots,
                 peers=self._peers,
+                # In a new cluster, voters that have stayed connected cannot have lost their disks since they voted.
                 founders=None if self._journal.joined else self._votes & self._connected_since_election,
                 heartbeat_s=self._timing.heartbeat_s,
                 send=self._callbacks.send,

@@ -1,4 +1,4 @@
-"""The format of a log entry: a versioned batch of commands, never a pickle.
+"""The format of a log entry: a versioned batch of log commands, never a pickle.
 
 An entry is one byte for the kind (PySyncObj's numbers), one byte for our version, then msgpack: a list of commands, or
 for a membership entry a pair of the member list and the commands.
@@ -27,12 +27,12 @@ _membership_decoder = msgspec.msgpack.Decoder(tuple[bytes, list[bytes]])
 
 
 def pack(commands: Sequence[bytes]) -> bytes:
-    """Encode commands as one entry."""
+    """Encode log commands as one entry."""
     return _PREFIX + _encoder.encode(list(commands))
 
 
 def pack_membership(members: bytes, commands: Sequence[bytes]) -> bytes:
-    """Encode a member list and commands as one entry."""
+    """Encode a member list and log commands as one entry."""
     return _MEMBERSHIP_PREFIX + _encoder.encode((members, list(commands)))
 
 
@@ -42,7 +42,7 @@ def membership(entry: bytes) -> bytes | None:
 
 
 def unpack(entry: bytes) -> list[bytes]:
-    """The commands of an entry; a no-op has none.
+    """The log commands of an entry; a no-op has none.
 
     Raises InvariantBroken for an unknown format: a replica that cannot read an entry must stop, not skip it.
     """

@@ -8,7 +8,7 @@ class ConsensusError(Exception):
 
 
 class NotLeader(ConsensusError):
-    """This replica does not lead, and the command was not appended: send it to `leader_id`."""
+    """This replica does not lead, and the log command was not appended: send it to `leader_id`."""
 
     def __init__(self, leader_id: str | None) -> None:
         hint = f"the leader is {leader_id}" if leader_id else "no leader is known"
@@ -17,11 +17,11 @@ class NotLeader(ConsensusError):
 
 
 class OutcomeUnknown(ConsensusError):
-    """The command may or may not be committed: repeat it with the same request id."""
+    """The log command may or may not be committed: repeat it with the same request id."""
 
 
 class LogCommandTooLarge(ConsensusError):
-    """The command exceeds the size limit and was not appended."""
+    """The log command exceeds the size limit and was not appended."""
 
     def __init__(self, size_bytes: int, limit_bytes: int) -> None:
         super().__init__(
@@ -117,7 +117,7 @@ class InvariantBroken(ConsensusError):
 
 
 class ApplyFailed(ConsensusError):
-    """The state machine raised while applying a committed command; the replica stops rather than skip it."""
+    """The state machine raised while applying a committed log command; the replica stops rather than skip it."""
 
     def __init__(self, index: int, cause: BaseException) -> None:
         super().__init__(f"applying command {index} raised {type(cause).__name__}: {cause}")

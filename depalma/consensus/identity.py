@@ -1,4 +1,7 @@
-"""Records which replica owns a directory: one that opened another's would lose what it acknowledged."""
+"""Records which replica owns a directory.
+
+A replica that ran on another's directory would forget what it acknowledged.
+"""
 
 from __future__ import annotations
 

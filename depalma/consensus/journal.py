@@ -87,7 +87,6 @@ class _Segment:
 
 
 def encode_group(records: list[Record], number: int, commit_index: int) -> bytes:
-    """Encode one group."""
     payload = _encoder.encode(records)
     checksum = zlib.crc32(payload, zlib.crc32(_CHECKED.pack(len(payload), number, commit_index)))
     return _HEADER.pack(MAGIC, len(payload), number, commit_index, checksum) + payload
@@ -158,7 +157,7 @@ class Journal:
                 self._start_segment(FIRST_INDEX, FIRST_TERM, reset=True)
 
     def append(self, command: bytes, index: int, term: int) -> None:
-        """Append an entry."""
+        """Append an entry in memory; it is durable after the next `flush`."""
         self.log.append((command, index, term))
         self._pending.append(EntryRecord(index, term, command))
         self._pending_commands += command[:1] == _COMMANDS
@@ -176,14 +175,14 @@ class Journal:
         self._pending.append(VoteRecord(term, voted_for))
 
     def set_joined(self) -> None:
-        """Store that this replica has joined."""
+        """Record that this replica holds all that it may ever have acknowledged, and so may vote."""
         if not self.joined:
             self.joined = True
             self._pending.append(JoinedRecord())
 
     @property
     def only_commands_pending(self) -> bool:
-        """Whether all that is not on disk yet are appended commands: no term, vote, truncation or member list."""
+        """Whether all that is not on disk yet are appended log commands: no term, vote, truncation or member list."""
         return self._pending_commands == len(self._pending)
 
     def flush(self) -> None:
@@ -203,7 +202,11 @@ class Journal:
             raise self._failed from error
 
     def compact(self, keep_above: int) -> None:
-        """Drop the entries up to `keep_above`, which a durable snapshot covers; on disk only whole segments go."""
+        """Drop the entries up to `keep_above`, which a durable snapshot covers; on disk only whole segments go.
+
+        The first segment that stays must be readable by itself: neither it nor a later one may truncate entries of a
+        removed segment.
+        """
         self.log.drop_to(keep_above)
         first = 0
         for i, segment in enumerate(self._segments):
@@ -228,11 +231,17 @@ class Journal:
             self._file = None
 
     def _write_group(self, file: AppendFile, records: list[Record]) -> None:
+        """Write the records as one group and sync the file.
+
+        After a small group, zeros are written ahead. The next groups overwrite them, so their syncs change no file
+        metadata and are faster.
+        """
         self._group += 1
         data = encode_group(records, self._group, self.commit_index)
         file.write(data)
         self._file_bytes += len(data)
-        # Large groups would be written twice for nothing. A full segment has no zeros: only the last one may.
+        # Zeros ahead of large groups would double the bytes written. They never reach beyond the size of a full
+        # segment, since only the last segment may end in zeros.
         if self._reserved_to <= self._file_bytes < self._segment_bytes and 4 * len(data) <= self._reserve_bytes:
             self._reserved_to = min(self._file_bytes + self._reserve_bytes, self._segment_bytes)
             file.reserve(self._reserved_to - self._file_bytes)
@@ -268,7 +277,10 @@ class Journal:
         self._segments.append(_Segment(name, number, index))
 
     def _usable_segments(self) -> list[tuple[_Segment, bytes]]:
-        """The newest segments without a gap, from the last reset on; others are left from an interrupted removal."""
+        """Read the segments after the last gap or reset, and return them with their contents.
+
+        Earlier segments are left from an interrupted removal, and are deleted.
+        """
         found: list[_Segment] = []
         for name in self._disk.names():
             if name == _TEMPORARY:
@@ -290,6 +302,7 @@ class Journal:
         return contents[first:]
 
     def _read_segment(self, segment: _Segment, data: bytes, *, last: bool) -> None:
+        """Replay a segment's groups into memory, and truncate a torn write at its end. Raises JournalDamaged."""
         self._segments.append(segment)
         path = self._disk.path(segment.name)
         offset = 0
@@ -312,7 +325,12 @@ class Journal:
         self.written_bytes += offset
 
     def _cut_tail(self, path: str, data: bytes, offset: int, *, last: bool) -> None:
-        """Accept an unfinished last write, and reserved space. Raises JournalDamaged for anything else."""
+        """Check that the unreadable bytes from `offset` on may be truncated: they are a torn last write, or reserved
+        zeros.
+
+        A bad group with a good one after it was synced once, and may have been acknowledged. Raises JournalDamaged
+        then.
+        """
         if not last:
             raise JournalDamaged(path, f"bad group at byte {offset}, and later segments exist")
         if offset == 0:
@@ -331,6 +349,10 @@ class Journal:
             )
 
     def _replay(self, segment: _Segment, record: Record, *, first: bool) -> None:
+        """Apply a record from disk to the log, term and vote in memory.
+
+        `first`: it begins its segment. Raises JournalDamaged.
+        """
         path = self._disk.path(segment.name)
         if first != isinstance(record, BaseRecord):
             raise JournalDamaged(path, "it does not begin as a segment must")
@@ -351,6 +373,7 @@ class Journal:
             raise JournalDamaged(path, f"its records contradict each other: {error}") from error
 
     def _replay_base(self, segment: _Segment, record: BaseRecord) -> None:
+        """Start the log at a segment's base, or check that the segment continues the previous one."""
         segment.base_index = record.index
         self.joined = record.joined
         if record.reset or len(self._segments) == 1:

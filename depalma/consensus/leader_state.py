@@ -1,4 +1,13 @@
-"""What a leader keeps for its term: its followers, which of them count, and the rounds that prove its leadership."""
+"""What a leader keeps for its term: its followers, which of them count, and the rounds that prove its leadership.
+
+The difficulty is a follower whose disk was replaced. Raft assumes that a replica remembers its votes and
+acknowledgements; one that has forgotten them could let a deposed leader commit again, or serve a stale read. So a
+replica counts for nothing until it has *joined*: it holds the log up to an entry that a majority committed without it,
+after it connected. In a new cluster nobody has joined, so there the leader counts its *founders*, the voters that have
+stayed connected since they elected it. Counting every member at once, as plain Raft does, lets the simulation lose
+acknowledged entries. The price is that nothing is committed while one of three replicas is away and another is new.
+DESIGN.md has the proof.
+"""
 
 from __future__ import annotations
 
@@ -78,6 +87,7 @@ class LeaderState:
         self._keep_followers(now)
 
     def _keep_followers(self, now: float) -> None:
+        """Make `_followers` match the voters and learners. Known followers keep their progress."""
         known = self._followers
         fresh = self._log.last_index + 1
         self._followers = {
@@ -90,12 +100,15 @@ class LeaderState:
         return any(self._followers[peer].transfer is not None for peer in connected if peer in self._followers)
 
     def elected_by(self, peer: str) -> None:
-        """Record a vote for this leader."""
+        """Record a vote for this leader.
+
+        In a new cluster the voter becomes a founder, who counts before it has joined.
+        """
         if self._founding:
             self._founders.add(peer)
 
     def reconnected(self, peer: str) -> None:
-        """Start again with what the follower is known to have: messages in flight are lost."""
+        """Probe a follower again on its new connection. It stops being a founder, since it may have a new disk."""
         self._founders.discard(peer)
         if peer in self._followers:
             self._followers[peer].reconnected()
@@ -127,12 +140,14 @@ class LeaderState:
         return follower.match if counts else None
 
     def _replace_slower(self, peer: str, match: int) -> None:
+        """Give the peer the place of one of the quickest followers that it has overtaken, if there is one."""
         for position, other in enumerate(self._quickest):
             if self._followers[other].match < match:
                 self._quickest[position] = peer
                 return
 
     def _quickest_suffice(self, connected: Collection[str]) -> bool:
+        """Whether the quickest followers can commit without the others: all are connected, joined and streaming."""
         for peer in self._quickest:
             follower = self._followers[peer]
             if not (follower.joined and follower.mode is ReplicationMode.STREAM and peer in connected):
@@ -140,17 +155,22 @@ class LeaderState:
         return True
 
     def needs_no_op(self, connected: Collection[str], commit_index: int) -> bool:
-        """Whether only a new entry is missing for a follower to join."""
+        """Whether to append an empty entry so that a follower can join.
+
+        A follower joins by an entry that was appended after it connected, and an idle cluster appends none.
+        """
         for peer, follower in self._followers.items():
             if follower.join_after == commit_index == self._log.last_index <= follower.match and peer in connected:
                 return True
         return False
 
     def _set_join_index(self, peer: str, follower: Follower, commit_index: int) -> bool:
-        """Determine the index at which a follower joins. Returns whether it has to be told.
+        """Determine the log index that a follower must reach to join. Returns whether it was just set, and must be
+        sent.
 
-        An entry appended after the follower connected was committed by a majority without it. Had one of that majority
-        helped to elect a later leader before, it would have refused the entry. In a new cluster there was no such one.
+        It is the index of an entry that was appended after the follower connected, and committed by a majority without
+        it. Had a member of that majority helped to elect a later leader, it would have refused the entry. A founder
+        only needs this term's first entry, since a new cluster has had no such leader.
         """
         if follower.join_index:
             return False
@@ -186,6 +206,7 @@ class LeaderState:
                 self._send_appends(peer, follower, commit_index, heartbeat or can_join, now)
 
     def _can_wait(self, peer: str, follower: Follower, connected: Collection[str]) -> bool:
+        """Whether sending to this follower can wait for the next batch, because no commit and no read depends on it."""
         if not follower.joined or follower.mode is not ReplicationMode.STREAM or follower.round_sent < self.round:
             return False
         if follower.next > self._log.last_index:
@@ -193,6 +214,8 @@ class LeaderState:
         return peer not in self._quickest and self._quickest_suffice(connected)
 
     def _send_appends(self, peer: str, follower: Follower, commit_index: int, heartbeat: bool, now: float) -> None:
+        """Send a follower as many entries as its window allows, or an empty message as a heartbeat or to tell of a
+        commit."""
         notice = follower.commit_sent < commit_index and now - follower.sent_at >= COMMIT_NOTICE_S
         empty = heartbeat or notice
         while message := next_append(
@@ -210,6 +233,10 @@ class LeaderState:
                 return
 
     def _send_install(self, peer: str, follower: Follower, heartbeat: bool) -> None:
+        """Send a follower the next piece of the snapshot.
+
+        Only one piece is in flight. Until it is answered, heartbeats and read rounds go as messages without data.
+        """
         newest, transfer = self._snapshots.newest, follower.transfer
         assert transfer is not None
         assert newest is not None
@@ -226,6 +253,7 @@ class LeaderState:
         self._send(peer, Install(self.term, self.round, snapshot.index, transfer.offset, snapshot.size_bytes, data))
 
     def _on_install_reply(self, follower: Follower, message: InstallReply, now: float) -> None:
+        """Advance a snapshot transfer to the offset that the follower asks for, or end it if the follower is done."""
         transfer = follower.transfer
         if transfer is None or transfer.snapshot.index != message.index:
             return

@@ -32,7 +32,7 @@ class Log:
     )
 
     def __init__(self) -> None:
-        #: grows whenever `membership` changes, or the list before the log
+        #: grows whenever `membership` changes, or the member list that was in force before the first entry
         self.membership_changes = 0
         self.reset(FIRST_INDEX, FIRST_TERM)
 
@@ -88,6 +88,7 @@ class Log:
         self._head = position + 1
         self.base_index = index
         self.membership = [position for position in self.membership if position > index]
+        # Shift the list only once half of it is dropped, which keeps the amortised cost constant.
         if self._head * 2 > len(self._entries):
             del self._entries[: self._head]
             self._head = 0
@@ -129,7 +130,11 @@ class Log:
         return index
 
     def keep_behind(self, index: int, count: int, size_bytes: int) -> int:
-        """The index up to which to drop so that at most `count` entries and `size_bytes` below `index` stay."""
+        """The index up to which to drop entries after a snapshot at `index`.
+
+        At most `count` entries, and about `size_bytes`, stay below it, so that a follower that lags a little needs no
+        snapshot.
+        """
         lowest = max(index - count, self.base_index)
         while index > lowest and size_bytes > 0:
             size_bytes -= len(self.entry(index)[0])

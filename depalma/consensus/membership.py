@@ -20,7 +20,7 @@ _decoder = msgspec.msgpack.Decoder(MemberList)
 
 
 def pack(member_list: MemberList, commands: list[bytes]) -> bytes:
-    """Encode a log entry that puts this list in force; the commands are applied with it."""
+    """Encode a log entry that puts this list in force; the log commands are applied with it."""
     return envelope.pack_membership(msgspec.msgpack.encode(member_list), commands)
 
 
@@ -63,7 +63,7 @@ class Membership:
         return self._base
 
     def recorded_at(self, index: int) -> MemberList | None:
-        """As `at`, but None if neither log nor snapshot has a list. Stored in snapshots."""
+        """The member list to store in a snapshot at this entry; None if the members come only from the settings."""
         found = self.at(index)
         return found if found.number else None
 

@@ -150,6 +150,7 @@ class MembershipChanges:
             self._callbacks.answer(transfer.callback, None, OutcomeUnknown(reason))
 
     def _drive_change(self, change: _Change, now: float) -> None:
+        """Append the membership entry, once the new member and a majority of the new list have caught up."""
         if not all(self._caught_up(member.id) for member in change.joining):
             return
         # Without a majority that may vote, the new list could be neither committed nor replaced if this leader died:
@@ -165,6 +166,7 @@ class MembershipChanges:
         self._learners_changed(now)
 
     def _drive_transfer(self, transfer: _Transfer, now: float) -> None:
+        """Ask the target to start an election once it has the whole log. Fail the transfer if it takes too long."""
         is_alone = not self._engine.connected_peers  # as when a whole cluster is stopped
         if is_alone or now > transfer.until:
             self._transfer = None
@@ -175,6 +177,7 @@ class MembershipChanges:
             self._engine.send_timeout_now(transfer.target)
 
     def _drop_removed(self, now: float) -> None:
+        """Stop sending the log to removed members, REMOVED_NOTICE_S after their removal was committed."""
         for member, (index, until) in list(self._leaving.items()):
             if until is None and index <= self._engine.commit_index:
                 self._leaving[member] = (index, now + REMOVED_NOTICE_S)
@@ -190,12 +193,14 @@ class MembershipChanges:
     # -- followers -----------------------------------------------------------------------------------------------
 
     def _follower(self, peer: str) -> Follower | None:
-        """A connected follower that may vote and be elected (`joined`)."""
+        """The leader's view of a peer; None unless the peer is connected and has `joined`, and so may vote and be
+        elected."""
         leader = self._engine.leader_state
         follower = leader.follower(peer) if leader is not None and peer in self._engine.connected_peers else None
         return follower if follower is not None and follower.joined else None
 
     def _caught_up(self, peer: str) -> bool:
+        """Whether the peer is connected, has joined, and lacks at most MAX_LAG_ENTRIES of the log."""
         follower = self._follower(peer)
         return follower is not None and follower.match + MAX_LAG_ENTRIES >= self._engine.last_index
 

@@ -28,15 +28,18 @@ class PeerDiscovery:
         self.has_news = False
 
     def receive(self, message: MembersAnnounced) -> None:
-        """Take the newest committed list that a member knows.
+        """Adopt a member list that a peer announces, if it is newer than every committed list known here.
 
-        Compare it with committed lists only: an uncommitted one in our own log may be truncated (seed 341108579).
+        An uncommitted list in this replica's own log does not count as newer, since it may yet be truncated.
         """
         if message.member_list.number > max(self._announced.number, self._committed.number):
             self._announced = message.member_list
 
     def is_current(self, version: object) -> bool:
-        """Whether `changed` would return None, however far the commit index has come."""
+        """Whether the peers are the same as at the last call of `changed`, whatever the commit index is.
+
+        This spares most ticks that call. `version` changes whenever the learners do.
+        """
         return self._seen == (self._membership.version, True, version, self._announced.number)
 
     def changed(self, commit_index: int, learners: Members, version: object) -> Members | None:

@@ -1,7 +1,11 @@
 """Adapter for PySyncObj 0.3.17; no other module uses the library or its private names.
 
-PySyncObj decides terms, votes, leadership and commitment. The log on disk, messages, applying and snapshots are our
-own. DESIGN.md explains each guard and why it is safe.
+The library's elections and commitment are sound, but it never syncs its journal, puts pickles on the wire and on disk,
+and reads a global clock and global random numbers, which a deterministic simulation cannot allow. So PySyncObj only
+decides terms, votes, leadership and commitment. This module overrides the private methods that do anything else, and
+the log on disk, messages, applying and snapshots are our own. The price is an exact pin of the version. Writing a whole
+Raft was rejected, because its election core would have to be proven anew (docs/adr/0003). DESIGN.md explains each guard
+and why it is safe.
 """
 
 from __future__ import annotations
@@ -51,6 +55,7 @@ def _library_time() -> float:
 
 
 def _library_journal(journal: object) -> object:
+    """Replaces the library's `createJournal`. The configured "file name" is already our `_JournalView`."""
     return journal
 
 
@@ -82,7 +87,7 @@ class RaftCallbacks(Protocol):
         ...
 
     def append_proposals(self) -> None:
-        """Append the proposed commands; called while this replica leads."""
+        """Append the proposed log commands; called while this replica leads."""
         ...
 
     def on_role(self, leads: bool) -> None:
@@ -91,8 +96,11 @@ class RaftCallbacks(Protocol):
 
 
 class _Peer(int, Node):  # type: ignore[misc]
-    """A member. It is hashed and compared as the number that its id spells: that is fast, and the same in every
-    process, so that sets of members have one order."""
+    """A member as the library's node.
+
+    It is hashed and compared as the integer made of its id's bytes. That is fast, and unlike the hash of a string it is
+    the same in every process, so that sets of members have one order.
+    """
 
     def __new__(cls, name: str) -> _Peer:
         return int.__new__(cls, int.from_bytes(name.encode()))
@@ -119,7 +127,7 @@ class _Wire(Transport):  # type: ignore[misc]
 
 
 class _JournalView:
-    """Our journal with the methods that the library calls."""
+    """Our journal with the methods that the library calls. Position 0 is the base of the log, as a no-op entry."""
 
     def __init__(self, journal: Journal) -> None:
         self._journal = journal
@@ -189,6 +197,7 @@ class _SyncObj(SyncObj):  # type: ignore[misc]
         self._poller = _NoPoller()
 
     def _state_changed(self, old: int, new: int) -> None:
+        """Report that this replica has gained or lost leadership. A former leader starts a new election timeout."""
         if new == _LEADER:
             self._callbacks.on_role(True)
         elif old == _LEADER:
@@ -196,11 +205,14 @@ class _SyncObj(SyncObj):  # type: ignore[misc]
             self._callbacks.on_role(False)
 
     def _SyncObj__generateRaftTimeout(self) -> float:
-        """Instead of a number from the global `random`. A replica that is no member never starts an election."""
+        """Draw an election timeout from the replica's own random numbers, where the library uses the global ones.
+
+        A replica that is no member never starts an election.
+        """
         return self._timing.election() if self.member else NEVER
 
     def _SyncObj__getCurrentLogIndex(self) -> int:
-        """Instead of two look-ups through the journal."""
+        """Read the last index directly, where the library makes two look-ups through the journal."""
         return self._log.last_index
 
     def _SyncObj__getCurrentLogTerm(self) -> int:
@@ -209,7 +221,7 @@ class _SyncObj(SyncObj):  # type: ignore[misc]
     def _SyncObj__getEntries(
         self, first: int | None, count: int | None = None, limit_bytes: int | None = None
     ) -> list[Entry]:
-        """Instead of a copy of the whole tail."""
+        """Return only the requested entries, where the library copies the whole tail of the log."""
         log = self._log
         if first is None or first < log.base_index or first > log.last_index:
             return []
@@ -219,39 +231,39 @@ class _SyncObj(SyncObj):  # type: ignore[misc]
         return [log.entry(first), *log.entries(first + 1, count - 1, limit_bytes)][:count]
 
     def _SyncObj__sendAppendEntries(self) -> None:
-        """Instead of a resend of everything unacknowledged."""
+        """Tell the engine that a heartbeat is due, where the library resends everything that is unacknowledged."""
         self._SyncObj__newAppendEntriesTime = _library_time() + self._timing.heartbeat_s
         self._callbacks.on_heartbeat_due()
 
     def _SyncObj__sendNextNodeIdx(
         self, node: _Peer, reset: bool = False, nextNodeIdx: int | None = None, success: bool = False
     ) -> None:
-        """Instead of an acknowledgement, without a term, of everything in the log."""
+        """Have the engine acknowledge an append, where the library acknowledges its whole log, and without a term."""
         if not success:
             raise AssertionError("the append filter lets nothing through that does not fit")
         self._callbacks.on_accepted(node.id)
 
     def _SyncObj__applyLogEntries(self) -> bool:
-        """Instead of a loop that calls back while it applies, and does not end before all is applied."""
+        """Have the engine apply committed entries in slices, where the library blocks until all are applied."""
         self._callbacks.on_commit()
         return False
 
     def _SyncObj__doApplyCommand(self, command: bytes) -> object:
-        """Instead of unpickling. Never reached."""
+        """Guard against the library's unpickling of an entry. Never reached."""
         raise AssertionError("entries are applied by the engine")
 
     def _SyncObj__parseChangeClusterRequest(self, command: bytes) -> None:
-        """Instead of unpickling a change of members: these come through `Raft.set_members`."""
+        """Do nothing, where the library unpickles a membership change. Members come through `Raft.set_members`."""
 
     def _SyncObj__tryLogCompaction(self) -> None:
-        """Instead of pickled dumps: snapshots are ours."""
+        """Do nothing, where the library writes a pickled dump. `Core` takes the snapshots."""
 
     def _SyncObj__loadDumpFile(self, clearJournal: bool) -> None:
-        """Instead of unpickling, and of clearing a newer journal. Never reached."""
+        """Guard against the library's unpickling of a dump, which also clears a newer journal. Never reached."""
         raise AssertionError("snapshots are loaded by the replica")
 
     def _checkCommandsToApply(self) -> None:
-        """Instead of the library's queue, which a follower forwards to the leader."""
+        """Have a leader append its proposals, where the library works off its own queue, which followers forward."""
         if self._SyncObj__raftState == _LEADER:
             self._callbacks.append_proposals()
 
@@ -317,7 +329,6 @@ class Raft:
 
     @property
     def is_candidate(self) -> bool:
-        """Whether this replica is a candidate."""
         return bool(self._raft._SyncObj__raftState == _CANDIDATE)
 
     @property
@@ -358,7 +369,7 @@ class Raft:
 
     @property
     def all_heard_at(self) -> float:
-        """As the leader: since when every follower has answered."""
+        """As the leader: the time of the last answer from the follower that has been silent longest."""
         return float(min(self._raft._SyncObj__lastResponseTime.values(), default=NEVER))
 
     def connected(self, peer: str) -> None:

@@ -26,7 +26,7 @@ class Reads:
         return bool(self._waiting) and self._round is None and self._engine.established
 
     def ask(self, callback: Callback) -> None:
-        """Add a read."""
+        """Queue a read for the next round; `finished` returns its callback once it may be answered."""
         self._waiting.append(callback)
         self.count += 1
 
@@ -49,7 +49,7 @@ class Reads:
         return done
 
     def give_up(self) -> list[Callback]:
-        """Remove and return all reads; they get an error."""
+        """Remove and return the callbacks of all pending reads, for the caller to fail."""
         readers = [*self._waiting, *(self._round[2] if self._round else [])]
         for _, callbacks in self._confirmed:
             readers += callbacks

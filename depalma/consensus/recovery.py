@@ -147,6 +147,7 @@ def read_directory(disk: FileDisk, machine: StateMachine) -> ReplicaFiles:
 
 
 def _apply(machine: StateMachine, entry: bytes, sequence: int) -> int:
+    """Apply an entry's log commands, numbered from `sequence + 1`; returns the last number. Raises ApplyFailed."""
     for command in envelope.unpack(entry):
         try:
             machine.apply(command, sequence + 1)
@@ -206,6 +207,7 @@ def _exchange(one: Path, other: Path) -> None:
 
 
 def _free_name(directory: Path, suffix: str) -> Path:
+    """Return the unused path `directory.suffix`, with a number added if that exists."""
     moved = directory.with_name(f"{directory.name}.{suffix}")
     number = 1
     while moved.exists():
@@ -215,6 +217,8 @@ def _free_name(directory: Path, suffix: str) -> Path:
 
 
 def _begin_journal(disk: FileDisk, header: Header) -> None:
+    """Create a journal that continues after the first snapshot, and that marks the replica as joined, so that it may
+    vote."""
     journal = Journal(disk, segment_bytes=16 * MIB)
     journal.open()
     try:

@@ -39,7 +39,7 @@ _AFTER_LONG_COMMAND_S = 2.0
 
 
 class Replica:
-    """One member of the cluster. All members apply the same commands to their `machine` in the same order.
+    """One member of the cluster. All members apply the same log commands to their `machine` in the same order.
 
     Use it on one running event loop. `on_fatal` is called once, on the loop, with the reason, if the replica has to
     stop (failed disk, damaged file, broken invariant, exception from a listener). It has then acknowledged nothing that
@@ -123,7 +123,7 @@ class Replica:
         followed_by: Sequence[tuple[bytes, Callback]] = (),
         at_once: bool = False,
     ) -> object:
-        """Replicate the command; returns the state machine's answer once a majority has the command on disk.
+        """Replicate the log command; returns the state machine's answer once a majority has the command on disk.
 
         `followed_by`: small commands that come right after it in the log. Their callbacks are called within a tick,
         also if this call is cancelled or times out.
@@ -142,7 +142,7 @@ class Replica:
 
     @property
     def is_quiet(self) -> bool:
-        """Whether this replica leads, and a command proposed now would be the next one to be applied."""
+        """Whether this replica leads, and a log command proposed now would be the next one to be applied."""
         return self._core.is_quiet
 
     async def barrier(self, *, timeout_s: float = 10.0) -> int:
@@ -155,7 +155,11 @@ class Replica:
         return index
 
     async def confirm_leadership(self, *, timeout_s: float = 10.0) -> None:
-        """Like `barrier`, but without waiting until the commands of this replica's own term are applied."""
+        """Return once a majority has confirmed that this replica still leads.
+
+        Unlike `barrier`, this does not wait until the log commands of the replica's own term are applied. Raises
+        NotLeader, OutcomeUnknown, ReplicaStopped.
+        """
         await self._ask(self._core.confirm_leadership, timeout_s)
 
     @contextmanager
@@ -180,7 +184,7 @@ class Replica:
         return self._core.membership.current.number > 0
 
     async def change_members(self, members: Members, command: bytes, *, timeout_s: float = 30.0) -> object:
-        """Add or remove one member; returns the state machine's answer to the command.
+        """Add or remove one member; returns the state machine's answer to the log command.
 
         A new member must catch up within `timeout_s`, or nothing is changed.
         Raises MembershipRefused, NotLeader, OutcomeUnknown, ReplicaStopped.
@@ -224,7 +228,6 @@ class Replica:
 
     @property
     def term(self) -> int:
-        """The current term."""
         return self._core.term
 
     @property
@@ -234,7 +237,7 @@ class Replica:
 
     @property
     def commit_index(self) -> int:
-        """Number of the last command that this replica knows to be committed."""
+        """Number of the last log command that this replica knows to be committed."""
         return self._core.commit_index if self._running else self._core.applied_index
 
     @property
@@ -244,12 +247,12 @@ class Replica:
 
     @property
     def applied_index(self) -> int:
-        """Number of the last command that this replica has applied."""
+        """Number of the last log command that this replica has applied."""
         return self._core.applied_index
 
     @property
     def newest_snapshot(self) -> tuple[int, int] | None:
-        """Number of the last command in the newest snapshot, and its size in bytes."""
+        """Number of the last log command in the newest snapshot, and its size in bytes."""
         snapshot = self._core.newest_snapshot
         return None if snapshot is None else (snapshot.sequence, snapshot.size_bytes)
 
@@ -289,6 +292,11 @@ class Replica:
         return core
 
     async def _ask(self, ask: Callable[[Callback], None], timeout_s: float, *, at_once: bool = False) -> object:
+        """Call a callback-style method of the core, have it tick, and await the answer.
+
+        `at_once` ticks without waiting for the other requests of this turn of the event loop. Raises OutcomeUnknown
+        after the timeout, ReplicaStopped, and the error that the core answers.
+        """
         if not self._running:
             raise ReplicaStopped("the replica is not running")
         future: asyncio.Future[object] = self._loop.create_future()
@@ -315,7 +323,9 @@ class Replica:
     def _receive(self, peer: str, frames: list[bytes]) -> None:
         for frame in frames:
             self._core.deliver(peer, frame)
-        self._tick_now()  # entries come over one connection only, and answers need no sync
+        # Waiting for other connections would save no sync: entries come from the leader alone, and replies are not
+        # written to disk.
+        self._tick_now()
 
     def _connected(self, peer: str) -> None:
         self._core.connected(peer)
@@ -343,6 +353,7 @@ class Replica:
         self._tick_now()
 
     def _tick(self) -> None:
+        """Tick the core, and set the timer for the next periodic tick. Any exception stops the replica for good."""
         self._tick_is_due = False
         if not self._running:
             return
@@ -357,7 +368,8 @@ class Replica:
             return
         self._is_ticking = False
         if self._core.is_paused:
-            # Callers wait for work that goes on, not for a majority. After a timeout they would only ask again.
+            # Callers are waiting for a long command here, not for a lost majority. A timeout would only make them
+            # retry, so it is postponed.
             self._deadlines.postpone(_AFTER_LONG_COMMAND_S)
         if more:
             self._wake()
@@ -368,6 +380,7 @@ class Replica:
             self._timer = self._loop.call_later(due_at - self._clock.monotonic() + SLACK_S, self._on_timer)
 
     def _shut(self, reason: str) -> None:
+        """Close timers, connections and files, and fail waiting callers with OutcomeUnknown. It is idempotent."""
         was_running, self._running = self._running, False
         if self._timer is not None:
             self._timer.cancel()

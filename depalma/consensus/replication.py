@@ -79,7 +79,8 @@ class Follower:
             self._probe(self.match + 1 if self.match else self.next)
 
     def accepted(self, match: int, now: float) -> None:
-        """The follower's log matches up to `match`."""
+        """Handle an acknowledgement up to `match`: free those messages from the window, and go from probing to
+        streaming."""
         if match > self.match:
             self.match = match
         self.progress_at = now
@@ -93,7 +94,11 @@ class Follower:
             self.next = max(self.next, self.match + 1)
 
     def refused(self, prev_index: int, hint: int, now: float) -> bool:
-        """The follower's log does not match at `prev_index`. Returns True if it has lost acknowledged entries."""
+        """Handle a follower's refusal of the entries after `prev_index`, by probing at an earlier index.
+
+        Refusals of older messages are ignored, so that one mismatch causes one resend. Returns True if the follower has
+        lost entries that it had acknowledged, as after its disk was replaced.
+        """
         self.progress_at = now
         if self.mode is ReplicationMode.STREAM:
             if prev_index > self.match:
@@ -123,7 +128,6 @@ class Follower:
         return bool(self.window) or self.probe_in_flight
 
     def start_transfer(self, snapshot: Snapshot) -> SnapshotTransfer:
-        """Begin to send this snapshot."""
         self._probe(self.next)
         self.mode = ReplicationMode.SNAPSHOT
         self.transfer = SnapshotTransfer(snapshot)
@@ -137,6 +141,7 @@ class Follower:
         self._probe(self.match + 1)
 
     def _probe(self, next_index: int) -> None:
+        """Forget all messages in flight, and send one message at a time from `next_index` until the logs match."""
         self.mode = ReplicationMode.PROBE
         self.next = next_index
         self.probe_in_flight = False

@@ -17,13 +17,13 @@ Callback = Callable[[object, BaseException | None], None]
 
 
 class StateMachine(Protocol):
-    """The replicated state. Every replica applies the same commands in the same order.
+    """The replicated state. Every replica applies the same log commands in the same order.
 
     `index` numbers the commands from 1 without gaps, equally on every replica.
     """
 
     def apply(self, command: bytes, index: int) -> object:
-        """Apply one command and return its answer. Deterministic; an exception stops the replica."""
+        """Apply one log command and return its answer. Deterministic; an exception stops the replica."""
         ...
 
     def snapshot(self) -> Iterable[bytes]:
@@ -37,13 +37,13 @@ class StateMachine(Protocol):
 
 @runtime_checkable
 class PausingStateMachine(StateMachine, Protocol):
-    """A state machine with commands that take too long to be applied between two heartbeats."""
+    """A state machine with log commands that take too long to be applied between two heartbeats."""
 
     def apply_in_steps(self, command: bytes, index: int) -> Generator[None, None, object]:
         """Do what `apply` does, and yield wherever the replica may pause.
 
         During a pause the replica applies nothing else and takes no snapshot. It may call `restore`, and then never
-        continues the command.
+        continues the log command.
         """
         ...
 
@@ -73,7 +73,7 @@ class MemberList(msgspec.Struct, frozen=True):
         return tuple(member.id for member in self.members)
 
     def become(self, members: tuple[Member, ...]) -> MemberList:
-        """The next list, with these members."""
+        """The next member list, with these members. Those that it drops are remembered in `former`."""
         ids = {member.id for member in members}
         left = dict.fromkeys(known for known in (*self.former, *self.ids) if known not in ids)
         return MemberList(self.number + 1, members, tuple(left))

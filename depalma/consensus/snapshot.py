@@ -139,7 +139,7 @@ class SnapshotStore:
         self._received_bytes = self._unsynced_bytes = 0
 
     def close(self) -> None:
-        """Close the open file."""
+        """Close the file of a partly received snapshot."""
         self.discard_received()
 
     def _reader(self, name: str) -> SnapshotReader:
@@ -157,6 +157,7 @@ class SnapshotStore:
         return reader.header
 
     def _put(self, temporary: str, header: Header) -> Snapshot:
+        """Rename a complete temporary file into place, durably, make it the newest snapshot, and remove older ones."""
         name = f"snapshot-{header.index:020d}.snap"
         with disk_errors("placing", self._disk.path(name)):
             self._disk.rename(temporary, name)

@@ -41,7 +41,8 @@ _SAMPLE_BYTES = 2048
 
 
 class Header(msgspec.Struct, frozen=True):
-    """Describes a snapshot: it holds everything up to log entry `index`, whose last command has number `sequence`."""
+    """Describes a snapshot: it holds everything up to log entry `index`, whose last log command has number
+    `sequence`."""
 
     index: int
     term: int
@@ -54,6 +55,8 @@ class Header(msgspec.Struct, frozen=True):
 
 
 class _Header1(msgspec.Struct, frozen=True):
+    """The header of format 1, whose state is one zlib stream with its digest here."""
+
     index: int
     term: int
     sequence: int
@@ -195,12 +198,17 @@ class SnapshotReader:
             raise self._damaged("the checksum of the whole is wrong")
 
     def _payload_1(self, header: _Header1) -> bytes:
+        """Read the single zlib stream of a format 1 file, and check its digest."""
         payload = self._take(header.payload_bytes)
         if len(payload) != header.payload_bytes or blake2b(payload, digest_size=16).digest() != header.digest:
             raise self._damaged("the checksum of its content is wrong")
         return payload
 
     def _unpack(self, stored: bytes, raw: int) -> bytes:
+        """Decompress a stored piece, unless it is stored raw.
+
+        `raw` is its original length, or -1 if that is unknown.
+        """
         if raw == len(stored):
             return stored
         try:
@@ -212,7 +220,7 @@ class SnapshotReader:
         return data
 
     def _take(self, size: int) -> bytes:
-        """The next `size` bytes, fewer at the end of the file."""
+        """Consume the next `size` bytes, fewer at the end of the file, and add them to the running digest."""
         if len(self._buffer) - self._used < size:
             self._fill(size)
         taken = self._buffer[self._used : self._used + size]
@@ -221,6 +229,7 @@ class SnapshotReader:
         return taken
 
     def _fill(self, size: int) -> None:
+        """Read ahead until the buffer has `size` unconsumed bytes, or the file ends."""
         parts = [self._buffer[self._used :]]
         have = len(parts[0])
         while have < size and (data := self._read_at(self._offset, max(_READ_BYTES, size - have))):

@@ -103,6 +103,8 @@ class ForkedSnapshots:
         self._started_at = time.monotonic()
 
     def poll(self) -> bool | None:
+        """True once the child has written the snapshot, False if it failed or is stuck, None while it runs."""
+        # -1 means that the fork failed, 0 that no child runs.
         if self._pid <= 0:
             failed, self._pid = self._pid < 0, 0
             return False if failed else None
@@ -129,10 +131,12 @@ def _child(parent: int, work: Callable[[], None]) -> None:
     """Do the work and exit in any case: nothing of the parent's event loop may run in the child."""
     status = 1
     try:
+        # Signals to the child must not reach the parent's event loop through the inherited descriptor.
         signal.set_wakeup_fd(-1)
         for number in (signal.SIGINT, signal.SIGTERM):
             signal.signal(number, signal.SIG_DFL)
         _libc.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+        # If the parent died before `prctl`, no signal will come, so the child exits by itself.
         if os.getppid() == parent:
             gc.disable()
             os.nice(_NICE)

@@ -24,7 +24,10 @@ class TickSchedule:
         self._busy_until = -inf
 
     def plan(self, now: float, deadline: float, *, busy: bool) -> None:
-        """Set `due_at` after a tick that began at `now`. `deadline`: of the next election or heartbeat."""
+        """Set `due_at` after a tick that began at `now`: soon while the replica is busy, late once it is idle.
+
+        `deadline` is the time of the next election or heartbeat, which `due_at` does not pass.
+        """
         if busy:
             self._busy_until = now + IDLE_AFTER_S
         if now >= self._busy_until:

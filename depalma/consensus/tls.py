@@ -84,6 +84,7 @@ def load(files: CertificateFiles, me: str) -> Credentials:
 
 
 def _context(protocol: int, files: CertificateFiles) -> ssl.SSLContext:
+    """Return a TLS 1.3 context for one end of a connection, which presents our certificate and requires the peer's."""
     context = ssl.SSLContext(protocol)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.check_hostname = False  # a member is identified by its id (see TlsChannel), not by its address
@@ -98,6 +99,7 @@ def _context(protocol: int, files: CertificateFiles) -> ssl.SSLContext:
 
 
 def _unreadable(files: CertificateFiles, error: OSError) -> str:
+    """Return the error message for certificate files that could not be loaded, naming a missing one."""
     for file in (files.authority, files.member):
         if not file.exists():
             return f"{file}: is missing; it is made by: depalmactl cluster init -f FILE"
@@ -123,6 +125,7 @@ def _try_handshake(dialing: ssl.SSLContext, accepting: ssl.SSLContext) -> dict[s
 
 
 def _advance_handshake(side: ssl.SSLObject) -> bool:
+    """Continue the handshake with the bytes received so far; returns whether it is complete."""
     try:
         side.do_handshake()
     except ssl.SSLWantReadError:
@@ -183,6 +186,7 @@ class TlsChannel:
         return self._outgoing.read()
 
     def _read(self) -> bytes:
+        """Decrypt all complete records that have been received. Raises Refusal if the peer has closed the session."""
         pieces = []
         try:
             while self._incoming.pending or self._tls.pending():
@@ -194,6 +198,11 @@ class TlsChannel:
         return pieces[0] if len(pieces) == 1 else b"".join(pieces)
 
     def _shake_hands(self, data: bytes) -> bool:
+        """Continue the handshake; once it is complete, set `peer` from the certificate and return True.
+
+        `data` has just been received, and is only checked for plain text and for its size. Raises Refusal,
+        ssl.SSLError.
+        """
         if not self._handshake_bytes and data[0] not in _FIRST_BYTES:
             raise Refusal(Reason.PLAIN_TEXT, f"it does not speak TLS, but begins with {data[:16]!r}")
         self._handshake_bytes += len(data)
@@ -211,6 +220,7 @@ class TlsChannel:
 
 
 def _reason(error: ssl.SSLError) -> Reason:
+    """Map an error of OpenSSL to the reason under which the refusal is counted."""
     reason = error.reason or ""
     if isinstance(error, ssl.SSLCertVerificationError):
         if error.verify_code in _EXPIRED_CODES:

@@ -96,6 +96,7 @@ class PeerConnection(asyncio.Protocol):
             self._authenticated_as(peer)
 
     def _take(self, content: bytes) -> None:
+        """Add decrypted bytes to the buffer, and pass on all complete frames except keep-alives."""
         buffer = self._buffer
         buffer += content
         start, frames = 0, []
@@ -129,7 +130,6 @@ class PeerConnection(asyncio.Protocol):
 
     @property
     def is_closing(self) -> bool:
-        """Whether the connection is closed or about to be."""
         return self._transport is None or self._transport.is_closing()
 
     def abort(self) -> None:
@@ -157,6 +157,7 @@ class PeerConnection(asyncio.Protocol):
         self.abort()
 
     def _authenticated_as(self, peer: str) -> None:
+        """Put the connection into use. An acceptor sends the empty frame that tells the dialer that it was accepted."""
         self.peer = peer
         self.authenticated = True
         if self._timeout is not None:
@@ -167,11 +168,13 @@ class PeerConnection(asyncio.Protocol):
         self._connections.join(self)
 
     def _flush(self) -> None:
+        """Write the bytes that the TLS layer has waiting, such as handshake records and alerts."""
         waiting = self._channel.take()
         if waiting and self._transport is not None:
             self._transport.write(waiting)
 
     def _expire(self) -> None:
+        """Abort a connection whose peer has not authenticated itself in time."""
         self.refuse(Reason.TIMEOUT, f"no proof of who it is within {HANDSHAKE_S} s")
         self.abort()
 
@@ -182,6 +185,7 @@ class PeerConnection(asyncio.Protocol):
 
 
 def _itself(connection: PeerConnection) -> PeerConnection:
+    """The protocol factory for a connection object that exists already."""
     return connection
 
 
@@ -252,7 +256,11 @@ class PeerConnections:
         return task
 
     def _ended(self, task: asyncio.Task[None]) -> None:
-        """None of them ever ends by itself: without it we would go on half deaf."""
+        """Report a failed background task to the event loop's exception handler.
+
+        These tasks run until they are cancelled. Without one, the replica would silently stop dialling, sending
+        keep-alives or reloading certificates.
+        """
         if not task.cancelled() and task.exception() is not None:
             asyncio.get_running_loop().call_exception_handler(
                 {"message": "a connection's service failed", "exception": task.exception(), "task": task}
@@ -308,7 +316,7 @@ class PeerConnections:
         return True
 
     def count_refusal(self, reason: Reason, where: str, why: str) -> None:
-        """Count and log a refused connection."""
+        """Count a refused connection, and log it at most once in LOG_REFUSALS_S for each reason."""
         if self._closed:
             return
         self.refused[reason] += 1
@@ -346,13 +354,14 @@ class PeerConnections:
     # -- tasks ---------------------------------------------------------------------------------------------------
 
     def _accept(self) -> PeerConnection:
+        """The listener's protocol factory. It tracks each accepted connection until it closes, for `wait_closed`."""
         connection = PeerConnection(self, TlsChannel(self._credential_store.credentials, accepting=True), None)
         self._accepted.add(connection)
         connection.closed.add_done_callback(lambda _: self._accepted.discard(connection))
         return connection
 
     async def _dial(self, member: Member) -> None:
-        """Connect to the member, again and again, until cancelled."""
+        """Keep a connection to the member until cancelled: dial again after each loss, with back-off after failures."""
         loop = asyncio.get_running_loop()
         pause, failures = RETRY_S[0], 0
         while True:
@@ -376,7 +385,7 @@ class PeerConnections:
         while True:
             await sleep_aligned()
             now = loop.time()
-            we_slept = now - last > 2 * PING_S  # then data may be waiting to be read
+            we_slept = now - last > 2 * PING_S  # This process was stalled, so data may be waiting unread.
             last = now
             for connection in list(self._by_peer.values()):
                 if now - connection.sent_at >= PING_S:

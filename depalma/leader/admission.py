@@ -1,4 +1,12 @@
-"""Decides whether a connecting agent may act for its host. See "Two machines with one name" in DESIGN.md."""
+"""Decides whether a connecting agent may act for its host.
+
+Admitting a new agent ends the host's previous incarnation, whose tasks are then assigned elsewhere at once. If the old
+agent still runs them (on another machine with the same name, on a cloned machine, or behind a broken connection), they
+run twice. So a new agent is admitted at once only if it names the old incarnation as over, which it knows only on the
+same machine, and the old agent sends no heartbeats. Any other is refused until the old lease and its margin have
+passed. Making every new agent wait that long would be safe too, but would cost each ordinary restart a whole lease. See
+"Two machines with one name" in DESIGN.md.
+"""
 
 from __future__ import annotations
 
@@ -44,7 +52,10 @@ def stranger(host: str) -> Refused:
 
 
 async def receive_hello(websocket: web.WebSocketResponse, host: str, *, joined: bool = False) -> Hello:
-    """Returns the first frame of a connection whose request named `host`. Errors: NotAdmitted."""
+    """Returns the hello with which an agent must begin, after checking its protocol version and that it names `host`.
+
+    `joined` says that the agent has credentials of its own, and overwrites what the hello claims. Errors: NotAdmitted.
+    """
     try:
         async with asyncio.timeout(HELLO_TIMEOUT_S):
             message = await websocket.receive()
@@ -88,7 +99,10 @@ class Admission:
         return {host: address for host, (address, at) in self._clones.items() if at > since and not self.waiting(host)}
 
     def waiting(self, name: str) -> str:
-        """Returns advice if an agent is being refused for its tasks, or for a silent predecessor; else nothing."""
+        """Returns advice for the operator if a host's agent is being refused, and otherwise an empty string.
+
+        That is so if the agent has tasks that the state does not know, or waits for the lease of a silent predecessor.
+        """
         host, since = self._context.state.hosts.get(name), self._refused_since(name)
         if since is None or host is None:
             return ""
@@ -106,11 +120,15 @@ class Admission:
         )
 
     def _refused_since(self, name: str) -> float | None:
+        """Returns the wall time of the first refusal of a host's agent; None unless the agent is still retrying."""
         refusals = self._refusals.get(name)
         return refusals.first_at if refusals and refusals.last_s > self._context.clock() - CLONE_S else None
 
     async def admit(self, hello: Hello) -> None:
-        """Records the incarnation in the state. Errors: NotAdmitted."""
+        """Checks that an agent may act for its host, starts its lease, and records its incarnation in the state.
+
+        Errors: NotAdmitted.
+        """
         name = hello.host
         host = self._context.state.hosts.get(name)
         if host is None:
@@ -129,7 +147,8 @@ class Admission:
         self._refuse_foreign_work(hello, host)
         if self._leases.is_losing_attempts(host):
             raise NotAdmitted(Refused(f"tasks of host {name} whose lease is over are being moved"))
-        # Before anything is awaited: the lease that its welcome begins runs from this hello.
+        # This comes before any await: the agent counts its lease from this hello, so the leader must not declare the
+        # host lost by an earlier heartbeat.
         self._leases.heard(name, self._context.clock())
         self._recording[name] = hello.incarnation
         self._clones.pop(name, None)
@@ -146,9 +165,10 @@ class Admission:
             self._recording.pop(name, None)
 
     def _refuse_foreign_work(self, hello: Hello, host: Host) -> None:
-        """Errors: NotAdmitted if the agent has worked for another cluster, or before a restore.
+        """Refuses an agent that has worked for another cluster, or for this one before a restore.
 
-        The numbers of its jobs and attempts may be given out again, and the agent would take that for a repeat.
+        The numbers of its jobs and attempts may be given out again, and the agent would ignore such an assignment as a
+        duplicate. Errors: NotAdmitted.
         """
         was_recorded_elsewhere = hello.was_welcomed and hello.incarnation != host.incarnation
         is_unknown = host.facts is None or self._is_away_since_restore(host)
@@ -163,7 +183,8 @@ class Admission:
     def _may_lack_state_of(self, hello: Hello) -> bool:
         """Returns whether an agent has a lease for work that this cluster cannot have assigned.
 
-        These masters may only have started without their disks, so the work gets its whole lease to meet the real ones.
+        These masters may have been started without their disks by mistake. The agent is then not told to kill that
+        work, which so has its whole lease for the real state to come back.
         """
         state = self._context.state
         leased = (*hello.running, *hello.unreported) if hello.was_welcomed else hello.running
@@ -175,11 +196,15 @@ class Admission:
         self._refusals[name] = _Refusals(first_at, self._context.clock(), is_for_unknown_tasks)
 
     def _is_away_since_restore(self, host: Host) -> bool:
+        """Returns whether the state was restored from a backup, and the host has not been up since."""
         restore = self._context.state.restore
         return restore is not None and host.state in ("lost", "down") and host.since <= restore.after(0.0)
 
     def _refuse_another(self, hello: Hello, host: Host) -> None:
-        """Errors: NotAdmitted if another agent with this host's name may still run tasks."""
+        """Refuses a new incarnation while another agent with this host's name may still run tasks.
+
+        Errors: NotAdmitted.
+        """
         if self._recording.get(host.name, hello.incarnation) != hello.incarnation:
             raise NotAdmitted(Refused(f"another agent of host {host.name!r} is about to be taken"))
         if host.state not in ("up", "suspect") or host.incarnation == hello.incarnation:
@@ -207,7 +232,12 @@ class Admission:
             )
 
     async def _replace_former_names(self, hello: Hello, host: Host) -> None:
-        """Comes before the host is up, so that the next leader finishes it. Errors: as of `_record`."""
+        """If a new host is a known machine under another name, moves the old name's settings to it and removes that
+        name.
+
+        This comes before the host is recorded as up, so that after a fail-over the next leader finishes it. Errors:
+        Rejected, NotLeader, OutcomeUnknown.
+        """
         context = self._context
         if host.facts is None and hello.facts.identity.installation:
             listed = {each.name for each in context.config.hosts}
@@ -216,7 +246,10 @@ class Admission:
                     await context.execute(command)
 
     async def _record(self, hello: Hello, host: Host) -> None:
-        """Errors: Rejected, NotLeader, OutcomeUnknown."""
+        """Records the host as up with this agent, or only confirms leadership if the state says so already.
+
+        Errors: Rejected, NotLeader, OutcomeUnknown.
+        """
         context = self._context
         anew = host.incarnation != hello.incarnation or host.state in ("lost", "down") or host.facts is None
         facts = self._facts_to_record(hello, host, anew=anew)
@@ -236,7 +269,11 @@ class Admission:
             await context.barrier()
 
     def _facts_to_record(self, hello: Hello, host: Host, *, anew: bool) -> HostFacts:
-        """Returns the agent's facts with its lease: the cluster file of the leader that ends it may say otherwise."""
+        """Returns the facts of an agent's hello, with the length of its lease and the time of its last change of key.
+
+        The lease is recorded because a later leader, whose cluster file may name a shorter one, has to wait for this
+        one. `anew`: a new incarnation is being recorded.
+        """
         lease_s, has_long_leases = self._context.config.settings.lease_s, False
         if host.facts is not None and (hello.running or not anew):
             # Commands that a new agent has taken over may still go by the lease of the last one.

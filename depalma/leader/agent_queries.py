@@ -31,7 +31,8 @@ from depalma.model.protocol import (
     Question,
 )
 
-#: How often to check whether a host has connected: the first pause, doubled up to the last, for a thousand such hosts.
+#: The first and the longest pause between checks whether a host has connected. It grows, since a query may wait for a
+#: thousand hosts.
 _POLL_S = (0.01, 0.2)
 
 
@@ -103,8 +104,10 @@ class AgentQueries:
         search: Search | None = None,
         count_lines: bool = False,
     ) -> Output | None:
-        """Returns a piece of an attempt's output; None if the host does not answer, or is not connected (`patient`:
-        waits for its connection)."""
+        """Returns a piece of an attempt's output; None if the host does not answer in time.
+
+        A host that is not connected gives None at once, unless `patient` says to wait for its connection.
+        """
 
         def question(number: int) -> Question:
             return AskOutput(number, *ref, stream, offset, limit_bytes, search, count_lines)
@@ -129,6 +132,7 @@ class AgentQueries:
         timeout_s: float,
         level: int = LEVEL_0_1,
     ) -> tuple[dict[str, Answer], list[str]]:
+        """Asks hosts concurrently. Returns the answers by host, and the hosts that did not answer."""
         hosts = sorted(names)
         answers = await asyncio.gather(*(self._ask_host(host, question, timeout_s, level) for host in hosts))
         found = {host: answer for host, answer in zip(hosts, answers, strict=True) if answer is not None}
@@ -137,7 +141,10 @@ class AgentQueries:
     async def _ask_host(
         self, host: str, question: Callable[[int], Question], timeout_s: float, level: int
     ) -> Answer | None:
-        """Asks one host, and waits for its connection if it has none to this leader yet."""
+        """Asks one host, and retries until the timeout while it is not connected to this leader.
+
+        Returns None without an answer, and at once if the agent's feature level is below `level`.
+        """
         end, pause_s = time.monotonic() + timeout_s, _POLL_S[0]
         while self._context.leading and (left_s := end - time.monotonic()) > 0:
             session = self._by_host.get(host)
@@ -152,6 +159,7 @@ class AgentQueries:
         return None
 
     async def _ask(self, session: AgentSession, question: Callable[[int], Question], timeout_s: float) -> Answer | None:
+        """Asks over one connection; returns None after a timeout or a disconnect."""
         try:
             async with asyncio.timeout(timeout_s):
                 return await session.ask(question)

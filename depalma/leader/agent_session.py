@@ -45,12 +45,15 @@ class AgentSession:
         self.incarnation = incarnation
         self.facts = facts
         self.load = Load()
-        self.awaits_cards = facts.finds_cards  #: those in the state may be what an earlier agent saw
-        self.samples: tuple[TaskSample, ...] = ()  #: the agent's latest
+        #: the agent has yet to list its GPUs; those in the state may be what an earlier agent saw
+        self.awaits_cards = facts.finds_cards
+        self.samples: tuple[TaskSample, ...] = ()  #: the latest measurements of its running attempts
         self.free_slots = facts.slots
-        self.offers: dict[AttemptRef, RendezvousOffer] = {}  #: those that have not been answered
+        #: the rendezvous offers of gang members that have not been answered
+        self.offers: dict[AttemptRef, RendezvousOffer] = {}
         self.sent_jobs: dict[int, int] = {}  #: by job, the revision of the template that this connection has had
-        self.with_private_workers: dict[int, JobSpec] = {}  #: such jobs among these, until they have ended
+        #: the sent jobs that have private workers, until they have ended
+        self.with_private_workers: dict[int, JobSpec] = {}
         self.code_sent = 0  #: the last code index that was sent over this connection
         self.code_sent_whole = False  #: the whole code log was sent, because the host had another tree
         self.killed: dict[tuple[AttemptRef, str], str] = {}  #: (attempt to end, its outcome) → the reason given
@@ -63,8 +66,8 @@ class AgentSession:
         self.suspended: set[int] = set()  #: the jobs that the agent was told are suspended
         self.no_ahead_until = 0.0  #: the agent returned waiting tasks, so it gets none ahead before this loop time
         self.leaving = False  #: the agent stops, and gets no more work
-        self.health = HealthReport(0.0)  #: the agent's last word
-        self.clock_ahead_s = 0.0  #: of the leader's
+        self.health = HealthReport(0.0)  #: from the last hello or heartbeat
+        self.clock_ahead_s = 0.0  #: how far the host's clock is ahead of the leader's
         self.unhealthy: HostProblem | None = None  #: why it gets no work
         self.chosen_last = False  #: jobs fail there, and nothing shows yet how they fare elsewhere
         self._websocket = websocket
@@ -100,12 +103,13 @@ class AgentSession:
             self._send_confirmations()
 
     def _send_confirmations(self) -> None:
+        """Sends the collected confirmations of committed reports in one frame."""
         if self._unconfirmed:
             self.send(ReportsCommitted(tuple(self._unconfirmed)))
             self._unconfirmed.clear()
 
     async def has_written(self) -> None:
-        """Returns when little is queued, so that sending much data does not disconnect the agent."""
+        """Waits until little is queued. A sender of much data calls this, since a full outbox disconnects the agent."""
         while self._outbox_bytes > QUEUED_BYTES and not self._is_over:
             self._outbox_taken.clear()
             await self._outbox_taken.wait()
@@ -143,6 +147,7 @@ class AgentSession:
     def close(self) -> None:
         """Closes the connection; the reading side then cleans up."""
         closing = asyncio.ensure_future(self._websocket.close(code=WSCloseCode.GOING_AWAY))
+        # Retrieving the exception keeps asyncio from reporting it as unhandled.
         closing.add_done_callback(lambda done: done.cancelled() or done.exception())
 
     def dismiss(self, refusal: Refused) -> None:

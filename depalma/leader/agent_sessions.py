@@ -1,4 +1,5 @@
-"""All agents' connections to the leader: it reconciles each agent with the state and turns its frames into commands.
+"""All agents' connections to the leader: it reconciles each agent with the state and turns its frames into log
+commands.
 
 A heartbeat is answered only after a read barrier that began after its arrival. A master that was deposed, disconnected
 or frozen cannot pass the barrier, so it cannot renew a lease.
@@ -151,7 +152,8 @@ class AgentSessions:
         return self._leases.last_seen_s(host, self._context.clock())
 
     def outage_of(self, job: Job, index: int, attempt: Attempt) -> Outage | None:
-        """Returns when a live attempt moves, if its host is silent."""
+        """Returns since when the host of a live attempt is silent, and when the attempt will move; None if it is not
+        silent."""
         context = self._context
         host = context.state.hosts[attempt.host]
         if not (host.state == "suspect" and context.leading):
@@ -166,7 +168,10 @@ class AgentSessions:
         return Outage(f"{job.id}.{index}", host.name, silent_since, moves_at, runs_again, self.waiting_agent(host.name))
 
     def give_up(self, host: str, incarnation: str) -> bool:
-        """Refuses further leases to an agent that is said to be off. Returns False instead if it is still heard."""
+        """Refuses further leases to an agent whose host an operator has declared lost, and disconnects it.
+
+        Returns False, and does nothing, if the agent still sends heartbeats.
+        """
         if host in self.by_host and self._leases.silent_s(host, self._context.clock()) < self._leases.suspect_after_s:
             return False
         self._leases.give_up(host, incarnation)
@@ -188,7 +193,7 @@ class AgentSessions:
         the next agent instead.
         """
         context = self._context
-        # A report of a command that runs is an old one: the attempt was given back once, and assigned there again.
+        # A report of a surviving attempt is stale: the attempt was given back once, and assigned there again.
         reports = tuple(each for each in reports if (each.job, each.task, each.attempt) not in surviving)
         try:
             for part in in_parts(reports):
@@ -231,6 +236,7 @@ class AgentSessions:
             log.info("agent of host %s disconnected", host)
 
     async def _admit(self, hello: Hello, websocket: web.WebSocketResponse) -> AgentSession:
+        """Admits an agent, and returns its session, which replaces an earlier one of its host. Errors: NotAdmitted."""
         self._check_leading()
         await self._admission.admit(hello)
         self._check_leading()
@@ -253,7 +259,11 @@ class AgentSessions:
         return session
 
     def _check_leading(self) -> None:
-        """Errors: NotAdmitted, also if this master leads again: then other sessions keep the leases."""
+        """Refuses an agent once the leadership that these sessions belong to has ended.
+
+        That holds even if this master leads again: the new leadership has its own leases, and would not count
+        heartbeats that arrive here. Errors: NotAdmitted.
+        """
         if self._is_over or not self._context.leading:
             raise NotAdmitted(Refused("this master does not lead any more"))
 
@@ -292,8 +302,11 @@ class AgentSessions:
         session.dismiss(refusal)  # its tasks are lost only when it reports their end, or when its lease is over
 
     def _reconcile(self, session: AgentSession, hello: Hello) -> None:
-        """Makes the agent match the state: sends missing assignments again, and ends attempts that it should not
-        have."""
+        """Makes a newly connected agent match the state, whatever frames it has missed.
+
+        It is told to forget attempts that the state does not count, and is sent missing assignments, pending kills,
+        suspensions and the rest of the code log.
+        """
         state = self._context.state
         counted = set(state.hosts[session.host].attempts)
         running, ended = set(hello.running), set(hello.unreported)
@@ -347,6 +360,7 @@ class AgentSessions:
     # ------------------------------------------------------------ frames
 
     async def _read(self, session: AgentSession, websocket: web.WebSocketResponse) -> None:
+        """Handles an agent's frames until its connection ends, or a frame cannot be decoded."""
         async for message in websocket:
             if message.type is not WSMsgType.BINARY:
                 break
@@ -358,7 +372,11 @@ class AgentSessions:
             self._handle(session, frame)
 
     def _handle(self, session: AgentSession, frame: FromAgent) -> None:
-        # Tasks start in the order of their creation, so a report cannot overtake the `Started` that came before it.
+        """Dispatches one frame of an agent.
+
+        Whatever needs a commit runs in an asyncio task, so that reading goes on.
+        """
+        # Asyncio tasks start in the order of their creation, so a report cannot overtake the `Started` before it.
         match frame:
             case Reports():
                 self._spawn(self._record(session, self._without_consequences(session, frame)))
@@ -397,6 +415,8 @@ class AgentSessions:
                 session.close()
 
     def _take_samples(self, session: AgentSession, frame: Samples) -> None:
+        """Stores an agent's samples, tells idle gang members about their gang, and records attempts that wait for
+        room."""
         state = self._context.state
         replace_samples(state, session, frame.tasks)
         for answer in idle_answers(state, frame.tasks):
@@ -408,7 +428,10 @@ class AgentSessions:
             self._spawn(self._propose(session, command))
 
     def _without_consequences(self, session: AgentSession, frame: Reports) -> Reports:
-        """Takes out the failures of gang members that have to wait for their cause, and records each after that."""
+        """Returns the reports without the failures that another member of their gang may have caused.
+
+        Each of those is recorded in the background, once the other members have been asked.
+        """
         if _all_succeeded(frame.reports):
             return frame
         others = []
@@ -420,11 +443,14 @@ class AgentSessions:
         return Reports(tuple(others))
 
     async def _record_after_cause(self, session: AgentSession, report: Report) -> None:
+        """Records a gang member's failure only after any loss of another member that may have caused it."""
         await self._gang_members.await_cause(session, report)
-        if self.by_host.get(session.host) is session:  # or its next connection brings the report again
+        if self.by_host.get(session.host) is session:  # Otherwise the agent repeats the report on its next connection.
             await self._record(session, Reports((report,)))
 
     async def _record(self, session: AgentSession, frame: Reports) -> None:
+        """Commits an agent's reports of ended attempts, after a review of the failures, and confirms them to the
+        agent."""
         context, reports = self._context, frame.reports
         if has_failures := not _all_succeeded(reports):
             reports = await self.review.reviewed(session, reports)
@@ -447,6 +473,7 @@ class AgentSessions:
                 session.confirm(over, at_once=bool(outcome.stale) or not _all_succeeded(part))
 
     async def _note_cards(self, session: AgentSession, frame: protocol.CardList) -> None:
+        """Records the GPUs that an agent has found, without the fields that the cluster's feature level lacks."""
         host = self._context.state.hosts.get(session.host)
         cards = frame.cards
         if self._context.state.feature_level < Capability.CARD_TRAITS:  # agents tell them again when the level rises
@@ -461,7 +488,8 @@ class AgentSessions:
         self.on_capacity()
 
     async def _extend_leases(self, session: AgentSession, frame: AskLeases) -> None:
-        """Grants leases once they are in the log, from where every later leader knows them."""
+        """Grants attempts the longer leases that their agent asks for, but only after a commit, so that later leaders
+        honour them."""
         command = ExtendLeases(session.host, session.incarnation, frame.leases, self._context.wall())
         await self._propose(session, command)
         host = self._context.state.hosts.get(session.host)
@@ -470,6 +498,7 @@ class AgentSessions:
             session.send(LeasesGranted(tuple((ref, host.attempts[ref].lease_s) for ref in live)))
 
     def _heartbeat(self, session: AgentSession, frame: Heartbeat) -> None:
+        """Notes a heartbeat's arrival, load and health, and queues it to be answered after the next read barrier."""
         self._leases.heard(session.host, self._context.clock())
         session.load = frame.load
         session.free_slots = frame.free_slots
@@ -482,7 +511,10 @@ class AgentSessions:
             self._heartbeat_task = self._spawn(self._answer_heartbeats())
 
     async def _answer_heartbeats(self) -> None:
-        """Answers all waiting heartbeats after one common barrier."""
+        """Answers all waiting heartbeats after one common read barrier.
+
+        An answer renews the agent's lease, so only a master that is certain to lead may give it.
+        """
         try:
             while self._heartbeats:
                 beats, self._heartbeats = self._heartbeats, []
@@ -499,9 +531,9 @@ class AgentSessions:
             self._heartbeat_task = None
 
     async def renew(self, host: str, incarnation: str) -> int | None:
-        """Takes a heartbeat from beside the agent's connection; returns the term, or None without that connection.
+        """Handles a heartbeat that came outside the agent's WebSocket, and renews the lease after a read barrier.
 
-        Errors: NotLeader, OutcomeUnknown.
+        Returns the term, or None if that incarnation is not connected. Errors: NotLeader, OutcomeUnknown.
         """
         session = self.by_host.get(host)
         if session is None or session.incarnation != incarnation:
@@ -514,6 +546,7 @@ class AgentSessions:
         return self._context.term
 
     def _recover(self, session: AgentSession) -> None:
+        """Proposes that a host is up again, if the state has it as silent although its heartbeat has just come."""
         host = self._context.state.hosts.get(session.host)
         if host is not None and host.is_silent:
             # It was frozen for less than its lease and kept its connection, so there is no new hello.
@@ -521,6 +554,7 @@ class AgentSessions:
             self._spawn(self._propose(session, back))
 
     def _code_acknowledged(self, session: AgentSession, frame: CodeAcknowledged) -> None:
+        """Proposes an agent's acknowledgement of an entry of the code log, if its signature is right."""
         secrets, revoked = self._context.secrets, self._context.state.revocations
         if not is_signed(secrets, revoked, session.host, frame.index, frame.tree_digest, frame.signature):
             log.warning("host %s acknowledged code %d with a wrong signature", session.host, frame.index)
@@ -544,7 +578,10 @@ class AgentSessions:
         await self._propose(session, command)
 
     async def _propose(self, session: AgentSession, command: AnyLogCommand) -> object:
-        """Proposes a command for an agent's report; if it fails, the agent has to reconnect and report again."""
+        """Proposes a log command for something that an agent has said. Returns the command's value; None if it failed.
+
+        If the outcome is unknown, the connection is closed, so that the agent reconnects and says it again.
+        """
         try:
             return (await self._context.execute(command)).value
         except (NotLeader, OutcomeUnknown, LogCommandTooLarge) as error:
@@ -553,8 +590,8 @@ class AgentSessions:
         except Rejected as refusal:
             log.warning("what host %s said was refused: %s", session.host, refusal)
             if refusal.code == "wrong_tree" and not session.code_sent_whole:
-                # Its code directory belongs to another code log. If it gets ours from the first entry on, it starts
-                # again.
+                # The host's code directory belongs to another code log. Sending ours from the first entry makes the
+                # agent rebuild it.
                 session.code_sent_whole, session.code_sent = True, 0
                 self.send_code(session)
         return None
@@ -571,10 +608,10 @@ class AgentSessions:
         self.capacity_version += 1
 
     def connected(self) -> Iterable[AgentSession]:
-        """Returns the live sessions."""
         return self.by_host.values()
 
     def _spawn(self, work: Coroutine[object, object, object]) -> asyncio.Task[None]:
+        """Runs work in the background, and keeps a reference to its asyncio task until it ends."""
         task: asyncio.Task[None] = asyncio.create_task(work)  # type: ignore[arg-type]
         self._tasks.add(task)
         task.add_done_callback(self._ended)

@@ -1,7 +1,7 @@
 """Notifies subscribers of changes of the state: blocking queries, result streams, the dispatch loop.
 
-Subscribers name keys, and each batch of applied commands publishes the keys that changed. A notification is only a hint
-to read the state, so a spurious one is harmless. None is missed, because subscribers register before they read.
+Subscribers name keys, and each batch of applied log commands publishes the keys that changed. A notification is only a
+hint to read the state, so a spurious one is harmless. None is missed, because subscribers register before they read.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ ANY: Key = ("any",)
 HOSTS: Key = ("hosts",)
 CODE: Key = ("code",)
 LEADER: Key = ("leader",)
-#: No change: a long computation has left the state to others again.
+#: Signals no change, but that a long computation has released the state.
 AT_REST: Key = ("at rest",)
 
 
@@ -93,6 +93,6 @@ class ChangeNotifier:
 
 
 async def state_at_rest(machine: ClusterStateMachine, notifier: ChangeNotifier) -> None:
-    """Returns when no long command or computation is using the state; that holds until the caller's next await."""
+    """Returns when no long log command or computation is using the state; that holds until the caller's next await."""
     while machine.state.is_in_use:
         await notifier.wait((ANY, AT_REST), timeout_s=60.0)

@@ -1,6 +1,10 @@
 """After a restore, gives each task the highest version of its checkpoint that can be had (docs/adr/0066).
 
-The search is repeated whenever hosts or masters come or go, and by each new leader, while the hold on deletions lasts.
+A backup names checkpoints that were superseded and deleted long ago. Newer versions lie on hosts, each with a note of
+its commit, but the hosts come back one by one, and some stay off for weeks. So jobs with checkpoints wait a minute for
+hosts, and then each task adopts the highest version whose archives can be read. The search is repeated whenever hosts
+or masters come or go, and by each new leader, while the hold on deletions lasts. Choosing the most recent version was
+rejected: one step from the backup's version would beat a day's work on a late host.
 """
 
 from __future__ import annotations
@@ -55,10 +59,12 @@ class CheckpointSearch:
         self._searched: object = None  #: the circumstances of the last search that had no error
 
     def _is_within(self, seconds: float) -> bool:
+        """Returns whether the state was restored from a backup less than this many seconds ago."""
         restore = self._context.state.restore
         return restore is not None and self._context.wall() < restore.after(seconds)
 
     def _circumstances(self) -> object:
+        """Returns a value that changes whenever another search might find more, as when a host or a master comes."""
         state, links = self._context.state, set(self._context.blobs.hosts.connected())
         return links, self._masters, set(state.hosts), state.feature_level, len(self._missed)
 
@@ -76,7 +82,7 @@ class CheckpointSearch:
         return f"{waits}; {where_it_may_be(absent)}" if (absent := self.absent_hosts()) else waits
 
     def note_missing(self, job: Job, index: int, digest: str) -> None:
-        """Lets a task that could not get its checkpoint have a lower version, once all hosts have answered."""
+        """Notes that an attempt could not get its checkpoint, so that the search may fall back to a lower version."""
         if self._is_within(HOLD_S):
             self._missed.add(((job.id, committing_members(job, index)[0]), digest))
 
@@ -90,7 +96,8 @@ class CheckpointSearch:
                     self._pauses.pause_task(job.id, ALL_TASKS, until_s=inf)
 
     async def run(self) -> None:
-        """Searches until the hold has ended."""
+        """Repeats the search whenever machines come or go, and reviews the hosts' caches, until the hold on deletions
+        ends."""
         ask_masters_s = review_s = -inf
         cached_copies = CachedCopies(self._context.blobs)
         while self._is_within(HOLD_S):
@@ -114,11 +121,15 @@ class CheckpointSearch:
         await cached_copies.end()
 
     def _end_pauses(self) -> None:
+        """Lets the jobs start that `begin` has held back for the search."""
         while self.paused_jobs:
             self._pauses.pause_task(self.paused_jobs.pop(), ALL_TASKS, until_s=-inf)
 
     async def _search(self) -> bool:
-        """Returns whether nothing has to be tried again."""
+        """Asks all machines for their checkpoints, and has tasks adopt the best.
+
+        Returns False if a step must be retried.
+        """
         context, hold = self._context, self._context.blobs.restore_hold
         is_complete = await hold.ask_hosts()
         if context.state.feature_level < AdoptCheckpoints.since:
@@ -138,6 +149,10 @@ class CheckpointSearch:
         return [digest for digest in wanted if not is_chunked(digest) and not blobs.has(digest)]
 
     def _notes_by_gang(self) -> Steps[dict[_Gang, list[CommitNote]]]:
+        """Groups the hosts' commit notes by the tasks that commit together.
+
+        Tasks that missed an archive are included.
+        """
         found: dict[_Gang, list[CommitNote]] = {gang: [] for gang, _ in self._missed}
         for note in self._context.blobs.restore_hold.notes():
             if job := job_of(self._context.state, note):
@@ -146,6 +161,10 @@ class CheckpointSearch:
         return found
 
     async def _adopt_highest(self, gang: _Gang, notes: list[CommitNote]) -> None:
+        """Proposes the highest readable versions of a gang's checkpoint, if they beat the one that the state has.
+
+        If the state's version is lost, any version beats it.
+        """
         await asyncio.sleep(0)  # There may be thousands of tasks with nothing to wait for.
         job, index = self._context.state.jobs.get(gang[0]), gang[1]
         if job is None or not can_adopt(job, index):
@@ -166,15 +185,20 @@ class CheckpointSearch:
             log.info("task %d.%d goes on from version %d instead of %d", job.id, index, chosen[0][0].version, known)
 
     async def _has_lost_current(self, job: Job, index: int) -> bool:
-        """Returns whether an archive that an attempt has missed is on no machine. If it is on one, it is obtained."""
+        """Returns whether the checkpoint that a task would resume from is lost.
+
+        That is so if an attempt could not get its archive, no machine has it, and no host is absent. An archive that is
+        found is made readable on the way.
+        """
         current = [job.resumption.digest_for(each) for each in committing_members(job, index) if job.resumption]
         obtained = [await self._obtain(digest) for digest in current if ((job.id, index), digest) in self._missed]
         return not all(obtained) and not self.absent_hosts()
 
     async def _obtain(self, digest: str) -> bool:
-        """Returns whether an archive can be read. A small one is brought to the masters, since no host serves those.
+        """Returns whether a checkpoint's archive can be read from some machine.
 
-        A large one gets its further copies as any blob that lacks some, once the state names it.
+        A small archive is first copied to the masters, since hosts serve only chunked blobs. A large one gets its
+        further copies by the usual repairs, once the state names it.
         """
         blobs = self._context.blobs
         holders = blobs.hosts.holders(digest)
@@ -191,6 +215,7 @@ class CheckpointSearch:
 
 
 async def _succeeds(step: Awaitable[object]) -> bool:
+    """Awaits a step of the search; returns False after a transient error, which is logged."""
     try:
         await step
     except _PASSING_ERRORS as error:

@@ -26,9 +26,12 @@ _RESUMED_EVERY_S = 3.0
 
 
 async def commit_checkpoint(context: LeaderContext, session: AgentSession, frame: CheckpointStored) -> None:
-    """Answers once the commit is applied or refused. An agent that gets no answer asks again."""
+    """Commits a checkpoint that an agent has uploaded, and tells the agent whether it was accepted.
+
+    If the outcome is unknown there is no answer, and the agent asks again.
+    """
     if context.state.feature_level < CommitCheckpoint.since:
-        return  # no job has a checkpoint directory yet, and the command would stop older masters
+        return  # No job has a checkpoint directory yet, and the log command would stop older masters.
     problem, upload_again = "", False
     try:
         # An outage may lie between the upload and this frame, and blobs that nothing refers to are deleted.
@@ -51,7 +54,10 @@ async def commit_checkpoint(context: LeaderContext, session: AgentSession, frame
 
 
 async def _note_version(context: LeaderContext, command: CommitCheckpoint) -> None:
-    """Has hosts note the version that a commit has completed, if there is one, for all members of its gang."""
+    """Has hosts note a checkpoint's version, so that a restored cluster can find it.
+
+    A gang's version is noted only by the commit of its last member, and then for all members.
+    """
     job, index = context.state.jobs.get(command.attempt[0]), command.attempt[1]
     if job is None or context.state.feature_level < Capability.COMMIT_NOTES:
         return
@@ -63,7 +69,10 @@ async def _note_version(context: LeaderContext, command: CommitCheckpoint) -> No
 
 
 async def note_resumed_versions(context: LeaderContext) -> None:
-    """Has the new host of each moved task note its version, since the former one may never come back."""
+    """Has the new host of each moved task note the checkpoint that it resumed from, until cancelled.
+
+    A restored cluster finds checkpoints by such notes, and the task's former host may never come back.
+    """
     noted: set[tuple[CommitNote, str]] = set()
     while True:
         await asyncio.sleep(_RESUMED_EVERY_S)
@@ -75,7 +84,7 @@ async def note_resumed_versions(context: LeaderContext) -> None:
 
 
 def _resumed_versions(context: LeaderContext) -> Steps[set[tuple[CommitNote, str]]]:
-    """Returns each version that an attempt goes on from, with the attempt's host, once that has fetched it."""
+    """Returns the checkpoint notes of the resumed attempts, each with the attempt's host, once that has the archive."""
     resumed = set()
     for link in context.blobs.hosts.connected():
         host = context.state.hosts.get(link.host)

@@ -57,13 +57,16 @@ class LeaderContext(Protocol):
         """Puts the member list into the log, if it has none. Errors: MembershipRefused, NotLeader, OutcomeUnknown."""
 
     async def execute(self, command: AnyLogCommand) -> Applied:
-        """Proposes the command and waits until it is applied. Errors: Rejected, NotLeader, OutcomeUnknown."""
+        """Proposes the log command and waits until it is applied. Errors: Rejected, NotLeader, OutcomeUnknown."""
 
     async def compute(self, work: Steps[T]) -> T:
-        """Returns the result of work that has the state to itself; long work leaves the loop to heartbeats."""
+        """Runs stepwise work during which the state does not change, and returns its result.
+
+        Long work yields to the event loop between its steps, so that heartbeats go on.
+        """
 
     async def barrier(self) -> None:
         """Returns once it is certain that this master led after the call began. Errors: NotLeader, OutcomeUnknown."""
 
     async def confirm_leadership(self) -> None:
-        """Does the same without waiting for a long command to be applied. Errors: NotLeader, OutcomeUnknown."""
+        """Like `barrier`, but does not wait for a long log command to be applied. Errors: NotLeader, OutcomeUnknown."""

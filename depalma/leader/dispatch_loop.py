@@ -67,7 +67,10 @@ class DispatchLoop:
             self._wake.set()
 
     def first_assignments(self, command: SubmitJob | AddTasks, authenticated: bool = False) -> list[AssignTasks]:
-        """Returns the assignments of a submission's first tasks."""
+        """Plans the first tasks of a submission, so that they can be assigned in the same log entry.
+
+        Returns nothing if other tasks are queued, which they must not overtake, or if the job is paused after failures.
+        """
         context = self._context
         if context.state.ready or (
             isinstance(command, AddTasks) and command.job in self._sessions.review.pauses.by_job
@@ -76,7 +79,8 @@ class DispatchLoop:
         return self._first_tasks.plan(context.state, self._host_capacity.now(), command, context.term, authenticated)
 
     def next_assignments(self, command: FinishTasks) -> list[AssignTasks]:
-        """Returns the assignment of the task that waits for a result."""
+        """Plans the task that waits for a reported result, so that it can be assigned in the same log entry as the
+        report."""
         context = self._context
         if not context.state.dependents.results.by_job or self._sessions.review.pauses.by_job:
             return []
@@ -96,6 +100,7 @@ class DispatchLoop:
             retirements: list[RetireWorkers] = []
             commands = await context.compute(self._plan(retirements))
             tasks = sum(len(refs) for command in commands for _, refs in dispatcher.parts(command))
+            # Processor time beyond the allowance for the assigned tasks is made up for by a pause.
             wasted_s = context.spent() - spent_s - TASK_S * tasks
             if commands and await self._commit(commands):
                 self.wake()  # for tasks beyond the round's limit, and those that came meanwhile
@@ -131,20 +136,27 @@ class DispatchLoop:
         return commands
 
     async def _retire(self, command: RetireWorkers) -> None:
+        """Proposes to retire kept workers whose resources other jobs need."""
         log.info("%d kept workers on host %s yield to other jobs", len(command.workers), command.host)
         with contextlib.suppress(NotLeader, OutcomeUnknown, Rejected):  # the next round decides again
             await self._context.execute(command)
 
     async def _pause(self, until_s: float) -> None:
-        """Waits after a round that took long for what it assigned, so that the next one covers more changes. Otherwise
-        every commit would cause such a round, with very many hosts or with jobs that fit no free host."""
+        """Rate-limits planning: sleeps until `until_s`, but for PAUSE_S at most.
+
+        With very many hosts, or jobs that fit no free host, every commit would otherwise cause an expensive round that
+        assigns little. After a pause, one round covers many changes.
+        """
         pause_s = min(PAUSE_S, until_s - self._context.clock())
         if pause_s >= LEAST_PAUSE_S:
             await asyncio.sleep(pause_s)
 
     async def _wait_for_change(self) -> None:
-        """Returns after a change. If hosts are busy with other programs or masters too old, also after RETRY_S: no
-        event tells the end of that."""
+        """Waits until the loop is woken.
+
+        While queued tasks may be waiting for a host that other programs keep busy, or for masters to be upgraded, it
+        also returns after RETRY_S, since no event signals the end of either.
+        """
         polls = self._hosts_busy or self._waiting.need_newer_masters
         timeout_s = RETRY_S if polls and self._context.state.ready else None
         with contextlib.suppress(TimeoutError):
@@ -187,6 +199,10 @@ class DispatchLoop:
         return any_accepted
 
     def _send(self, command: dispatcher.Assignment, value: object) -> bool:
+        """Sends the agents the attempts of an applied assignment that the state has accepted.
+
+        Returns whether there were any.
+        """
         if not isinstance(value, AssignOutcome):
             raise TypeError(f"{type(command).__name__} answered {value!r}")
         if value.refused:

@@ -39,10 +39,15 @@ class DnsResolver(AbstractResolver):
 
 
 def _ask(question: tuple[str, int, int]) -> asyncio.Future[Found]:
+    """Starts `getaddrinfo` for (host, port, family) in a daemon thread, and returns a future of its result.
+
+    The event loop's own thread pool is avoided, since a look-up that hangs there would delay the exit of the process.
+    """
     loop = asyncio.get_running_loop()
     answer: asyncio.Future[Found] = loop.create_future()
 
     def tell(found: Found | None, error: OSError | None) -> None:
+        """Completes the future on the event loop's thread."""
         if answer.cancelled():
             return
         if error is None:

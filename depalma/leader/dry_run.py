@@ -39,8 +39,11 @@ def trial_in_steps(
     spec: JobSpec,
     now: float,
 ) -> Steps[TrialView]:
-    """Returns what the dispatcher would do with the job, and leaves the state as it was. Its dependencies must
-    exist. Between the steps the job is in the state, which nobody else may use."""
+    """Returns what the dispatcher would do with a job if it were submitted now.
+
+    The job is put into the state for the planning and removed afterwards, so nobody else may use the state between the
+    steps. The jobs that it depends on must exist.
+    """
     if never := doomed(state, spec):
         why = f"{never}, so it would be cancelled at once"
         return TrialView(tasks=spec.count, starting={}, waiting=0, starts_by=None, lines=[], forecast=why)

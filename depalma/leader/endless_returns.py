@@ -28,7 +28,11 @@ class EndlessReturns:
         self.by_job: dict[int, tuple[Fault | None, int]] = {}
 
     def failure(self, job: Job, report: Report, setbacks: Setbacks, hosts: Iterable[Host], at: float) -> Report | None:
-        """Returns the report of a task's latest setback as its failure, if there is no point in another attempt."""
+        """Returns the report rewritten as a final failure if the task has come back to the queue too often; else None.
+
+        Once one task was given up, the job's other tasks fail at their first setback with the same fault, unless a task
+        has succeeded meanwhile.
+        """
         evidence = report.fault, job.tally[SUCCEEDED]
         if _is_hopeless(job, report, setbacks, hosts, at):
             self.by_job[job.id] = evidence
@@ -44,6 +48,7 @@ class EndlessReturns:
 
 
 def _is_hopeless(job: Job, report: Report, setbacks: Setbacks, hosts: Iterable[Host], at: float) -> bool:
+    """Returns whether a task has had MOST_SETBACKS, and has either tried every suitable host or waited LONGEST_S."""
     if setbacks.count < MOST_SETBACKS:
         return False
     if at - setbacks.since >= LONGEST_S:

@@ -35,9 +35,9 @@ log = logging.getLogger(__name__)
 WAIT_FOR_WARM_S = 0.3
 #: Planning pauses for at least so long, and for so many times as long as it took.
 _PAUSE_S, _PAUSE_FACTOR = 0.05, 20
-#: So often agents are told which environments are waited for; they drop others after `NEEDED_FOR_S`.
+#: How often agents are told which environments jobs wait for; they drop others after `NEEDED_FOR_S`.
 _REMIND_S = 30.0
-#: After so long a host may try again what other hosts have managed.
+#: After this time, hosts may retry an installation that failed there and succeeded on another host.
 _RETRY_S = 300.0
 #: A host's archive of package files is passed on for so long. Later it may have been evicted.
 _SHARED_FOR_S = 60.0
@@ -107,10 +107,11 @@ class EnvironmentService:
         self._wake = asyncio.Event()
 
     def wake(self) -> None:
-        """Has the queue looked at: a job with an environment waits."""
+        """Starts a round of planning, since a job that needs an environment waits or an agent has reported."""
         self._wake.set()
 
     def _connected(self) -> dict[AgentSession, _Agent]:
+        """Returns the connected agents that have listed their environments."""
         hosts, agents = self._context.state.hosts, self._agents
         return {each: agents[each] for each in self._sessions.values() if each in agents and each.host in hosts}
 
@@ -119,14 +120,15 @@ class EnvironmentService:
     def take(
         self, session: AgentSession, frame: protocol.EnvironmentList | protocol.ImageList | protocol.InstallationFailed
     ) -> None:
-        """Takes what an agent says of its environments."""
+        """Handles an agent's list of environments or images, or its report of a failed installation."""
         if isinstance(frame, protocol.EnvironmentList):
             self._take_list(session, frame)
         elif isinstance(frame, protocol.ImageList):
             self._images[session] = frame
         elif session in self._agents:
             known = self._environments[frame.key]
-            # If the files of another host have not helped, it is no use to try with them again.
+            # A failure despite another host's package files counts as this host's own, since a retry with these files
+            # would not help.
             kind = "host" if session.host in known.given_files else frame.kind
             platform = self._agents[session].told.platform
             known.failures[session.host] = Failure(session.host, platform, kind, frame.error[-_MAX_ERROR:])
@@ -134,17 +136,19 @@ class EnvironmentService:
         self.wake()
 
     def _take_list(self, session: AgentSession, frame: protocol.EnvironmentList) -> None:
+        """Stores an agent's list of ready and installing environments, and proposes it if the state may differ."""
         host = self._context.state.hosts.get(session.host)
         agent = self._agents.setdefault(session, _Agent(frame))
         has_changed, agent.told = frame != agent.told, frame
         agent.ordered.difference_update(frame.ready, frame.installing)
         if host is None:
             return
-        # The state alone does not tell whether this is news: an earlier list may be on its way there.
+        # Comparing with the state is not enough: an earlier list may be proposed but not applied yet.
         if has_changed or host.environments != set(frame.ready) or host.installing != set(frame.installing):
             self._spawn(self._record(session, frame, set(frame.ready) - host.environments))
 
     async def _record(self, session: AgentSession, frame: protocol.EnvironmentList, new: set[str]) -> None:
+        """Proposes an agent's list of environments, and notes when the `new` ones became ready."""
         context = self._context
         command = NoteEnvironments(session.host, session.incarnation, frame.ready, frame.installing, context.wall())
         await self._propose(session, command)
@@ -170,7 +174,7 @@ class EnvironmentService:
             await asyncio.sleep(max(_PAUSE_S, _PAUSE_FACTOR * took_s))
 
     def _plan(self) -> Steps[list[FailQueuedTasks]]:
-        """Orders installations, and returns the commands that fail the jobs for which none is left to try."""
+        """Orders installations, and returns the log commands that fail the jobs for which none is left to try."""
         state, now = self._context.state, self._context.clock()
         queues = list(queues_with_environments(state))
         self._waiting_since_s = {queue: self._waiting_since_s.get(queue, now) for queue in queues}
@@ -199,9 +203,11 @@ class EnvironmentService:
         return commands
 
     def _installers(self) -> dict[str, Installer]:
+        """Returns the hosts that may install environments, each with its platform and its installations in progress."""
         found = {}
         for session, agent in self._connected().items():
             if not (session.leaving or session.unhealthy):
+                # Ready ones that the state lacks yet count as in progress, so that they are not ordered again.
                 unrecorded = set(agent.told.ready) - self._context.state.hosts[session.host].environments
                 found[session.host] = Installer(
                     agent.told.platform, agent.ordered.union(agent.told.installing, unrecorded)
@@ -209,12 +215,14 @@ class EnvironmentService:
         return found
 
     def _remind(self, wanted: set[str]) -> None:
+        """Tells agents which of their environments queued jobs wait for, so that they do not drop these."""
         for session, agent in self._connected().items():
             keys = wanted.intersection(agent.told.ready + agent.told.installing)
             if keys:
                 session.send(protocol.EnvironmentsWanted(tuple(keys)))
 
     def _order(self, host: str, queue: JobQueue) -> None:
+        """Has a host install the environment or the image of the queue's first job, in the background."""
         session, job = self._sessions.get(host), self._context.state.jobs[queue.head]
         if session is None or session not in self._agents:
             return  # It has disconnected during a pause of the planning.
@@ -227,6 +235,10 @@ class EnvironmentService:
         self._spawn(self._send_order(session, job.request.environment, brought.digest if brought else ""))
 
     async def _send_order(self, session: AgentSession, key: str, brought: str) -> None:
+        """Orders an environment, with the package files of a host of the same platform that has it, if there is one.
+
+        `brought` is the digest of the wheels that came with the job, or empty.
+        """
         known, platform = self._environments[key], self._agents[session].told.platform
         donors = [
             other
@@ -273,7 +285,11 @@ class EnvironmentService:
         donors: list[AgentSession],
         question: Callable[[int], protocol.ToAgent],
     ) -> str:
-        """Has a host put files into the store. Returns their digest; empty if no host can."""
+        """Has one of the `donors` put package files or a layer into the blob store. Returns the digest; empty if none
+        can.
+
+        The digest is cached under `what` for a while, so that many installations need only one upload.
+        """
         hosts = self._context.state.hosts
         # A host that has fallen silent is asked last.
         donors.sort(key=lambda donor: donor.host not in hosts or not hosts[donor.host].takes_work)
@@ -291,6 +307,7 @@ class EnvironmentService:
     async def _ask(
         self, session: AgentSession, question: Callable[[int], protocol.ToAgent], timeout_s: float
     ) -> protocol.Answer | None:
+        """Returns an agent's answer; None if it has disconnected or does not answer in time."""
         if self._sessions.get(session.host) is not session:
             return None
         try:
@@ -307,7 +324,8 @@ class EnvironmentService:
         return {failure.host: reasons[failure.kind] for failure in failures}
 
     def percent_installed(self, key: str) -> int | None:
-        """Returns how far the foremost host is with an image; None if no host is installing it."""
+        """Returns the progress of the host that is furthest with installing an image; None if no host is installing
+        it."""
         lists = (told for session, told in self._images.items() if self._sessions.get(session.host) is session)
         return max((told.percent[key] for told in lists if key in told.percent), default=None)
 
@@ -322,6 +340,7 @@ class EnvironmentService:
         answers: dict[AgentSession, protocol.PinnedImage] = {}
 
         async def ask(sessions: list[AgentSession], *, may_pull: bool) -> Image | None:
+            """Asks these hosts concurrently, collects their answers, and returns the first image among them."""
             question = partial(protocol.AskImage, reference=reference, machines=machines, may_pull=may_pull)
             replies = await asyncio.gather(*(self._ask(session, question, _LOOK_UP_S) for session in sessions))
             for session, reply in zip(sessions, replies, strict=True):
@@ -333,7 +352,8 @@ class EnvironmentService:
             return None
 
         if reference:
-            # Mostly the first host reaches the registry. If all others pulled at once, they might spend its limit.
+            # Usually the first host reaches the registry. Only one host may pull at a time, since all at once might
+            # exhaust the registry's rate limit.
             image = (
                 await ask(able[:1], may_pull=True)
                 or await ask(able[1:], may_pull=False)
@@ -348,7 +368,7 @@ class EnvironmentService:
         return ImageAnswer(machines, problem=failure.problem, is_throttled=failure.is_throttled)
 
     async def needs(self, check: EnvironmentCheck, *, for_sandbox: bool) -> tuple[PlatformNeeds, ...]:
-        """Returns for each platform of the connected hosts what none of them can get."""
+        """Returns, for each platform of the connected hosts, the downloads that those hosts cannot reach themselves."""
         await self._await_agents()
         by_platform: defaultdict[Platform, list[AgentSession]] = defaultdict(list)
         for session, agent in self._connected().items():
@@ -373,6 +393,9 @@ class EnvironmentService:
     async def _needs_of(
         self, platform: Platform, sessions: list[AgentSession], check: EnvironmentCheck, *, for_sandbox: bool
     ) -> PlatformNeeds:
+        """Asks the hosts of one platform which URLs they reach and whether they have the Python; returns what is
+        lacking."""
+
         def question(number: int) -> protocol.ToAgent:
             return protocol.AskReach(number, check.urls, check.python, for_sandbox)
 
@@ -391,6 +414,6 @@ class EnvironmentService:
 
 
 def _error_of(key: str, failure: Failure) -> str:
-    """Returns the error of the tasks. Its last line is the one that summaries show."""
+    """Returns the error for tasks whose environment could not be installed. Summaries show its last line."""
     details, _, headline = failure.error.rpartition("\n")
     return f"{details}\n{IMAGE_NOT_INSTALLED if is_image(key) else NOT_INSTALLED} on {failure.host}: {headline}".strip()

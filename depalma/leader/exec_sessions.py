@@ -125,7 +125,7 @@ class ExecSessions:
             )
 
     def expect(self, key: str, request: ExecRequest) -> None:
-        """Accepts one connection with this key."""
+        """Keeps a request until its user connects with this key, which is valid once."""
         self._requests[key] = request
 
     def take(self, key: str) -> ExecRequest | None:
@@ -134,7 +134,10 @@ class ExecSessions:
         return self._requests.pop(key, None)
 
     def with_request(self, order: ConnectStream, host: str) -> ConnectStream:
-        """Returns the order with what the stream is to carry, if this is its first connection."""
+        """Returns the order for a stream with its pending exec or tunnel request attached.
+
+        Only the first connection finds the request; a reconnect gets the order unchanged.
+        """
         request = self.take(order.key)
         if request is None or (request.opens.job, request.host) != (order.job, host):
             return order
@@ -142,7 +145,10 @@ class ExecSessions:
 
     @contextlib.contextmanager
     def relaying(self, agent: AgentSession) -> Iterator[None]:
-        """Cancels the current task when the host disconnects or this master stops leading: credentials may be over."""
+        """Cancels the current asyncio task if, during the block, the host disconnects or this master stops leading.
+
+        A relayed stream must not outlive the agent's connection, since the credentials may have ceased to be valid.
+        """
         task = asyncio.current_task()
         assert task is not None
         self._relays[task] = agent
@@ -152,11 +158,12 @@ class ExecSessions:
             del self._relays[task]
 
     def _forget_late(self) -> None:
+        """Drops the requests whose users have not connected in time."""
         now = self.clock()
         self._requests = {key: request for key, request in self._requests.items() if request.until > now}
 
     async def serve(self, websocket: web.WebSocketResponse, host: str, wanted: OpenExec) -> None:
-        """Relays a session until it ends."""
+        """Opens an exec session on the host, and relays between it and the user's WebSocket until either side ends."""
         agent = self._by_host.get(host)
         exec_session = ExecSession(next(self._numbers), agent) if agent is not None else None
         if exec_session is None or agent is None:
@@ -194,7 +201,10 @@ class ExecSessions:
             exec_session.put(frame.message)
 
     def lost(self, agent: AgentSession) -> None:
-        """Ends the sessions of a disconnected host, which does the same. Streams only lose their connections."""
+        """Ends the exec sessions of a disconnected host, whose agent ends them too.
+
+        Resumable streams only lose their relay.
+        """
         for task in self._relays:
             if self._relays[task] is agent:
                 task.cancel()

@@ -1,7 +1,11 @@
 """Tells a host's fault from a job's, by how the job fares elsewhere and how others fare on the host. [pure]
 
-Suspicion only moves a task. A host is convicted by proof: tasks that failed on it have succeeded on other hosts. See
-"Bad hosts" in DESIGN.md.
+A broken host fails each task at once, and so is always free to take the next: it can use up the retries of a whole
+queue. But a broken job looks just the same until it has run elsewhere. So there are two stages. *Suspicion* comes from
+a streak of failures or a typical symptom; it only moves the task, and keeps that one job from the host. *Conviction*
+takes the host out of service, and needs proof: tasks that failed on it have succeeded on other hosts. Counting failures
+alone would let one faulty job take out every host. Each suspicion that proves wrong doubles the failures that the next
+one needs. See "Bad hosts" in DESIGN.md.
 """
 
 from __future__ import annotations
@@ -53,10 +57,10 @@ class Tally:
 
 @dataclass(slots=True)
 class JobRecord:
-    """Of a job of which something has failed."""
+    """How a job fares on each host. It exists only once one of the job's attempts has failed."""
 
     on: defaultdict[str, Tally] = field(default_factory=lambda: defaultdict(Tally))
-    times_cleared: int = 0  #: each doubles the failures that raise suspicion
+    times_cleared: int = 0  #: how often a host was wrongly blamed; each time doubles the failures that raise suspicion
     faulty_until_s: float = -inf  #: spares a look at every host for each report of a job that fails everywhere
 
 
@@ -66,7 +70,8 @@ class HostRecord:
 
     succeeded_s: float = -inf
     failed: dict[int, tuple[float, Cause]] = field(default_factory=dict)  #: the latest jobs, each when it first failed
-    proven: set[int] = field(default_factory=set)  #: those of them that were its fault
+    #: the jobs in `failed` whose failure is proven to be this host's fault
+    proven: set[int] = field(default_factory=set)
     times_cleared: int = 0
     cleared_s: float = -inf
     released_s: float = -inf  #: the end of its last quarantine
@@ -77,11 +82,12 @@ class HostRecord:
         return self.released_s > self.succeeded_s
 
     def failures(self, cause: Cause, since_s: float) -> dict[int, float]:
-        """Returns the jobs that have failed of a cause since then, and when."""
+        """Returns the jobs that have failed on this host of this cause since `since_s`, each with the time."""
         return {job: at for job, (at, its) in self.failed.items() if at >= since_s and its.words == cause.words}
 
     def streak(self, cause: Cause, now: float) -> dict[int, float]:
-        """Returns the same since the last success."""
+        """Returns the jobs that have failed of this cause since the host's last success, within WINDOW_S, with the
+        times."""
         return self.failures(cause, max(self.succeeded_s, now - WINDOW_S))
 
 
@@ -92,23 +98,28 @@ def past_attempts(job: Job, index: int) -> list[PastAttempt]:
 
 
 def hosts_at_fault(job: Job, index: int) -> list[str]:
-    """Returns the host of each attempt of a task that was not counted."""
+    """Returns the hosts that were blamed for earlier attempts of a task, once for each such attempt."""
     return [past.host for past in past_attempts(job, index) if _blames_host(past)]
 
 
 def _blames_host(past: PastAttempt) -> bool:
+    """Returns whether an attempt was not counted because of its host. Older records say so only in their reason."""
     return past.fault.blames_host if past.fault is not None else past.reason.startswith(NOT_COUNTED)
 
 
 class FailureAttribution:
-    """What one leader has seen. Times are of its own clock."""
+    """The failures and successes that one leader has seen, by job and by host. Times are of the leader's own clock."""
 
     def __init__(self) -> None:
         self.jobs: dict[int, JobRecord] = {}
         self.hosts: defaultdict[str, HostRecord] = defaultdict(HostRecord)
 
     def record_of(self, job: Job) -> JobRecord:
-        """Returns a job's record. A new one begins with what the state tells: until then successes were not counted."""
+        """Returns a job's record, which is created at its first failure.
+
+        Successes are not counted until then, so a new record is seeded from the state: with the job's latest successes,
+        and with the hosts that were blamed for its attempts.
+        """
         if (record := self.jobs.get(job.id)) is not None:
             return record
         record = self.jobs[job.id] = JobRecord()
@@ -123,7 +134,7 @@ class FailureAttribution:
         return record
 
     def note_failure(self, job: Job, host: str, cause: Cause, now: float) -> None:
-        """Counts a quick failure."""
+        """Counts an attempt that failed soon after its start, both in the job's record and in the host's."""
         tally, record = self.record_of(job).on[host], self.hosts[host]
         tally.failures += 1
         tally.streak += 1
@@ -132,7 +143,9 @@ class FailureAttribution:
         if tally.streak == 1 or job.id not in record.failed:
             record.failed[job.id] = now, cause
             record.proven.discard(job.id)
-        if len(record.failed) > _KEPT:  # the first ones stay: they are the first to run elsewhere
+        # Keep the earliest failures unless they are stale: their jobs are the first to run elsewhere, and so to give
+        # proof.
+        if len(record.failed) > _KEPT:
             oldest, (at, _) = next(iter(record.failed.items()))
             is_stale = at < max(record.succeeded_s, now - WINDOW_S) or oldest not in self.jobs
             dropped = oldest if is_stale else list(record.failed)[_KEPT // 2]
@@ -170,10 +183,15 @@ class FailureAttribution:
 
     @staticmethod
     def _doublings(record: HostRecord, now: float) -> int:
+        """Returns how often the threshold of suspicion is doubled for a host that was wrongly blamed within
+        WINDOW_S."""
         return record.times_cleared if now < record.cleared_s + WINDOW_S else 0
 
     def streak_since(self, host: str, cause: Cause, now: float) -> float | None:
-        """Returns since when different jobs fail of a cause on a host, if they are enough for suspicion."""
+        """Returns since when different jobs fail of a cause on a host; None if they are too few for suspicion.
+
+        For a host on probation, one failure is enough.
+        """
         record = self.hosts[host]
         if record.is_on_trial:
             return record.released_s - WINDOW_S
@@ -200,6 +218,7 @@ class FailureAttribution:
         """
         record = self.record_of(job)
         tally, since_s = record.on[host], self.streak_since(host, cause, now)
+        # Suspicion needs a streak of this job's tasks, a typical symptom, or a streak of different jobs.
         has_streak = tally.streak >= (TASKS * (2 if tally.successes else 1)) << record.times_cleared
         has_streak = has_streak or (tally.is_at_fault and job.total > 1)
         is_hint = cause.is_typical and not (record.times_cleared or is_second_host)
@@ -215,6 +234,7 @@ class FailureAttribution:
                 return "host"
         if any(job.id in other.by_job for other in good):
             return "open"
+        # The job keeps failing on more hosts than are left to try.
         if sum(each.streak >= TASKS for each in record.on.values()) > max(1, len(good)):
             record.faulty_until_s = now + 1.0
             return "job"
@@ -228,8 +248,11 @@ class FailureAttribution:
         return self._by_other_jobs(well, since_s, outlived_at, is_urgent=is_urgent)
 
     def _by_other_jobs(self, others: Iterable[Host], since_s: float, outlived_at: float, *, is_urgent: bool) -> Verdict:
-        """Blames a host on which jobs have failed since a time, if others work meanwhile. Those that only run long
-        tasks count if it `is_urgent`: whoever debugs a job on the one free host should not have to wait for them."""
+        """Judges a host on which different jobs have failed since `since_s`, by whether the other hosts work meanwhile.
+
+        A success on another host blames this one. A host that merely runs long tasks does so only if `is_urgent`, so
+        that a user who debugs a job on the one free host is not made to wait for those tasks.
+        """
         verdict: Verdict = "job"
         for other in others:
             is_at_work = _outlives(other, outlived_at)
@@ -240,32 +263,41 @@ class FailureAttribution:
         return verdict
 
     def note_unprovable(self, job: Job, host: str, cause: Cause) -> None:
-        """Notes suspicion for a task that must not run again. A longer streak stands in for proof."""
+        """Notes suspicion from a task that is not restartable, and so can never give proof by succeeding elsewhere.
+
+        A long streak of failed jobs, during which another host had a success, counts as proof instead.
+        """
         record = self.hosts[host]
         failures = record.failures(cause, record.succeeded_s)
         if len(failures) >= _MANY_JOBS and any(its.succeeded_s > min(failures.values()) for its in self.hosts.values()):
             record.proven.add(job.id)
 
     def conviction(self, host: str, hosts: int) -> str:
-        """Returns why a host, one of so many, is to get no work; empty if there is no proof."""
+        """Returns why a host is to be quarantined; empty if too few failures are proven to be its fault.
+
+        `hosts` is the number of connected hosts.
+        """
         record = self.hosts[host]
         jobs = sorted(job for job in record.proven & record.failed.keys() if record.failed[job][0] > record.succeeded_s)
         record.proven = set(jobs)
         if len(jobs) < (1 if record.is_on_trial else JOBS):
             return ""
         since_s, cause = record.failed[jobs[0]]
-        # Jobs that need what few hosts have, such as a directory on their user's own machine.
+        # If most hosts fail in this way, the jobs need what few hosts have, such as a directory on their user's own
+        # machine.
         if 2 * sum(bool(its.failures(cause, since_s - 60)) for its in self.hosts.values()) > hosts:
             return ""
         named = f"job{'s' * (len(jobs) > 1)} {', '.join(map(str, jobs[:JOBS]))}"
         return f"{named} failed here with {cause.words}, unlike elsewhere"
 
     def release(self, host: str, now: float) -> None:
-        """Begins a host's probation."""
+        """Ends a host's quarantine and forgets its failures. It is on probation until its next success."""
         self.hosts[host] = HostRecord(released_s=now)
 
 
 def _outlives(host: Host, at: float, job: int | None = None) -> bool:
+    """Returns whether a host runs a started attempt that was assigned by the wall time `at`; of `job`, if one is
+    given."""
     return any(
         attempt.started_at is not None and attempt.assigned_at <= at and job in (None, ref[0])
         for ref, attempt in host.attempts.items()

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from depalma.model import Report, faults
 
-#: An attempt that fails later than this eats no queue, and is too expensive to repeat on suspicion.
+#: Attempts that fail later than this cannot burn through a queue, and are too expensive to repeat on suspicion.
 QUICK_S = 30.0
 _LAST_CHARACTERS = 500
 
@@ -45,7 +45,10 @@ def duration_s(report: Report) -> float:
 
 
 def cause_of(report: Report, stderr: str = "") -> Cause | None:
-    """Returns the cause; None if the attempt did not fail, or by a limit or input of its job."""
+    """Classifies a failed attempt by its fault, its error text, its stderr and its exit status.
+
+    Returns None if the attempt did not fail, or failed by a limit or an input of its job.
+    """
     error, kind = report.error, report.fault.kind if report.fault else ""
     if report.outcome == "returned":
         return _OF_RETURNS.get(kind)

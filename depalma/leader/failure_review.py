@@ -1,5 +1,8 @@
-"""Looks at failed attempts before they are recorded: those that are their host's fault cost no retry and go elsewhere,
-and nothing that fails at once runs again at once."""
+"""Reviews failed attempts before they are recorded, since a failure that a client has seen cannot be taken back.
+
+An attempt that seems to be its host's fault (failure_attribution.py) is rewritten so that it costs no retry, and its
+job is kept from that host for a while. Other tasks that fail at once get a back-off before they run again.
+"""
 
 from __future__ import annotations
 
@@ -46,6 +49,7 @@ _QUOTED_CHARACTERS = 500
 
 
 def _pause_s(pause: tuple[float, float, float], earlier: int) -> float:
+    """Returns the back-off after `earlier` pauses, given (first pause, growth, longest pause)."""
     first_s, growth, longest_s = pause
     return min(longest_s, first_s * growth ** min(earlier, 50))
 
@@ -66,7 +70,10 @@ class FailureReview:
         self._chosen_last: dict[str, AgentSession] = {}  #: until the next success anywhere
 
     def note_successes(self, host: str, reports: Sequence[Report]) -> None:
-        """Takes successes of live attempts. They are looked at only while some job has failures."""
+        """Notes that attempts have succeeded on a host.
+
+        Single reports are counted only for jobs that have had failures.
+        """
         attribution = self.attribution
         attribution.hosts[host].succeeded_s = self._context.clock()
         while self._chosen_last:
@@ -77,7 +84,7 @@ class FailureReview:
                 self._no_room.note_success(report.job, host)
 
     def note_connection(self, host: str) -> None:
-        """Lets jobs back that were too new for a host's agent: it may have been upgraded."""
+        """Lets jobs back onto a reconnected host whose agent was too old for them, since it may have been upgraded."""
         for job in self.pauses.by_job:
             if self.pauses.hosts_of(job).get(host) == AGENT_TOO_OLD:
                 self.pauses.let_back(job, host)
@@ -91,7 +98,11 @@ class FailureReview:
         return tuple(self._unless_endless(session, *pair) for pair in zip(reports, judged, strict=True))
 
     async def _with_fault(self, session: AgentSession, report: Report, available: dict[str, bool]) -> Report:
-        """Returns a report with its true fault, whichever release its agent has. For `available`, see MissingData."""
+        """Returns a report with its `fault` filled in or corrected.
+
+        The leader knows the fault of an attempt that it took back, derives it from the error text of an older agent,
+        and checks whether a blob is really missing. `available` caches those checks for one frame.
+        """
         ref = report.job, report.task, report.attempt
         job = self._job(session, ref)
         if job is None or report.outcome == "succeeded":
@@ -131,7 +142,10 @@ class FailureReview:
     async def _judged(
         self, session: AgentSession, reports: tuple[Report, ...], problem: HostProblem | None
     ) -> tuple[Report, ...]:
-        """Returns the reports, changed where the host is to blame or where no host has room."""
+        """Returns the reports, rewritten where the host is to blame or where no host has room for the task's data.
+
+        `problem` is the health check that the host is failing, if any. Tasks whose failure counts get a back-off.
+        """
         causes = await self._causes(reports)
         began_s, failures, recorded = self._context.clock(), [], list(reports)
         for place, (report, cause) in enumerate(zip(reports, causes, strict=True)):
@@ -148,6 +162,7 @@ class FailureReview:
                 failures.append((place, job, cause))
                 if cause and not problem and _is_evidence(job, report, cause):
                     self.attribution.note_failure(job, session.host, cause, began_s)
+        # All failures of the frame are counted before any is judged, and alike failures share one verdict.
         verdicts: dict[tuple[int, Cause, bool], Verdict] = {}
         for place, job, cause in failures:
             report, why = reports[place], ""
@@ -167,6 +182,8 @@ class FailureReview:
         return tuple(recorded)
 
     def _if_no_host_has_room(self, session: AgentSession, job: Job, report: Report) -> Report | None:
+        """Returns a report of lacking disk space as a failure if every suitable host has refused the same data; else
+        None."""
         if session.unhealthy:  # its disk is full for every job, and will be mended
             return None
         return self._no_room.failure(job, report, session.host, self._context.state.hosts, self._context.clock())
@@ -213,7 +230,7 @@ class FailureReview:
         return None if job is None or job.is_cancelled(ref[1]) else job
 
     async def _causes(self, reports: Sequence[Report]) -> list[Cause | None]:
-        """Returns the cause of each. Of commands of a job that ended alike, the stderr of one is read."""
+        """Returns the cause of each report. Stderr is read only once for each job and exit code."""
         reader = FailureReader(self._context.blobs)
         stderr: dict[tuple[int, int | None], str] = {}
         for report in reports:
@@ -234,7 +251,10 @@ class FailureReview:
     async def _await_verdict(
         self, session: AgentSession, job: Job, report: Report, cause: Cause, began_s: float
     ) -> Verdict:
-        """Waits while the verdict is open. The attempt keeps its slot meanwhile, so the host fails no further ones."""
+        """Returns whose fault a failure is, after waiting a limited time for the job's attempts on other hosts to tell.
+
+        The attempt keeps its slot meanwhile, so a bad host cannot fail further tasks in it.
+        """
         context = self._context
         took_s = max(0.0, duration_s(report))
         while True:
@@ -256,7 +276,10 @@ class FailureReview:
             await asyncio.sleep(_LOOK_S)
 
     def _follow(self, verdict: Verdict, session: AgentSession, job: Job, report: Report, cause: Cause) -> str:
-        """Acts on a verdict. Returns why the attempt should not count; empty if it should."""
+        """Acts on a verdict: keeps the job from a blamed host, or else clears the hosts that were blamed for this task.
+
+        Returns why the attempt should not count; empty if it should.
+        """
         name, now = session.host, self._context.clock()
         if verdict == "host":
             self._keep_away(session, job, cause)
@@ -271,7 +294,7 @@ class FailureReview:
         # A bad host is the emptiest one, and would get all retries.
         is_repeated = any(past.host == name and past.state == "failed" for past in past_attempts(job, report.task))
         is_retried = job.spec.retries and (cause.is_typical or is_repeated)
-        if cause in (UNPREPARED, NO_ROOM):  # its other tasks need the same
+        if cause in (UNPREPARED, NO_ROOM):  # The job's other tasks need the same inputs, so the whole job pauses.
             earlier = self.attribution.record_of(job).on[name].streak - 1
             self.pauses.keep_away(job.id, name, now + _pause_s(TASK_PAUSE, earlier), cause.words)
             self._try_other_hosts(job, name, cause, now + _pause_s(TASK_PAUSE, report.attempt) + 1.0)
@@ -292,22 +315,24 @@ class FailureReview:
         if tally.is_at_fault and session.host in self.pauses.hosts_of(job.id):
             return
         until_s = self._context.clock() + _pause_s(HOST_PAUSE, tally.pauses)
-        if cause is HANGING:  # it takes its time to die, and each try takes long
+        if cause is HANGING:  # A hanging attempt is slow to die, and each try takes long.
             until_s += job.spec.grace_s + QUICK_S
         tally.is_at_fault, tally.pauses = True, tally.pauses + 1
         self.pauses.keep_away(job.id, session.host, until_s, cause.words)
         self.take_back(session, job.id)
 
     def take_back(self, session: AgentSession, job: int | None = None) -> None:
-        """Takes back what has not started on a host, of one job or of all."""
+        """Has an agent give back the attempts that it has not started, of one job or of all."""
         host = self._context.state.hosts.get(session.host)
         attempts = host.attempts.items() if host is not None else ()
         refs = [ref for ref, attempt in attempts if attempt.started_at is None and job in (None, ref[0])]
         self._orders.kill(session, refs, outcome="returned", reason="tasks fail on its host")
 
     def _not_counted(self, report: Report, cause: Cause, why: str) -> Report:
-        """Returns the report with an outcome that costs no retry, and without an end that would make its job seem
-        short."""
+        """Rewrites a failure as `moved` or `returned`, which cost no retry, with the blame on the host.
+
+        The end time is removed, so that the quick failure does not lower the job's mean run time.
+        """
         self.not_counted_total += 1
         said = report.error.rstrip().rpartition("\n")[2][:_QUOTED_CHARACTERS]
         outcome = "moved" if cause.has_begun else "returned"
@@ -315,7 +340,11 @@ class FailureReview:
         return replace(report, outcome=outcome, error=error, fault=fault, result=None, finished_at=None)
 
     def _pause_task(self, job: Job, report: Report) -> None:
-        """Keeps a task that may run again from beginning sooner than a pause after it began last."""
+        """Delays the next attempt of a task that has failed quickly, for longer after each failure.
+
+        The attempt's run time counts towards the pause. A failure needs none if its job has its own back-off, or no
+        retries.
+        """
         if report.outcome != "returned" and (job.spec.backoff_s or not job.spec.retries):
             return
         history = job.histories.get(report.task - job.first)
@@ -331,10 +360,14 @@ class FailureReview:
 
 
 def _is_evidence(job: Job, report: Report, cause: Cause) -> bool:
-    """Returns whether a failure says something of its host. The members of a gang fail of each other."""
+    """Returns whether a failure is evidence against its host: the attempt hung, or failed quickly.
+
+    Failures in gangs are not, since one member's failure makes the others fail.
+    """
     return not job.request.gang and (cause is HANGING or duration_s(report) < QUICK_S)
 
 
 def _may_run_again(job: Job, cause: Cause, at_fault: set[str]) -> bool:
+    """Returns whether a task may be repeated without using a retry: that is safe, and few hosts were blamed so far."""
     is_harmless = job.spec.restartable or not (cause.has_begun or job.request.gang)
     return is_harmless and len(at_fault) <= MOST_HOSTS

@@ -21,7 +21,7 @@ _AGAIN_S = 0.25
 
 
 class GangMembers:
-    """Nothing of this has to outlive the leader: agents repeat their offers and their reports."""
+    """Coordinates the members of gangs for one leader. A fail-over loses nothing: agents repeat offers and reports."""
 
     def __init__(self, context: LeaderContext, orders: TaskMessages, sessions: Mapping[str, AgentSession]) -> None:
         self._context = context
@@ -29,7 +29,7 @@ class GangMembers:
         self._sessions = sessions
 
     async def take_offer(self, session: AgentSession, frame: RendezvousOffer) -> None:
-        """Sends all members the next step, as soon as each has made an offer since the last one."""
+        """Stores a member's rendezvous offer, and sends all members the next step once each has made one."""
         ref, live = frame.attempt, self._live_members(frame.attempt)
         if ref not in live or (live[ref].host, live[ref].fence) != (session.host, frame.fence):
             return
@@ -53,6 +53,7 @@ class GangMembers:
                 session.send(RendezvousStep(ref, frame.fence, state.roster))
 
     def _offer_of(self, ref: AttemptRef, attempt: Attempt) -> Offer | None:
+        """Returns the unanswered rendezvous offer of a member's current attempt, if it has made one."""
         frame = self._sessions[attempt.host].offers.get(ref) if attempt.host in self._sessions else None
         return frame.offer if frame is not None and frame.fence == attempt.fence else None
 
@@ -62,7 +63,7 @@ class GangMembers:
         return is_crash and len(self._live_members((report.job, report.task, report.attempt))) > 1
 
     async def await_cause(self, session: AgentSession, report: Report) -> None:
-        """Returns when the hosts of all other members have said that all is well, or one of these has ended the gang.
+        """Delays a member's failure until all other members' hosts have answered that they stay, or the gang has ended.
 
         A program crashes as soon as its peer is gone, long before that peer's host counts as lost. Were the crash
         recorded first, the job would fail instead of running again.
@@ -78,7 +79,7 @@ class GangMembers:
             await asyncio.sleep(_AGAIN_S)
 
     async def _ask(self, ref: AttemptRef, attempt: Attempt) -> MemberState | None:
-        """Returns None if the member's agent does not answer."""
+        """Asks a member's agent for the member's state. Returns None if the agent does not answer."""
         session = self._sessions.get(attempt.host)
         if session is not None:
             with contextlib.suppress(ConnectionError, TimeoutError):
@@ -88,7 +89,10 @@ class GangMembers:
         return None
 
     def _live_members(self, ref: AttemptRef) -> dict[AttemptRef, Attempt]:
-        """Returns the attempts of its gang by rank; none if it is over, not over several hosts, or the gang ends."""
+        """Returns the live attempts of the gang that `ref` belongs to, in the order of their ranks.
+
+        It is empty if that attempt is over, its job does not span several hosts, or the gang is ending.
+        """
         job_id, task, number = ref
         job = self._context.state.jobs.get(job_id)
         if job is None or not job.spec.hosts or task not in job.running or job.running[task].number != number:

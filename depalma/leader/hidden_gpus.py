@@ -11,12 +11,12 @@ from depalma.state.hosts import Host
 
 
 def hides_gpus(settings: Settings, state: ClusterState) -> bool:
-    """Returns whether this cluster does so."""
+    """Returns whether GPUs are hidden from tasks that ask for none: by the setting, or else by the state's default."""
     return state.hides_gpus if settings.hide_gpus is None else settings.hide_gpus
 
 
 def may_have_gpus(host: Host | None) -> bool:
-    """Returns whether a host may have something to hide, also before its agent has told its cards."""
+    """Returns whether a host may have GPUs to hide, even before its agent has listed its cards."""
     return host is not None and host.facts is not None and (host.facts.finds_cards or host.gpu_count > 0)
 
 

@@ -24,7 +24,8 @@ _LOOK_S_A_HOST = 0.001
 _LONGEST_LOOK_S = 1.0
 #: Agents measure GPUs every ten seconds, so after this time the load of an ended task is no longer in the measurement.
 GPU_REST_S = 20.0
-#: Among equal hosts the idlest is chosen, and that is one on which everything fails: it is offered with this load.
+#: Among equal hosts the idlest is chosen, which would be the one on which everything fails. Such a host is offered with
+#: this CPU load, so that it comes last.
 _LAST = 101.0
 _UNKNOWN = (Load(), 0.0)
 
@@ -76,13 +77,15 @@ class HostCapacity:
 
     @property
     def is_current(self) -> bool:
-        """Whether `now` would return what it did the last time."""
+        """Whether the offers that `now` has cached are still valid."""
         made_of = self._sessions.capacity_version, self._context.state.host_index.version
         return made_of == self._built_from and self._context.clock() < self._next_measurement_s
 
     def note_assigned(self, session: AgentSession) -> None:
-        """Call this when a host has new attempts: a task may end before the next call of `now`, while its GPU is still
-        measured as busy."""
+        """Notes that a host's GPUs have got tasks. Call it after each assignment.
+
+        A short task may end before the next call of `now`, and its load would then be taken for another program's.
+        """
         if session.load.gpus and session.host in self._context.state.hosts:
             self._free_gpus(session, self._context.clock())
 
@@ -98,8 +101,10 @@ class HostCapacity:
         return free
 
     def _busy_gpus(self, session: AgentSession, now: float) -> tuple[int, ...]:
-        """Returns the GPUs that other programs use: busy, although they have had no task for GPU_REST_S. If one
-        has failed, or the agent has yet to say which it has, all."""
+        """Returns the GPUs to keep tasks from: those that are busy although they have had no task for GPU_REST_S.
+
+        These are all GPUs if the host's GPU check fails, or its agent has yet to list its cards.
+        """
         if not (session.load.gpus or session.health.problems or session.awaits_cards):
             return ()
         state = self._context.state
@@ -115,7 +120,10 @@ class HostCapacity:
         )
 
     def _measure(self, sessions: list[AgentSession]) -> None:
-        """Updates the foreign shares with new loads. Tasks of other agents on the same machine are not foreign."""
+        """Updates each host's moving average of the CPU share that other programs take.
+
+        Tasks of other agents on the same machine do not count as other programs.
+        """
         known, self._foreign = self._foreign, {}
         if self._free_since_s:
             live = set(sessions)

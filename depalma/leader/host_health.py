@@ -14,7 +14,8 @@ from depalma.model.health import HealthReport, HostProblem, failed_check
 from depalma.state.commands import HostRecovered, HostSuspect
 from depalma.state.hosts import Host
 
-#: A clock that is further from the leader's is shown; and keeps work away, as it would keep Kerberos from working.
+#: A host's clock that differs from the leader's by more than the first value is reported. Beyond the second, at which
+#: Kerberos fails too, the host gets no work.
 CLOCK_SHOWN_S, CLOCK_WRONG_S = 30.0, 300.0
 #: A quarantine is twice as long as the one before.
 FIRST_QUARANTINE_S, LONGEST_QUARANTINE_S = 10, 1800
@@ -30,7 +31,7 @@ def _has_gpu_problem(report: HealthReport) -> bool:
 
 
 class HostHealth:
-    """Of the hosts that are connected to one leader. `on_change` is called when other work may be placed."""
+    """The health of the hosts connected to one leader. `on_change` is called when a host's capacity changes by it."""
 
     def __init__(
         self,
@@ -58,7 +59,7 @@ class HostHealth:
                 self._last_quarantine[name] = until_s, int(found[2])
 
     def told(self, session: AgentSession, report: HealthReport | None) -> None:
-        """Takes what a hello or a heartbeat says; agents of earlier releases say nothing."""
+        """Handles the health report of a hello or a heartbeat. It is None for agents of earlier releases."""
         if report is not None:
             had_gpu_problem = _has_gpu_problem(session.health)
             session.health, session.clock_ahead_s = report, report.at - self._context.wall()
@@ -68,13 +69,17 @@ class HostHealth:
         self._judge(session)
 
     def look(self) -> list[HostSuspect | HostRecovered]:
-        """Ends pauses and quarantines that are over. Returns the commands that make the state say what is known."""
+        """Ends expired pauses and quarantines, and quarantines hosts whose fault is proven.
+
+        Returns the log commands that bring the hosts' health in the state up to date.
+        """
         context, review = self._context, self._review
         now, hosts = context.clock(), context.state.hosts
         review.missing_data.end_waits()
         review.forget_ended()
         tried = review.pauses.expire(now)
         for name, (until_s, _) in list(self._quarantines.items()):
+            # A quarantine also ends early if no host is up any more.
             if now >= until_s or not any(host.state == "up" for host in hosts.values()):
                 del self._quarantines[name]
                 review.attribution.release(name, now)
@@ -109,6 +114,10 @@ class HostHealth:
         return tuple(found)
 
     def _problems(self, session: AgentSession) -> Iterator[HostProblem]:
+        """Yields a host's failed checks, its quarantine, and a wrong clock.
+
+        GPU checks count only on a host with GPUs.
+        """
         host = self._context.state.hosts.get(session.host)
         yield from (each for each in session.health.problems if each.check != "gpu" or (host and host.gpu_count))
         if session.host in self._quarantines:
@@ -118,6 +127,7 @@ class HostHealth:
             yield HostProblem("clock", f"its clock is {abs(off_s):.0f} s {side} the leader's; use NTP on both")
 
     def _judge(self, session: AgentSession) -> None:
+        """Sets why a host gets no work, if it has a grave problem, and then takes back its unstarted tasks."""
         before = session.unhealthy
         session.unhealthy = next((each for each in self._problems(session) if self._is_grave(session, each)), None)
         if (before is None) != (session.unhealthy is None):
@@ -130,13 +140,16 @@ class HostHealth:
         if problem.check == "clock":
             if not abs(session.clock_ahead_s) > CLOCK_WRONG_S:
                 return False
+            # Until all agents have found this leader there is no majority to compare with, so the verdict in the state
+            # stands.
             if self._context.clock() < self._settled_s:
                 host = self._context.state.hosts.get(session.host)
                 return host is not None and failed_check(host.reason) == "clock"
             # If most hosts differ from the leader, it is the leader's clock that is wrong.
             wrong = sum(abs(each.clock_ahead_s) > CLOCK_WRONG_S for each in self._sessions.values())
             return 2 * wrong <= len(self._sessions)
-        # An update of the driver fails on all hosts in one night, whose processors still work.
+        # A driver update can break the GPUs of all hosts in one night. Their processors still work, so at most half of
+        # them are taken out.
         return problem.check != "gpu" or self._can_spare(session.host)
 
     def _can_spare(self, name: str) -> bool:
@@ -151,6 +164,7 @@ class HostHealth:
         return left >= out
 
     def _try_to_confirm_fault(self, name: str, now: float) -> None:
+        """Quarantines a host whose fault is proven, if the cluster can spare it. A relapse doubles the length."""
         if name in self._quarantines or name not in self._sessions:
             return
         why = self._review.attribution.conviction(name, len(self._sessions))
@@ -163,7 +177,8 @@ class HostHealth:
             self._judge(self._sessions[name])
 
     def _commands(self, session: AgentSession, host: Host) -> Iterator[HostSuspect | HostRecovered]:
-        # Whoever drains a host to repair it waits for the word `drained`.
+        """Yields the log commands that make the state show a host's current problem, or that it has none."""
+        # A host that is being drained is not marked: whoever repairs it waits for the state `drained`.
         problem = session.unhealthy if host.drain is None else None
         recorded = failed_check(host.reason) if host.state == "suspect" else ""
         if recorded == (problem.check if problem else "") or host.incarnation != session.incarnation:

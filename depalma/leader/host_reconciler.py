@@ -32,7 +32,7 @@ class HostReconciler:
         self._logged: dict[str, tuple[str, str]] = {}
 
     def begin(self) -> None:
-        """Takes the current host states as logged: earlier leaders have logged them."""
+        """Remembers the current states of the hosts, so that this leader logs only later changes."""
         self._logged = {name: _shown(host) for name, host in self._context.state.hosts.items()}
 
     def changed(self, names: Iterable[str]) -> None:
@@ -48,7 +48,7 @@ class HostReconciler:
                 self.reconcile(name)
 
     def copied_drains(self) -> list[NoteCopies]:
-        """Returns the commands for the drains that need not wait for copies any longer."""
+        """Returns the log commands that record which drained hosts have had all their data copied to other machines."""
         context = self._context
         return [
             NoteCopies(name, host.drain.at, context.wall())
@@ -58,7 +58,8 @@ class HostReconciler:
         ]
 
     def reconcile(self, name: str) -> None:
-        """Sends the host's agent what it does not know yet."""
+        """Sends a host's agent what the state wants of it: dismissal, new settings, the end of retired workers, a
+        drain."""
         host = self._context.state.hosts.get(name)
         session = self._sessions.by_host.get(name)
         if session is None:
@@ -83,6 +84,7 @@ class HostReconciler:
             orders.kill(session, list(host.attempts), outcome="moved", reason=reason, warn=True)
 
     def _log_change(self, name: str) -> None:
+        """Writes a line to the master's log if a host's state or reason differs from the last one logged."""
         host = self._context.state.hosts.get(name)
         if host is None:
             if self._logged.pop(name, None):

@@ -12,7 +12,7 @@ from depalma.state.queue.gangs import gang_of, members
 
 
 def idle_answers(state: ClusterState, samples: Iterable[TaskSample]) -> Iterator[GangIdle]:
-    """Yields the answers to the samples of one host."""
+    """Yields, for each idle gang member among one host's samples, for how long its whole gang has been idle."""
     by_gang: dict[tuple[int, int], float | None] = {}
     for sample in samples:
         job = state.jobs.get(sample.job)
@@ -26,7 +26,7 @@ def idle_answers(state: ClusterState, samples: Iterable[TaskSample]) -> Iterator
 
 
 def _idle_s(state: ClusterState, job: Job, gang: int) -> float | None:
-    """Returns for how long all members on hosts have been idle; None while one of them has not been heard of."""
+    """Returns for how long all running members of a gang have been idle; None if that is not known for one of them."""
     samples, times = state.samples.get(job.id, {}), []
     for position in members(job, gang):
         attempt, sample = job.running.get(job.first + position), samples.get(job.first + position)

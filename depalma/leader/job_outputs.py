@@ -46,7 +46,10 @@ class JobFiles(Struct):
 
 
 def files_of(job: Job, task: int | None = None, *, everything: bool = True) -> JobFiles:
-    """Returns the files of one ended task, or of all in a job with at most `MAX_SOURCE_TASKS`. See `parts_of`."""
+    """Returns where the files of one ended task are, or those of all tasks of a job with at most `MAX_SOURCE_TASKS`.
+
+    Without `everything`, named outputs are returned alone if there are any, without checkpoints and left files.
+    """
     files = JobFiles()
     if task is not None or job.total == 1:
         _add_task(files, job, job.first if task is None else task, ".", everything=everything)
@@ -55,13 +58,13 @@ def files_of(job: Job, task: int | None = None, *, everything: bool = True) -> J
         for index in range(job.first, job.first + job.total):
             _add_task(files, job, index, directory_of(index), everything=everything)
     outputs = [stored for stored in files.stored if stored.part is Part.OUTPUTS]
-    if outputs and not everything:  # They also stand for the tasks that have written none.
+    if outputs and not everything:  # If any task has named outputs, only outputs count, for all tasks.
         return replace(files, stored=outputs, left={}, needed_hosts=set())
     return files
 
 
 def has_too_many_tasks(job: Job, task: int | None) -> bool:
-    """Returns whether `files_of` must not be called."""
+    """Returns whether a whole job is asked for that has too many tasks for `files_of` to list at once."""
     return task is None and job.total > MAX_SOURCE_TASKS
 
 
@@ -76,6 +79,8 @@ def _directories_of(job: Job) -> Callable[[int], str]:
 
 
 def _add_task(files: JobFiles, job: Job, index: int, directory: str, *, everything: bool) -> None:
+    """Adds an ended task's checkpoint, outputs and files left on its host to `files`, to be placed below
+    `directory`."""
     outcome = job.outcome(index)
     if outcome is None:
         return
@@ -107,17 +112,24 @@ def _below(directory: str, path: str) -> str:
 
 
 def job_outputs_for(state: ClusterState, spec: JobSpec) -> tuple[JobOutput, ...]:
-    """Returns what a job takes from jobs that have succeeded. It never changes, so a host needs it only once."""
+    """Returns the files that all tasks of a job take from jobs that have succeeded.
+
+    These never change, so a host gets them once, with the job's template.
+    """
     return _outputs_for(state, [one for one in spec.after if one.files and not one.takes_some_files])
 
 
 def attempt_outputs_for(state: ClusterState, spec: JobSpec, task: int) -> tuple[JobOutput, ...]:
-    """Returns the rest, which depends on the task, or changes when the other job is retried."""
+    """Returns the files of other jobs that are sent with each attempt, and not with the job's template.
+
+    These depend on the task, or change when the other job is retried.
+    """
     wanted = (one for one in spec.after if one.takes_some_files)
     return _outputs_for(state, [replace(one, task=task) if one.each else one for one in wanted])
 
 
 def _outputs_for(state: ClusterState, dependencies: list[Dependency]) -> tuple[JobOutput, ...]:
+    """Returns the files that these dependencies take, or a single entry whose `problem` says why they cannot be had."""
     outputs: list[JobOutput] = []
     tasks = 0
     for dependency in dependencies:
@@ -134,6 +146,10 @@ def _outputs_for(state: ClusterState, dependencies: list[Dependency]) -> tuple[J
 
 
 def _taken_from(source: Job, dependency: Dependency) -> Iterator[JobOutput]:
+    """Yields what an agent has to fetch for one dependency: each stored archive, and the left files of each host.
+
+    An entry with a `problem` comes first if the source is being retried, or lacks files that it must have.
+    """
     task, target = dependency.task, dependency.files
     if dependency.each and task is not None and source.total > 1:
         target = _below(target, _directories_of(source)(task))
@@ -168,7 +184,10 @@ def _taken_from(source: Job, dependency: Dependency) -> Iterator[JobOutput]:
 
 
 def for_agent(outputs: tuple[JobOutput, ...], host: str, level: int) -> tuple[JobOutput, ...]:
-    """Returns what an agent of a feature level is sent instead."""
+    """Adapts the files taken from other jobs to what an agent of this feature level understands.
+
+    Optional parts that it cannot handle are dropped, and needed ones become a `problem` that names the release.
+    """
     if level >= Capability.TASK_FILES:
         return outputs
     # An agent of 0.5 would let the task resume from the checkpoint beside another job's outputs.

@@ -16,12 +16,12 @@ from depalma.state.hosts import Host
 from depalma.state.kept_workers import IDLE_S, KeptWorker
 from depalma.state.queue.quotas import Holder, holders_of, in_units
 
-#: The numbers of requests whose answers are awaited begin with 1.
+#: The request number for a frame whose answer nobody awaits. Real numbers begin with 1.
 _UNAWAITED = 0
 
 
 def unneeded_workers(state: ClusterState, now: float) -> list[RetireWorkers]:
-    """Returns the commands that retire them."""
+    """Returns the log commands that retire the idle kept workers that are no longer wanted, or exceed a quota."""
     commands = []
     excess = set(_beyond_quotas(state)) if state.quotas else set()
     for host in state.hosts.values():
@@ -48,6 +48,7 @@ def _beyond_quotas(state: ClusterState) -> Iterator[tuple[str, AttemptRef]]:
                 corrections[holder].subtract(dict(worker.needs))
 
     def exceeds(holder: Holder, name: str, number: int) -> bool:
+        """Returns whether `number` more units of a resource would exceed the holder's quota."""
         most = quotas.of(holder).get(name)
         held = quotas.used.get(holder, {}).get(name, 0) + corrections[holder][name]
         return most is not None and held + number > in_units(name, most)
@@ -63,6 +64,8 @@ def _beyond_quotas(state: ClusterState) -> Iterator[tuple[str, AttemptRef]]:
 
 
 def _is_unneeded(state: ClusterState, host: Host, worker: KeptWorker, now: float) -> bool:
+    """Returns whether an idle worker should go: its host or GPUs are withdrawn, its own job has ended, or it has timed
+    out."""
     if not worker.is_idle:
         return False
     if host.presence is not None or host.drain is not None or not set(worker.gpus).issubset(host.offered_gpus):
@@ -82,14 +85,14 @@ def end_retired(session: AgentSession, host: Host) -> None:
 
 
 def note_private_workers(session: AgentSession, templates: Iterable[JobTemplate]) -> None:
-    """Takes the jobs that an agent is told of."""
+    """Remembers which of the jobs sent to an agent have private workers, to end these when the job ends."""
     for template in templates:
         if private_name(template.spec.env) and session.facts.feature_level >= Capability.ORDERLY_WORKER_ENDS:
             session.with_private_workers[template.job] = template.spec
 
 
 def end_private_workers(session: AgentSession, state: ClusterState) -> None:
-    """Tells the agent to end the workers of the jobs that have ended, for which no client may ask."""
+    """Tells the agent to end the private workers of jobs that have ended, since their client may never ask for that."""
     noted = session.with_private_workers
     ended = [noted.pop(job) for job in list(noted) if job not in state.jobs or state.jobs[job].is_final]
     for spec in ended:

@@ -74,7 +74,6 @@ class LeaderServices:
         self._killed: set[int] = set()  #: cancelled jobs whose kills were sent
 
     def begin(self) -> None:
-        """Starts the services."""
         self._leases.begin(self._context.clock())
         self._context.rates.begin()
         self._host_reconciler.begin()
@@ -113,13 +112,17 @@ class LeaderServices:
         self.sessions.close_all()
 
     def _ended(self, task: asyncio.Task[None]) -> None:
+        """Reports a failed service to the event loop's exception handler, which stops the master."""
         if not task.cancelled() and task.exception() is not None:
             asyncio.get_running_loop().call_exception_handler(
                 {"message": f"service '{task.get_name()}' failed", "exception": task.exception(), "task": task}
             )
 
     def first_assignments(self, command: AnyLogCommand, *, authenticated: bool = False) -> list[AssignTasks]:
-        """Returns what to propose right after a command that will be the next one to be applied."""
+        """Returns the assignments to propose in the same log entry as a submission or a result, which saves a commit.
+
+        Call it only if that log command will be the next one to be applied.
+        """
         if self._tasks and isinstance(command, FinishTasks):
             return self._dispatch_loop.next_assignments(command)
         if not (self._tasks and isinstance(command, SubmitJob | AddTasks)):
@@ -127,13 +130,14 @@ class LeaderServices:
         return self._dispatch_loop.first_assignments(command, authenticated)
 
     def send_first_assignment(self, command: AssignTasks, outcome: object, error: BaseException | None) -> None:
-        """The replica's callback for a command from `first_assignments`: sends the tasks to their agent."""
+        """The replica's callback for a log command from `first_assignments`: sends the tasks to their agent."""
         # An error means that leadership is lost. The agent's hello to the next leader then settles the assignment.
         if error is None:
             self._dispatch_loop.send_first_assignment(command, outcome)
 
     def changed(self, changes: Changes) -> None:
-        """Reacts to the changes of the commands that were just applied."""
+        """Reacts to the log commands that were just applied: sends agents kills, settings and code, and wakes the
+        services."""
         state = self._context.state
         for job_id in changes.jobs:
             job = state.jobs.get(job_id)
@@ -179,6 +183,7 @@ class LeaderServices:
         self._dispatch_loop.wake()
 
     def _kill_cancelled(self, job_id: int) -> None:
+        """Tells the connected agents to kill all live attempts of a cancelled job."""
         by_host: dict[str, list[AttemptRef]] = {}
         for task, attempt in self._context.state.jobs[job_id].running.items():
             by_host.setdefault(attempt.host, []).append((job_id, task, attempt.number))
@@ -188,12 +193,18 @@ class LeaderServices:
                 self.sessions.orders.kill(session, refs, outcome="cancelled", reason="job cancelled")
 
     def _kill_requeued(self, job: Job) -> None:
+        """Tells the agents to end the attempts that are to be queued again, if that set has changed since they were
+        told."""
         if job.resumption is not None and self._requeued_tasks.get(job.id) is not job.resumption.requeuing:
             self._requeued_tasks[job.id] = job.resumption.requeuing
             self.sessions.orders.kill_requeued_tasks(job, self.sessions.by_host)
 
     def _forget_warnings(self, job: Job, tasks: Iterable[int]) -> None:
-        """Lets cancelled tasks be told again. The end of their gang only warns them, which ends no wait for room."""
+        """Forgets the kills sent to these members of gangs, so that their cancellation is sent too.
+
+        Each kill is sent only once. But the end of a gang only warns its members, and a warning does not end an attempt
+        that waits for room in the store.
+        """
         for task in tasks if job.gangs else ():
             attempt = job.running[task]
             if (session := self.sessions.by_host.get(attempt.host)) is not None:
@@ -209,11 +220,13 @@ class LeaderServices:
     # ------------------------------------------------------------ hosts
 
     async def _watch_hosts(self) -> None:
-        """Proposes to mark silent hosts. Each command names the incarnation that was silent, and is checked when
-        applied."""
+        """Does the periodic work on hosts until cancelled: expired leases, health, drains, and unneeded workers.
+
+        Each log command about a silent host names its incarnation, and is checked when it is applied.
+        """
         while True:
             await sleep_aligned()
-            # All hosts are judged at one moment, before any command commits: meanwhile a host may return as a new
+            # All hosts are judged at one moment, before any log command commits: meanwhile a host may return as a new
             # incarnation with a lease of its own.
             await asyncio.gather(*map(self._propose, self._silent_hosts()))
             await asyncio.gather(*map(self._propose, self.sessions.health.look()))
@@ -226,6 +239,12 @@ class LeaderServices:
                 self._dispatch_loop.wake()  # No event tells the end of a holding time.
 
     def _silent_hosts(self) -> list[HostLost | HostSuspect | LoseAttempts]:
+        """Returns the log commands that mark silent hosts as suspect or lost, and that give up attempts whose lease is
+        over.
+
+        A host is lost only when the longest lease of its attempts has passed. `Leases` is told at once, so that it
+        renews no lease whose end is proposed.
+        """
         now, wall = self._context.clock(), self._context.wall()
         hosts, leases = self._context.state.hosts, self._leases
         counted = [name for name in leases.overdue(hosts, now) if hosts[name].state in ("up", "suspect")]
@@ -295,12 +314,14 @@ class LeaderServices:
             log.info("recording the masters: %s", error)
 
     async def _propose(self, command: AnyLogCommand) -> None:
+        """Proposes a log command, and only logs a refusal or a loss of leadership."""
         try:
             await self._context.execute(command)
         except (Rejected, NotLeader, OutcomeUnknown) as error:
             log.info("%s: %s", type(command).__name__, error)
 
     async def _close_idle(self) -> None:
+        """Closes open jobs that have had nothing to do for long, such as those of a killed client, until cancelled."""
         context, settings = self._context, self._context.config.settings
         idle = IdleJobs(settings.open_job_idle_s)
         while True:

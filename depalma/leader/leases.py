@@ -28,7 +28,8 @@ class Leases:
         self._times = times
         self.suspect_after_s = times.suspect_s
         self._heard: dict[str, float] = {}
-        self._expected: dict[str, float] = {}  #: until when
+        #: host → until when its loss is delayed, because its next agent waits with reports
+        self._expected: dict[str, float] = {}
         self._given_up: dict[str, str] = {}  #: host → incarnation
         self._given_up_attempts: dict[str, tuple[AttemptRef, ...]] = {}
         self._begun = 0.0
@@ -43,7 +44,8 @@ class Leases:
         self._heard[host] = now
 
     def expect(self, host: str, now: float) -> None:
-        """Notes that the host's next agent waits with reports, which would be void once the host is lost."""
+        """Delays the loss of a host for a moment: its next agent is retrying with reports, which the loss would make
+        void."""
         self._expected[host] = now + _AGAIN_S
 
     def give_up(self, host: str, incarnation: str) -> None:
@@ -51,7 +53,7 @@ class Leases:
         self._given_up[host] = incarnation
 
     def is_given_up(self, host: str, incarnation: str) -> bool:
-        """See `give_up`."""
+        """Returns whether this incarnation has been proposed as lost, and so must get no lease again."""
         return self._given_up.get(host) == incarnation
 
     def give_up_attempts(self, host: Host, now: float) -> tuple[AttemptRef, ...]:
@@ -65,7 +67,10 @@ class Leases:
         return self._given_up_attempts[host.name]
 
     def is_losing_attempts(self, host: Host) -> bool:
-        """Returns whether such a proposal may still commit. Until then its agent must not be sent these again."""
+        """Returns whether attempts of the host were proposed as lost and are still live in the state.
+
+        That proposal may commit at any moment, so the host's agent must not be sent these attempts again.
+        """
         if not any(ref in host.attempts for ref in self._given_up_attempts.get(host.name, ())):
             self._given_up_attempts.pop(host.name, None)  # one that was given back may be assigned there again
         return host.name in self._given_up_attempts
@@ -94,7 +99,7 @@ class Leases:
         return move_s - self.silent_s(host, now)
 
     def overdue(self, hosts: Iterable[str], now: float) -> list[str]:
-        """Returns the hosts whose next heartbeat should have come: no others are worth a closer look."""
+        """Returns the hosts whose next heartbeat is late. This cheap filter spares the exact checks for all others."""
         heard, begun, due = self._heard, self._begun, now - self._times.renew_s
         return [host for host in hosts if heard.get(host, begun) < due]
 

@@ -46,7 +46,10 @@ class Refusal(NamedTuple):
 
 
 async def keep_mail_going(context: LeaderContext) -> None:
-    """Has the outbox made, and warnings of time limits queued."""
+    """Proposes `QueueMail` whenever the mail outbox has to be created or a warning of a time limit is due.
+
+    Never returns.
+    """
     while True:
         state = context.state
         is_due = MAIL_WEBHOOK not in state.webhooks.by_name or any(due_warnings(state, context.wall()))
@@ -69,7 +72,10 @@ class MailSender:
         self._reachable_since = context.wall()
 
     async def send(self, number: int, event: EventView) -> Outcome:
-        """Tries a mail once."""
+        """Tries once to deliver an event as mail.
+
+        Recipients that the server defers are retried for up to `_DEFERRAL_S`.
+        """
         context = self._context
         server = server_of(context.config.settings.smtp)
         if server is None:
@@ -94,6 +100,10 @@ class MailSender:
         return [recipient for recipient, refusal in self._refusals.items() if refusal.is_temporary]
 
     async def _try(self, server: tuple[str, int], number: int, message: EmailMessage) -> None:
+        """Hands a mail to the server, and stores the refusals.
+
+        A retry goes only to the recipients that were deferred.
+        """
         if number == self._number:
             recipients = self._deferred()
             permanent = {name: refusal for name, refusal in self._refusals.items() if not refusal.is_temporary}
@@ -105,13 +115,14 @@ class MailSender:
 
 
 def _dropped(number: int, reason: str) -> Outcome:
+    """Logs that a mail is given up, and returns the outcome that skips it."""
     error = plain(f"{DROPPED} {number}: {reason}")
     log.warning("mail: %s", error)
     return Outcome(error, is_dropped=True)
 
 
 async def _message(context: LeaderContext, number: int, event: EventView) -> EmailMessage:
-    """Errors: ValueError for what is no address."""
+    """Composes the mail for an event. Errors: ValueError if a sender or recipient is not an address."""
     given, detail = context.config.settings.mail_from, event.detail
     sender = given or f"depalma@{socket.gethostname()}"
     domain = sender.partition("@")[2]
@@ -135,7 +146,8 @@ async def _message(context: LeaderContext, number: int, event: EventView) -> Ema
 
 
 async def _ending(context: LeaderContext, event: EventView, index: int) -> list[str]:
-    """Returns how a job or task ended, if that is what the mail tells and the state still says."""
+    """Returns the lines on how a job or task ended; none if the mail is not about its end, or the state has changed
+    since."""
     job = context.state.jobs.get(event.job or 0)
     if job is None or event.detail["what"] != (job.state_of(index) if index >= 0 else job.state()).replace("_", " "):
         return []
@@ -156,7 +168,10 @@ async def _ending(context: LeaderContext, event: EventView, index: int) -> list[
 
 
 async def _in_own_thread(server: tuple[str, int], message: EmailMessage, recipients: list[str]) -> dict[str, Refusal]:
-    """A master that stops would wait for a thread of the loop's pool, and so for a server that hangs."""
+    """Sends a mail from a daemon thread, and returns the refusals by recipient. Errors: OSError.
+
+    A master that stops would wait for a thread of the event loop's pool, and so for a mail server that hangs.
+    """
     done: Future[dict[str, Refusal]] = Future()
     done.set_running_or_notify_cancel()
 
@@ -171,7 +186,7 @@ async def _in_own_thread(server: tuple[str, int], message: EmailMessage, recipie
 
 
 def _hand_over(server: tuple[str, int], message: EmailMessage, recipients: list[str]) -> dict[str, Refusal]:
-    """Returns the recipients who have not got the mail (blocking)."""
+    """Sends a mail by SMTP, and returns the refusal for each recipient who has not got it. Blocks."""
     with contextlib.closing(smtplib.SMTP(*server, timeout=_ANSWER_S)) as smtp:
         smtp.ehlo_or_helo_if_needed()
         if smtp.has_extn("starttls"):

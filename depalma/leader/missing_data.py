@@ -43,9 +43,10 @@ class MissingData:
         self._waits: dict[tuple[int, str], _Wait] = {}  #: by job and digest
 
     async def reviewed(self, job: Job, report: Report, available: dict[str, bool]) -> Report:
-        """Returns the report as it is to be recorded. Its fault is MISSING_BLOB only if the blob is really missing.
+        """Returns the report of a task whose host could not get a blob, as it is to be recorded.
 
-        `available` remembers the answers for the reports of one frame, since a frozen master delays each question.
+        If the blob exists, the task is tried again. If an absent host may have it, the task waits. Otherwise it fails.
+        `available` caches the look-ups for the reports of one frame, since a frozen master delays each of them.
         """
         fault = report.fault
         if fault is None or fault.kind not in (faults.MISSING_BLOB, faults.UNPREPARED) or not is_digest(fault.blob):
@@ -87,7 +88,7 @@ class MissingData:
         return ""
 
     def end_waits(self) -> None:
-        """Lets the tasks go whose blob is back, and those whose blob is now known to be lost."""
+        """Ends the pauses of tasks whose blob is back, is no longer needed, or is now known to be lost."""
         context = self._context
         for (job, digest), wait in list(self._waits.items()):
             has_ended = job not in context.state.jobs or context.state.jobs[job].is_final
@@ -100,6 +101,7 @@ class MissingData:
                     self._pauses.pause_task(job, position, until_s=-inf)
 
     async def _name(self, job: Job, index: int, digest: str) -> DataName:
+        """Returns how to describe a blob of a task to its user, and whether the blob was meant to be durable."""
         context = self._context
         name = await context.compute(data_name(context.state, job, index, digest))
         if name is not None:
@@ -111,6 +113,7 @@ class MissingData:
         return DataName("the code or data that the task was sent with")
 
     async def _may_be_available(self, digest: str) -> bool:
+        """Returns whether a master or a connected host has a blob; True also if too few masters answer to tell."""
         blobs = self._context.blobs
         try:
             return not await blobs.on_no_master({digest}) or bool(blobs.hosts.holders(digest))
@@ -118,6 +121,8 @@ class MissingData:
             return True
 
     def _may_turn_up(self, digest: str, is_checkpoint: bool) -> bool:
+        """Returns whether waiting may help: an absent host may have the blob, or another checkpoint may yet be
+        found."""
         return bool(self._absent_hosts(digest)) or (is_checkpoint and self.search.may_find_more())
 
     def _absent_hosts(self, digest: str) -> list[str]:
@@ -125,6 +130,7 @@ class MissingData:
         return self._context.blobs.hosts.absent(digest) if is_chunked(digest) else []
 
     def _wait(self, job: Job, index: int, digest: str, name: DataName) -> None:
+        """Pauses a task until `end_waits` releases it; all tasks of the job if they share the blob."""
         positions = (ALL_TASKS,) if name.is_shared else positions_with(job, index)
         wait = _Wait(name, set(), index if _resumes_from(job, index, digest) else None)
         self._waits.setdefault((job.id, digest), wait).positions.update(positions)
@@ -133,4 +139,5 @@ class MissingData:
 
 
 def _resumes_from(job: Job, index: int, digest: str) -> bool:
+    """Returns whether a blob is the checkpoint that a task would resume from."""
     return job.resumption is not None and job.resumption.digest_for(checkpoint_owner(job, index)) == digest

@@ -57,7 +57,7 @@ class Rates:
         self.series = CallSeries(self.mean_s)
 
     def note_reports(self, reports: Iterable[Report]) -> None:
-        """Counts reports and their run times."""
+        """Counts finished attempts, and updates the moving average of each job's run time."""
         sums: dict[int, tuple[float, int]] = {}
         number = 0
         for report in reports:
@@ -74,7 +74,6 @@ class Rates:
         self._finished.add(number)
 
     def note_submitted(self, tasks: int) -> None:
-        """Counts submitted tasks."""
         self.submitted_total += tasks
         self._submitted.add(tasks)
 

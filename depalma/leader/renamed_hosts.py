@@ -20,6 +20,7 @@ def former_names(new: Host, identity: HostIdentity, hosts: Iterable[Host], liste
 
 
 def _is_replaced(old: Host, new: Host, identity: HostIdentity, listed: Container[str]) -> bool:
+    """Returns whether `new` is the host `old` under a new name, and not a second agent from the same installation."""
     if new.name in listed and (old.from_file or old.name in listed):
         return old.name not in listed
     if old.configured_slots and new.configured_slots:
@@ -28,7 +29,7 @@ def _is_replaced(old: Host, new: Host, identity: HostIdentity, listed: Container
 
 
 def hand_over(old: Host, new: Host, at: float) -> Iterator[AnyLogCommand]:
-    """Yields the commands that give the new name the settings that it lacks, and then remove the old one."""
+    """Yields the log commands that give the new name the settings that it lacks, and then remove the old one."""
     yield SetHost(
         "",
         new.name,
@@ -52,7 +53,7 @@ def hand_over(old: Host, new: Host, at: float) -> Iterator[AnyLogCommand]:
 
 
 def doubled(hosts: Iterable[Host]) -> list[list[str]]:
-    """Returns the names of live hosts that share a machine, if one of them offers all of it by default."""
+    """Returns the groups of live hosts that share a machine and overbook it, because one has no configured slots."""
     by_machine: dict[str, list[Host]] = {}
     for host in hosts:
         if host.identity.machine and host.state in _ALIVE and not host.removing:

@@ -1,4 +1,4 @@
-"""Splits reports of ended attempts into batches that fit into one command. [pure]"""
+"""Splits reports of ended attempts into batches that fit into one log command. [pure]"""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 
 from depalma.model import Report
 
-#: Well below the limit of a command (`ReplicaSettings.max_command_bytes`).
+#: Well below the limit of a log command (`ReplicaSettings.max_command_bytes`).
 _MOST_BYTES = 3 * 1024 * 1024
 _MOST_OF_A_CHARACTER = 4
 

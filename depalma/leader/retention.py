@@ -35,9 +35,9 @@ log = logging.getLogger(__name__)
 #: How often jobs are trimmed, and how often it is checked whether that is worth doing earlier.
 TRIM_S = 60.0
 LOOK_S = 1.0
-#: It is, once one job in _GROWN of those to keep has ended since …
+#: An early trim is worth it once `history_jobs` / _GROWN jobs have ended since the last one.
 _GROWN = 10
-#: … and if there are more than one in _SPARE above that number, jobs are forgotten without being archived.
+#: Beyond `history_jobs` plus `history_jobs` / _SPARE finished jobs, they are forgotten even without being archived.
 _SPARE = 5
 _AT_ONCE = 500
 #: A long search that has found no old results is not repeated for this long.
@@ -103,7 +103,8 @@ class JobRetention:
         return [job for job in old if not self._is_spared(job.id)]
 
     def spare(self, jobs: Iterable[int]) -> None:
-        """Makes no room by deleting these jobs for as long as an upload would wait for its job."""
+        """Keeps these jobs from being deleted to make room, for the grace period that an upload gets until its job
+        comes."""
         until_s = self._context.clock() + self._context.config.settings.blob_grace_s
         others = {job: at_s for job, at_s in self._spared_until_s.items() if self._is_spared(job)}
         self._spared_until_s = others | dict.fromkeys(jobs, until_s)
@@ -118,7 +119,7 @@ class JobRetention:
         return any(job.id not in self._context.state.jobs for job in jobs)
 
     async def _archive_and_forget(self, due: list[Job], ended_by: Mapping[int, float], reason: str = "") -> int:
-        """Returns how many of the jobs have to wait, because no majority has archived them.
+        """Has the masters archive the jobs, and forgets those that a majority has. Returns how many have to wait.
 
         The archives may take seconds to answer. A job that was retried meanwhile ends after `ended_by`, and stays.
         """
@@ -135,6 +136,8 @@ class JobRetention:
         return waiting
 
     async def _forget_unarchived(self) -> None:
+        """Forgets the finished jobs far beyond `history_jobs` although they are not archived, to limit the masters'
+        memory."""
         ended = await in_slices(ended_jobs(self._context.state, self._rule))
         most = self._rule.most_jobs + self._rule.most_jobs // _SPARE
         lost = [job.id for job in beyond_count(ended.jobs, ended.lasting, most)]
@@ -146,6 +149,7 @@ class JobRetention:
             await self._forget([job for job in some if job in ended.lasting], _TOO_MANY)
 
     async def _forget(self, jobs: list[int], reason: str = "") -> None:
+        """Proposes to remove jobs from the state. A `reason` says why results go before their time, and is logged."""
         if not jobs:
             return
         context = self._context
@@ -160,6 +164,7 @@ class JobRetention:
             log.warning("%s, so the results of these jobs were deleted: %s", reason, ", ".join(map(str, applied.value)))
 
     def _log_waiting(self, waiting: int) -> None:
+        """Warns that jobs cannot be archived, once for each period in which that is so."""
         if waiting and not self._told:
             log.warning("%d finished jobs are not forgotten: no majority of masters can archive them", waiting)
         self._told = bool(waiting)

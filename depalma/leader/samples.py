@@ -10,7 +10,7 @@ from depalma.state.cluster_state import ClusterState
 
 
 def replace_samples(state: ClusterState, session: AgentSession, samples: tuple[TaskSample, ...]) -> None:
-    """Replaces all that came over one connection. A host speaks only for its own attempts."""
+    """Replaces the samples that came over an agent's connection. Samples of other hosts' attempts are ignored."""
     for old in session.samples:
         of_job = state.samples.get(old.job, {})
         if of_job.get(old.task) is old:  # another connection may have told of the task since

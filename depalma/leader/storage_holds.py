@@ -54,10 +54,12 @@ def holds_for_room(state: ClusterState) -> Iterator[StorageHold]:
 
 
 def _over_quota(state: ClusterState) -> set[StorageHold]:
+    """Returns the holds for exceeded quotas that the state has now."""
     return {hold for hold in state.storage_holds if hold.cause == OVER_QUOTA}
 
 
 async def _counted_over_quota(context: LeaderContext) -> set[StorageHold]:
+    """Returns the holds for exceeded quotas by the ledger, which is refreshed first if anybody seems to be over."""
     blobs = context.blobs
     if _over_quota(context.state) or blobs.admission.over_quota():  # Otherwise the upkeep's count will do.
         await blobs.ledger.refresh_if_cheap()

@@ -48,6 +48,7 @@ class Suspensions:
                     self._tell(session)
 
     def _tell(self, session: AgentSession) -> None:
+        """Sends an agent the whole list of its suspended jobs."""
         self._told |= session.suspended
         jobs = tuple(sorted(session.suspended))
         session.send(Suspended(self._orders.next_order(), self._context.term, jobs))

@@ -16,7 +16,7 @@ AGENT_TOO_OLD = "large data that its agent is too old to read (it needs Depalma 
 
 
 def blobs_named(specs: Iterable[JobSpec], tasks: Iterable[Assignment]) -> set[str]:
-    """Returns their digests."""
+    """Returns the digests of all blobs that these job specs and assignments refer to."""
     found: set[str] = set()
     for spec in specs:
         found.update(blobs_of_spec(spec))
@@ -30,7 +30,7 @@ def blobs_named(specs: Iterable[JobSpec], tasks: Iterable[Assignment]) -> set[st
 def needs_chunks(spec: JobSpec, task: Assignment) -> bool:
     """Returns whether a task needs a chunked blob, which agents before 0.4 cannot read.
 
-    A second name would not help them, since pickles name blobs too.
+    A plain second name (blobs/plain_names.py) would not help them, since pickles contain the digests of blobs too.
     """
     without_arguments = replace(spec, arguments=None)  # the task itself says whether it needs that blob
     return any(map(is_chunked, blobs_named([without_arguments], [task])))

@@ -33,7 +33,7 @@ _UNREADABLE = (UnknownBlob, BadBlob, OSError, ValueError, IndexError)  # OSError
 
 
 async def with_failures(state: ClusterState, blobs: BlobService, views: Sequence[View]) -> list[View]:
-    """Returns the views, with `failure` set in those that tell of one which the state still has."""
+    """Returns the views, with `failure` filled in for each failed job, task or event whose task the state still has."""
     found = list(views)
     reader = FailureReader(blobs)
     for place, view in enumerate(found):
@@ -44,6 +44,7 @@ async def with_failures(state: ClusterState, blobs: BlobService, views: Sequence
 
 
 def _failed_task(state: ClusterState, view: JobView | TaskView | EventView) -> tuple[Job, int] | None:
+    """Returns the job and the index of the failed task that a view is about; None if the state has no such failure."""
     if isinstance(view, JobView):
         job = state.jobs.get(view.id)
         return (job, job.first_bad) if job is not None and job.first_bad >= 0 else None
@@ -63,13 +64,20 @@ def _failed_task(state: ClusterState, view: JobView | TaskView | EventView) -> t
 
 
 class FailureReader:
-    """Reads arguments and stderr of tasks for one answer."""
+    """Reads arguments and stderr of failed tasks for one response.
+
+    All fetches from other masters share one deadline.
+    """
 
     def __init__(self, blobs: BlobService) -> None:
         self._blobs = blobs
         self._deadline = asyncio.get_running_loop().time() + _PATIENCE_S
 
     async def failure(self, job: Job, index: int) -> TaskFailure | None:
+        """Returns what explains a task's failure: cause, command, argument and the end of stderr.
+
+        None if it has not failed.
+        """
         record, spec = job.outcome(index), job.spec
         if record is None or record.state not in _BAD_STATES:
             return None
@@ -117,5 +125,6 @@ class FailureReader:
         return "\n".join(line.rstrip().rpartition("\r")[2] for line in lines)  # of a progress bar, its last state
 
     async def _item(self, digest: str, position: int, limit_bytes: int = 0) -> bytes:
+        """Reads one item of a packed blob. The deadline applies only if the blob has to come from another machine."""
         async with asyncio.timeout_at(None if digest and self._blobs.has(digest) else self._deadline):
             return await self._blobs.item(digest, position, limit_bytes)

@@ -56,7 +56,7 @@ class TaskMessages:
         self._order = 0
 
     def next_order(self) -> int:
-        """Returns the number of the next order."""
+        """Returns the next sequence number for a message to an agent."""
         self._order += 1
         return self._order
 
@@ -79,6 +79,7 @@ class TaskMessages:
                 size_bytes += len(msgspec.msgpack.encode(templates[job]))
             tasks.append(assignment)
             size_bytes += len(assignment.argument or b"") + sum(map(len, assignment.gang))
+            # A digest takes 66 bytes in a frame.
             size_bytes += 66 * len(assignment.user_code + assignment.attached) + len(assignment.source_results)
             if assignment.job_outputs:
                 size_bytes += len(msgspec.msgpack.encode(assignment.job_outputs))
@@ -91,7 +92,10 @@ class TaskMessages:
 
     def assign_at_once(self, session: AgentSession, ref: AttemptRef) -> bool:
         """Sends one attempt like `assign`, but without waiting. Returns False, and sends nothing, if a blob would have
-        to be read for it."""
+        to be read for it.
+
+        Returns True if the attempt was sent, or is no longer live.
+        """
         attempt = self._live(session, ref)
         if attempt is None:
             return True
@@ -149,13 +153,16 @@ class TaskMessages:
         self._kill_tasks(job, job.cancelling, "cancelled", sessions)
 
     def kill_requeued_tasks(self, job: Job, sessions: Mapping[str, AgentSession]) -> None:
-        """Does the same for the tasks that are to be queued again."""
+        """Tells the agents of these hosts to end the attempts of a job that are to be queued again."""
         if job.resumption is not None:
             self._kill_tasks(job, job.resumption.requeuing, "moved", sessions)
 
     def kill_rest_of_gangs(self, job: Job, sessions: Mapping[str, AgentSession]) -> None:
-        """Does the same for the remaining members of gangs that end. Unless they are cancelled, they are warned: the
-        checkpoint of an evicted member counts only if the others save theirs too."""
+        """Tells the agents of these hosts to end the remaining members of gangs that are ending.
+
+        Members with a checkpoint get a warning unless they are cancelled: the checkpoint of an evicted member counts
+        only if the others save theirs too.
+        """
         for (host, reason), refs in rest_of_gangs(job).items():
             if host in sessions:
                 warned = [ref for ref in refs if job.spec.checkpoint and not job.is_cancelled(ref[1])]
@@ -174,14 +181,16 @@ class TaskMessages:
             self.kill(sessions[host], refs, outcome=outcome, reason=reason)
 
     def _send_live(self, session: AgentSession, templates: dict[int, JobTemplate], tasks: list[Assignment]) -> None:
+        """Sends one frame with those of the assignments that are still live on the host."""
         # While arguments were awaited, an attempt may have been returned and its task given to another host.
         live = [task for task in tasks if self._live(session, (task.job, task.task, task.attempt)) is not None]
         self._send(session, templates, live)
 
     def _send(self, session: AgentSession, templates: dict[int, JobTemplate], tasks: list[Assignment]) -> None:
+        """Sends templates and assignments in one frame, and allows the host to fetch the blobs that they name."""
         if session.facts.feature_level < Capability.CHUNKED_BLOBS:
             tasks = self._without_unreadable(session, tasks)
-        # The state would allow these too, but only after a scan of their jobs.
+        # The jobs' references would allow these reads too, but only after the next scan of those jobs.
         for digest in blobs_named([template.spec for template in templates.values()], tasks):
             self.data_locations.allow(session.host, digest)
         if len(session.sent_jobs) > MAX_SENT_JOBS:
@@ -201,6 +210,8 @@ class TaskMessages:
         return readable
 
     def _template(self, session: AgentSession, job: Job) -> JobTemplate:
+        """Returns what all tasks of a job share, adapted to this host, and notes the data that the host will fetch for
+        it."""
         state, job_id = self._context.state, job.id
         self.data_locations.note(session.host, data_of(job.spec))
         job_outputs = for_agent(job_outputs_for(state, job.spec), session.host, session.facts.feature_level)
@@ -233,6 +244,10 @@ class TaskMessages:
     async def _assignment(
         self, session: AgentSession, ref: AttemptRef, tables: dict[Payload | None, Table]
     ) -> Assignment | None:
+        """Returns an attempt's assignment with its argument and attachments; None if the attempt is no longer live.
+
+        `tables` caches the tables of attachments by payload, for the attempts of one call of `assign`.
+        """
         job_id, task, _ = ref
         job = self._context.state.jobs.get(job_id)
         attempt = self._live(session, ref)
@@ -254,6 +269,7 @@ class TaskMessages:
         return await self._from_blob(bare, payload, position)
 
     def _sources(self, ref: AttemptRef) -> tuple[Source, ...]:
+        """Returns the tasks whose results an attempt gets as arguments."""
         job = self._context.state.jobs.get(ref[0])
         return job.sources.of_task(ref[1] - job.first) if job is not None and job.sources is not None else ()
 
@@ -276,6 +292,8 @@ class TaskMessages:
         return assignment
 
     async def _attachments(self, payload: Payload | None) -> Table:
+        """Returns a payload's table of attachments; an empty one if its blob cannot be read, which must not stop the
+        leader."""
         if payload is None or not payload.digest:
             return _inline_table(payload)
         try:
@@ -285,6 +303,10 @@ class TaskMessages:
             return ()
 
     async def _from_blob(self, bare: Assignment, payload: Payload, position: int) -> Assignment:
+        """Adds a task's argument from a packed blob.
+
+        If it is large or cannot be read here, the agent is told to fetch it.
+        """
         try:
             argument = await self._context.blobs.item(payload.digest, position)
         except (UnknownBlob, BadBlob, OSError, items.BadItems, IndexError) as error:
@@ -299,6 +321,7 @@ class TaskMessages:
 
 
 def _bare(state: ClusterState, job: Job, ref: AttemptRef, attempt: Attempt) -> Assignment:
+    """Returns an attempt's assignment with all that the state alone gives: no argument, attachments or results yet."""
     gang = job.gangs[gang_of(job, ref[1])].hosts if job.gangs else ()
     checkpoint = job.resumption.digest_for(checkpoint_owner(job, ref[1])) if job.resumption else ""
     cards = state.hosts[attempt.host].cards_of(attempt.gpus) if attempt.gpus else ()
@@ -321,6 +344,7 @@ def _inline_table(payload: Payload | None) -> Table:
 
 
 def _with_attachments(bare: Assignment, of_function: Table, of_calls: Table, position: int) -> Assignment:
+    """Adds the digests of the code and data that are attached to the job's function, and to the call at `position`."""
     own, shared = attached_to(of_calls, position), attached_to(of_function, 0)
     code = own.code if own.code == shared.code else own.code + shared.code
     return replace(bare, user_code=code, attached=own.data + shared.data)

@@ -19,12 +19,15 @@ log = logging.getLogger(__name__)
 
 #: A tick that is at most this late is run whatever the schedule's policy, so that a fail-over skips none.
 PUNCTUAL_S = 60.0
-#: Timers that follow each other more closely share a command.
+#: Timers that follow each other more closely share a log command.
 _SHORTEST_PAUSE_S = 0.05
 
 
 async def keep_time(context: LeaderContext) -> None:
-    """Runs until cancelled. The next leader may propose the same again: applying it twice changes nothing."""
+    """Proposes due timers and ticks of schedules, until cancelled.
+
+    The next leader may propose the same again, which is harmless: these log commands are idempotent.
+    """
     failed: dict[str, float] = {}  #: schedules whose next tick cannot be computed here, with that tick
     while True:
         await asyncio.sleep(_pause_s(context.state.timers.next_at(), context.wall()))
@@ -45,13 +48,16 @@ async def keep_time(context: LeaderContext) -> None:
 
 
 def _pause_s(due: float | None, wall: float) -> float:
-    """Returns the time until the next timer, or the next wake-up, which finds new timers, and a clock that was set."""
+    """Returns how long to sleep: until the next timer, but not beyond the next periodic wake-up.
+
+    That wake-up notices new timers, and a jump of the wall clock.
+    """
     wakeup_s = until_multiple_s(IDLE_PERIOD_S)
     return wakeup_s if due is None or due <= wall else min(wakeup_s, max(due - wall, _SHORTEST_PAUSE_S))
 
 
 def tick_of(schedule: Schedule, wall: float) -> TickSchedule:
-    """Returns the command for a schedule's tick that is due; if it is late, the schedule's policy decides.
+    """Returns the log command for a schedule's tick that is due; if it is late, the schedule's policy decides.
 
     Errors: BadCron, and what `zone_of` raises.
     """
@@ -72,6 +78,7 @@ def zone_of(name: str) -> tzinfo:
 
 
 async def _propose(context: LeaderContext, command: AnyLogCommand) -> None:
+    """Proposes a log command, and only logs a failure: what is still due is proposed again in the next round."""
     try:
         await context.execute(command)
     except (Rejected, NotLeader, OutcomeUnknown) as error:

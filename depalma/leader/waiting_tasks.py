@@ -22,7 +22,7 @@ _ASK_S = 5.0
 
 
 class WaitingTasks:
-    """What one leader has told and found out."""
+    """Tracks the running tasks that wait for jobs which they have submitted, and tells their agents."""
 
     def __init__(self, context: LeaderContext, sessions: AgentSessions) -> None:
         self._context = context
@@ -31,28 +31,33 @@ class WaitingTasks:
         self._tasks: list[WaitingTask] = []  #: those of the last look
         #: open jobs of executors whose task was cancelled
         self.abandoned: set[int] = set()
-        self._limited = False  #: a limit or a quota counted one of them
+        self._limited = False  #: a limit or a quota counts one of the waiting tasks
         self._masters_know = False
         self._asked_s = -inf
 
     @property
     def are_uncounted(self) -> bool:
-        """Whether this round's assignments are `AssignNested`."""
+        """Whether limits and quotas leave waiting tasks out in this round, whose assignments are then
+        `AssignNested`."""
         return self._limited and self._masters_know
 
     @property
     def need_newer_masters(self) -> bool:
-        """Whether they would be, if it were known that all masters can apply that."""
+        """Whether this round needs `AssignNested`, but not all masters are known to be able to apply it."""
         return self._limited and not self._masters_know
 
     @property
     def need_a_look(self) -> bool:
-        """Whether tasks wait, or did at the last look."""
+        """Whether `look` has work: tasks wait for their own jobs, or did so at its last call."""
         state = self._context.state
         return bool(self._hosts or self.abandoned or state.nested.waiting(state.jobs, state.hosts))
 
     def look(self, offers: Mapping[str, HostOffer]) -> None:
-        """Call this before each round: an agent has to know that a slot is free before it gets a task for it."""
+        """Tells agents which of their tasks wait for nested jobs, and finds the executors that cancelled tasks have
+        left.
+
+        Call this before each round of dispatch: an agent has to know that a slot is free before it gets a task for it.
+        """
         state = self._context.state
         waiting = waiting_tasks(state, offers)
         if not (waiting or self._hosts):
@@ -80,7 +85,8 @@ class WaitingTasks:
         self._hosts = set(by_host)
 
     async def cancel_abandoned(self) -> None:
-        """Does for the executors of cancelled tasks what Ctrl-C does for those of a program."""
+        """Cancels the open jobs of executors whose parent task was cancelled, as Ctrl-C does for a program's
+        executors."""
         context = self._context
         jobs = tuple(sorted(job for job in self.abandoned if job in context.state.jobs))
         with suppress(NotLeader, OutcomeUnknown, Rejected):  # the next round tries again

@@ -1,7 +1,7 @@
 """Delivers events to webhooks: to each target one id after the other, and to all targets at once.
 
-The delivered ids of all targets are recorded in the log by common commands. A new leader continues after these, which
-lag behind what was sent. So an id may arrive twice, but the first arrivals are in order.
+The delivered ids of all targets are recorded in the log by common log commands. A new leader continues after these,
+which lag behind what was sent. So an id may arrive twice, but the first arrivals are in order.
 """
 
 from __future__ import annotations
@@ -39,7 +39,8 @@ READ_BYTES = 4096
 READ_S = 1.0
 #: An idle connection is kept this long for the next id.
 KEEP_S = 2.0
-#: The pause between two records of delivered ids: a target that accepts a thousand ids a second costs ten commands.
+#: The pause between two records of delivered ids, so that a target that accepts a thousand ids a second costs only ten
+#: log commands.
 RECORD_S = 0.1
 #: Events that are read from the outbox at once.
 AHEAD = 100
@@ -62,12 +63,10 @@ class WebhookDeliveries:
         self._recording: asyncio.Task[None] | None = None
 
     def begin(self) -> None:
-        """Starts the deliveries."""
         self._recording = self._start(self._record(), "webhooks")
         self.changed(self._context.state.webhooks.by_name)
 
     def end(self) -> None:
-        """Stops the deliveries."""
         if self._recording is not None:
             self._recording.cancel()
         for _, task in self._running.values():
@@ -94,11 +93,12 @@ class WebhookDeliveries:
         return task
 
     def _note(self, note: Note) -> None:
+        """Queues a webhook's progress for the next log command, in place of its earlier progress."""
         self._notes[note[0]] = note
         self._noted.set()
 
     async def _record(self) -> None:
-        """Records the progress of all deliveries, several in one command."""
+        """Records the progress of all deliveries, several in one log command."""
         while True:
             await self._noted.wait()
             self._noted.clear()
@@ -175,7 +175,7 @@ class WebhookDelivery:
         await self._pause(pause)
 
     async def _pause(self, pause: float) -> None:
-        """Waits, but not after the target was changed, replayed or removed."""
+        """Sleeps before the next try, but wakes early if the webhook is changed, replayed or removed."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(pause):
                 while True:
@@ -186,7 +186,7 @@ class WebhookDelivery:
                     await self._wake.wait()
 
     async def _post(self, http: aiohttp.ClientSession, webhook: Webhook, number: int, event: EventView) -> Outcome:
-        """Posts an event once."""
+        """Posts an event once. Whatever goes wrong with the request becomes the outcome's error, and is not raised."""
         (event,) = await with_failures(self._context.state, self._context.blobs, [event])
         state, now = self._context.state, self._context.wall()
         job = state.jobs.get(event.job) if event.job is not None else None
