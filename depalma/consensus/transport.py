@@ -13,6 +13,7 @@ from collections.abc import Callable, Coroutine, Iterable
 from functools import partial
 from typing import cast
 
+from depalma.back_off import pauses
 from depalma.consensus.addresses import address_to_dial, own_addresses
 from depalma.consensus.credentials import CredentialStore
 from depalma.consensus.messages import MAX_FRAME_BYTES
@@ -363,7 +364,7 @@ class PeerConnections:
     async def _dial(self, member: Member) -> None:
         """Keep a connection to the member until cancelled: dial again after each loss, with back-off after failures."""
         loop = asyncio.get_running_loop()
-        pause, failures = RETRY_S[0], 0
+        retry_pauses, failures = pauses(2 * RETRY_S[0], RETRY_S[1]), 0
         while True:
             channel = TlsChannel(self._credential_store.credentials, accepting=False)
             connection = PeerConnection(self, channel, member.id)
@@ -375,8 +376,9 @@ class PeerConnections:
             except (OSError, TimeoutError, UnicodeError) as error:  # UnicodeError: an invalid host name
                 logger.debug("cannot reach %s: %s", member.id, error)
                 failures += 1
-            pause = RETRY_S[0] if connection.authenticated else min(pause * 2, RETRY_S[1])
-            await asyncio.sleep(pause)
+            if connection.authenticated:  # The shortest pause is for a connection that has worked.
+                retry_pauses = pauses(*RETRY_S)
+            await asyncio.sleep(next(retry_pauses))
 
     async def _keep_alive(self) -> None:
         """Send keep-alives on idle connections, and close those whose peer is silent."""

@@ -6,6 +6,7 @@ import asyncio
 import time
 from collections.abc import Callable, Iterable, Mapping
 
+from depalma.back_off import pauses
 from depalma.leader.agent_session import AgentSession
 from depalma.leader.context import LeaderContext
 from depalma.model import AttemptRef, LoadHistory, ProcessView
@@ -145,7 +146,7 @@ class AgentQueries:
 
         Returns None without an answer, and at once if the agent's feature level is below `level`.
         """
-        end, pause_s = time.monotonic() + timeout_s, _POLL_S[0]
+        end, poll_pauses = time.monotonic() + timeout_s, pauses(*_POLL_S)
         while self._context.leading and (left_s := end - time.monotonic()) > 0:
             session = self._by_host.get(host)
             if session is not None:
@@ -154,8 +155,7 @@ class AgentQueries:
                 answer = await self._ask(session, question, left_s)
                 if answer is not None:
                     return answer
-            await asyncio.sleep(pause_s)
-            pause_s = min(2 * pause_s, _POLL_S[1])
+            await asyncio.sleep(next(poll_pauses))
         return None
 
     async def _ask(self, session: AgentSession, question: Callable[[int], Question], timeout_s: float) -> Answer | None:
