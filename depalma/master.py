@@ -157,8 +157,7 @@ class Disposal:
     def _free_rest(
         self, loop: asyncio.AbstractEventLoop, histories: dict[int, AttemptHistory], outcomes: list[SharedOutcome]
     ) -> None:
-        """Frees the attempt histories and shared outcomes of a job that is gone, ROWS in each iteration of the event
-        loop."""
+        """Frees the attempt histories and outcomes of a job that is gone, ROWS in each turn of the event loop."""
         del outcomes[-self.ROWS :]
         for _ in range(min(self.ROWS, len(histories))):
             histories.popitem()
@@ -466,8 +465,7 @@ class Master:
         self.notifier.publish([LEADER])
 
     def _applied(self, applied_index: int) -> None:
-        """Passes the changes of newly applied log commands to subscribers, the archives, the blob store and the
-        leader's services."""
+        """Passes newly applied changes to subscribers, the archives, the blob store and the leader's services."""
         changes = self.machine.drain_changes()
         self.notifier.publish(_keys(changes))
         self.blobs.referenced.changed(changes.jobs, changes.forgotten)

@@ -110,8 +110,7 @@ class ChunkedFiles:
         self.reserve_bytes = min(shutil.disk_usage(directory).total // 50, _RESERVE_BYTES)
 
     def _load(self) -> None:
-        """Finds the complete and partial blobs in the directory, and deletes files, such as manifests, that belong to
-        neither."""
+        """Finds the complete and partial blobs in the directory, and deletes leftover manifests."""
         self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         names = set(os.listdir(self._directory))
         for name in names:
@@ -128,7 +127,7 @@ class ChunkedFiles:
             sync_to_disk(self._directory)  # a killed process may have renamed a file, and not synced that
 
     async def close(self) -> None:
-        """Stops what is under way."""
+        """Cancels the preparing, finishing and verifying of blobs that is under way."""
         await self._tasks.close()
 
     def path(self, digest: str) -> Path:
@@ -198,8 +197,7 @@ class ChunkedFiles:
         self._wake_readers()
 
     def _similar(self, manifest: Manifest, reusable: Container[str] | None) -> list[Path]:
-        """Returns the files of the blobs closest in size to a new one, which are the likeliest to share chunks with
-        it."""
+        """Returns the files of the blobs closest in size to a new one, which may share chunks with it."""
         newest_first = reversed(self.sizes) if len(manifest) > 1 else ()
         others = (other for other in newest_first if reusable is None or other in reusable)
         similar = heapq.nsmallest(
@@ -266,8 +264,7 @@ class ChunkedFiles:
             await self._tasks.run(("finish", digest), lambda: self._finish(digest))
 
     async def _finish(self, digest: str) -> None:
-        """Renames a complete partial file into place; with `synced`, its bytes, its manifest and the name are made
-        durable."""
+        """Renames a complete partial file into place; durably and with its manifest, if `synced`."""
 
         def rename() -> None:
             if self._synced:
@@ -425,8 +422,7 @@ class ChunkedFiles:
             raise UnknownBlob(digest, f"this machine's copy of blob {digest} is damaged: {error}") from error
 
     def _log_damage(self, digest: str, error: BadBlob | OSError) -> None:
-        """Logs a damaged blob: as an error, unless it is an unsynced cached copy that a power cut may have left
-        incomplete."""
+        """Logs a damaged blob. That is no error for an unsynced cached copy, which a power cut can damage."""
         is_disk_error = isinstance(error, OSError) and error.errno == errno.EIO
         if digest in self.maybe_unwritten and not is_disk_error:
             log.info("the cached blob %s is incomplete, as is usual after a power cut: %s", digest, error)

@@ -80,8 +80,7 @@ class _Halves(NamedTuple):
 
 
 class Admission:
-    """Checks quotas against the ledger, which may be a few seconds old, and so is refreshed before anything is
-    refused."""
+    """Checks quotas against the ledger. That may be seconds old, so it is refreshed before a refusal."""
 
     def __init__(self, blobs: BlobService, grace_s: float) -> None:
         self._blobs = blobs
@@ -101,8 +100,7 @@ class Admission:
         return inf if halves is None else halves.master_bytes - self._ledger.of(("user", user)).master_bytes
 
     def _set_quota(self, holder: Holder) -> int | None:
-        """Returns the storage quota that an administrator has set for a user, a tag or a group; None if there is
-        none."""
+        """Returns the storage quota that an administrator has set for a user, a tag or a group, if any."""
         most = self._blobs.state().quotas.of(holder).get(STORAGE)
         return None if most is None else int(most)
 

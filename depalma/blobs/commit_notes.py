@@ -42,10 +42,10 @@ async def note_on_hosts(blobs: BlobService, note: CommitNote, producer: str) -> 
 
 
 async def note_on_holders(blobs: BlobService) -> None:
-    """Sends commit notes to hosts that got a durable copy of a checkpoint later, since its first hosts may never
-    return.
+    """Sends commit notes to the hosts that got a durable copy of a checkpoint after its commit.
 
-    Each new connection gets them again, so neither an election nor a broken link needs a repair of its own.
+    The hosts that noted it first may never come back. Each new connection gets the notes again, so neither an election
+    nor a broken link needs a repair of its own.
     """
     copies = blobs.copies
     lacking: dict[HostLink, list[str]] = defaultdict(list)

@@ -90,8 +90,7 @@ class Freeing:
                 self._reads.renew(digest, then_hold_s)
 
     def answer(self, request: FreeingRequest) -> list[str]:
-        """Carries out the leader's question or order to delete on this master. Returns those of its blobs that are in
-        use.
+        """Carries out the leader's question, or its order to delete. Returns the blobs that are in use here.
 
         An order deletes only if it belongs to the round in which this master was last asked, so a late one does no
         harm.
@@ -107,8 +106,7 @@ class Freeing:
         return sorted(set(request.digests).difference(unused))
 
     def _is_unused(self, digest: str) -> bool:
-        """Returns whether this master may free a blob: no backup, reader or request needs it, and none used it in this
-        round."""
+        """Returns whether no backup, reader or request here needs a blob, or has used it in this round."""
         was_used_in_round = self._blobs.used_s.get(digest, 0.0) > self._asked_s
         is_relied_on = any(digest in digests for digests in self._relied_on.values())
         return not (self._pauses or was_used_in_round or is_relied_on or digest in self._reads)
@@ -127,8 +125,7 @@ class Freeing:
                 await self._next_round_over.wait()
 
     async def note_checkpoint(self, digest: str) -> None:
-        """Frees the version that a committed checkpoint has superseded, and marks the new one to be freed likewise
-        later."""
+        """Frees the version that a committed checkpoint has superseded, and marks the new one as short-lived."""
         if is_chunked(digest):
             self._blobs.referenced.short_lived.add(digest)
             await self.free_now()
@@ -171,8 +168,7 @@ class Freeing:
         blobs.referenced.short_lived.difference_update(gone)
 
     async def _released(self) -> set[str]:
-        """Returns the short-lived blobs that nothing refers to, and counts the scan's time, which sets the pause
-        between rounds."""
+        """Returns the short-lived blobs that nothing refers to. The scan's time sets the pause between rounds."""
         began_s = time.thread_time()
         released = await self._blobs.referenced.released()
         self._scan_s += time.thread_time() - began_s

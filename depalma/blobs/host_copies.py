@@ -108,8 +108,7 @@ class HostCopies:
         return hosts[name].identity.machine or name
 
     def needed_from(self, host: str) -> list[str]:
-        """Returns the blobs that have to be copied elsewhere before a host may leave, by the host's last list of
-        blobs."""
+        """Returns the blobs last listed by a host that have to be copied elsewhere before it may leave."""
         link = self._links.latest(host)
         if link is None:
             return []
@@ -183,8 +182,7 @@ class HostCopies:
         return self.knows_missing_data and not any(self._is_needed(digest, host.name) for digest in self.required)
 
     def _stays(self, name: str) -> bool:
-        """Returns whether a host's copies will last: it is not being drained or removed, and its agent is not shutting
-        down."""
+        """Returns whether a host's copies will last: it is not being drained, removed or shut down."""
         host, link = self._links.state().hosts.get(name), self._links.of(name)
         return host is not None and host.drain is None and not host.removing and not (link and link.is_leaving)
 
@@ -264,8 +262,7 @@ class HostCopies:
         return min(sum(budgets[largest:]) // (self.wanted - largest) for largest in range(self.wanted))
 
     def _fits_if_empty(self, size_bytes: int) -> bool:
-        """Returns whether a blob of this size would fit on the masters, or on enough hosts, if nothing else were
-        stored."""
+        """Returns whether a blob of this size would fit on the masters, or on enough hosts, in an empty store."""
         large_enough = [budget_bytes for budget_bytes in self._machine_budgets() or () if budget_bytes >= size_bytes]
         return size_bytes <= self._master_limit_bytes or len(large_enough) >= self.wanted
 

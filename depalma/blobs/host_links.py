@@ -99,8 +99,7 @@ class HostLink:
             self.answer(number, None)
 
     def shun(self) -> None:
-        """Avoids this host for the first copies of new blobs for a while, after a transfer with it failed or was very
-        slow."""
+        """Avoids this host for the first copies of new blobs for a while, after a failed or slow transfer."""
         self._shunned_until_s = time.monotonic() + _SHUNNED_S
 
     @property
@@ -276,8 +275,7 @@ class HostLinks:
                     await self._connected.wait()
 
     async def wait_after_election(self) -> None:
-        """Gives hosts a moment to connect, but only early in a term, so that one silent host does not delay every
-        upload."""
+        """Gives hosts a moment to connect, but only early in a term: a silent one must not delay every upload."""
         if time.monotonic() - self._elected_s < _ANSWER_S:
             await self.wait_for_hosts()
 

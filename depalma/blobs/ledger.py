@@ -248,8 +248,7 @@ class _Count:
         return total_bytes
 
     def _is_on_hosts(self, digest: str) -> bool:
-        """Returns whether a blob counts against the hosts' budget: hosts keep it, and the masters are not going to
-        fetch it."""
+        """Returns whether a blob counts against the hosts' budget, because the masters will not fetch it."""
         if self._blobs.master_copies.will_fetch(digest):
             return False
         return digest in self._blobs.copies.required or bool(self._blobs.copies.durable_holders(digest))

@@ -82,8 +82,7 @@ class MasterCopies:
         return digest in self._reserved
 
     def _forget_gone(self) -> None:
-        """Frees the room reserved for blobs that no host has any more, and for those that are here and released on
-        hosts."""
+        """Ends the reservations for blobs that no host has any more, or that are here and released on hosts."""
         arrived = self._reserved.keys() & self._files.sizes.keys()
         done = {digest for digest in arrived if not self._copies.durable_holders(digest)}
         for digest in done.union(self._reserved.keys() - self._links.digests()) - self._under_way:
@@ -138,8 +137,7 @@ class MasterCopies:
                 self._copies.knows_missing_data = True
 
     async def review_all(self) -> None:
-        """Reviews the backlog after asking the masters what they lack, which also finds blobs whose holders are all
-        away.
+        """Reviews the backlog after asking the masters, and so also finds blobs whose holders are all away.
 
         Otherwise only the next round of upkeep would find these.
         """
@@ -150,8 +148,7 @@ class MasterCopies:
             await self.review(await self._blobs.on_no_master(large))
 
     def _review(self, referenced: set[str], lacking: set[str]) -> Generator[None, None, None]:
-        """Derives anew which blobs rest on hosts, queues those that the masters can take, and starts repairs of the
-        others.
+        """Derives anew which blobs rest on hosts, queues those that the masters can take, and repairs the rest.
 
         `lacking` are the referenced blobs that no master is known to have.
         """
@@ -207,8 +204,7 @@ class MasterCopies:
         return chosen
 
     def _start_work(self, urgent: list[str], patient: list[str]) -> None:
-        """Replaces both queues of blobs to fetch, and starts their workers: two for urgent blobs, and one that gives
-        way."""
+        """Replaces both queues of blobs to fetch, and starts two workers for the urgent one, one for the other."""
         for queue, digests in ((self._urgent, urgent), (self._patient, patient)):
             queue.clear()
             queue.extend(digests)
@@ -229,8 +225,7 @@ class MasterCopies:
         return bool(self._urgent) or (is_busy and now_s - self._behind_since_s < _PATIENCE_S)
 
     async def _work_off(self, queue: deque[str], must_wait: Callable[[], bool]) -> None:
-        """Fetches a queue's blobs one by one, pausing while `must_wait()`, until it is empty or this leadership
-        ends."""
+        """Fetches a queue's blobs one by one, pausing while `must_wait()`, as long as this leadership lasts."""
         while queue and self._blobs.master_copies is self:
             if must_wait():
                 await asyncio.sleep(_LOOK_S)

@@ -88,7 +88,7 @@ class PlainNames:
         self.add(name)
 
     def add(self, name: PlainName) -> None:
-        """Records a name on this master."""
+        """Records a chunked blob's second name on this master, in memory and as a symbolic link."""
         self._digests[name.sha256], self._names[name.digest] = name.digest, name.sha256
         self._blobs.use(name.digest)
         with contextlib.suppress(OSError):  # it exists; or the disk is full, and it lasts only until a restart

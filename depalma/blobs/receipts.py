@@ -63,8 +63,7 @@ class Receipts:
         self._known = OrderedDict.fromkeys(lines[-MOST_RECEIPTS:])
 
     def _of_earlier_release(self) -> list[str]:
-        """Returns receipts for the recent blobs that a release without receipts has stored, whose jobs may still
-        come."""
+        """Returns receipts for the recent blobs that an earlier release has stored, whose jobs may still come."""
         files = ((path.stat().st_mtime, path) for path in self._blobs.store.directory.glob("??/*"))
         recent = sorted((at, path) for at, path in files if at > time.time() - _BEFORE_UPGRADE_S)
         return [_receipt(UNKNOWN_UPLOADER, path.parent.name + path.name) for _, path in recent]
@@ -105,8 +104,7 @@ class Receipts:
         return answers
 
     async def _keep(self, receipts: list[str]) -> None:
-        """Stores receipts in memory, evicting the oldest, and appends them to the file, which is compacted when it is
-        long."""
+        """Stores receipts in memory and in the file. Evicts the oldest, and compacts the file when it is long."""
         for receipt in receipts:
             self._known[receipt] = None
             self._known.move_to_end(receipt)

@@ -90,7 +90,7 @@ class ReferencedBlobs:
         self.note_owner(digests, owner)
 
     async def refresh_owners(self) -> None:
-        """Brings `owners` up to date."""
+        """Scans the changed jobs, the code log, data sets and schedules, so that `owners` is up to date."""
         await self.refresh()
         await self.outside_jobs()
 
@@ -224,8 +224,7 @@ class ReferencedBlobs:
         return unread
 
     async def _scan_job(self, job: Job) -> None:
-        """Records anew the blobs that one job refers to, their owner, and which of them are transient or
-        short-lived."""
+        """Records anew the blobs that one job refers to, their owner, and which are transient or short-lived."""
         if job.removed:
             self._removed.add(job.id)
             self.short_lived.update(filter(is_chunked, self.of_job(job.id)))

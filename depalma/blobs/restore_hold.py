@@ -59,8 +59,7 @@ class RestoreHold:
         return self._blobs.state().restore is not None
 
     def _after_beginning(self, seconds: float) -> float:
-        """Returns the wall time this many seconds after the restore, or after the founding of a cluster that had
-        none."""
+        """Returns the wall time this many seconds after the restore; without one, after the cluster's founding."""
         state = self._blobs.state()
         return state.founded_at + seconds if state.restore is None else state.restore.after(seconds)
 
@@ -153,8 +152,7 @@ class RestoreHold:
         self._on_followers |= lacking - await self._blobs.on_no_master(lacking)
 
     def unused_notes(self) -> Steps[list[CommitNote]]:
-        """Returns the notes of checkpoints that the restored state lacks: each task's highest version, the latest
-        first.
+        """Returns the notes of checkpoints that the restored state lacks: each task's highest, the latest first.
 
         A note without an archive counts only if the state has its task, since other jobs may have been deleted long
         ago.

@@ -115,8 +115,7 @@ class Room:
         return True
 
     def _shortage(self, digest: str, size_bytes: int, referenced: set[str], *, may_use_masters: bool) -> Shortage:
-        """Returns the lack of room for a blob: a test of whether freed bytes let it fit on the masters or on enough
-        hosts.
+        """Returns the lack of room for a blob, which is over once it fits on the masters or on enough hosts.
 
         All places are measured without an await in between, so that a blob that is being deleted counts exactly once.
         """
@@ -143,8 +142,7 @@ class Room:
         return Shortage(self._takes, is_over_with)
 
     def _takes(self, digest: str) -> dict[str, int]:
-        """Returns the bytes that deleting a blob would free in each place: on hosts, in the masters' budget, on this
-        disk."""
+        """Returns the bytes that deleting a blob would free on each host, in the masters' budget and on disk."""
         blobs = self._blobs
         places = {link.host: link.blobs[digest].size_bytes for link in blobs.copies.durable_holders(digest)}
         if size_bytes := blobs.store.chunked.sizes.get(digest):

@@ -497,8 +497,7 @@ class BlobService:
         return self.path(digest)
 
     async def _fetch_chunked(self, digest: str, source: str | Introduction) -> None:
-        """Copies a chunked blob here from the given host or master, or without a `source` from any machine that has
-        it."""
+        """Copies a chunked blob here from the given host or master; without a `source`, from any holder."""
         if isinstance(source, Introduction):
             # The masters' own session has their token, which no host may see.
             async with aiohttp.ClientSession(

@@ -57,8 +57,7 @@ class BlobStore:
         self._executor = ThreadPoolExecutor(4, thread_name_prefix="blobs")
 
     def _prepare(self) -> None:
-        """Removes unfinished uploads, and syncs the directories in which a killed process may have left unsynced
-        names."""
+        """Removes unfinished uploads, and syncs directories in which a killed process may have left new names."""
         self._temporary.mkdir(parents=True, exist_ok=True, mode=0o700)
         for leftover in self._temporary.iterdir():
             leftover.unlink()

@@ -110,8 +110,7 @@ class BlobUpkeep:
             await asyncio.wait_for(self._fetch(arriving), _BACKUP_WAITS_S)
 
     async def _tend_hosts(self, referenced: set[str], on_no_master: set[str], grace_s: float) -> None:
-        """Does the leader's part of a round: repairs the copies on hosts, and deletes unreferenced blobs and left files
-        there."""
+        """Does the leader's part of a round on hosts: repairs copies, deletes unreferenced blobs and left files."""
         copies, hold = self._blobs.copies, self._blobs.restore_hold
         await self._blobs.master_copies.review(on_no_master)
         await hold.look_for_former_cluster()

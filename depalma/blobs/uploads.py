@@ -129,8 +129,7 @@ class Uploads:
     async def _begin_somewhere(
         self, manifest: Manifest, sender: Sender, reusable: frozenset[str] | None, hints: _Hints
     ) -> tuple[HostLink | None, Reply]:
-        """Begins an upload on a host or on this master. Returns that host (None: this master), and its reply with the
-        missing chunks.
+        """Begins an upload. Returns the host that takes it (None: this master), and the missing chunks.
 
         If the masters have room, a host is tried first and then this master. Otherwise enough hosts must have room.
         Errors: BadBlob.
@@ -158,8 +157,7 @@ class Uploads:
     async def _first_host(
         self, manifest: Manifest, sender: Sender, reusable: frozenset[str] | None, hints: _Hints
     ) -> HostLink | None:
-        """Returns the host that first takes a blob for which the masters have room; None if the leader should take
-        it."""
+        """Returns the host that first takes a blob for which the masters have room; None for the leader."""
         digest, links, copies = manifest.digest, self._blobs.hosts, self._blobs.copies
         if manifest.size_bytes < CHUNKED_FROM_BYTES or sender.is_for_masters:
             return None

@@ -247,7 +247,6 @@ class Core:
 
     @property
     def newest_snapshot(self) -> Snapshot | None:
-        """The newest durable snapshot."""
         return self._store.newest
 
     def snapshot(self, callback: Callback) -> None:
@@ -509,8 +508,7 @@ class Core:
     # -- snapshots -----------------------------------------------------------------------------------------------
 
     def _maintain_snapshots(self) -> None:
-        """Finish the snapshot that is being written, or begin one if it is due; then answer callers that wait for
-        one."""
+        """Finish the snapshot being written, or begin one if it is due; then answer the waiting callers."""
         if self._writing is not None:
             self._finish_snapshot(self._writing)
         elif self._snapshot_due():

@@ -319,8 +319,7 @@ class Engine:
     # -- elections -----------------------------------------------------------------------------------------------
 
     def _run_election(self, now: float) -> None:
-        """Handle an expired election deadline: start a pre-vote, or the election itself if `_start_election` asked for
-        it."""
+        """At the election deadline, start a pre-vote; or the real election, if `_start_election` asked for it."""
         if self._raft.deadline != ELECTION_DUE:
             self._start_pre_vote(now)
         was_candidate = self._raft.is_candidate
@@ -440,8 +439,7 @@ class Engine:
             self._raft.deadline = min(self._raft.deadline, now + self._timing.leader_gone())
 
     def _on_append(self, peer: str, message: Append) -> None:
-        """Refuse an AppendEntries that does not fit the log, or pass its new entries to the library, which
-        acknowledges."""
+        """Refuse entries that do not fit the log, or pass the new ones to the library, which acknowledges."""
         found = self.filter_append(self._log, self.commit_index, message.prev_index, message.prev_term, message.entries)
         if not isinstance(found, AppendAccepted):
             self._raft.receive_heartbeat(peer, message.term)

@@ -325,8 +325,7 @@ class Journal:
         self.written_bytes += offset
 
     def _cut_tail(self, path: str, data: bytes, offset: int, *, last: bool) -> None:
-        """Check that the unreadable bytes from `offset` on may be truncated: they are a torn last write, or reserved
-        zeros.
+        """Check that the unreadable bytes from `offset` on are only a torn last write, or reserved zeros.
 
         A bad group with a good one after it was synced once, and may have been acknowledged. Raises JournalDamaged
         then.

@@ -165,8 +165,7 @@ class LeaderState:
         return False
 
     def _set_join_index(self, peer: str, follower: Follower, commit_index: int) -> bool:
-        """Determine the log index that a follower must reach to join. Returns whether it was just set, and must be
-        sent.
+        """Determine the log index that a follower must reach to join. Returns True if it was just set.
 
         It is the index of an entry that was appended after the follower connected, and committed by a majority without
         it. Had a member of that majority helped to elect a later leader, it would have refused the entry. A founder
@@ -214,8 +213,7 @@ class LeaderState:
         return peer not in self._quickest and self._quickest_suffice(connected)
 
     def _send_appends(self, peer: str, follower: Follower, commit_index: int, heartbeat: bool, now: float) -> None:
-        """Send a follower as many entries as its window allows, or an empty message as a heartbeat or to tell of a
-        commit."""
+        """Send a follower the entries that its window allows, or an empty message as heartbeat or commit notice."""
         notice = follower.commit_sent < commit_index and now - follower.sent_at >= COMMIT_NOTICE_S
         empty = heartbeat or notice
         while message := next_append(

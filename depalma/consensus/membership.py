@@ -45,7 +45,7 @@ class Membership:
 
     @property
     def current(self) -> MemberList:
-        """The members now."""
+        """The member list in force: the newest in the log, whether it is committed or not."""
         return self.at(self._log.last_index)
 
     @property

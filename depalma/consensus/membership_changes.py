@@ -193,8 +193,7 @@ class MembershipChanges:
     # -- followers -----------------------------------------------------------------------------------------------
 
     def _follower(self, peer: str) -> Follower | None:
-        """The leader's view of a peer; None unless the peer is connected and has `joined`, and so may vote and be
-        elected."""
+        """The leader's view of a peer; None unless it is connected and has `joined`, and so may be elected."""
         leader = self._engine.leader_state
         follower = leader.follower(peer) if leader is not None and peer in self._engine.connected_peers else None
         return follower if follower is not None and follower.joined else None

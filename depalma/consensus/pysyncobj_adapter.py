@@ -355,7 +355,7 @@ class Raft:
 
     @property
     def deadline(self) -> float:
-        """The election deadline."""
+        """When this replica starts an election unless it hears from a leader; NEVER if it is no member."""
         return float(self._raft._SyncObj__raftElectionDeadline)
 
     @deadline.setter

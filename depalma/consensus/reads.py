@@ -22,7 +22,7 @@ class Reads:
 
     @property
     def can_start_round(self) -> bool:
-        """Whether a round can begin at once."""
+        """Whether reads wait, no round is in flight, and this leader has applied all earlier terms."""
         return bool(self._waiting) and self._round is None and self._engine.established
 
     def ask(self, callback: Callback) -> None:

@@ -217,8 +217,7 @@ def _free_name(directory: Path, suffix: str) -> Path:
 
 
 def _begin_journal(disk: FileDisk, header: Header) -> None:
-    """Create a journal that continues after the first snapshot, and that marks the replica as joined, so that it may
-    vote."""
+    """Create a journal that continues after the first snapshot, and marks the replica as joined (it may vote)."""
     journal = Journal(disk, segment_bytes=16 * MIB)
     journal.open()
     try:

@@ -79,8 +79,7 @@ class Follower:
             self._probe(self.match + 1 if self.match else self.next)
 
     def accepted(self, match: int, now: float) -> None:
-        """Handle an acknowledgement up to `match`: free those messages from the window, and go from probing to
-        streaming."""
+        """Handle an acknowledgement up to `match`: free the window up to there, and stop probing."""
         if match > self.match:
             self.match = match
         self.progress_at = now

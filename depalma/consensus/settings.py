@@ -69,7 +69,6 @@ class MemberList(msgspec.Struct, frozen=True):
 
     @property
     def ids(self) -> tuple[str, ...]:
-        """The members' ids."""
         return tuple(member.id for member in self.members)
 
     def become(self, members: tuple[Member, ...]) -> MemberList:

@@ -41,8 +41,7 @@ _SAMPLE_BYTES = 2048
 
 
 class Header(msgspec.Struct, frozen=True):
-    """Describes a snapshot: it holds everything up to log entry `index`, whose last log command has number
-    `sequence`."""
+    """Describes a snapshot, which ends with log entry `index` and with log command number `sequence`."""
 
     index: int
     term: int
@@ -97,7 +96,7 @@ def packed_piece(piece: bytes) -> bytes:
 
 
 def encode(header: Header, pieces: Iterable[bytes]) -> bytes:
-    """Return the whole file."""
+    """Return the bytes of a whole snapshot file with this header and state."""
     parts: list[bytes] = []
     write(parts.append, header, pieces)
     return b"".join(parts)
@@ -156,6 +155,7 @@ class SnapshotReader:
             raise self._damaged("something follows its end")
 
     def _read_header(self) -> tuple[int, Header | _Header1]:
+        """Read and verify the header; returns the format number with it. Raises SnapshotDamaged, SnapshotTooNew."""
         prefix = self._take(_PREFIX.size)
         if prefix[: len(MAGIC)] != MAGIC[: len(prefix)]:
             raise self._damaged("it is no snapshot")

@@ -89,6 +89,7 @@ class ForkedSnapshots:
         self._started_at = 0.0
 
     def begin(self, store: SnapshotStore, header: Header, pieces: Callable[[], Iterable[bytes]]) -> None:
+        """Fork the child that writes the snapshot. If the fork fails, `poll` reports that."""
         parent = os.getpid()
         try:
             with warnings.catch_warnings():

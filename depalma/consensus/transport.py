@@ -73,6 +73,7 @@ class PeerConnection(asyncio.Protocol):
             self.closed.set_result(None)
 
     def data_received(self, data: bytes) -> None:
+        """Decrypt bytes from the peer, check its identity at the end of the handshake, and pass on its frames."""
         self.heard_at = self._now()
         try:
             content = self._channel.receive(data)

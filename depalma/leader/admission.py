@@ -232,8 +232,7 @@ class Admission:
             )
 
     async def _replace_former_names(self, hello: Hello, host: Host) -> None:
-        """If a new host is a known machine under another name, moves the old name's settings to it and removes that
-        name.
+        """If a new host is a renamed machine, moves the old name's settings to it, and removes the old name.
 
         This comes before the host is recorded as up, so that after a fail-over the next leader finishes it. Errors:
         Rejected, NotLeader, OutcomeUnknown.

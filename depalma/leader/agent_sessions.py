@@ -1,5 +1,4 @@
-"""All agents' connections to the leader: it reconciles each agent with the state and turns its frames into log
-commands.
+"""The agents' connections to the leader: reconciles each agent with the state, and turns frames into log commands.
 
 A heartbeat is answered only after a read barrier that began after its arrival. A master that was deposed, disconnected
 or frozen cannot pass the barrier, so it cannot renew a lease.
@@ -152,8 +151,7 @@ class AgentSessions:
         return self._leases.last_seen_s(host, self._context.clock())
 
     def outage_of(self, job: Job, index: int, attempt: Attempt) -> Outage | None:
-        """Returns since when the host of a live attempt is silent, and when the attempt will move; None if it is not
-        silent."""
+        """Returns since when a live attempt's host is silent and when the attempt will move; None if it is heard."""
         context = self._context
         host = context.state.hosts[attempt.host]
         if not (host.state == "suspect" and context.leading):
@@ -415,8 +413,7 @@ class AgentSessions:
                 session.close()
 
     def _take_samples(self, session: AgentSession, frame: Samples) -> None:
-        """Stores an agent's samples, tells idle gang members about their gang, and records attempts that wait for
-        room."""
+        """Stores an agent's samples, answers idle gang members, and records the attempts that wait for room."""
         state = self._context.state
         replace_samples(state, session, frame.tasks)
         for answer in idle_answers(state, frame.tasks):
@@ -449,8 +446,7 @@ class AgentSessions:
             await self._record(session, Reports((report,)))
 
     async def _record(self, session: AgentSession, frame: Reports) -> None:
-        """Commits an agent's reports of ended attempts, after a review of the failures, and confirms them to the
-        agent."""
+        """Reviews the failures among an agent's reports, commits the reports, and confirms them to the agent."""
         context, reports = self._context, frame.reports
         if has_failures := not _all_succeeded(reports):
             reports = await self.review.reviewed(session, reports)
@@ -488,8 +484,7 @@ class AgentSessions:
         self.on_capacity()
 
     async def _extend_leases(self, session: AgentSession, frame: AskLeases) -> None:
-        """Grants attempts the longer leases that their agent asks for, but only after a commit, so that later leaders
-        honour them."""
+        """Grants attempts longer leases, but only after a commit, so that later leaders honour them too."""
         command = ExtendLeases(session.host, session.incarnation, frame.leases, self._context.wall())
         await self._propose(session, command)
         host = self._context.state.hosts.get(session.host)

@@ -96,8 +96,7 @@ class CheckpointSearch:
                     self._pauses.pause_task(job.id, ALL_TASKS, until_s=inf)
 
     async def run(self) -> None:
-        """Repeats the search whenever machines come or go, and reviews the hosts' caches, until the hold on deletions
-        ends."""
+        """Repeats the search when machines come or go, and reviews the hosts' caches, while the hold lasts."""
         ask_masters_s = review_s = -inf
         cached_copies = CachedCopies(self._context.blobs)
         while self._is_within(HOLD_S):

@@ -79,8 +79,7 @@ class DispatchLoop:
         return self._first_tasks.plan(context.state, self._host_capacity.now(), command, context.term, authenticated)
 
     def next_assignments(self, command: FinishTasks) -> list[AssignTasks]:
-        """Plans the task that waits for a reported result, so that it can be assigned in the same log entry as the
-        report."""
+        """Plans the task that waits for a reported result, to be assigned in the same log entry as the report."""
         context = self._context
         if not context.state.dependents.results.by_job or self._sessions.review.pauses.by_job:
             return []

@@ -285,8 +285,7 @@ class EnvironmentService:
         donors: list[AgentSession],
         question: Callable[[int], protocol.ToAgent],
     ) -> str:
-        """Has one of the `donors` put package files or a layer into the blob store. Returns the digest; empty if none
-        can.
+        """Has a donor put package files or a layer into the blob store. Returns the digest; empty if none can.
 
         The digest is cached under `what` for a while, so that many installations need only one upload.
         """
@@ -324,8 +323,7 @@ class EnvironmentService:
         return {failure.host: reasons[failure.kind] for failure in failures}
 
     def percent_installed(self, key: str) -> int | None:
-        """Returns the progress of the host that is furthest with installing an image; None if no host is installing
-        it."""
+        """Returns the highest progress of any host that is installing an image; None if none is."""
         lists = (told for session, told in self._images.items() if self._sessions.get(session.host) is session)
         return max((told.percent[key] for told in lists if key in told.percent), default=None)
 
@@ -393,8 +391,7 @@ class EnvironmentService:
     async def _needs_of(
         self, platform: Platform, sessions: list[AgentSession], check: EnvironmentCheck, *, for_sandbox: bool
     ) -> PlatformNeeds:
-        """Asks the hosts of one platform which URLs they reach and whether they have the Python; returns what is
-        lacking."""
+        """Returns the URLs that the hosts of one platform cannot reach, and whether they need a Python."""
 
         def question(number: int) -> protocol.ToAgent:
             return protocol.AskReach(number, check.urls, check.python, for_sandbox)

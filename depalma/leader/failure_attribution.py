@@ -86,8 +86,7 @@ class HostRecord:
         return {job: at for job, (at, its) in self.failed.items() if at >= since_s and its.words == cause.words}
 
     def streak(self, cause: Cause, now: float) -> dict[int, float]:
-        """Returns the jobs that have failed of this cause since the host's last success, within WINDOW_S, with the
-        times."""
+        """Returns the jobs that have failed of this cause since the host's last success, within WINDOW_S."""
         return self.failures(cause, max(self.succeeded_s, now - WINDOW_S))
 
 
@@ -183,8 +182,7 @@ class FailureAttribution:
 
     @staticmethod
     def _doublings(record: HostRecord, now: float) -> int:
-        """Returns how often the threshold of suspicion is doubled for a host that was wrongly blamed within
-        WINDOW_S."""
+        """Returns how often a host's threshold of suspicion is doubled, because it was lately blamed wrongly."""
         return record.times_cleared if now < record.cleared_s + WINDOW_S else 0
 
     def streak_since(self, host: str, cause: Cause, now: float) -> float | None:
@@ -296,8 +294,7 @@ class FailureAttribution:
 
 
 def _outlives(host: Host, at: float, job: int | None = None) -> bool:
-    """Returns whether a host runs a started attempt that was assigned by the wall time `at`; of `job`, if one is
-    given."""
+    """Returns whether a host runs a started attempt (of `job`, if given) that was assigned by the wall time `at`."""
     return any(
         attempt.started_at is not None and attempt.assigned_at <= at and job in (None, ref[0])
         for ref, attempt in host.attempts.items()

@@ -182,8 +182,7 @@ class FailureReview:
         return tuple(recorded)
 
     def _if_no_host_has_room(self, session: AgentSession, job: Job, report: Report) -> Report | None:
-        """Returns a report of lacking disk space as a failure if every suitable host has refused the same data; else
-        None."""
+        """Returns a report of a full disk as a failure if every suitable host has refused that data; else None."""
         if session.unhealthy:  # its disk is full for every job, and will be mended
             return None
         return self._no_room.failure(job, report, session.host, self._context.state.hosts, self._context.clock())

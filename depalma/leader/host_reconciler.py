@@ -58,8 +58,7 @@ class HostReconciler:
         ]
 
     def reconcile(self, name: str) -> None:
-        """Sends a host's agent what the state wants of it: dismissal, new settings, the end of retired workers, a
-        drain."""
+        """Sends a host's agent what the state demands: dismissal, new settings, the end of workers, a drain."""
         host = self._context.state.hosts.get(name)
         session = self._sessions.by_host.get(name)
         if session is None:

@@ -79,8 +79,7 @@ def _directories_of(job: Job) -> Callable[[int], str]:
 
 
 def _add_task(files: JobFiles, job: Job, index: int, directory: str, *, everything: bool) -> None:
-    """Adds an ended task's checkpoint, outputs and files left on its host to `files`, to be placed below
-    `directory`."""
+    """Adds an ended task's checkpoint, outputs and left files to `files`, to be placed below `directory`."""
     outcome = job.outcome(index)
     if outcome is None:
         return

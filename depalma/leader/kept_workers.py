@@ -64,8 +64,7 @@ def _beyond_quotas(state: ClusterState) -> Iterator[tuple[str, AttemptRef]]:
 
 
 def _is_unneeded(state: ClusterState, host: Host, worker: KeptWorker, now: float) -> bool:
-    """Returns whether an idle worker should go: its host or GPUs are withdrawn, its own job has ended, or it has timed
-    out."""
+    """Returns whether an idle worker has timed out, or lost its host, its GPUs or the job that it is private to."""
     if not worker.is_idle:
         return False
     if host.presence is not None or host.drain is not None or not set(worker.gpus).issubset(host.offered_gpus):

@@ -74,6 +74,7 @@ class LeaderServices:
         self._killed: set[int] = set()  #: cancelled jobs whose kills were sent
 
     def begin(self) -> None:
+        """Starts the leases from this moment, takes over what earlier leaders recorded, and runs all services."""
         self._leases.begin(self._context.clock())
         self._context.rates.begin()
         self._host_reconciler.begin()
@@ -136,8 +137,7 @@ class LeaderServices:
             self._dispatch_loop.send_first_assignment(command, outcome)
 
     def changed(self, changes: Changes) -> None:
-        """Reacts to the log commands that were just applied: sends agents kills, settings and code, and wakes the
-        services."""
+        """Reacts to newly applied log commands: sends agents kills, settings and code, and wakes the services."""
         state = self._context.state
         for job_id in changes.jobs:
             job = state.jobs.get(job_id)
@@ -193,8 +193,7 @@ class LeaderServices:
                 self.sessions.orders.kill(session, refs, outcome="cancelled", reason="job cancelled")
 
     def _kill_requeued(self, job: Job) -> None:
-        """Tells the agents to end the attempts that are to be queued again, if that set has changed since they were
-        told."""
+        """Tells the agents to end a job's attempts that are to be queued again, whenever that set changes."""
         if job.resumption is not None and self._requeued_tasks.get(job.id) is not job.resumption.requeuing:
             self._requeued_tasks[job.id] = job.resumption.requeuing
             self.sessions.orders.kill_requeued_tasks(job, self.sessions.by_host)
@@ -239,8 +238,7 @@ class LeaderServices:
                 self._dispatch_loop.wake()  # No event tells the end of a holding time.
 
     def _silent_hosts(self) -> list[HostLost | HostSuspect | LoseAttempts]:
-        """Returns the log commands that mark silent hosts as suspect or lost, and that give up attempts whose lease is
-        over.
+        """Returns the log commands that mark silent hosts as suspect or lost, or give up their expired attempts.
 
         A host is lost only when the longest lease of its attempts has passed. `Leases` is told at once, so that it
         renews no lease whose end is proposed.

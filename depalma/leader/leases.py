@@ -44,8 +44,7 @@ class Leases:
         self._heard[host] = now
 
     def expect(self, host: str, now: float) -> None:
-        """Delays the loss of a host for a moment: its next agent is retrying with reports, which the loss would make
-        void."""
+        """Delays a host's loss for a moment: its next agent is retrying with reports, which the loss would void."""
         self._expected[host] = now + _AGAIN_S
 
     def give_up(self, host: str, incarnation: str) -> None:

@@ -146,8 +146,7 @@ async def _message(context: LeaderContext, number: int, event: EventView) -> Ema
 
 
 async def _ending(context: LeaderContext, event: EventView, index: int) -> list[str]:
-    """Returns the lines on how a job or task ended; none if the mail is not about its end, or the state has changed
-    since."""
+    """Returns the lines on how a job or task ended; none if the event is no end, or the state has moved on."""
     job = context.state.jobs.get(event.job or 0)
     if job is None or event.detail["what"] != (job.state_of(index) if index >= 0 else job.state()).replace("_", " "):
         return []

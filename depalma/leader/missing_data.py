@@ -121,8 +121,7 @@ class MissingData:
             return True
 
     def _may_turn_up(self, digest: str, is_checkpoint: bool) -> bool:
-        """Returns whether waiting may help: an absent host may have the blob, or another checkpoint may yet be
-        found."""
+        """Returns whether waiting may help: an absent host may have the blob, or another checkpoint may be found."""
         return bool(self._absent_hosts(digest)) or (is_checkpoint and self.search.may_find_more())
 
     def _absent_hosts(self, digest: str) -> list[str]:

@@ -24,8 +24,7 @@ class NoRoomRecord:
         self.by_job: dict[int, dict[str, dict[str, float]]] = {}
 
     def failure(self, job: Job, report: Report, name: str, hosts: Mapping[str, Host], now: float) -> Report | None:
-        """Notes that host `name` had no disk space for a task. Returns the report as a failure if no suitable host has
-        any.
+        """Notes that host `name` had no disk space for a task. Returns a failure if no suitable host has any.
 
         A host that is down or drained may have the largest disk, so the job waits for it.
         """

@@ -78,7 +78,6 @@ class Rates:
         self._submitted.add(tasks)
 
     def forget_job(self, job: int) -> None:
-        """Forgets a job that has ended."""
         self.mean_s.pop(job, None)
         self.series.forget(job)
 

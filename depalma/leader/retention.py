@@ -103,8 +103,7 @@ class JobRetention:
         return [job for job in old if not self._is_spared(job.id)]
 
     def spare(self, jobs: Iterable[int]) -> None:
-        """Keeps these jobs from being deleted to make room, for the grace period that an upload gets until its job
-        comes."""
+        """Keeps these jobs from being deleted for room, for as long as an upload would wait for its job."""
         until_s = self._context.clock() + self._context.config.settings.blob_grace_s
         others = {job: at_s for job, at_s in self._spared_until_s.items() if self._is_spared(job)}
         self._spared_until_s = others | dict.fromkeys(jobs, until_s)
@@ -136,8 +135,7 @@ class JobRetention:
         return waiting
 
     async def _forget_unarchived(self) -> None:
-        """Forgets the finished jobs far beyond `history_jobs` although they are not archived, to limit the masters'
-        memory."""
+        """Forgets the finished jobs far beyond `history_jobs` without archiving them, to limit memory."""
         ended = await in_slices(ended_jobs(self._context.state, self._rule))
         most = self._rule.most_jobs + self._rule.most_jobs // _SPARE
         lost = [job.id for job in beyond_count(ended.jobs, ended.lasting, most)]

@@ -91,10 +91,9 @@ class TaskMessages:
             self._send_live(session, templates, tasks)
 
     def assign_at_once(self, session: AgentSession, ref: AttemptRef) -> bool:
-        """Sends one attempt like `assign`, but without waiting. Returns False, and sends nothing, if a blob would have
-        to be read for it.
+        """Sends one attempt like `assign`, but without waiting.
 
-        Returns True if the attempt was sent, or is no longer live.
+        Returns False, and sends nothing, if a blob would have to be read for it, or a result that it needs is missing.
         """
         attempt = self._live(session, ref)
         if attempt is None:
@@ -172,6 +171,7 @@ class TaskMessages:
     def _kill_tasks(
         self, job: Job, reasons: dict[int, str], outcome: str, sessions: Mapping[str, AgentSession]
     ) -> None:
+        """Tells agents to end a job's running tasks, given by index with a reason; one frame a host and reason."""
         doomed: dict[tuple[str, str], list[AttemptRef]] = {}
         for index, reason in reasons.items():
             attempt = job.running[index]
@@ -210,8 +210,7 @@ class TaskMessages:
         return readable
 
     def _template(self, session: AgentSession, job: Job) -> JobTemplate:
-        """Returns what all tasks of a job share, adapted to this host, and notes the data that the host will fetch for
-        it."""
+        """Returns what all tasks of a job share, adapted to this host, and notes the data that it will fetch."""
         state, job_id = self._context.state, job.id
         self.data_locations.note(session.host, data_of(job.spec))
         job_outputs = for_agent(job_outputs_for(state, job.spec), session.host, session.facts.feature_level)
@@ -292,8 +291,7 @@ class TaskMessages:
         return assignment
 
     async def _attachments(self, payload: Payload | None) -> Table:
-        """Returns a payload's table of attachments; an empty one if its blob cannot be read, which must not stop the
-        leader."""
+        """Returns a payload's table of attachments. An unreadable blob gives an empty one, and no exception."""
         if payload is None or not payload.digest:
             return _inline_table(payload)
         try:

@@ -37,8 +37,7 @@ class WaitingTasks:
 
     @property
     def are_uncounted(self) -> bool:
-        """Whether limits and quotas leave waiting tasks out in this round, whose assignments are then
-        `AssignNested`."""
+        """Whether limits and quotas leave out waiting tasks in this round, which then proposes `AssignNested`."""
         return self._limited and self._masters_know
 
     @property
@@ -53,8 +52,7 @@ class WaitingTasks:
         return bool(self._hosts or self.abandoned or state.nested.waiting(state.jobs, state.hosts))
 
     def look(self, offers: Mapping[str, HostOffer]) -> None:
-        """Tells agents which of their tasks wait for nested jobs, and finds the executors that cancelled tasks have
-        left.
+        """Tells agents which of their tasks wait for nested jobs, and finds the executors of cancelled tasks.
 
         Call this before each round of dispatch: an agent has to know that a slot is free before it gets a task for it.
         """
@@ -85,8 +83,7 @@ class WaitingTasks:
         self._hosts = set(by_host)
 
     async def cancel_abandoned(self) -> None:
-        """Cancels the open jobs of executors whose parent task was cancelled, as Ctrl-C does for a program's
-        executors."""
+        """Cancels the open jobs of executors whose parent task was cancelled, as Ctrl-C would in a program."""
         context = self._context
         jobs = tuple(sorted(job for job in self.abandoned if job in context.state.jobs))
         with suppress(NotLeader, OutcomeUnknown, Rejected):  # the next round tries again

@@ -70,7 +70,7 @@ def signature(secret: str, timestamp: str, body: bytes) -> str:
 
 
 def headers_of(webhook: Webhook, number: int, kind: str, body: bytes, now: float) -> dict[str, str]:
-    """Returns the headers of one request."""
+    """Returns the headers of one delivery, with its id and a signature over the timestamp and the body."""
     timestamp = str(int(now))
     return {
         "Content-Type": "application/json",

@@ -35,8 +35,7 @@ def chat_text(cluster: str, event: EventView, spec: JobSpec | None, missing: int
 
 
 def _code(text: str) -> str:
-    """Returns text as a Markdown code span: shortened, on one line, and without characters that could break out of
-    it."""
+    """Returns text as a Markdown code span: shortened, on one line, without characters that could end the span."""
     shown = "".join(character if character.isprintable() else " " for character in text[:_VALUE_CHARACTERS])
     ellipsis = "…" if len(text) > _VALUE_CHARACTERS else ""
     return f"`{shown.translate(_HARMLESS) or ' '}{ellipsis}`"
