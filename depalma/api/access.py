@@ -1,4 +1,12 @@
-"""Admits requests by the permission of their route, and ends open ones whose token has ended."""
+"""Admits requests by the permission of their route, and ends open requests whose token has become invalid.
+
+Checking a token once, against this master's state, would be wrong in both directions. A follower may not have applied a
+token or a role that was created a moment ago, and a download or a stream may stay open long after its token was
+revoked. So a master that would refuse a token first catches up with the leader and checks again, and the tokens of open
+requests are checked on a timer, which cancels their handlers. Checking only when the state changes would not do,
+because tokens also expire by the clock. Writes are never cancelled, as that would leave their outcome unknown:
+`Api.permitted` checks their token again just before the log command is proposed.
+"""
 
 from __future__ import annotations
 
@@ -23,14 +31,18 @@ from depalma.state.jobs import Job
 if TYPE_CHECKING:
     from depalma.api.context import Api
 
-#: How often the tokens of open requests are checked. Not at changes of the state: tokens also end by the clock.
+#: How often the tokens of open requests are checked.
 CHECK_S = 0.2
 _CATCH_UP_S = 2.0
+#: Prefixes of the tokens whose validity depends on the replicated state, in which a follower may lag.
 _OF_THE_STATE = (f"{PERSONAL}_", f"{BROWSER}_", f"{TASK}_")
+#: The permissions that depend on who owns the job in the request's path.
 _OF_A_JOB = (Permission.OUTPUT, Permission.CONTROL, Permission.ENTER, Permission.FORWARD)
 
 
 class _Watched(Struct):
+    """An open request whose token is checked periodically."""
+
     caller: Caller
     served: ServedRequest
     transport: asyncio.Transport | None
@@ -59,9 +71,12 @@ class Access:
     async def admit(
         self, request: web.Request, permission: Permission, token: str | None = None, *, watch: bool = True
     ) -> None:
-        """Sets the caller of this task, if its role has the permission; with `watch`, cancels the task when that ends.
+        """Authenticates a request, checks the caller's role, and sets CALLER and SERVED for the current asyncio task.
 
-        `token`: instead of the one in the header. Errors: Problem of status 401, not_authorised, no_leader.
+        With `watch`, the task is cancelled when the token expires, is revoked or changes its rights. `token` replaces
+        the one in the Authorization header.
+
+        Errors: Problem of status 401, not_authorised, no_leader.
         """
         token = bearer_token(request) if token is None else token
         served = ServedRequest(request, permission, token)
@@ -72,6 +87,8 @@ class Access:
             caller = self._api.authentication.by_request(request, token)
             check_role(caller, permission, request)
         except Problem as problem:
+            # This master may not have applied a new token or role yet. An expired token, or one that does not depend on
+            # the state, cannot become valid by catching up.
             if problem.code == "token_expired" or not token.startswith(_OF_THE_STATE):
                 raise
             await self._catch_up()
@@ -80,12 +97,15 @@ class Access:
         CALLER.set(caller)
         if watch and caller.may_end and (task := asyncio.current_task()) is not None:
             self._watched[task] = _Watched(caller, served, request.transport)
-            # Not when the handler returns: a file is sent after that.
+            # The watch ends with the task, not with the handler: a file is sent after the handler has returned.
             task.add_done_callback(self._forget)
             self._timer = self._timer or task.get_loop().call_later(CHECK_S, self._check_watched)
 
     async def identify(self, token: str) -> Caller:
-        """Returns whose token this is. Errors: Problem of status 401, no_leader; ConsensusError."""
+        """Returns the caller that a token stands for. Catches up with the leader before it calls a token unknown.
+
+        Errors: Problem of status 401, no_leader; ConsensusError.
+        """
         try:
             return self._api.authentication.by_token(token)
         except UnknownToken:
@@ -95,7 +115,10 @@ class Access:
         return self._api.authentication.by_token(token)
 
     def authorise(self, caller: Caller, permission: Permission, request: web.Request) -> None:
-        """Prepares this task to call a handler that reads, without the middleware. Errors: Problem not_authorised."""
+        """Sets and checks the caller as the middleware would, so that a read handler can be called directly.
+
+        Errors: Problem not_authorised.
+        """
         CALLER.set(caller)
         SERVED.set(ServedRequest(request, permission, ""))
         if permission.roles:
@@ -103,8 +126,10 @@ class Access:
         self.check_subject(permission, request)
 
     def check_subject(self, permission: Permission, request: web.Request) -> None:
-        """Returns if the caller has the permission for the job or the host in the path. Errors: Problem
-        not_authorised."""
+        """Checks that the caller has the permission for the job or the host that the request's path names.
+
+        Errors: Problem not_authorised.
+        """
         if permission in _OF_A_JOB:
             if (job := self.job_in_path(request)) is not None:
                 check_job(CALLER.get(), permission, job)
@@ -139,18 +164,27 @@ class Access:
         return next((job for job in jobs if not users or job.spec.user in users), None)
 
     def confirm(self, caller: Caller, token: str) -> None:
-        """Returns if a token still stands for the same caller. Errors: Problem of status 401, rights_changed."""
+        """Checks that a token is still valid, and still has the rights that `caller` had when the request began.
+
+        Errors: Problem of status 401, rights_changed.
+        """
         if self._api.authentication.by_token(token) != caller:
             raise Problem("rights_changed", "your permissions were changed while the request was open; ask again")
 
     def confirm_open(self, caller: Caller, served: ServedRequest) -> None:
-        """Returns if a request that is being served may go on. Errors: those of `confirm`, Problem not_authorised."""
+        """Checks that an open request may go on: its token is valid, and the caller may still reach the streamed job.
+
+        Errors: those of `confirm`, Problem not_authorised.
+        """
         self.confirm(caller, served.token)
         if (job := self._api.state.jobs.get(served.streamed_job)) is not None:
             check_job(caller, Permission.FORWARD, job)
 
     async def _catch_up(self) -> None:
-        """Returns when this master knows all tokens and roles that were acknowledged. Errors: Problem no_leader."""
+        """Waits until this master has applied every acknowledged change of tokens and roles.
+
+        Errors: Problem no_leader.
+        """
         api = self._api
         leader = await api.leader()
         if leader == api.services.master_id:
@@ -168,6 +202,11 @@ class Access:
         self._watched.pop(task, None)
 
     def _check_watched(self) -> None:
+        """Cancels the handlers of open requests whose token or permission has ended, and restarts the timer.
+
+        If the response has not begun, the middleware sends the problem in `ended_by`. Otherwise it is too late for an
+        error response, and the connection is aborted.
+        """
         for task, watched in list(self._watched.items()):
             try:
                 self.confirm_open(watched.caller, watched.served)
@@ -176,7 +215,7 @@ class Access:
                 if not watched.served.answering:
                     watched.served.ended_by = problem
                 else:
-                    # Once the task has let go of the socket, which it may be sending a file to.
+                    # Abort only after the task has ended, because it may still be sending a file to the socket.
                     task.add_done_callback(watched.abort)
                 task.cancel()
         self._timer = asyncio.get_running_loop().call_later(CHECK_S, self._check_watched) if self._watched else None

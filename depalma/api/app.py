@@ -228,6 +228,7 @@ def make_api(services: Services, routes: tuple[Route, ...]) -> web.Application:
 
 
 def _guard(api: Api) -> Middleware:
+    """Returns the only middleware: it checks the origin, serves the route, and turns errors into problem responses."""
     counts = api.requests
 
     @web.middleware
@@ -241,6 +242,8 @@ def _guard(api: Api) -> Middleware:
             else:
                 response = await _serve(api, route, request, handler)
         except asyncio.CancelledError:
+            # `Access` cancels a handler whose token has ended, and leaves the reason in `ended_by`. Any other
+            # cancellation is passed on.
             served, task = SERVED.get(None), asyncio.current_task()
             if served is None or served.ended_by is None or task is None or task.uncancel():
                 raise
@@ -257,7 +260,7 @@ def _guard(api: Api) -> Middleware:
 
 
 async def _expect(api: Api, route: Route, request: web.Request) -> web.Response | None:
-    """Handles `Expect: 100-continue`: a body that would be refused is not even sent."""
+    """Handles `Expect: 100-continue`: refuses a bad token or an oversized body before the client sends the body."""
     try:
         if request.headers.get("Expect", "").lower() != "100-continue":
             raise Problem("bad_field", "Expect: allowed: 100-continue", status=417)
@@ -274,7 +277,9 @@ async def _expect(api: Api, route: Route, request: web.Request) -> web.Response 
 
 
 async def _serve(api: Api, route: Route, request: web.Request, handler: Handler) -> web.StreamResponse:
-    # A write is not cut off, which would leave its outcome unknown: its token is checked again when it is proposed.
+    """Admits a request, then forwards it to the leader or calls its handler here, as the route's mode demands."""
+    # A write is not cancelled when its token ends, as that would leave its outcome unknown. Its token is checked again
+    # when the log command is proposed.
     await api.access.admit(request, route.permission, watch=route.mode is not Mode.WRITE)
     stale = False
     if request.query_string and not route.catch_all:
@@ -290,7 +295,7 @@ async def _serve(api: Api, route: Route, request: web.Request, handler: Handler)
             await api.services.barrier()
         await api.state_at_rest()
         await api.wait_for_index(request)
-        if api.caller.may_end:  # by the state that the response will show
+        if api.caller.may_end:  # The token may have been revoked during the waits above.
             api.access.confirm(api.caller, SERVED.get().token)
     elif route.mode is Mode.WRITE:
         await api.state_at_rest()
@@ -299,6 +304,7 @@ async def _serve(api: Api, route: Route, request: web.Request, handler: Handler)
 
 
 def _check_may_forward(api: Api, route: Route, request: web.Request, leader: str) -> None:
+    """Refuses to forward a request a second time, or one that only the leader serves, such as an endless stream."""
     if FORWARDED in request.headers:
         raise Problem("no_leader", f"the request was forwarded to this master, but {leader} leads now; ask again")
     if route.mode is Mode.LEADER or (route.endless is not None and route.endless(request)):
@@ -339,12 +345,14 @@ def problem_of(error: Exception, request: web.Request, route: Route | None) -> P
 
 
 def _unknown(error: Exception, route: Route | None) -> Problem:
+    """Returns the problem for a consensus error: a write may have been applied, while a read can simply be retried."""
     if route is not None and route.mode is Mode.WRITE:
         return Problem("outcome_unknown", f"{error}; ask again with the same Idempotency-Key to learn the outcome")
     return Problem("no_leader", f"{error}; ask again")
 
 
 def _http_problem(error: web.HTTPException, request: web.Request) -> Problem:
+    """Converts one of aiohttp's own HTTP errors into a problem."""
     if isinstance(error, web.HTTPMethodNotAllowed):
         allowed = ", ".join(sorted(error.allowed_methods))
         problem = Problem("method_not_allowed", f"{request.method} given for {shown(request.path)}; allowed: {allowed}")
@@ -356,6 +364,7 @@ def _http_problem(error: web.HTTPException, request: web.Request) -> Problem:
 
 
 async def _add_headers(api: Api, request: web.Request, response: web.StreamResponse) -> None:
+    """Adds the headers that every response has, just before it is sent, and notes that the response has begun."""
     headers, caller = response.headers, api.caller
     if (served := SERVED.get(None)) is not None:
         served.answering = True

@@ -33,7 +33,7 @@ _TASK = re.compile(rf"{TASK}_([0-9]{{1,18}})_[0-9a-f]{{64}}")
 
 
 class UnknownToken(Problem):
-    """One answer for a token that is mistyped, revoked, or of a user who never was."""
+    """The same error for a token that is mistyped, revoked, or belongs to no user."""
 
     def __init__(self, advice: str = "ask an administrator for a new one (depalmactl user token NAME)") -> None:
         super().__init__("not_authenticated", f"the token is not valid for this cluster; {advice}")
@@ -46,18 +46,19 @@ class Authentication:
         self._services = services
         self._others = services.config.settings.others
         self.used_at: dict[str, float] = {}  #: when this master last saw each personal token, by id
-        #: for each open connection of an agent, the hosts that it has spoken for and the tokens that it has shown
+        #: The (host, token) pairs with which each open connection of an agent has authenticated.
         self._agents: WeakKeyDictionary[asyncio.Transport, set[tuple[str, str]]] = WeakKeyDictionary()
         self._derive()
         services.notifier.watch(lambda _: self._follow())
 
     def _derive(self) -> None:
+        """Computes the shared, agent and master tokens from the current secrets and revocations."""
         secrets = self._secrets = self._services.secrets
         self._revocations = self._services.machine.state.revocations
         self._secret = secrets.raft_secret
         self._shared_hash = token_hash(secrets.token)
         self._common_token = common_tokens(self._secret, secrets.agent_token, self._revocations.tokens)[-1]
-        # By hash, so that the time of a look-up reveals nothing about a token.
+        # Tokens are looked up by their hash, so that the timing of a look-up reveals nothing about them.
         self._fixed = {
             self._shared_hash: Caller("admin", "shared", SHARED, others=self._others),
             token_hash(self._common_token): AGENT,
@@ -65,7 +66,7 @@ class Authentication:
         }
 
     def _follow(self) -> None:
-        """Takes over new secrets and revocations, and ends the connections that they would not let in."""
+        """After a change of secrets or revocations, derives the tokens again and aborts agents with void tokens."""
         services = self._services
         if services.secrets is self._secrets and services.machine.state.revocations is self._revocations:
             return
@@ -75,6 +76,10 @@ class Authentication:
                 abort(transport)
 
     def _is_valid(self, host: str, token: str) -> bool:
+        """Returns whether an agent's token is still accepted.
+
+        Without a token, its host must never have been revoked.
+        """
         return token in (self._common_token, self.token_of(host)) if token else not self._revocations.generation(host)
 
     def disconnect_agents(self) -> None:
@@ -83,7 +88,7 @@ class Authentication:
             abort(transport)
 
     def common_token(self) -> str:
-        """Returns the present token of the agents that have none of their own."""
+        """Returns the current token of those agents that have no token of their own."""
         self._follow()
         return self._common_token
 
@@ -93,10 +98,14 @@ class Authentication:
         return host_token(self._secret, host, self._revocations.generation(host))
 
     def by_request(self, request: web.Request, token: str) -> Caller:
-        """Returns who sent a request with this token, which may be empty. Errors: Problem, of status 401."""
+        """Returns who sent a request. With an empty `token`, only an agent's client certificate can authenticate it.
+
+        Errors: Problem, of status 401.
+        """
         certified = self._certified(request)
         if not token:
-            # A certificate does not tell the stolen machine from a later one of its name; the token does.
+            # A certificate names only a host, so it cannot tell a revoked machine from a later one of the same name.
+            # After a revocation, that host must show its token too.
             is_enough = certified and not self._services.machine.state.revocations.generation(certified)
             if is_enough and not request.headers.get("Authorization"):
                 return self._agent(request, certified, "")
@@ -110,12 +119,16 @@ class Authentication:
         return self._agent(request, "", token) if caller is AGENT else caller
 
     def _agent(self, request: web.Request, host: str, token: str) -> Caller:
+        """Returns the caller AGENT, and remembers the connection's credentials so that a revocation can abort it."""
         if request.transport is not None:
             self._agents.setdefault(request.transport, set()).add((host, token))
         return AGENT
 
     def by_token(self, token: str) -> Caller:
-        """Returns whose token this is, as far as this master knows. Errors: UnknownToken, Problem token_expired."""
+        """Returns the caller that a token stands for in this master's state.
+
+        Errors: UnknownToken, Problem token_expired.
+        """
         self._follow()
         hashed = token_hash(token)
         if (caller := self._fixed.get(hashed)) is not None:
@@ -131,16 +144,18 @@ class Authentication:
         return self._of_user(token_id)
 
     def for_browser(self, caller: Caller, expires_at: int) -> str:
-        """Returns a token that stands for the shared or a personal one until a time."""
+        """Returns a signed browser token that stands for the caller's shared or personal token until `expires_at`."""
         return browser_token(self._secret, caller.token, self._hash_of(caller.token), expires_at)
 
     def _hash_of(self, token_id: str) -> str:
+        """Returns the hash of the personal or shared token with this id; empty if there is no such token."""
         user = self._services.machine.state.users.by_token.get(token_id)
         if user is not None:
             return user.tokens[token_id].hash
         return self._shared_hash if token_id == SHARED else ""
 
     def _of_user(self, token_id: str) -> Caller:
+        """Returns the caller of a personal token that has been verified, unless it has expired, and notes its use."""
         user = self._services.machine.state.users.by_token[token_id]
         expires_at, now = user.tokens[token_id].expires_at, time.time()
         if now >= expires_at:
@@ -151,6 +166,7 @@ class Authentication:
         return Caller(role, "personal", token_id, user.name, True, self._others, user.submits_for, expires_at)
 
     def _of_browser(self, token: str) -> Caller:
+        """Verifies a browser's token. It is signed instead of stored, and is valid only while its parent token is."""
         match, advice = _BROWSER.fullmatch(token), "sign in again (depalmactl ui)"
         if match is None or not (parent_hash := self._hash_of(match[1])):
             raise UnknownToken(advice)
@@ -163,6 +179,11 @@ class Authentication:
         return replace(parent, kind="browser", token=f"{parent_id}/browser", expires_at=float(expires_at))
 
     def _of_task(self, token: str) -> Caller:
+        """Verifies the token that the tasks of a job get. It is signed instead of stored, and never has the role admin.
+
+        The token ends with the job. If a personal token submitted the job, it also ends when the submitter is removed,
+        has no valid token left, or may no longer submit for the job's user.
+        """
         state, match = self._services.machine.state, _TASK.fullmatch(token)
         job = state.jobs.get(int(match[1])) if match else None
         advice = "that of a task ends with its job, and with the tokens of its user"
@@ -184,13 +205,16 @@ class Authentication:
     # ------------------------------------------------------------ hosts
 
     def check_host(self, request: web.Request, host: str) -> None:
-        """Returns if an authenticated request may act for a host. Errors: Problem not_authorised."""
+        """Checks that an agent's certificate and token belong to `host`. The common token is tied to no host.
+
+        Errors: Problem not_authorised.
+        """
         for name in self._hosts_of(request):
             if name != host:
                 raise Problem("not_authorised", f"the request comes from host {name} and names host {shown(host)}")
 
     def has_own_credentials(self, request: web.Request) -> bool:
-        """Returns whether an agent's authenticated request does without the common token."""
+        """Returns whether an agent has authenticated by its certificate or its own token, not by the common token."""
         token = bearer_token(request)
         return not token or self._has_own_token(request, token)
 
@@ -211,10 +235,14 @@ class Authentication:
         return host
 
     def _is_known(self, request: web.Request, host: str) -> bool:
-        """Returns whether a host may send this request; a removed one may still connect, to be told to stop."""
+        """Returns whether a host may send this request.
+
+        A removed host may still reach /v1/agent, to be told to stop.
+        """
         return request.path.startswith("/v1/agent") or host in self._services.machine.state.hosts
 
     def _has_own_token(self, request: web.Request, token: str) -> bool:
+        """Returns whether `token` is the individual token of the host that the request's header names."""
         host = request.headers.get(HOST_HEADER, "")
         if not host.isprintable() or not host or not token.isascii() or not self._is_known(request, host):
             return False

@@ -1,4 +1,4 @@
-"""Sends a whole blob of either kind, or a range of it, as the response to a GET."""
+"""Sends a plain or chunked blob, or a byte range of it, as the response to a GET."""
 
 from __future__ import annotations
 
@@ -26,7 +26,10 @@ _Range = Callable[[int, int], AsyncIterator[Bytes]]
 
 
 async def send_file(api: Api, digest: str, headers: Mapping[str, str]) -> web.StreamResponse:
-    """Returns the response once it has been sent. Chunks are verified first. Errors: UnknownBlob."""
+    """Streams a blob to the client, and returns the finished response. Chunks are verified before they are sent.
+
+    Errors: UnknownBlob.
+    """
     blobs = api.services.blobs
     if is_chunked(digest):
         manifest = await blobs.read_chunked(digest, methodcaller("manifest", digest))
@@ -38,6 +41,7 @@ async def send_file(api: Api, digest: str, headers: Mapping[str, str]) -> web.St
 
 
 async def _range_of(file: IO[bytes], begin: int, end: int) -> AsyncIterator[bytes]:
+    """Yields the bytes of a file from offset `begin` up to `end`, reading in a thread."""
     file.seek(begin)
     while begin < end:
         data = await asyncio.to_thread(file.read, min(BATCH_BYTES, end - begin))
@@ -48,6 +52,7 @@ async def _range_of(file: IO[bytes], begin: int, end: int) -> AsyncIterator[byte
 
 
 async def _send(digest: str, headers: Mapping[str, str], size_bytes: int, read: _Range) -> web.StreamResponse:
+    """Streams what `read` yields, and honours the headers If-None-Match, Range and If-Range. The digest is the ETag."""
     request, etag = SERVED.get().request, f'"{digest}"'
     if any(known.value in (digest, "*") for known in request.if_none_match or ()):
         return web.Response(status=304, headers={"ETag": etag, **headers})
@@ -57,6 +62,7 @@ async def _send(digest: str, headers: Mapping[str, str], size_bytes: int, read: 
     begin, end = 0, size_bytes
     if "Range" in request.headers and request.headers.get("If-Range", etag) == etag:
         end = 0
+        # A malformed range leaves `end` at 0, and so gets the status 416.
         with contextlib.suppress(ValueError):
             begin, end, _ = request.http_range.indices(size_bytes)
         if begin >= end:

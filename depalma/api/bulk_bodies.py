@@ -15,7 +15,7 @@ from depalma.model.manifests import BATCH_BYTES, Bytes
 
 
 async def whole_body(request: web.Request, limit_bytes: int) -> Bytes:
-    """Returns the body of a request. Errors: as `body_pieces`."""
+    """Returns the whole body of an upload, in memory. Errors: as `body_pieces`."""
     if request.content_length and request.content_length <= min(limit_bytes, BATCH_BYTES):
         check_encoding(request)
         with _refusing_a_standstill():
@@ -25,7 +25,7 @@ async def whole_body(request: web.Request, limit_bytes: int) -> Bytes:
 
 
 def body_pieces(request: web.Request, limit_bytes: int) -> AsyncIterator[Bytes]:
-    """Yields the pieces of a body, which may take as long as it makes progress.
+    """Yields the pieces of an upload's body. The timeout applies to each piece, so a slow upload may take any time.
 
     Errors: Problem too_large, body_timeout; ConnectionError.
     """
@@ -36,6 +36,7 @@ def body_pieces(request: web.Request, limit_bytes: int) -> AsyncIterator[Bytes]:
 
 
 async def _pieces(request: web.Request, limit_bytes: int) -> AsyncIterator[Bytes]:
+    """Yields a body as it arrives. The bytes are counted, because a body need not declare its length."""
     arrived_bytes = 0
     with _refusing_a_standstill():
         while True:

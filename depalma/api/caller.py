@@ -17,31 +17,31 @@ if TYPE_CHECKING:
     from depalma.api.problems import Problem
     from depalma.state.jobs import Job
 
-#: Unauthenticated names may be longer than this, and a request id has no room for them.
+#: A longer name is hashed in `scoped`, because a request id has no room for it.
 _SCOPE_CHARACTERS = 32
 
 
 class Caller(Struct, frozen=True, gc=False):
-    """What a token stands for. Equal callers may see and do the same."""
+    """The identity and the rights that a token stands for. Equal callers may see and do the same."""
 
     role: Role
     kind: Literal["shared", "personal", "browser", "task", "machine"]
-    token: str = ""  #: its id, as the record shows it; never the secret
+    token: str = ""  #: the token's id, as the audit log shows it; never the secret
     name: str = ""  #: empty for the shared token, whose holders say who they are
     proven: bool = False  #: the name is that of a user who was given a token
     others: str = "list"  #: what a user may do with other users' jobs: change, read, list
     submits_for: tuple[str, ...] = ()
     expires_at: float | None = None
-    job: int = 0  #: of a task's token
+    job: int = 0  #: for a task's token, the id of its job
 
     @property
     def claims_names(self) -> bool:
-        """Whether names in requests are believed."""
+        """Whether the user names in the caller's requests are taken on trust, as they are with the shared token."""
         return self.role == "admin" and not self.proven
 
     @property
     def is_user_directly(self) -> bool:
-        """Whether a user asks, and not one of their tasks."""
+        """Whether the caller is an authenticated user in person, and not one of that user's tasks."""
         return self.proven and self.kind != "task"
 
     @property
@@ -50,17 +50,17 @@ class Caller(Struct, frozen=True, gc=False):
         return self.kind not in ("shared", "machine")
 
     def submits_as(self, wanted_user: str) -> str:
-        """Returns whose a job becomes that this caller submits under a name."""
+        """Returns the user who will own a job that this caller submits under the name `wanted_user`."""
         return wanted_user if self.claims_names or wanted_user in self.submits_for else self.name
 
     def is_owner(self, user: str, submitted_by: str = "") -> bool:
-        """Returns whether a job or a schedule with these names is the caller's, as all are an administrator's."""
+        """Returns whether the caller owns a job or schedule with this user and submitter. Administrators own all."""
         if self.role != "user":
             return self.role == "admin"
         return user == self.name or (submitted_by == self.name and user in self.submits_for)
 
     def is_reader(self, user: str, submitted_by: str = "") -> bool:
-        """Returns whether the caller may see command line, output and results of a job with these names."""
+        """Returns whether the caller may see command line, output and results of a job of this user and submitter."""
         return self.reads_all or self.is_owner(user, submitted_by)
 
     @property
@@ -81,7 +81,11 @@ class Caller(Struct, frozen=True, gc=False):
         return self.owns(job) or (self.role == "user" and not {self.name, ALL_USERS}.isdisjoint(job.spec.share))
 
     def stream_key(self, job: Job, key: str) -> str:
-        """Returns a scoped key. A guest's is another one, so that a former administrator cannot resume a shell."""
+        """Returns the caller's scoped key for a stream into a job.
+
+        A guest gets another key than an owner, so that a former administrator, who is now only a guest, cannot resume a
+        shell that they opened earlier.
+        """
         return self.scoped(key if self.owns(job) else f"{key}-guest")
 
     def may_control(self, job: Job) -> bool:
@@ -89,7 +93,11 @@ class Caller(Struct, frozen=True, gc=False):
         return self.owns(job) or (self.role == "user" and self.others == "change")
 
     def scoped(self, key: str) -> str:
-        """Returns a printable key of the client's choice as one that no other user can name."""
+        """Prefixes a key that the client has chosen with the caller's name, so that users cannot use each other's keys.
+
+        Clients' keys are printable and the separator is not, so no key can imitate a prefix. The shared token has no
+        name, and its keys stay as they are.
+        """
         if self.claims_names:
             return key
         name = self.name
@@ -105,13 +113,13 @@ class ServedRequest(Struct):
     permission: Permission
     token: str
     archived: Job | None = None  #: the job in its path, if that came from the archive
-    streamed_job: int = 0  #: the job into which it carries a stream
+    streamed_job: int = 0  #: the id of the job into which the request relays a stream
     answering: bool = False  #: the response has begun
-    ended_by: Problem | None = None  #: why its task was cancelled
+    ended_by: Problem | None = None  #: why `Access` has cancelled the handler
 
 
 SERVED: ContextVar[ServedRequest] = ContextVar("served")
 #: The caller of a route that needs no token: sees what a viewer sees.
 NOBODY = Caller("viewer", "machine")
-#: Set for each request, so that no handler can propose or answer without it.
+#: The caller of the current request. `Api` reads it itself, so no handler can forget permissions or redaction.
 CALLER: ContextVar[Caller] = ContextVar("caller", default=NOBODY)

@@ -1,19 +1,23 @@
 """Recognises browsers by the beginning of their TLS ClientHello. [pure]
 
-Nothing is granted by it: a client that passes for a browser only loses the chance to show a certificate.
+A browser that is asked for a client certificate makes its user choose one, so the listener does not ask browsers. The
+guess grants no rights: a client that is taken for a browser only loses the chance to show a certificate.
 """
 
 from __future__ import annotations
 
 HELLO_BYTES = 1024
-#: After the headers of record and handshake, the version and the random bytes.
+#: The offset of the session id: after the headers of record and handshake, the version and the random bytes.
 _SESSION_AT = 5 + 4 + 2 + 32
 _DELEGATED_CREDENTIALS = b"\x00\x22"
 
 
 def is_of_browser(hello: bytes) -> bool:
-    """Returns whether the first cipher suite is a reserved one (GREASE: Chromium, Safari), or delegated credentials are
-    offered (Firefox). OpenSSL, which agents use, does neither. Both come early, so the first packet is enough."""
+    """Returns whether a TLS ClientHello comes from a browser.
+
+    Chromium and Safari list a reserved (GREASE) cipher suite first, and Firefox offers delegated credentials. OpenSSL,
+    which agents use, does neither. Both signs come early, so the first packet is enough.
+    """
     suites = _after(hello, _SESSION_AT, 1)
     first = hello[suites + 2 : suites + 4]
     if len(first) == 2 and first[0] == first[1] and first[0] & 0x0F == 0x0A:
@@ -27,5 +31,5 @@ def is_of_browser(hello: bytes) -> bool:
 
 
 def _after(data: bytes, place: int, length_bytes: int) -> int:
-    """Returns where a field ends that begins with its length."""
+    """Returns the offset after the field at `place`, which begins with a length prefix of `length_bytes`."""
     return place + length_bytes + int.from_bytes(data[place : place + length_bytes])

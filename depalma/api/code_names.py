@@ -1,5 +1,7 @@
-"""Whose a name in the code log is. All jobs import from one tree, so what one user adds must not replace what another
-imports."""
+"""Decides which names a user may add to the code log.
+
+All jobs import from one code tree, so what one user adds must not replace or shadow a module that another imports.
+"""
 
 from __future__ import annotations
 
@@ -19,9 +21,10 @@ from depalma.shipping.installed_modules import installed_among
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AddCode, AppendCode
 
-#: How long hosts have to say what is installed there.
+#: How long hosts may take to report which of the names are installed on them.
 ASK_S = 3.0
-#: What Python or a worker imports without being asked, or tries to; the last ones are of other versions of Python.
+#: Modules that Python or a worker imports, or tries to import, by itself. The last ones are in the standard library of
+#: other versions of Python.
 _RESERVED = frozenset(
     {
         "sitecustomize", "usercustomize", "apport_python_hook", "org", "depalma", "cloudpickle", "msgspec", "psutil",
@@ -32,20 +35,23 @@ _RESERVED = frozenset(
 
 
 def _importable(names: Iterable[str]) -> frozenset[str]:
-    """Returns the names as `import` takes them: `helpers`, `helpers.py` and `helpers.abi3.so` are one."""
+    """Returns the module names of files: `helpers`, `helpers.py` and `helpers.abi3.so` all give `helpers`."""
     return frozenset(name.partition(".")[0].lower() for name in names)
 
 
 class CodeNames:
-    """Checks new entries against the code log; remembers what is in its wheels."""
+    """Checks the names of new entries of the code log, and caches the top-level modules of its wheels."""
 
     def __init__(self, services: Services) -> None:
         self._services = services
         self._in_wheel: dict[str, frozenset[str]] = {}
 
     async def check(self, command: AddCode | AppendCode, caller: Caller, state: ClusterState) -> None:
-        """Returns if a user may add this entry. Errors: Problem not_authorised, bad_field; UnknownBlob."""
-        try:  # of every kind: hosts do not get past an entry that they cannot unpack
+        """Refuses a user's entry that adds requirements, or shadows a reserved, installed or another user's module.
+
+        Errors: Problem not_authorised, bad_field; UnknownBlob.
+        """
+        try:  # Every archive is read, not only a wheel: an entry that hosts cannot unpack would block their code log.
             members = await self._members((isinstance(command, AppendCode) and command.chunked) or command.digest)
         except ArchiveError as error:
             raise Problem("bad_field", f"digest: {error}; allowed: what `depalmactl code add` packs") from None
@@ -62,7 +68,10 @@ class CodeNames:
         await self._check_not_installed(tuple(wanted))
 
     async def _check_not_installed(self, names: tuple[str, ...]) -> None:
-        """The master's own packages stand for those of hosts that are switched off."""
+        """Refuses names of packages that are installed on this master or on a connected host.
+
+        Hosts that are switched off cannot be asked, so the master's own packages stand in for theirs.
+        """
         places = dict.fromkeys(await asyncio.to_thread(installed_among, names), self._services.master_id)
         if places := places or await self._services.sessions.queries.installed(names, ASK_S):
             name, place = min(places.items())
@@ -70,7 +79,7 @@ class CodeNames:
             raise refusal(f"{name} is installed on {place}, and this would hide it from everybody's tasks; {advice}")
 
     async def _owners(self, state: ClusterState) -> dict[str, str]:
-        """Returns who added each name first."""
+        """Returns the owner of each module name in the code log, which is the user who added it first."""
         owners: dict[str, str] = {}
         for entry in state.code:
             if entry.kind == COMMAND or entry.rollback_of:
@@ -85,4 +94,5 @@ class CodeNames:
         return owners
 
     async def _members(self, digest: str) -> frozenset[str]:
+        """Returns the top-level module names in the archive with this digest."""
         return _importable(await asyncio.to_thread(top_level_names, await self._services.blobs.fetch(digest)))

@@ -72,25 +72,26 @@ class Api:
         self.sign_ins: dict[str, PendingSignIn] = {}  #: by the hash of the code
         self.features: FeatureGate  #: set by `make_api`
         self._code_names = CodeNames(services)
-        # Whose a name is must not change between the check of a command and its turn in the log.
+        # The owner of a name in the code log, or of a schedule, must not change between the permission check of a log
+        # command and its commit. So these log commands are proposed one at a time.
         code, schedules = asyncio.Lock(), asyncio.Lock()
         self._locks: dict[type, asyncio.Lock] = {
             AddCode: code, AppendCode: code, AddSchedule: schedules, RemoveSchedule: schedules,
         }  # fmt: skip
         self._request_locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._thread_in_use = asyncio.Lock()
-        self.removing_host = asyncio.Lock()  #: Two hosts must not each be let go because the other has their data.
+        #: Serialises removals: two hosts must not both be removed because each seems to have a copy of the other's
+        #: data.
+        self.removing_host = asyncio.Lock()
         self.requests: dict[int, int] = {}  #: responses by status, for the metrics
         self._known_urls: tuple[object, dict[str, str]] = (None, {})
 
     @property
     def state(self) -> ClusterState:
-        """The replicated state."""
         return self.services.machine.state
 
     @property
     def caller(self) -> Caller:
-        """Who sent the request that is being served."""
         return CALLER.get()
 
     @property
@@ -99,7 +100,7 @@ class Api:
         return self.services.replica.is_leader
 
     def leader_url(self) -> str:
-        """Returns the leader's base URL, or nothing."""
+        """Returns the leader's base URL; empty if no leader is known."""
         return self._urls().get(self.services.replica.leader_id or "", "")
 
     def master_urls(self) -> str:
@@ -107,6 +108,7 @@ class Api:
         return ",".join(self._urls().values())
 
     def _urls(self) -> dict[str, str]:
+        """Returns the base URL of each master by its id, cached until the set of masters changes."""
         masters = self.state.masters
         if masters is not self._known_urls[0]:
             self._known_urls = masters, urls(self.state, self.services.config)
@@ -139,16 +141,18 @@ class Api:
         return await self.in_thread(lambda: decoder.decode(request, data))
 
     async def in_thread(self, work: Callable[[], T]) -> T:
-        """Returns the result of a long computation that cannot be sliced. It must not touch the state."""
-        async with self._thread_in_use:  # each further thread would make the loop wait longer for the interpreter
+        """Runs a long computation that cannot be sliced in a thread, one at a time. `work` must not touch the state."""
+        async with self._thread_in_use:  # Each further thread would make the event loop wait longer for the GIL.
             return await asyncio.to_thread(work)
 
     def lock_of(self, request_id: str) -> asyncio.Lock:
-        """Returns the lock with which a repeated request waits for its earlier attempt."""
+        """Returns the lock of a request id, on which a retried request waits until its earlier attempt has ended."""
         return self._request_locks.setdefault(request_id, asyncio.Lock())
 
     async def execute(self, command: AnyLogCommand) -> Applied:
-        """Commits a command in the caller's name, if they may, and so puts it into the audit log.
+        """Commits a log command in the caller's name, after checking feature level, quotas and permissions.
+
+        The log command carries its origin, from which the state makes the entry of the audit log.
 
         Errors: Problem of status 401 or 403, Problem old_masters, Rejected, NotLeader, OutcomeUnknown.
         """
@@ -165,22 +169,31 @@ class Api:
             return await self._propose(command)
 
     async def _propose(self, command: AnyLogCommand) -> Applied:
-        await self.state_at_rest()  # the job of a paused dry run must not pass for the caller's: its id goes to another
+        """Checks the caller's permission for a log command, and commits it together with its origin."""
+        # A dry run that is paused has its job in the state, under an id that a real job will get later. The permission
+        # check must not take that id for a job of the caller.
+        await self.state_at_rest()
         applied = await self.services.execute(self.permitted(command), self.origin(command))
         self.services.blobs.admission.note_committed()
         return applied
 
     def permitted(self, command: AnyLogCommand) -> AnyLogCommand:
-        """Returns a command as the caller may propose it now. Errors: Problem."""
+        """Checks that the caller may propose a log command now, and returns it with the caller's name filled in.
+
+        Errors: Problem.
+        """
         caller, served = CALLER.get(), SERVED.get()
-        if caller.may_end:  # its body may have taken long
+        if caller.may_end:  # The token may have ended while the request's body was arriving.
             self.access.confirm(caller, served.token)
         if caller.claims_names or caller.role == "agent":
             return command
         return permitted(command, caller, self.state, served.request)
 
     def origin(self, command: Any = None, action: str = "", target: str = "") -> Origin:
-        """Returns who asks; of the shared token, the name that the command or the request claims."""
+        """Returns who sent the current request and from where, for the audit log.
+
+        The shared token has no name, so the name that the log command or the request claims is recorded.
+        """
         caller, request = CALLER.get(), SERVED.get().request
         name, login = caller.name, ""
         if caller.claims_names:
@@ -191,16 +204,17 @@ class Api:
         return Origin(name[:200], caller.proven, caller.token, address, action, target, login[:200])
 
     async def record(self, action: str, target: str = "") -> None:
-        """Puts what has no command of its own into the audit log. Errors: NotLeader, OutcomeUnknown."""
-        # With a command that changes nothing, and that masters of every release know.
+        """Writes an action that has no log command of its own into the audit log. Errors: NotLeader, OutcomeUnknown."""
+        # An empty ForgetJobs carries the entry: it changes nothing, and masters of every release know it.
         await self.services.execute(ForgetJobs((), now()), self.origin(None, action, target[:2000]))
 
     def visible(self, value: T) -> T:
-        """Returns a value without what the caller may not see."""
+        """Returns `value` with everything redacted that the caller may not see."""
         kind: Any = type(value)
         return Redaction(CALLER.get(), self._shown_job).of(value) if may_hold(kind) else value
 
     def _shown_job(self, job_id: int | None) -> Job | None:
+        """Returns the job whose owner decides on a view's redaction. None as `job_id` means the job in the path."""
         served = SERVED.get(None)
         if served is not None and served.archived is not None and job_id in (None, served.archived.id):
             return served.archived
@@ -209,7 +223,7 @@ class Api:
         return None if served is None else self.access.job_in_path(served.request)
 
     async def state_at_rest(self) -> None:
-        """Returns when no command is half applied, so that a response shows all of its effects or none."""
+        """Waits until no log command is half applied, so that a response shows all of its effects or none."""
         await state_at_rest(self.services.machine, self.services.notifier)
 
     async def wait_until(self, ready: Callable[[], bool], keys: Collection[Key], wait_s: float) -> bool:
@@ -239,7 +253,7 @@ class Api:
             await self.wait_until(lambda: self.state.version > index, (ANY,), wait_s)
 
     async def rows(self, request: web.Request, views: Iterable[object]) -> list[Any]:
-        """Returns a long list for `reply`, with its views already redacted and encoded, in slices."""
+        """Redacts and encodes a long list of views for `reply`, in slices so that the event loop keeps running."""
         encoder = _msgpack if "msgpack" in request.headers.get("Accept", "") else _json
         return await in_slices(listed(msgspec.Raw(encoder.encode(self.visible(view))) for view in views))
 
@@ -264,5 +278,5 @@ class Api:
 
 
 def now() -> float:
-    """Returns seconds since the epoch, for the `at` of commands."""
+    """Returns seconds since the epoch, for the `at` of log commands."""
     return time.time()

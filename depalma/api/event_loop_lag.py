@@ -10,7 +10,8 @@ from collections import deque
 from depalma.event_loop import IDLE_PERIOD_S, until_multiple_s
 
 PERIOD_S = 0.02
-#: After IDLE_AFTER_S below this share of a core, the period is IDLE_PERIOD_S. Else this timer would be half the work.
+#: When the loop has used less than this share of a core for IDLE_AFTER_S, the timer slows to IDLE_PERIOD_S. Otherwise
+#: it would be half the work of an idle master.
 IDLE_SHARE = 0.1
 IDLE_AFTER_S = 1.0
 #: Upper bounds of the histogram; delays below the first are noise on any machine.
@@ -20,7 +21,7 @@ _SLOTS = 6
 
 
 class EventLoopLag:
-    """Counts stalls from `start` to `stop`. A stall is reported up to a period too short."""
+    """A histogram of the event loop's stalls. A stall may be measured too short by up to one period of the timer."""
 
     def __init__(self) -> None:
         self.counts = [0] * (len(BOUNDS_S) + 1)  #: by upper bound; the last: longer than all bounds
@@ -28,7 +29,7 @@ class EventLoopLag:
         self._worst: deque[tuple[int, float]] = deque(maxlen=_SLOTS)  #: time slot, worst stall in it
         self._due_s = 0.0
         self._busy_s = 0.0  #: when the loop was last found busy or stalled
-        self._looked = (0.0, 0.0)  #: when its processor time was last read, and that time
+        self._looked = (0.0, 0.0)  #: when the thread's CPU time was last read, and its value then
         self._timer: asyncio.TimerHandle | None = None
 
     def start(self) -> None:
@@ -37,7 +38,6 @@ class EventLoopLag:
         self._timer = asyncio.get_running_loop().call_later(PERIOD_S, self._beat)
 
     def stop(self) -> None:
-        """Stops measuring."""
         if self._timer is not None:
             self._timer.cancel()
 
@@ -47,6 +47,7 @@ class EventLoopLag:
         return max((stall for slot, stall in self._worst if slot > oldest), default=0.0)
 
     def _beat(self) -> None:
+        """Records how late the timer has fired, and sets it again."""
         now = time.monotonic()
         self._note(now, max(0.0, now - self._due_s))
         period_s = self._period_s(now)
@@ -54,6 +55,7 @@ class EventLoopLag:
         self._timer = asyncio.get_running_loop().call_later(period_s, self._beat)
 
     def _period_s(self, now: float) -> float:
+        """Returns the time until the next measurement: short while the loop is busy or stalls, otherwise long."""
         looked_s, spent_s = self._looked
         if now - looked_s >= IDLE_PERIOD_S - PERIOD_S:
             self._looked = now, time.thread_time()
@@ -62,6 +64,7 @@ class EventLoopLag:
         return PERIOD_S if now - self._busy_s < IDLE_AFTER_S else until_multiple_s(IDLE_PERIOD_S)
 
     def _note(self, now: float, stall: float) -> None:
+        """Adds a stall to the histogram, and to the maximum of its time slot."""
         self.counts[bisect_left(BOUNDS_S, stall)] += 1
         self.total_s += stall
         slot = _slot(now)

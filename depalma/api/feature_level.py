@@ -1,4 +1,12 @@
-"""The leader's gate for new features: it raises the cluster's feature level, and refuses what needs a higher one."""
+"""The leader's gate for new features: it raises the cluster's feature level, and refuses what needs a higher one.
+
+During an upgrade, masters of different releases apply the same log, and a master stops at a log command that it does
+not know. So the leader proposes a new kind of log command only after all masters have reported a release that knows it.
+From 0.4 on it records that level in the replicated state, after which nobody has to be asked again. The level is not
+raised as early as possible: it waits for the first upgraded agent, unless a request needs it, because a failed upgrade
+can be rolled back only at the old level. Levels before 0.4 cannot be recorded, so for those the masters' answers are
+cached for a few seconds.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +43,7 @@ AskStatus = Callable[[MasterAddress, float], Awaitable[MasterStatus | None]]
 
 
 class FeatureGate:
-    """Knows which release each master ran when it last answered."""
+    """Admits features by the release that each master ran when it last answered."""
 
     def __init__(self, services: Services, ask_status: AskStatus) -> None:
         self._services = services
@@ -49,11 +57,14 @@ class FeatureGate:
         return self._services.machine.state
 
     async def require(self, level: int) -> None:
-        """Returns once all masters have the level. Errors: Problem old_masters, Rejected, NotLeader, OutcomeUnknown."""
+        """Checks that all masters support a feature level, and records the level in the state if it is new.
+
+        Errors: Problem old_masters, Rejected, NotLeader, OutcomeUnknown.
+        """
         if level <= self._state.feature_level:
             return
         masters = known_masters(self._state, self._services.config)
-        # Levels before 0.4 cannot be recorded, since the command for it would stop the very masters that have them.
+        # Levels before 0.4 cannot be recorded, since masters of those releases would stop at RaiseFeatureLevel.
         can_be_recorded = level >= Capability.RECORDED_LEVEL
         if can_be_recorded or time.monotonic() > self._asked_s + _TRUST_S or self._lacking(masters, level):
             await asyncio.gather(*map(self._ask, masters))
@@ -77,7 +88,10 @@ class FeatureGate:
         return True
 
     async def check_new_master(self, master: MasterAddress) -> None:
-        """Refuses a master that could not read the log. Errors: Problem old_masters."""
+        """Refuses to add a master whose release is below the cluster's feature level, as it could not read the log.
+
+        Errors: Problem old_masters.
+        """
         level = self._state.feature_level
         if level == LEVEL_0_1:
             return
@@ -87,7 +101,10 @@ class FeatureGate:
             raise Problem("old_masters", f"{needed}; upgrade {master.id} ({self._releases[master]}) first")
 
     async def raise_when_possible(self) -> None:
-        """Returns when the cluster has the level of this release; raises it if this master leads by then."""
+        """Runs until the cluster has this release's feature level.
+
+        While this master leads, it tries to raise the level.
+        """
         while self._state.feature_level < CURRENT_LEVEL:
             if self._services.replica.is_leader:
                 # While older releases rule out the newest level, the cluster gets the highest one that they have.
@@ -97,12 +114,14 @@ class FeatureGate:
             await self._services.notifier.wait((LEADER,), _POLL_S)
 
     def _level_of_newest_agent(self) -> int:
+        """Returns the highest feature level that any agent supports, up to that of this release."""
         # `cluster up` takes the masters back if the new release fails on the first agents. That is possible only at
         # the old level, so the level waits for one new agent, unless a request needs it.
         levels = (host.feature_level for host in self._state.hosts.values() if host.facts is not None)
         return min(CURRENT_LEVEL, max(levels, default=CURRENT_LEVEL))
 
     async def _ask(self, master: MasterAddress) -> None:
+        """Asks a master for its release, and notes the answer or the silence."""
         status = await self._ask_status(master, _ASK_AGAIN_S if master in self._silent else _ASK_FIRST_S)
         if status is None:
             self._silent.add(master)
@@ -111,14 +130,14 @@ class FeatureGate:
             self._releases[master] = status.view.version
 
     def _lacking(self, masters: tuple[MasterAddress, ...], level: int) -> list[str]:
-        """Returns the masters that stand in the way of a level, each with the reason."""
+        """Returns the masters that rule out a feature level, each with the reason, as texts for a message."""
         found = []
         for master in masters:
             release = self._releases.get(master)
             if release is not None and level_of_release(release) < level:
                 found.append(f"{master.id} ({release})")
             elif master in self._silent and level >= Capability.RECORDED_LEVEL:
-                # It may be on its way back to an older release. Older features do not wait for it: a token or a
-                # stolen host must be revoked even while a master is down.
+                # A silent master may be on its way back to an older release. Features from before 0.4 do not wait for
+                # it: a token or a stolen host must be revocable even while a master is down.
                 found.append(f"{master.id} (it does not answer: start or remove it)")
         return found

@@ -27,7 +27,7 @@ from depalma.security.tokens import proof
 from depalma.security.trust import verifying
 
 FORWARDED = "Depalma-Forwarded"
-#: The client's address, and the proof that a master says so.
+#: The client's address, signed with the masters' secret so that a client cannot forge it.
 FORWARDED_FOR = "Depalma-Forwarded-For"
 #: Request headers that the leader uses; no others are forwarded.
 _PASSED_ON = (
@@ -71,14 +71,13 @@ class Forwarder:
         self._timer: asyncio.TimerHandle | None = None
 
     async def close(self) -> None:
-        """Closes the connections."""
         if self._timer is not None:
             self._timer.cancel()
         if self._session is not None:
             await self._session.close()
 
     def http(self) -> aiohttp.ClientSession:
-        """Returns the shared client session."""
+        """Returns the HTTP client session for requests to other masters, which is created at its first use."""
         if self._session is None:
             connector = aiohttp.TCPConnector(limit=0, keepalive_timeout=15)
             self._session = aiohttp.ClientSession(
@@ -99,7 +98,9 @@ class Forwarder:
         return f"{address} {proof(self._services.secrets.raft_secret, f'forwarded {address}')}"
 
     async def forward(self, request: web.Request, leader: str, *, write: bool, raw: bool = False) -> web.StreamResponse:
-        """Returns the leader's response. `raw`: the body is a manifest or chunks, which have their own limit.
+        """Sends a request on to the leader, and returns its response.
+
+        `raw` allows the larger body of a manifest or chunks.
 
         Errors: Problem no_leader (nothing was changed), outcome_unknown (a write may have been applied).
         """
@@ -144,7 +145,10 @@ class Forwarder:
             raise _problem(error, leader, maybe_done=write and sent.begun) from error
 
     def _watch(self, until: asyncio.Timeout, leader: str) -> None:
-        """Ends the request when another master leads: a frozen one would never respond."""
+        """Registers a forwarded request, so that `until` expires if the leader changes.
+
+        A frozen leader never responds.
+        """
         self._pending[until] = leader
         if self._timer is None:
             loop = asyncio.get_running_loop()
@@ -152,6 +156,7 @@ class Forwarder:
             self._timer = loop.call_later(_CHECK_S, self._check_leader)
 
     def _check_leader(self) -> None:
+        """Times out the forwarded requests whose master no longer leads, after a grace period for an election."""
         loop = asyncio.get_running_loop()
         leader = self._services.replica.leader_id
         if leader is not None:
@@ -173,6 +178,7 @@ def _sendable(body: bytes) -> bytes | io.BytesIO | None:
 
 
 def _problem(error: Exception, leader: str, *, maybe_done: bool) -> Problem:
+    """Returns the problem for a failed forwarding. `maybe_done` says that a write may have reached the leader."""
     why = "another master leads now" if isinstance(error, TimeoutError) and not str(error) else str(error)
     if maybe_done:
         return Problem(
@@ -183,6 +189,7 @@ def _problem(error: Exception, leader: str, *, maybe_done: bool) -> Problem:
 
 
 def _response(request: web.Request, answer: aiohttp.ClientResponse) -> web.StreamResponse:
+    """Returns a response with the leader's status and headers: buffered if the body is small, otherwise streamed."""
     headers = _forwarded_headers(answer.headers)
     length = answer.content_length
     if request.method != "HEAD" and length is not None and length <= _WHOLE_BYTES:
@@ -195,6 +202,7 @@ def _response(request: web.Request, answer: aiohttp.ClientResponse) -> web.Strea
 async def _copy(
     request: web.Request, answer: aiohttp.ClientResponse, response: web.StreamResponse
 ) -> web.StreamResponse:
+    """Copies the body of the leader's answer into the response to the client."""
     if isinstance(response, web.Response):
         response.body = await answer.read()
         return response
@@ -206,5 +214,6 @@ async def _copy(
 
 
 def _forwarded_headers(headers: Mapping[str, str]) -> dict[str, str]:
+    """Returns the leader's response headers without the hop-by-hop ones and those that this server sets itself."""
     named = {name.strip().lower() for name in headers.get("Connection", "").split(",")}
     return {name: value for name, value in headers.items() if name.lower() not in _OWN | named}

@@ -36,12 +36,12 @@ _QUOTING: dict[type, tuple[str, ...]] = {
 
 
 def shown_to(audience: Audience, view: S) -> S:
-    """Returns a struct with only those fields, at any depth, that an audience may see."""
+    """Returns `view` with every field, at any depth, replaced that the audience may not see."""
     changes = {}
     kind: type = type(view)
     for name, default, shown in _filters(kind, audience):
         value = getattr(view, name)
-        if value is not default:  # This spares most of the work in long lists.
+        if value is not default:  # Skipping default values saves most of the work in long lists.
             changes[name] = shown(value)
     return structs.replace(view, **changes) if changes else view
 
@@ -67,6 +67,7 @@ def _filters(kind: type[Struct], audience: Audience) -> tuple[tuple[str, object,
 
 
 def _filter(kind: type[Struct], field: structs.FieldInfo, audience: Audience) -> _Filter | None:
+    """Returns the function that redacts one field of a struct for an audience; None if the field is shown as it is."""
     if audience < audience_of(kind, field.name):
         if field.required or field.name in _MASKED.get(kind, ()):
             return _masked
@@ -82,6 +83,7 @@ def _filter(kind: type[Struct], field: structs.FieldInfo, audience: Audience) ->
 
 
 def _nested(audience: Audience, value: Any) -> Any:
+    """Redacts the structs inside a field's value, which may be a collection of them."""
     match value:
         case Struct():
             return shown_to(audience, value)
@@ -93,7 +95,7 @@ def _nested(audience: Audience, value: Any) -> Any:
 
 
 def _masked(value: Any) -> Any:
-    """Returns a value of the same type that tells at most whether there was one."""
+    """Returns a placeholder of the same type as `value`, which reveals at most whether the value was empty."""
     match value:
         case str():
             return value and HIDDEN

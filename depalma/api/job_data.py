@@ -33,7 +33,7 @@ _CHECKED_TASKS = 5
 
 
 def find_data_set(state: ClusterState, name: str) -> DataSet:
-    """Errors: Problem unknown_data."""
+    """Returns the data set with this name. Errors: Problem unknown_data."""
     data_set = state.data_sets.get(name)
     if data_set is None:
         raise Problem("unknown_data", f"there is no data set {name[:80]}; see: depalmactl data ls")
@@ -41,13 +41,19 @@ def find_data_set(state: ClusterState, name: str) -> DataSet:
 
 
 def check_reader(caller: Caller, data: DataSet | DataVersion) -> None:
-    """Errors: Problem not_authorised, unless the caller may read a data set."""
+    """Refuses a caller who may not read a data set. One without a user is open to everybody.
+
+    Errors: Problem not_authorised, unless the caller may read a data set.
+    """
     if data.user and not caller.is_reader(data.user):
         raise refusal(f"data set {data.name} is not yours, so you may not read it; ask its user or an administrator")
 
 
 async def with_data_versions(api: Api, command: AnyLogCommand) -> AnyLogCommand:
-    """Returns a command with the versions filled in, if it submits jobs. Errors: Problem, NoMajority."""
+    """Pins the data sets of the jobs that a log command submits to their current versions, and checks their inputs.
+
+    Errors: Problem, NoMajority.
+    """
     if isinstance(command, SubmitJob | AddSchedule) and _takes_data(command.spec):
         await api.services.barrier()  # a new leader may not have applied the newest version yet
         return replace(command, spec=await spec_with_data_versions(api, command.spec))
@@ -62,7 +68,10 @@ async def with_data_versions(api: Api, command: AnyLogCommand) -> AnyLogCommand:
 
 
 async def spec_with_data_versions(api: Api, spec: JobSpec, graph: Sequence[JobSpec] = ()) -> JobSpec:
-    """Does the same for one job."""
+    """Returns a spec with its data sets pinned to versions, after checking what it takes from other jobs.
+
+    `graph` has all specs of the graph that the job belongs to. The negative job ids -1, -2, … refer to these.
+    """
     _check_checkpoint(api, spec)
     for dependency in spec.after:
         if dependency.files:
@@ -73,7 +82,10 @@ async def spec_with_data_versions(api: Api, spec: JobSpec, graph: Sequence[JobSp
 
 
 def warnings_of_task_numbers(state: ClusterState, spec: JobSpec) -> list[str]:
-    """Points out that `job:42.2` of `--array 1,2,4` is not the task whose files are in the directory `2`."""
+    """Returns warnings about inputs whose task number may have been mistaken for an array index.
+
+    With `--array 1,2,4`, the input `job:42.2` is the task with the array index 4, not the one with the index 2.
+    """
     chosen = [(state.jobs.get(one.job), one.task) for one in spec.after if one.task is not None]
     warnings = []
     for source, task in chosen[:_CHECKED_TASKS]:
@@ -95,17 +107,21 @@ def _index_in_array(job: Job, task: int) -> int:
 
 
 def _with_job_name(one: Dependency, graph: Sequence[JobSpec]) -> Dependency:
-    """The jobs of a graph take each other's files by name."""
+    """Adds the source's name to a dependency that takes files or a checkpoint from another job of the same graph."""
     is_input_from_graph = (one.files or one.checkpoint) and -len(graph) <= one.job < 0
     return replace(one, job_name=graph[-1 - one.job].name) if is_input_from_graph else one
 
 
 def _takes_data(spec: JobSpec) -> bool:
+    """Returns whether a job reads a data set, or the files or the checkpoint of another job."""
     return bool(spec.data) or takes_job_outputs(spec) or checkpoint_dependency(spec) is not None
 
 
 def _check_checkpoint(api: Api, spec: JobSpec) -> None:
-    """Refuses at once what the state would accept and then cancel. Unknown and foreign jobs are refused later."""
+    """Refuses a job whose source has no usable checkpoint, which the state would accept and then cancel.
+
+    An unknown source, or one that the caller may not read, passes here and is refused by later checks.
+    """
     dependency = checkpoint_dependency(spec)
     source = api.state.jobs.get(dependency.job) if dependency else None
     if dependency and source and api.caller.may_read(source) and spec_problem(spec) is None:
@@ -116,7 +132,10 @@ def _check_checkpoint(api: Api, spec: JobSpec) -> None:
 
 
 async def _check_has_files(api: Api, dependency: Dependency, graph: Sequence[JobSpec]) -> None:
-    """Refuses a job that is already known to have no files. Unknown and foreign jobs are refused later."""
+    """Refuses an input from a job or task that is already known to have no files.
+
+    An unknown source, or one that the caller may not read, passes here and is refused by later checks.
+    """
     job_id, task = dependency.job, dependency.task
     job = api.state.jobs.get(job_id)
     if job is not None and api.caller.may_read(job):
@@ -139,6 +158,7 @@ async def _check_has_files(api: Api, dependency: Dependency, graph: Sequence[Job
 
 
 async def _version_of(api: Api, wanted: DataVersion) -> DataVersion:
+    """Returns the version of a data set that a job will read, if the caller may read it and its blob is durable."""
     tree = wanted.tree  # is given if the spec is that of an earlier job
     if tree is None:
         newest = find_data_set(api.state, wanted.name)

@@ -14,7 +14,7 @@ from depalma.model.jobs import JobSpec
 
 
 async def find_image(api: Api, reference: str) -> ImageAnswer:
-    """Has hosts look up an image. Errors: Problem."""
+    """Asks hosts to resolve an image reference, and returns their answer. Errors: Problem."""
     await api.features.require(Capability.IMAGES)
     try:
         if reference:
@@ -25,7 +25,10 @@ async def find_image(api: Api, reference: str) -> ImageAnswer:
 
 
 async def with_pinned_image(api: Api, spec: JobSpec) -> JobSpec:
-    """Errors: Problem bad_field if no host can get the image without a login."""
+    """Returns the spec with its image pinned to a digest, if it names only a reference.
+
+    Errors: Problem bad_field if no host can get the image without a login.
+    """
     if spec.image is None or spec.image.digest or not spec.image.reference:
         return spec
     found = await find_image(api, spec.image.reference)

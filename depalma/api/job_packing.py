@@ -42,7 +42,7 @@ class _NotFromHost(BadBlob):
 
 
 async def pack_left_files(links: HostLinks, host: str, left: list[LeftBy], reader: str) -> Packed:
-    """Returns an archive of the files that attempts have left on a host, and lets the host `reader` fetch it."""
+    """Has `host` pack the files that attempts have left there, and allows the host `reader` to fetch the archive."""
     packed = await _ask(links, host, PackLeftFiles(tuple(left)))
     if packed.digest:
         links.locations.allow(reader, packed.digest)
@@ -50,9 +50,10 @@ async def pack_left_files(links: HostLinks, host: str, left: list[LeftBy], reade
 
 
 async def store_data_set(blobs: BlobService, files: JobFiles, caller: Caller) -> Packed:
-    """Returns a tree of a job's files once it is stored as if the caller had uploaded it.
+    """Packs a job's files into a tree, and stores that as if the caller had uploaded it. The result may be pending.
 
-    What the cluster keeps outlives the files on hosts. So if those are gone, the tree has the rest, and a warning.
+    The outputs in the store outlive the files that were left on hosts. If the latter are gone for good, the tree is
+    made of the rest, and comes with a warning.
     """
     await blobs.hosts.wait_for_hosts()
     warning = ""
@@ -72,6 +73,7 @@ async def store_data_set(blobs: BlobService, files: JobFiles, caller: Caller) ->
 
 
 async def _store_tree(blobs: BlobService, files: JobFiles, caller: Caller) -> Packed:
+    """Has one host merge a job's stored outputs and the files left on all hosts into a tree, and makes that durable."""
     links = blobs.hosts
     packer = _packing_host(links, files)
     elsewhere = await asyncio.gather(
@@ -101,7 +103,10 @@ async def _store_tree(blobs: BlobService, files: JobFiles, caller: Caller) -> Pa
 
 
 def _packing_host(links: HostLinks, files: JobFiles) -> str:
-    """Chooses a host that is likely to have the files, by facts that do not change while it works."""
+    """Chooses the host that packs a job's files, preferring one that already has them.
+
+    The choice rests on facts that do not change meanwhile, so that a repeated request reaches the same host.
+    """
     if files.left:
         return max(files.left, key=lambda host: len(files.left[host]))
     usable = [link for link in links.connected() if links.understands(link, Capability.JOB_FILES)]
@@ -115,6 +120,7 @@ def _packing_host(links: HostLinks, files: JobFiles) -> str:
 
 
 async def _ask(links: HostLinks, name: str, order: Order) -> Packed:
+    """Sends a packing order to a host. The result is pending if the host is still at work or is reconnecting."""
     host = links.state().hosts.get(name)
     if host is None:
         raise _NotFromHost(name, f"host {name}, which had them, has left the cluster", FILES_GONE)

@@ -35,7 +35,7 @@ class JobTotals:
         self._counting = asyncio.Lock()
 
     def changed(self, keys: Collection[Key]) -> None:
-        """Notes finished jobs that run again because their tasks are retried."""
+        """Invalidates the counts if a job that was counted as finished runs again because of a retry."""
         for key in keys:
             if key[0] != "job" or len(key) < 2 or self._state is None:
                 continue
@@ -50,6 +50,10 @@ class JobTotals:
                 await self._count_all(state)
 
     async def _count_all(self, state: ClusterState) -> None:
+        """Recounts the unfinished jobs in slices, and moves those that have finished into the permanent counts.
+
+        The longer the counting takes, the longer its result is reused.
+        """
         took, began = 0.0, time.monotonic()
         if state is not self._state:
             self._start_again(state)
@@ -78,6 +82,7 @@ class JobTotals:
         self._fresh_until = end + max(_FRESH_S, _FRESH_FACTOR * (took + end - began))
 
     def _take_new(self, state: ClusterState) -> None:
+        """Adds the jobs that were submitted since the last count to the unfinished ones."""
         for job_id in reversed(state.jobs):
             if job_id <= self._seen:
                 break
@@ -93,6 +98,7 @@ class JobTotals:
 
 
 def _count(job: Job, jobs: Counter[str], tasks: Counter[str]) -> None:
+    """Adds a job to the counts of jobs by state, and its tasks to those of tasks."""
     jobs[job.state()] += 1
     counts = job.counts()
     for field in _TASK_FIELDS:

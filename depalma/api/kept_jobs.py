@@ -24,7 +24,10 @@ _MOST_NAMED = 3
 
 
 async def admit_keeping(api: Api, command: AnyLogCommand) -> None:
-    """Errors: OverQuota if the command would keep too much."""
+    """Checks the limits on kept jobs if a log command submits, extends or marks a job with `keep`.
+
+    Errors: OverQuota.
+    """
     jobs = api.state.jobs
     new_specs: list[JobSpec] = []
     newly_kept: list[Job] = []
@@ -55,11 +58,13 @@ async def admit_keeping(api: Api, command: AnyLogCommand) -> None:
             await _check_quota(api, user, held | added[user])
     except OverQuota:
         await api.services.barrier()
-        if api.state.dedup.peek(kind, command.request) is None:  # A repeat of an accepted request gets its answer.
+        # The retry of an accepted request must get its original answer, not a refusal.
+        if api.state.dedup.peek(kind, command.request) is None:
             raise
 
 
 async def _check_memory(api: Api, kept: list[Job], new_specs: Sequence[JobSpec], added_tasks: int) -> None:
+    """Refuses to keep more jobs or tasks than the masters' memory allows. The sources of kept jobs count too."""
     ids = (await in_slices(with_sources(kept))).union(*map(jobs_read_by, new_specs))
     held = list(filter(None, map(api.state.jobs.get, ids)))
     jobs = len(held) + len(new_specs)
@@ -76,7 +81,10 @@ async def _check_memory(api: Api, kept: list[Job], new_specs: Sequence[JobSpec],
 
 
 async def _check_quota(api: Api, user: str, kept: set[int]) -> None:
-    """Counts only the kept jobs, so that a user who is over the quota can still save the job that matters."""
+    """Refuses if the blobs of the jobs in `kept` exceed the user's storage quota.
+
+    Only these jobs count, so that a user who is over the quota can still keep the one job that matters.
+    """
     blobs, slices = api.services.blobs, Slices()
     await blobs.ledger.refresh()
     quota_bytes = blobs.admission.quota_bytes(("user", user), has_token=user in api.state.users.by_name)

@@ -62,7 +62,10 @@ class ServerKeys:
         self.context, self._for_browsers = self._read(), self._read(asks_for_certificate=False)
 
     def context_for(self, hello: bytes) -> ssl.SSLContext:
-        """Returns the context for a client. A browser that is asked for a certificate makes its user choose one."""
+        """Returns the TLS context for a ClientHello.
+
+        Browsers are asked for no certificate: they would prompt their users.
+        """
         return self._for_browsers if is_of_browser(hello) else self.context
 
     @property
@@ -89,9 +92,11 @@ class ServerKeys:
                 self.context, self._for_browsers = self._read(), self._read(asks_for_certificate=False)
 
     def _look(self) -> object:
+        """Returns fingerprints of the certificate files, which change when the files do."""
         return [fingerprint(file) for file in (self._files.member, self._files.hosts, self._files.authority)]
 
     def _read(self, *, asks_for_certificate: bool = True) -> ssl.SSLContext:
+        """Builds a server's TLS context from the certificate files. Errors: ConfigError."""
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         context.verify_flags |= ssl.VERIFY_X509_STRICT
@@ -109,13 +114,16 @@ class ServerKeys:
         return context
 
     def _check_handshake(self, serving: ssl.SSLContext) -> None:
-        """Returns if clients of this cluster accept the certificate, whatever its dates. Errors: OSError,
-        BadCA."""
+        """Runs a handshake in memory, to check that this cluster's clients accept the certificate, dates aside.
+
+        Errors: OSError, BadCA.
+        """
         asking = context_of(self._files.authority)
         asking.verify_flags = ssl.VerifyFlags(asking.verify_flags | _NO_CHECK_TIME)
         to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
         client = asking.wrap_bio(to_client, to_server)
         server = serving.wrap_bio(to_server, to_client, server_side=True)
+        # These three steps take the client far enough to verify the server's certificate.
         for side in (client, server, client):
             with contextlib.suppress(ssl.SSLWantReadError):
                 side.do_handshake()
@@ -149,7 +157,7 @@ class Listener:
         self.serve()
 
     def serve(self, *listening: socket.socket) -> None:
-        """Accepts connections, also on these sockets, which are listening already."""
+        """Starts accepting connections on the listener's sockets, and on the given ones, which already listen."""
         self._sockets += listening
         for each in self._sockets:
             each.setblocking(False)
@@ -159,7 +167,7 @@ class Listener:
 
     @property
     def ports(self) -> list[int]:
-        """The ports that it listens on; for port 0 the ones that the system chose."""
+        """The ports of the listening sockets. For port 0, these are the ones that the system chose."""
         return [each.getsockname()[1] for each in self._sockets]
 
     async def reload(self) -> None:
@@ -168,7 +176,7 @@ class Listener:
             await asyncio.to_thread(self._keys.reload)
 
     def disconnect_all(self, but: asyncio.Transport | None) -> None:
-        """Ends the connections, also those whose handshake has begun with the old certificates."""
+        """Aborts all connections except `but`, also those that are still in a handshake with the old certificates."""
         for connection in self._shaking_hands:
             with contextlib.suppress(OSError):
                 connection.shutdown(socket.SHUT_RDWR)
@@ -193,6 +201,7 @@ class Listener:
         task.add_done_callback(self._tasks.discard)
 
     def _accept(self, listening: socket.socket) -> None:
+        """Accepts a socket's waiting connections and starts their handshakes, unless file descriptors are short."""
         loop = asyncio.get_running_loop()
         for _ in range(BACKLOG):
             try:
@@ -214,6 +223,7 @@ class Listener:
             self._spawn(self._handshake(connection, str(address[0])))
 
     def _is_crowded(self) -> bool:
+        """Returns whether connections already use half of the process's file descriptors."""
         limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         return limit != resource.RLIM_INFINITY and len(self._tasks) + len(self._make) >= limit // 2
 
@@ -222,7 +232,7 @@ class Listener:
             asyncio.get_running_loop().add_reader(listening, self._accept, listening)
 
     async def _handshake(self, connection: socket.socket, address: str) -> None:
-        """Passes one connection to the HTTP server, or refuses it."""
+        """Tells TLS from plain HTTP by a connection's first byte, and hands it to the HTTP server or refuses it."""
         passed = False
         try:
             try:
@@ -256,6 +266,11 @@ class Listener:
                 connection.close()
 
     async def _hand_over(self, connection: socket.socket, context: ssl.SSLContext | None) -> None:
+        """Gives a connection to the HTTP server, after the TLS handshake if there is a `context`.
+
+        A client that negotiates the cross-signing protocol by ALPN gets only the CA's certificates, and is
+        disconnected.
+        """
         limit_s = None if context is None else HANDSHAKE_S
         transport, _ = await asyncio.get_running_loop().connect_accepted_socket(
             self._make, connection, ssl=context, ssl_handshake_timeout=limit_s
@@ -266,6 +281,7 @@ class Listener:
             transport.close()
 
     def _refuse(self, reason: str, address: str, why: str) -> None:
+        """Counts a refused connection for the metrics, and logs it at a limited rate."""
         self.refused[reason] += 1
         now_s = asyncio.get_running_loop().time()
         if now_s >= self._logged_s.get(reason, 0.0):
@@ -321,6 +337,7 @@ async def _answer_plain(connection: socket.socket) -> None:
 
 
 def _reason(error: ssl.SSLError) -> str:
+    """Returns the label in REASONS for a failed handshake. The numbers are OpenSSL's X509_V_ERR codes."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return {9: "expired", 10: "expired", 26: "wrong_name"}.get(error.verify_code, "wrong_ca")
     return "refused_us" if "_ALERT_" in (error.reason or "") else "protocol"

@@ -22,7 +22,7 @@ from depalma.security.trust import verifying
 from depalma.state.commands import AnyLogCommand
 
 ASK_MASTER_S = 0.5
-#: Leaders of 0.2 and 0.3 look for a kind of command here before they propose it.
+#: The kinds of log commands that this release knows. Leaders of 0.2 and 0.3 check this list before they propose one.
 _COMMANDS = tuple(str(kind.__struct_config__.tag) for kind in get_args(AnyLogCommand))
 _status = msgspec.json.Decoder(MasterStatus)
 
@@ -82,7 +82,10 @@ async def ask_status(api: Api, master: MasterAddress, within_s: float = ASK_MAST
 
 
 def _with_true_release(status: MasterStatus) -> MasterStatus:
-    """Tells the releases apart that report the same version: 0.2 added `commands`, and 0.3 added `masters`."""
+    """Corrects the version in the status of a master of 0.2 or 0.3, which report the same version as 0.1.
+
+    Their fields tell them apart: 0.2 added `commands`, and 0.3 added `masters`.
+    """
     if status.view.version != UNNUMBERED or not status.commands:
         return status
     return replace(status, view=replace(status.view, version="0.3.0" if status.masters else "0.2.0"))

@@ -21,7 +21,10 @@ from depalma.state.queue.inherited_checkpoints import NoCheckpoint, versions_for
 
 
 def warning_of_newer_inputs(api: Api, copy: JobSpec) -> str:
-    """Returns what is newer, and the options that take it; an empty text if nothing is."""
+    """Returns a warning if a copied job keeps inputs or data sets of which newer ones exist under the same name.
+
+    The warning ends with the options that take the newer ones. It is empty if nothing is newer.
+    """
     facts: list[str] = []
     replacements: dict[Dependency, Job] = {}
     for one in copy.after:
@@ -44,7 +47,7 @@ def warning_of_newer_inputs(api: Api, copy: JobSpec) -> str:
 
 
 def warning_of_newer_code(state: ClusterState, earlier: Job, copy: JobSpec) -> str:
-    """Returns a text if the copy runs a later state of the code log. Unlike its inputs, a copy does not keep that."""
+    """Returns a warning if a copy runs a later code index than the earlier job. A copy keeps inputs, but not code."""
     if copy.code_index >= 0 or earlier.code_index in (0, state.code_index):
         return ""
     fact = f"the copy runs code index {state.code_index}, but job {earlier.id} ran {earlier.code_index}"
@@ -52,7 +55,7 @@ def warning_of_newer_code(state: ClusterState, earlier: Job, copy: JobSpec) -> s
 
 
 def checkpoint_option(copy: JobSpec, source: str) -> list[str]:
-    """Returns the words with which a copy starts from the checkpoint of a job or task."""
+    """Returns the `--checkpoint` option with which a copy starts from the checkpoint of the job or task `source`."""
     directory = posixpath.relpath(f"/{copy.checkpoint}", f"/{copy.project.directory if copy.project else ''}")
     return ["--checkpoint", f"{directory}=job:{source}"]
 
@@ -73,7 +76,7 @@ def _newer_namesakes(api: Api, copy: JobSpec, dependency: Dependency) -> Iterato
 
 
 def _can_replace(state: ClusterState, job: Job, dependency: Dependency, copy: JobSpec) -> bool:
-    """Returns False if a copy that took this job instead would be refused or cancelled."""
+    """Returns whether `job` could replace the source of a dependency without the copy being refused or cancelled."""
     if job.removed or (dependency.task is not None and not job.has(dependency.task)):
         return False
     if dependency.checkpoint:
@@ -87,6 +90,7 @@ def _can_replace(state: ClusterState, job: Job, dependency: Dependency, copy: Jo
 
 
 def _fact(dependency: Dependency, newer: Job, *, is_usable: bool) -> str:
+    """Returns the sentence that the copy keeps an input or checkpoint although a newer job has the same name."""
     kept = f"the copy keeps the {'input' if dependency.files else 'checkpoint'} from {dependency.source}"
     fact = f"{kept}, but the newer job {newer.id} is named {dependency.job_name} too"
     return fact if is_usable else f"{fact} (it cannot take that place; see: depalmactl show {newer.id})"
@@ -109,7 +113,10 @@ def _job_options(api: Api, copy: JobSpec, replacements: dict[Dependency, Job]) -
 
 
 def _as_typed(api: Api, copy: JobSpec, job_id: int, name: str) -> str:
-    """Prefers the name, so that later copies are warned too, unless it will mean another job."""
+    """Returns how a suggested option refers to a job: by its name if that will still mean this job, or else by its id.
+
+    The name is preferred because only inputs that were given by name cause warnings in later copies.
+    """
     named = api.access.job_named(name) if name and name != copy.name else None
     return name if named is not None and named.id == job_id else str(job_id)
 
@@ -119,7 +126,7 @@ def _with_task(job: str, task: int | None) -> str:
 
 
 def _newer_version(api: Api, data: DataVersion) -> int:
-    """Returns the version that the name of a kept data set means now, if that has other files; or else 0."""
+    """Returns the newest version of a data set if its files differ from `data` and the caller may read it, else 0."""
     newest = api.state.data_sets.get(data.name)
     if newest is None or data.tree is None or newest.tree.digest == data.tree.digest:
         return 0

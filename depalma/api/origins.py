@@ -1,4 +1,4 @@
-"""Which pages may use the API from a browser: those that a master of this cluster has served, and no others."""
+"""CORS: only pages that a master of this cluster has served may use the API from a browser."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from aiohttp import web
 from depalma.api.context import Api
 from depalma.api.problems import Problem, shown
 
-#: What a content policy can name; so nothing else of a master's address can get into that header.
+#: An address that a Content-Security-Policy can name. Others are left out, so nothing is injected into that header.
 _ADDRESS = re.compile(r"[a-z0-9._-]+:\d+")
 _SCHEMES = {"off": ("http",), "on": ("https",)}
 _DEFAULT_PORTS = {"http": ":80", "https": ":443"}
@@ -32,7 +32,10 @@ def master_origins(api: Api) -> list[str]:
 
 
 def check(api: Api, request: web.Request) -> web.Response | None:
-    """Checks a request that names an origin; returns the answer to a preflight. Errors: Problem not_authorised."""
+    """Refuses a request whose Origin is not this host or a master. Returns the response if it is a CORS preflight.
+
+    Errors: Problem not_authorised.
+    """
     if request.method == "GET" and request.path.startswith("/ui/static/"):
         return None  # these files are public, and without them the web UI could not show the refusal below
     origin = request.headers["Origin"]
@@ -45,7 +48,7 @@ def check(api: Api, request: web.Request) -> web.Response | None:
 
 
 def add_headers(api: Api, request: web.Request, response: web.StreamResponse) -> None:
-    """Lets the page of another master read the response to a request that names an origin."""
+    """Adds the CORS headers with which a page that another master has served can read the response."""
     if request.headers["Origin"] in master_origins(api):
         response.headers["Access-Control-Allow-Origin"] = request.headers["Origin"]
         response.headers["Access-Control-Expose-Headers"] = "*"

@@ -1,7 +1,7 @@
-"""What a caller may do with a job, a host or a command; each refusal says whom to ask.
+"""What a caller may do with a job, a host or a log command; each refusal says whom to ask.
 
-Commands are checked by the leader before it proposes them, not by the state: `others` is a setting of each master, and
-a refused request costs no entry in the log.
+Log commands are checked by the leader before it proposes them, not by the state: `others` is a setting of each master,
+and a refused request costs no entry in the log.
 """
 
 from __future__ import annotations
@@ -33,12 +33,12 @@ _DEEDS = {
 
 
 def refusal(detail: str) -> Problem:
-    """Returns the problem for what a known caller may not do."""
+    """Returns the problem (403) for an authenticated caller who lacks a permission."""
     return Problem("not_authorised", detail)
 
 
 def check_role(caller: Caller, permission: Permission, request: web.Request) -> None:
-    """Returns if the caller's role has a permission. Errors: Problem not_authorised."""
+    """Refuses a caller whose role does not have the permission. Errors: Problem not_authorised."""
     if caller.role in permission.roles:
         return
     what = f"{request.method} {request.path[:200]} is for the role {' or '.join(permission.roles)}"
@@ -50,7 +50,7 @@ def check_role(caller: Caller, permission: Permission, request: web.Request) -> 
 
 
 def check_job(caller: Caller, permission: Permission, job: Job) -> None:
-    """Returns if the caller has a permission for this job. Errors: Problem not_authorised."""
+    """Refuses a caller who does not have the permission for this job. Errors: Problem not_authorised."""
     if permission is Permission.FORWARD:
         if not caller.may_forward(job):
             advice = f"its user can let you in with: depalmactl set {job.id} --share {caller.name}"
@@ -69,7 +69,10 @@ def check_job(caller: Caller, permission: Permission, job: Job) -> None:
 
 
 def check_host(caller: Caller, state: ClusterState, name: str) -> None:
-    """Returns if the host is the caller's workstation. Errors: Problem not_authorised, also if there is none."""
+    """Refuses a caller who is neither an administrator nor the host's owner.
+
+    Errors: Problem not_authorised, also for an unknown host.
+    """
     host = state.hosts.get(name)
     is_own = host is not None and caller.is_user_directly and host.person == caller.name
     if caller.role != "admin" and not is_own:
@@ -78,15 +81,22 @@ def check_host(caller: Caller, state: ClusterState, name: str) -> None:
 
 
 def logins_of(request: web.Request) -> list[str]:
-    """Returns the names of the account under which the client says that it runs; none if it does not say."""
+    """Returns the login names that the client reports for its account.
+
+    They are not authenticated, and may be absent.
+    """
     logins = request.headers.get(LOGIN_HEADER)
     return [normalised(unquote(name)) for name in logins.split(",")] if logins and logins.isascii() else []
 
 
 def permitted(command: AnyLogCommand, caller: Caller, state: ClusterState, request: web.Request) -> AnyLogCommand:
-    """Returns the command with the caller's own name in it. Errors: Problem not_authorised, unknown_job.
+    """Checks that the caller may propose a log command, and returns it with the caller's own name filled in.
 
-    It goes by the names of fields, so that a new command is covered without a line here.
+    The checks go by the names of fields (`by`, `spec`, `job`, `host`), so a new log command is covered without a line
+    here.
+
+    Errors: Problem not_authorised, unknown_job. It goes by the names of fields, so that a new command is covered
+    without a line here.
     """
     _check_jobs_read(command, caller, state)
     _check_guests(command.spec.share if type(command) is SubmitJob else _changed_share(command) or (), state)
@@ -111,13 +121,17 @@ def permitted(command: AnyLogCommand, caller: Caller, state: ClusterState, reque
 
 
 def permitted_spec(spec: JobSpec, caller: Caller, request: web.Request) -> JobSpec:
-    """Returns the spec under a name that the caller may use. Errors: Problem not_authorised."""
+    """Checks a spec's priority and user, and returns it under a user name that the caller may submit as.
+
+    Errors: Problem not_authorised.
+    """
     if spec.priority > 0:
         _check_priority(caller, spec.priority, 0)
     user = spec.user
     if caller.submits_as(user) == user:
         return spec
-    # Clients fill in their login name. Only of one that says which that is can it be told that another was asked for.
+    # Clients fill in their login as the user by default, and that is silently replaced. Only if a client reports its
+    # login, and the user differs from it, was another user asked for on purpose.
     if user and (logins := logins_of(request)) and normalised(user) not in logins:
         names = ", ".join((caller.name, *caller.submits_for))
         raise refusal(f"user: {user[:80]!a} given; this token submits only as {names}: leave the user out")
@@ -125,10 +139,12 @@ def permitted_spec(spec: JobSpec, caller: Caller, request: web.Request) -> JobSp
 
 
 def _check_jobs(command: AnyLogCommand, caller: Caller, state: ClusterState) -> None:
+    """Refuses a log command that changes, enters, shares or prioritises a job without the caller's right to do so."""
     permission = Permission.ENTER if isinstance(command, AddTasks | ExecTask) else Permission.CONTROL
     for job_id in _jobs_of(command):
         job = state.jobs.get(job_id)
-        if job is None:  # not left to the state: by then it may be there, and be somebody else's
+        # The state must not decide this: by the time it applies the log command, the id may be another user's job.
+        if job is None:
             raise Problem("unknown_job", f"there is no job {job_id}")
         check_job(caller, permission, job)
         if _changed_share(command) is not None and not caller.owns(job):  # whatever `others` allows
@@ -140,11 +156,12 @@ def _check_jobs(command: AnyLogCommand, caller: Caller, state: ClusterState) -> 
 
 
 def _changed_share(command: AnyLogCommand) -> tuple[str, ...] | None:
+    """Returns the new list of guests that a log command gives to jobs; None if it leaves the list alone."""
     return command.changes.share if isinstance(command, SetJobs | RetryJobs) and command.changes else None
 
 
 def _check_guests(names: Iterable[str], state: ClusterState) -> None:
-    """Refuses a mistyped name, which would let in whoever gets that name later."""
+    """Refuses to share a job with a user who does not exist. A mistyped name would admit whoever gets it later."""
     for name in names:
         if name != ALL_USERS and name not in state.users.by_name:
             raise Problem("bad_field", f"share: there is no user {name[:80]!a}; give a user, `all`, or '' for nobody")
@@ -154,13 +171,15 @@ def _check_jobs_read(command: Any, caller: Caller, state: ClusterState) -> None:
     """Refuses to give tasks the results of jobs that the caller may not read."""
     specs = [command.spec] if hasattr(command, "spec") else getattr(command, "specs", ())
     for job_id in source_jobs(getattr(command, "sources", ())).union(*map(jobs_read_by, specs)):
-        if job_id >= state.next_job:  # not left to the state: by then it may be there, and be somebody else's
+        # The state must not decide this: by the time it applies the log command, the id may be another user's job.
+        if job_id >= state.next_job:
             raise Problem("unknown_job", f"there is no job {job_id}")
         if job_id in state.jobs:
             check_job(caller, Permission.OUTPUT, state.jobs[job_id])
 
 
 def _jobs_of(command: Any) -> Iterable[int]:
+    """Returns the ids of the jobs that a log command names in its field `job`, `jobs` or `tasks`."""
     if hasattr(command, "job"):
         return (command.job,)
     return getattr(command, "jobs", None) or dict.fromkeys(task[0] for task in getattr(command, "tasks", ()))

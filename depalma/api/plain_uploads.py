@@ -26,7 +26,7 @@ _RENEW_S = 20.0
 
 
 class AdmissionRequest(msgspec.Struct, frozen=True):
-    """How many bytes of a caller's upload are to count."""
+    """Asks a master to count `size_bytes` of an upload towards the caller's quota."""
 
     caller: Caller
     digest: Digest
@@ -34,7 +34,7 @@ class AdmissionRequest(msgspec.Struct, frozen=True):
 
 
 async def refusal_of(blobs: BlobService, request: AdmissionRequest) -> str:
-    """Counts an upload on this master. Returns why it is refused, or an empty string."""
+    """Counts an upload towards its caller's quota on this master. Returns why it is refused, or an empty string."""
     if request.size_bytes is None:
         blobs.admission.abandon_upload(request.caller, request.digest)
         return ""
@@ -67,7 +67,12 @@ class PlainUpload:
         self._leader = leader
 
     async def store(self, body: AsyncIterator[Bytes], declared_bytes: int = 0) -> bool:
-        """Returns whether the blob was new here, once it is durable. Errors: OverQuota, BadBlob, NoMajority."""
+        """Stores the body as a durable blob, within the caller's quota.
+
+        Returns whether the blob was new on this master.
+
+        Errors: OverQuota, BadBlob, NoMajority.
+        """
         if not is_charged(self._caller):
             return await self._blobs.put(body, self._digest, declared_bytes)
         if declared_bytes:
@@ -79,6 +84,7 @@ class PlainUpload:
             raise
 
     async def _counted(self, body: AsyncIterator[Bytes], declared_bytes: int) -> AsyncIterator[Bytes]:
+        """Yields the body, and has it admitted again when it outgrows its declared size or its admission gets old."""
         arrived_bytes, counted_s = 0, time.monotonic()
         async for piece in body:
             arrived_bytes += len(piece)
@@ -88,10 +94,12 @@ class PlainUpload:
             yield piece
 
     async def _count(self, size_bytes: int | None) -> None:
+        """Counts `size_bytes` towards the quota; None releases the count of a failed upload. Errors: OverQuota."""
         if refusal := await self._ask(AdmissionRequest(self._caller, self._digest, size_bytes)):
             raise OverQuota(refusal)
 
     async def _ask(self, request: AdmissionRequest) -> str:
+        """Asks the leader to admit the upload, or decides here if it does not answer. Returns the refusal, if any."""
         if self._leader is not None:
             with contextlib.suppress(TimeoutError):
                 asking = self._blobs.ask_peer(self._leader, ADMISSION_PATH, msgspec.msgpack.encode(request))

@@ -93,7 +93,6 @@ class Problem(Exception):
         )
 
     def response(self, leader: str) -> web.Response:
-        """Returns the HTTP response."""
         headers = {"Content-Type": "application/problem+json", **self.headers}
         if self.status == 401:
             headers["WWW-Authenticate"] = 'Bearer realm="depalma"'

@@ -23,7 +23,7 @@ _QUOTE_OF_CODE_LOG = re.compile(r"(behind the code log: |code\.kicked: [^(]*).*"
 
 
 def without_job_quotes(sentence: str) -> str:
-    """Returns a sentence about a job for those who may not read the job."""
+    """Hides the errors and data set names that a sentence quotes, for callers who may not read its job."""
     return sentence and _MISSING_DATA_SET.sub(HIDDEN, _QUOTE_OF_JOB.sub(rf"\1{HIDDEN}", sentence))
 
 

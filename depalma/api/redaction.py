@@ -1,7 +1,10 @@
 """Hides from a response what its caller may not see.
 
-Views are found by their types, at any depth, so that a new route that shows a job cannot forget it. This module decides
-to which audience of a view the caller belongs, and model/visibility.py says which fields that audience sees.
+Views of jobs appear in many responses, nested in lists and in other views, and one list mixes the jobs of many users.
+If each handler had to redact, a new route could forget it. So `Api.reply` passes every value through here, and views
+are found by their types, at any depth. Types whose annotations show that they cannot hold a view are passed on unread.
+This module decides to which audience of a view the caller belongs, and model/visibility.py says which fields that
+audience sees.
 """
 
 from __future__ import annotations
@@ -37,7 +40,7 @@ def _hidden(text: str) -> str:
 
 
 class Redaction:
-    """For one response. `find_job` returns the job of an id, or for None the one that the request is about."""
+    """Redacts one response. `find_job` returns the job with an id, or for None the job in the request's path."""
 
     def __init__(self, caller: Caller, find_job: Callable[[int | None], Job | None]) -> None:
         self._caller = caller
@@ -45,7 +48,7 @@ class Redaction:
         self._kinds = _hidden_kinds(caller.reads_all)
 
     def of(self, value: T) -> T:
-        """Returns the value as the caller may see it."""
+        """Returns `value` with every view in it, at any depth, redacted for the caller."""
         kind: Any = type(value)
         if kind in self._kinds:
             return cast("T", _RULES[kind](self, value))
@@ -58,14 +61,20 @@ class Redaction:
         return value
 
     def _audience(self, job_id: int | None) -> Audience:
-        """Views of jobs and tasks show their owner no more than any reader, so that watchers can share them."""
+        """Returns whether the caller is among the readers of a job, or sees only what everybody sees.
+
+        The owner gets no more than any reader here, so that the web UI can share one view among its watchers.
+        """
         if self._caller.reads_all or ((job := self._find_job(job_id)) is not None and self._caller.may_read(job)):
             return Audience.READERS
         return Audience.EVERYBODY
 
     @cached_property
     def _audience_of_path(self) -> Audience:
-        """Finding a job by its name reads all jobs, which must not happen for each row."""
+        """The caller's audience for the job in the path.
+
+        It is cached, since finding a job by its name scans all jobs.
+        """
         return self._audience(None)
 
     def _audience_of_spec(self, spec: JobSpec, submitted_by: str = "") -> Audience:
@@ -93,10 +102,11 @@ class Redaction:
         return shown_to(audience, view)
 
     def _unused_checkpoint(self, view: UnusedCheckpoint) -> UnusedCheckpoint:
-        """Its number may be that of another job by now, so it takes the right to read all jobs."""
+        """Shows the details only to readers of all jobs, since the checkpoint's job id may have been reused."""
         return shown_to(Audience.READERS if self._caller.reads_all else Audience.EVERYBODY, view)
 
     def _lines(self, view: Lines) -> Lines:
+        """Hides what sentences quote from the code log, and from the job unless the caller may read it."""
         lines = list(map(without_code_log_quotes, view.lines))
         return Lines(lines if self._audience_of_path >= Audience.READERS else list(map(without_job_quotes, lines)))
 
@@ -110,6 +120,7 @@ class Redaction:
         return shown_to(self._audience(int(job) if job.isdecimal() else 0), view)
 
     def _event(self, view: EventView) -> EventView:
+        """Hides the details of a webhook's event from non-administrators, and of a job's event from non-readers."""
         audience, detail = self._audience(view.job or 0), view.detail
         changes: dict[str, str] = {}
         if view.kind.startswith("webhook.") and self._caller.role != "admin":
@@ -121,7 +132,8 @@ class Redaction:
                 changes["reason"] = HIDDEN if view.kind.startswith("code.") else without_job_quotes(str(reason))
         return shown_to(audience, replace(view, detail={**detail, **changes}) if changes else view)
 
-    # Why a host lags behind the code log is told with the command that failed, or with its output.
+    # The reason why a host lags behind the code log quotes the command that failed, or its output. The following rules
+    # hide that.
 
     def _trial(self, view: TrialView) -> TrialView:
         return replace(view, lines=list(map(without_code_log_quotes, view.lines)))
@@ -139,7 +151,7 @@ class Redaction:
         return replace(view, reason=HIDDEN) if view.state in ("lagging", "kicked") else view
 
 
-#: These come from many jobs, also archived ones, and are made only of those that the caller may read.
+#: These views need no redaction: their handlers make them only of jobs that the caller may read.
 _OF_READABLE_JOBS = (RankedTask,)
 _RULES: dict[type, Callable[[Redaction, Any], object]] = {
     **dict.fromkeys(AUDIENCES.keys() - _OF_READABLE_JOBS, Redaction._of_job_in_path),
@@ -172,7 +184,7 @@ def _hidden_kinds(reads_all: bool) -> frozenset[type]:
 
 @cache
 def may_hold(annotation: Any, kinds: frozenset[type] = frozenset(_RULES)) -> bool:
-    """Returns whether a value of this type may be or contain one of these views."""
+    """Returns whether a value of this type may be or contain a view of one of the `kinds`."""
     if annotation in kinds or annotation in (list, tuple, dict, object, Any):
         return True
     if isinstance(annotation, type) and issubclass(annotation, Struct):
@@ -182,6 +194,7 @@ def may_hold(annotation: Any, kinds: frozenset[type] = frozenset(_RULES)) -> boo
 
 @cache
 def _fields_with(kind: type[Struct], kinds: frozenset[type]) -> tuple[str, ...]:
+    """Returns the names of a struct's fields that may hold a view of one of the `kinds`."""
     if kind in _NOT_OF_JOBS or kind in _OF_READABLE_JOBS:
         return ()
     return tuple(field.name for field in structs.fields(kind) if may_hold(field.type, kinds))

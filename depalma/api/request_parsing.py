@@ -37,7 +37,8 @@ _MAX_LENGTHS = {
     "argv": 131_072, "env": 131_072, "cursors": 131_072, "digests": 131_072, "without": 131_072,
     "reports": 131_072,
 }  # fmt: skip
-#: Decoding holds the interpreter even in a thread, for 0.3 s if the body is one map. Commas are counted far sooner.
+#: Decoding holds the GIL even in a thread, for 0.3 s if the body is one large map. Counting commas bounds the number of
+#: entries far more quickly.
 _MAX_COMMAS = 300_000
 _NUMBER = re.compile(r"-?\d{1,16}")
 
@@ -61,7 +62,7 @@ async def read_body(request: web.Request, limit_bytes: int) -> bytes:
 
 
 async def _read_all(request: web.Request, limit_bytes: int) -> bytes:
-    """Returns the body. Not by `request.read`, which has the same limit for all routes, public ones included."""
+    """Reads a body of up to `limit_bytes`. aiohttp's `request.read` has one limit for all routes, even public ones."""
     body = bytearray()
     while chunk := await request.content.readany():
         body += chunk
@@ -97,7 +98,10 @@ class BodyDecoder:
         return self._type
 
     def decode(self, request: web.Request, data: bytes) -> Any:
-        """Returns the value. Errors: Problem bad_json, bad_field."""
+        """Decodes and validates a body, and returns its value with normalised names.
+
+        Errors: Problem bad_json, bad_field.
+        """
         packed = request.headers.get("Content-Type") == "application/msgpack"
         if not (packed or self._many_jobs) and data.count(b",") > _MAX_COMMAS:
             raise Problem("bad_field", f"body: more than {_MAX_COMMAS} entries given; no field allows so many")
@@ -139,7 +143,7 @@ _UNREADABLE = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
 
 
 def _raw(data: bytes, packed: bool) -> Any:
-    """Returns the value without a type, to quote it in the message; None if the rest of the data is malformed."""
+    """Decodes a body without a type, so that an error message can quote it; None if the body is malformed."""
     try:
         return msgspec.msgpack.decode(data) if packed else msgspec.json.decode(data)
     except _UNREADABLE:
@@ -167,7 +171,7 @@ def _explain(message: str, raw: Any, type_: type) -> str:
 
 
 def _without_env(value: Any, depth: int = 4) -> Any:
-    """Returns the beginning of a value for a message, without the environments in it: they hold secrets."""
+    """Shortens a value for an error message, and hides the `env` maps in it, which may hold secrets."""
     if isinstance(value, str):
         return HIDDEN if '"env"' in value else value  # a job that was encoded twice
     if not isinstance(value, list | dict):
@@ -184,6 +188,7 @@ def _lower(text: str) -> str:
 
 
 def _step(value: Any, step: str) -> Any:
+    """Follows one step of a msgspec error path into a decoded value; stays at the value if the step does not fit."""
     if isinstance(value, dict):
         return value.get(step, value)
     if isinstance(value, list) and step.isdigit() and int(step) < len(value):
@@ -192,6 +197,7 @@ def _step(value: Any, step: str) -> Any:
 
 
 def _step_type(type_: Any, step: str) -> Any:
+    """Follows one step of a msgspec error path into a type description, and returns the type of that field or item."""
     if isinstance(type_, msgspec.inspect.UnionType):
         type_ = next((t for t in type_.types if isinstance(t, msgspec.inspect.StructType)), type_)
     if isinstance(type_, msgspec.inspect.StructType):
@@ -245,7 +251,7 @@ def query_choice(request: web.Request, field: str, choices: Sequence[str], defau
 
 
 def query_moment(request: web.Request, field: str) -> float | None:
-    """Returns a time, in seconds since the epoch."""
+    """Returns a query parameter's time in seconds since the epoch; None if it is absent. It may be a date or an age."""
     text = request.query.get(field)
     if text is None:
         return None
@@ -281,14 +287,18 @@ def plain_key(request: web.Request) -> str:
 
 
 def checked_key(key: str) -> str:
-    """Returns an Idempotency-Key. Errors: Problem bad_field if it is none."""
+    """Returns an Idempotency-Key if its length and characters are valid. Errors: Problem bad_field."""
     if not 1 <= len(key) <= MAX_KEY_CHARACTERS or not key.isprintable():
         raise bad_field("Idempotency-Key", key, f"1 to {MAX_KEY_CHARACTERS} printable characters")
     return key
 
 
 def idempotency_key(request: web.Request, key: str = "") -> str:
-    """Returns the request id of a write: whose it is, its key, and the version known when it was first sent."""
+    """Returns the request id by which the state deduplicates a write.
+
+    It consists of the caller's name, the Idempotency-Key (or `key`), and the state's version that the client knew when
+    it first sent the request (Depalma-Seen).
+    """
     key, seen = CALLER.get().scoped(key or plain_key(request)), request.headers.get("Depalma-Seen")
     if seen is None:
         return key

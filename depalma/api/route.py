@@ -51,6 +51,6 @@ class Route:
     returns: Any = None  #: type of the response, for the OpenAPI document; None = bytes or a stream
     media: str = "application/octet-stream"  #: of a response without `returns`
     status: int = 200
-    catch_all: bool = False  #: the variable at the end of the path may be empty or have slashes, and any query goes
+    catch_all: bool = False  #: The path's last variable may be empty or contain slashes, and the query is not checked.
     other_statuses: tuple[int, ...] = ()  #: with the same kind of body
     endless: Callable[[web.Request], bool] | None = None  #: whether the response is an endless stream: not forwarded

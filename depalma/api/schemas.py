@@ -30,7 +30,7 @@ class JobList(Struct, frozen=True):
     jobs: list[JobView]
     more: bool
     next: int | None = None  #: what to give as `before` for the next page; None = this is the last one
-    notes: list[str] = []  #: what is not here that was asked for: no longer kept, or not in this master's archive
+    notes: list[str] = []  #: which requested jobs are missing: no longer kept, or not in this master's archive
 
 
 class TaskList(Struct, frozen=True):
@@ -144,7 +144,7 @@ class HostToAdd(Struct, frozen=True, forbid_unknown_fields=True):
     priority: int = 0
     slots: int = 0  #: 0 = what its agent says
     gpus: int = 0  #: 0 = what its agent says
-    resources: dict[str, int] = {}  #: what it has so many of, such as licences
+    resources: dict[str, int] = {}  #: countable resources, such as licences
 
 
 class InvitationToMake(Struct, frozen=True, forbid_unknown_fields=True):
@@ -163,8 +163,10 @@ class Invited(Struct, frozen=True):
 
 
 class HostChange(Struct, frozen=True, forbid_unknown_fields=True):
-    """What is not given stays. Of the labels, those given are set, and those that are null are removed;
-    of the resources, those given are set, and those that are 0 removed."""
+    """Changes of a host. Fields that are not given stay as they are.
+
+    Labels and resources are changed one by one. A label that is null, or a resource that is 0, is removed.
+    """
 
     groups: tuple[str, ...] | None = None
     labels: dict[str, str | None] = {}
@@ -176,7 +178,7 @@ class HostChange(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class OwnerChange(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Fields of OwnerPolicy; what is not given stays. A step that is null is not taken."""
+    """Changes of a host's owner policy. Fields that are not given stay as they are. A step that is null is skipped."""
 
     idle_s: float | UnsetType = UNSET
     cpu_percent: float | UnsetType = UNSET
@@ -224,7 +226,7 @@ class GroupHosts(Struct, frozen=True, forbid_unknown_fields=True):
 
 class GroupChanged(Struct, frozen=True):
     hosts: list[str]  #: that are in it now
-    changed: int  #: hosts that came or went
+    changed: int  #: how many hosts were added or removed
 
 
 class GroupList(Struct, frozen=True):
@@ -236,7 +238,7 @@ class MasterToAdd(Struct, frozen=True, forbid_unknown_fields=True):
     host: str
     port: int = 7070
     raft_port: int = 7071
-    wait_s: float = 10.0  #: for it to catch up
+    wait_s: float = 10.0  #: how long to wait for the new master to catch up
 
 
 class MasterToMove(Struct, frozen=True, forbid_unknown_fields=True):
@@ -269,7 +271,7 @@ class MasterStatus(Struct, frozen=True):
 
     view: MasterView
     contacts: dict[str, float | None]
-    commands: tuple[str, ...] = ()  #: the kinds that it knows; since 0.2
+    commands: tuple[str, ...] = ()  #: the kinds of log commands that it knows; since 0.2
     token_uses: dict[str, float] = {}  #: when it last saw personal tokens, by id
     masters: tuple[MasterAddress, ...] = ()  #: as its state has them; since 0.3
 
@@ -290,7 +292,7 @@ class WebhookToAdd(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class WebhookChange(Struct, frozen=True, forbid_unknown_fields=True):
-    """What is not given stays."""
+    """Changes of a webhook. Fields that are not given stay as they are."""
 
     url: str | None = None
     kinds: tuple[str, ...] | None = None

@@ -56,13 +56,13 @@ class Services(Protocol):
         """Returns how many connections the API's port refused, by reason."""
 
     async def execute(self, command: AnyLogCommand, origin: Origin | None = None) -> Applied:
-        """Returns when the command is committed and applied here.
+        """Proposes a log command, and returns when it is committed and applied on this master.
 
         Errors: Rejected (by the state), NotLeader (not proposed), OutcomeUnknown (ask again, same request id).
         """
 
     async def compute(self, work: Steps[T]) -> T:
-        """Returns the result of work that has the state to itself; long work leaves the loop to heartbeats."""
+        """Runs sliced work while the state does not change, and returns its result. Heartbeats go on between slices."""
 
     async def barrier(self) -> None:
         """Returns when the state here is at least as new as every write acknowledged before the call.

@@ -1,7 +1,7 @@
-"""Keeps the copy of a Slurm script true to its prologue (ctl/slurm/prologue.py).
+"""Keeps the copy of a Slurm job consistent with the prologue of its script (ctl/slurm/prologue.py).
 
-The client writes the array, the nodes and more into the prologue, which is stored with the script. So it changes only
-when the script is named again.
+The client writes the array, the nodes and more into the prologue, which is stored with the script. So the prologue
+changes only when the script is named again.
 """
 
 from __future__ import annotations
@@ -39,7 +39,13 @@ _DESCRIBED = {
 
 
 def fitted_to_prologue(job: Job, copy: JobSpec, asked: Mapping[str, Any]) -> tuple[JobSpec, str]:
-    """Returns the copy with true tags, and perhaps a warning. `asked` are the caller's changes. Errors: Problem."""
+    """Fits the Slurm tags and variables of a job's copy to the script that it will run. Returns it, and any warning.
+
+    `asked` has the caller's changes. The copy may get a Slurm script anew, get another command, or keep the stored
+    script. In the last case its array and nodes cannot change, since they are written into the script's prologue.
+
+    Errors: Problem.
+    """
     earlier, has_new_array = job.spec, not _ARRAY_FIELDS.isdisjoint(asked)
     if "argv" in asked and has_script(copy) and _SIGN_OF_SLURM in asked.get("env", ()):
         if not has_new_array and _is_array(earlier) and earlier.arguments is None:
@@ -66,7 +72,11 @@ def fitted_to_prologue(job: Job, copy: JobSpec, asked: Mapping[str, Any]) -> tup
 
 
 def _with_inherited_options(earlier: JobSpec, copy: JobSpec, asked: Mapping[str, Any]) -> JobSpec:
-    """Corrects the variables and tags of a script that is named again, which the client makes as for a new job."""
+    """Corrects the variables and tags of a copy whose Slurm script is named again.
+
+    The client makes them as for a new job, and does not know what the copy inherits. Inherited variables that the new
+    options contradict are dropped, and the earlier job's own tags are kept.
+    """
     stated = {*asked, *asked["env"]}
     outdated = {name for cause in stated for name in _OUTDATED_BY.get(cause, ())} - stated
     env, tags = {name: value for name, value in copy.env.items() if name not in outdated}, copy.tags
@@ -84,6 +94,7 @@ def _is_array(spec: JobSpec) -> bool:
 
 
 def _is_part_of(earlier: JobSpec, copy: JobSpec) -> bool:
+    """Returns whether the earlier job is an array that has all the indices of the copy."""
     known = set(earlier.indices) or indices_of(earlier)
     if not _is_array(earlier) or copy.count > earlier.count:
         return False
@@ -94,7 +105,10 @@ def _is_part_of(earlier: JobSpec, copy: JobSpec) -> bool:
 
 
 def _warning_of_fewer_tasks(job: Job, copy: JobSpec) -> str:
-    """The number may have come from `sbatch -n`, so even an unchanged script can lose it."""
+    """Returns a warning if the copy loses the earlier job's `--ntasks`.
+
+    The number may have come from `sbatch -n`, so even a copy with an unchanged script can lose it.
+    """
     tasks = job.spec.env.get("SLURM_NTASKS", "1")
     if tasks == "1" or "SLURM_NTASKS" in copy.env:
         return ""
@@ -102,6 +116,7 @@ def _warning_of_fewer_tasks(job: Job, copy: JobSpec) -> str:
 
 
 def _warning(earlier: JobSpec, copy: JobSpec) -> str:
+    """Returns a warning if the copy changes options that the stored Slurm script will not learn of."""
     changed = [option for field, option in _DESCRIBED.items() if getattr(copy, field) != getattr(earlier, field)]
     if not changed:
         return ""

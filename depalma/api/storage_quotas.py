@@ -14,7 +14,10 @@ if TYPE_CHECKING:
 
 
 async def admit_work(api: Api, command: AnyLogCommand) -> None:
-    """Errors: OverQuota if the command submits work for somebody over a quota of storage, or keeps too much."""
+    """Refuses a log command that submits work for a user, group or tag over its storage quota, or keeps too much.
+
+    Errors: OverQuota.
+    """
     await admit_keeping(api, command)
     caller, blobs = api.caller, api.services.blobs
     # What a task submits is part of a running job, whose result must not be lost to a quota.
@@ -39,5 +42,6 @@ async def admit_work(api: Api, command: AnyLogCommand) -> None:
         await blobs.admission.admit_submission(holders & blobs.ledger.accounts.keys(), has_token=caller.proven)
     except OverQuota:
         await api.services.barrier()
-        if api.state.dedup.peek(kind, command.request) is None:  # A repeat of an accepted request gets its answer.
+        # The retry of an accepted request must get its original answer, not a refusal.
+        if api.state.dedup.peek(kind, command.request) is None:
             raise

@@ -1,7 +1,8 @@
-"""Spells the names in a command as the state has them.
+"""Spells the names in a log command as the state has them.
 
-Release 0.1 stored names as they came, also with decomposed accents, and the state compares them as they are. As
-long as a limit, quota, share, label or webhook has such a name, it stands for the normalised one (`model/names.py`).
+Release 0.1 stored names without Unicode normalisation, also with decomposed accents, and the state compares names
+exactly. As long as a limit, quota, share, label or webhook has such a name, it stands for the normalised one
+(`model/names.py`).
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ class _Spellings:
 
 
 async def as_stored(command: c.AnyLogCommand, state: ClusterState) -> c.AnyLogCommand:
-    """Returns the command with the state's spellings."""
+    """Returns a log command with its users, tags and labels in the Unicode form in which the state has them."""
     spellings = _Spellings(state)
     if isinstance(command, c.SubmitJob | c.AddSchedule):
         spec = _spec(command.spec, spellings)
@@ -60,7 +61,7 @@ async def as_stored(command: c.AnyLogCommand, state: ClusterState) -> c.AnyLogCo
 
 
 def spec_as_stored(spec: JobSpec, state: ClusterState) -> JobSpec:
-    """Returns the spec with the state's spellings; itself if its names are ASCII."""
+    """Returns a spec with its user, tags and labels in the Unicode form in which the state has them."""
     return _spec(spec, _Spellings(state))
 
 
@@ -73,6 +74,7 @@ def _spec(spec: JobSpec, spellings: _Spellings) -> JobSpec:
 
 
 def _rule(text: str, spellings: _Spellings) -> str:
+    """Returns a rule on labels with its key and values spelt as in the state. A malformed rule is left unchanged."""
     with contextlib.suppress(ValueError):  # the state refuses it
         rule = rule_of(text)
         key, values = _spelt((rule.key, rule.values), "label", spellings)
@@ -82,6 +84,10 @@ def _rule(text: str, spellings: _Spellings) -> str:
 
 
 def _spelt(value: Any, kind: str, spellings: _Spellings) -> Any:
+    """Returns a name, or a tuple or dict of names, spelt as in the state.
+
+    `kind` says which names of the state count.
+    """
     if isinstance(value, tuple):
         return tuple(_spelt(one, kind, spellings) for one in value)
     if isinstance(value, dict):
@@ -92,6 +98,7 @@ def _spelt(value: Any, kind: str, spellings: _Spellings) -> Any:
 
 
 def _stored(kind: str, state: ClusterState) -> Iterator[str]:
+    """Yields the names of one kind (`label`, `user`, `tag`, …) that the state compares new names with."""
     if kind == "label":
         for host in state.hosts.values():
             yield from (*host.labels, *host.labels.values())

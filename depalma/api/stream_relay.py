@@ -22,9 +22,9 @@ _SHORTEST_PAUSE_S = 0.001
 
 
 async def splice(api: Api, user: web.Request, agent: web.Request) -> tuple[web.StreamResponse, web.StreamResponse]:
-    """Upgrades both requests and relays until either side closes. Cancelling it breaks both connections.
+    """Upgrades both requests to WebSockets, and relays between them until either side closes.
 
-    A side is read only as fast as the other one takes its messages.
+    A side is read only as fast as the other one takes its messages. Cancellation aborts both connections.
     """
     of_user, of_agent = (web.WebSocketResponse(max_msg_size=MAX_FRAME_BYTES + 1, compress=False) for _ in range(2))
     try:
@@ -39,10 +39,12 @@ async def splice(api: Api, user: web.Request, agent: web.Request) -> tuple[web.S
 
 
 async def _relay(api: Api, user: web.WebSocketResponse, agent: web.WebSocketResponse) -> None:
+    """Passes messages in both directions until one side closes, or nothing has moved for SILENT_S."""
     clock = asyncio.get_running_loop().time
     moved_s = clock()
 
     async def pass_on(source: web.WebSocketResponse, target: web.WebSocketResponse) -> None:
+        """Forwards the messages of one direction, throttled while the cluster's state is changing."""
         nonlocal moved_s
         version, busy_until_s = api.state.version, 0.0
         with contextlib.suppress(ConnectionError):

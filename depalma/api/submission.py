@@ -22,7 +22,10 @@ from depalma.state.handlers.validation import spec_problem
 
 
 async def prepare_spec(spec: JobSpec, blobs: BlobService) -> JobSpec:
-    """Returns the spec as it goes into the log. Errors: Problem bad_field, unknown_blob; NoMajority."""
+    """Validates a spec, and returns it as it goes into the log: large payloads as blobs, and all blobs durable.
+
+    Errors: Problem bad_field, unknown_blob; NoMajority.
+    """
     if spec.sources and spec.hosts:
         # The state refuses this too, but speaks of a gang, which the user has not asked for.
         raise Problem("bad_field", "a job with `hosts` cannot take futures as arguments: pass their result() instead")
@@ -39,7 +42,8 @@ async def prepare_spec(spec: JobSpec, blobs: BlobService) -> JobSpec:
             spec = msgspec.structs.replace(spec, **{field: payload})
     if spec.function_pickle is not None:
         await _require_attachments(spec.function_pickle, "function_pickle", blobs)
-        if is_chunked(spec.function_pickle.digest):  # It was opened just now, and so has to be on the masters.
+        # The check of its attachments has just fetched it, so the masters have to keep it.
+        if is_chunked(spec.function_pickle.digest):
             await blobs.ensure_majority(spec.function_pickle.digest)
     for field in ("source", "environment", "wheels"):
         part: Payload | None = getattr(spec.project, field, None)
@@ -53,7 +57,7 @@ async def prepare_spec(spec: JobSpec, blobs: BlobService) -> JobSpec:
 
 
 def check_spec(spec: JobSpec) -> None:
-    """Errors: Problem if the state would refuse the spec, or if two of its claims on one path have no meaning."""
+    """Refuses a spec that the state would refuse, or that makes two conflicting claims on one path. Errors: Problem."""
     if wrong := spec_problem(spec):
         raise Problem(wrong.code, wrong.message)
     if problem := claims_problem(spec):
@@ -61,7 +65,7 @@ def check_spec(spec: JobSpec) -> None:
 
 
 def _is_ready(spec: JobSpec) -> bool:
-    """Returns whether all payloads go into the log as they are, and name no blob: as those of most calls."""
+    """Returns whether a spec needs no preparation, as is true of most calls: it has only small inline payloads."""
     for payload in (spec.arguments, spec.function_pickle, spec.inputs, spec.stdin):
         if payload is None:
             continue
@@ -72,8 +76,10 @@ def _is_ready(spec: JobSpec) -> bool:
 
 
 async def prepare_items(payload: Payload, count: int, blobs: BlobService) -> Payload:
-    """Returns the payload of packed arguments as it goes into the log. Errors: Problem, also if there are not `count`;
-    NoMajority."""
+    """Checks that a payload packs `count` intact arguments, and returns it as it goes into the log.
+
+    Errors: Problem, NoMajority.
+    """
     _check_payload(payload, "arguments")
     try:
         if payload.digest:
@@ -97,6 +103,7 @@ async def prepare_items(payload: Payload, count: int, blobs: BlobService) -> Pay
 
 
 async def _require_attachments(payload: Payload, field: str, blobs: BlobService) -> None:
+    """Checks that the blobs attached to a payload exist, are durable, and may be read by the caller."""
     for digest in digests_in(await blobs.attachments(payload)):
         await require_blob(digest, 0, f"an attachment of {field}", blobs)
 
@@ -133,7 +140,7 @@ async def require_blob(digest: str, size_bytes: int, field: str, blobs: BlobServ
 
 
 def check_digest(digest: str, field: str) -> None:
-    """Errors: Problem bad_field if it is no digest of a blob."""
+    """Refuses a text that is not the digest of a blob. Errors: Problem bad_field."""
     if not is_digest(digest):
         raise bad_field(field, digest, "a digest of 64 lower-case hexadecimal digits")
 

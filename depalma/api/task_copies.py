@@ -24,12 +24,15 @@ from depalma.state.cluster_state import ClusterState
 from depalma.state.jobs import Job
 from depalma.state.queue.gangs import positions_with
 
-#: A master writes so much of a map's arguments anew in about a second, after which clients repeat their request.
+#: The most bytes of a map's arguments that are rewritten. They take about a second, after which clients retry.
 MAX_REWRITTEN_BYTES = 2 << 20
 
 
 async def spec_of_task(state: ClusterState, blobs: BlobService, job: Job, task: int) -> JobSpec:
-    """Returns a job that has only this task, or its gang, with the same indices and arguments. Errors: Problem."""
+    """Returns the spec of a job with only this task, or its gang, which keeps its indices and arguments.
+
+    Errors: Problem.
+    """
     if not job.has(task):
         raise Problem("unknown_task", job.no_such_task(task))
     spec, positions = job.spec, positions_with(job, task)
@@ -50,7 +53,10 @@ async def spec_of_task(state: ClusterState, blobs: BlobService, job: Job, task: 
 
 
 def _dependency_of_task(state: ClusterState, spec: JobSpec, dependency: Dependency, task: int) -> Dependency:
-    """Names the partner of a task where the copy could not find it by its index."""
+    """Adapts a dependency to the copy of a single task.
+
+    Tasks find their partner in the source job by index. Where that would fail for the copy, the partner is named.
+    """
     if dependency.each and spec.indices:  # Both jobs have the same gaps, and the copy has others.
         same_place = dependency.files and posixpath.normpath(f"{dependency.files}/{spec.indices[task]}")
         return replace(dependency, each=False, task=task, files=same_place)
@@ -104,6 +110,7 @@ async def with_mapped_command(
 
 
 def _rewritten(earlier: JobSpec, copy: JobSpec, command: TypedCommand, data: bytes, *, is_task: bool) -> JobSpec:
+    """Returns the copy of a map with a new command, and with the packed arguments in `data` rewritten to fit it."""
     arguments = [items.read(data, place).decode("utf-8", "surrogateescape") for place in range(items.count(data))]
     # Whoever writes a value in place of the `{}` of a single task does not want the former value appended.
     if is_task and drops_values(command, earlier.argv, arguments[0]):

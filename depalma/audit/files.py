@@ -31,7 +31,7 @@ _decode = msgspec.msgpack.Decoder(list[AuditEntry]).decode
 
 
 class BlockFile(NamedTuple):
-    """The name of a file."""
+    """The parts of an audit file's name: its block of versions, the period of its entries, and their checksum."""
 
     block: int
     first_at: int
@@ -40,7 +40,10 @@ class BlockFile(NamedTuple):
 
 
 def merged(*lists: Iterable[AuditEntry]) -> list[AuditEntry]:
-    """Returns the entries in order, each once. A cluster that was restored twice may have two of one version."""
+    """Returns the entries of several lists in order, without duplicates.
+
+    The version alone does not identify an entry: a cluster that was restored twice may have two with one version.
+    """
     return sorted(dict.fromkeys(entry for entries in lists for entry in entries), key=attrgetter("index", "at"))
 
 
@@ -50,7 +53,7 @@ def file_names(directory: Path) -> list[str]:
 
 
 class AuditFiles:
-    """One directory, for one thread at a time. Errors of all methods: OSError."""
+    """The files of the audit log in one directory, for one thread at a time. Errors of all methods: OSError."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -74,6 +77,7 @@ class AuditFiles:
                 found.append(_decode(zlib.decompress(self._path(file).read_bytes())))
             except (FileNotFoundError, zlib.error, msgspec.MsgspecError, UnicodeDecodeError) as error:
                 log.error("%s is damaged (%s); the other masters are asked for it", self._path(file), error)
+                # A missing file gets its `.damaged` marker too.
                 self._path(file).touch()
                 self._path(file).replace(self._path(file, ".damaged"))
                 self._blocks[block].remove(file)
@@ -89,16 +93,20 @@ class AuditFiles:
             self._write(block, merged(self.read(block), new))
 
     def mend(self, block: int, entries: list[AuditEntry]) -> None:
-        """Adds what another master has of a block."""
+        """Merges another master's entries of a block into this master's, and deletes the block's damaged files."""
         self.add(entries)
         self._drop_damaged([file for file in self.damaged if file.block == block and entries])
 
     def drop_before(self, at: float) -> None:
-        """Removes the files whose entries are all older."""
+        """Removes the files whose entries are all older than `at`."""
         self._drop([file for file in self.names() if file.last_at < at])
         self._drop_damaged([file for file in self.damaged if file.last_at < at])
 
     def _write(self, block: int, entries: list[AuditEntry]) -> None:
+        """Durably writes a new file for a block, and only then deletes its former files.
+
+        Refuses on a nearly full disk.
+        """
         data, times = msgspec.msgpack.encode(entries), [entry.at for entry in entries]
         file = BlockFile(block, int(min(times)), math.ceil(max(times)), zlib.crc32(data))
         if file in self._blocks.get(block, ()):

@@ -35,7 +35,7 @@ KEEP_S = 366 * 86_400.0
 _WRITE_S, _WRITE_ENTRIES = 30.0, KEEP_ENTRIES // 5
 #: Most entries that wait in memory while the files cannot be written.
 _MAX_UNWRITTEN = 200_000
-#: Files are compared with those of the other masters this often; sooner, and ever later, while one does not answer.
+#: Files are compared with the other masters' this often. While one does not answer, retries back off up to this.
 _COMPARE_S = 3600.0
 #: One page of a search reads no more files than this, however little it finds.
 _BLOCKS_A_PAGE = 32
@@ -48,11 +48,10 @@ class AuditQuery(Struct, frozen=True, kw_only=True):
     since: float = 0.0
     until: float = math.inf
     person: str | None = None
-    action: str = ""  #: its beginning
+    action: str = ""  #: a prefix of the action
     limit: int = 1000
 
     def matches(self, entry: AuditEntry) -> bool:
-        """Returns whether an entry is one of them."""
         return (
             entry.index > self.after
             and self.since <= entry.at < self.until
@@ -77,7 +76,11 @@ class AuditArchive:
         self._behind = False  #: a snapshot may have skipped entries, and no other master has been asked since
 
     def take(self, entries: list[AuditEntry], *, restored: bool = False) -> None:
-        """Takes the entries of applied commands; `restored`: a snapshot came before them."""
+        """Queues the entries of applied log commands for writing.
+
+        `restored` says that a snapshot was installed before them, so earlier entries may have to be fetched from
+        others.
+        """
         self._unwritten += entries
         if restored:
             self._behind, self._compare_at = True, 0.0
@@ -97,6 +100,7 @@ class AuditArchive:
         """Returns a page of entries. Errors: OSError."""
         unwritten = self._unwritten.copy()
         page = await self._with_files(lambda files: _search(files, unwritten, query))
+        # A note at this point means a damaged file, so the other masters are asked for it at once.
         if page.notes:
             self._compare_at = 0.0
         if self._problem:
@@ -117,7 +121,10 @@ class AuditArchive:
         return await self._with_files(lambda files: files.read(block))
 
     async def write(self) -> None:
-        """Writes the entries that wait, if the disk allows."""
+        """Writes the queued entries.
+
+        If that fails, the newest _MAX_UNWRITTEN of them stay in memory for the next try.
+        """
         async with self._writing:
             entries = self._unwritten.copy()
             if not entries:
@@ -135,7 +142,10 @@ class AuditArchive:
                 del self._unwritten[: len(entries)]
 
     async def compare(self) -> bool:
-        """Removes what is too old, and fetches what other masters have more; returns whether all of them answered."""
+        """Deletes expired files, and fetches entries that only other masters have.
+
+        Returns whether all of them answered.
+        """
         oldest = time.time() - KEEP_S
         try:
             await self._with_files(lambda files: files.drop_before(oldest))
@@ -144,6 +154,7 @@ class AuditArchive:
         return all(await asyncio.gather(*(self._fetch_from(peer, oldest) for peer in self._peers.peers())))
 
     async def _fetch_from(self, peer: str, oldest: float) -> bool:
+        """Fetches the blocks for which a peer has a file that is not here. Returns whether that has succeeded."""
         listed = await self._peers.ask_peer(peer, FILES_PATH, b"")
         if listed is None:
             return False
@@ -175,6 +186,7 @@ class AuditArchive:
                 written_at = time.monotonic()
 
     async def _keep_comparing(self) -> None:
+        """Compares the files with the other masters' every hour, or when asked to, with back-off after a failure."""
         retry_s = 1.0
         while True:
             await sleep_aligned(1.0)
@@ -188,6 +200,8 @@ class AuditArchive:
                 retry_s = min(2 * retry_s, _COMPARE_S)
 
     async def _with_files(self, work: Callable[[AuditFiles], T]) -> T:
+        """Runs `work` in the audit log's thread, and opens the directory at the first use."""
+
         def run() -> T:
             self._files = self._files or AuditFiles(self._directory)
             return work(self._files)
@@ -196,6 +210,11 @@ class AuditArchive:
 
 
 def _search(files: AuditFiles, unwritten: list[AuditEntry], query: AuditQuery) -> AuditPage:
+    """Returns a page of the matching entries in the files and in `unwritten`.
+
+    At most _BLOCKS_A_PAGE blocks are read, so a page may be empty and still name a next one.
+    """
+
     def is_wanted(file: BlockFile) -> bool:
         later = (file.block + 1) * BLOCK_VERSIONS > query.after + 1
         return later and query.since <= file.last_at and file.first_at < query.until
@@ -211,6 +230,7 @@ def _search(files: AuditFiles, unwritten: list[AuditEntry], query: AuditQuery) -
         found += filter(query.matches, files.read(block))
     found = merged(found, filter(query.matches, unwritten))
     if len(found) > query.limit:
+        # The next page begins after a version, so entries with the same version must stay on one page.
         following = last = found[query.limit - 1].index
         found = [entry for entry in found if entry.index <= last]
     notes = [

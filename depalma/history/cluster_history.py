@@ -51,7 +51,7 @@ class ObservedReplica(Protocol):
 
 
 class ClusterHistory:
-    """One master's record, kept for `days` (one at least). Call all methods on the event loop's thread."""
+    """One master's history of the cluster, kept for `days` (at least one). Use it on the event loop's thread only."""
 
     def __init__(
         self,
@@ -85,7 +85,7 @@ class ClusterHistory:
         return self._file.problem
 
     def changed(self, jobs: Collection[int]) -> None:
-        """Call it after each batch of commands."""
+        """Notes the jobs that a batch of log commands has changed. The master calls it after each batch."""
         self._recorder.stale.update(jobs)
         if self._recorder.is_behind:
             self._recorder.read_events()
@@ -99,9 +99,13 @@ class ClusterHistory:
         return {"queued": recorder.queued, "running": recorder.running}
 
     async def read(self, work: Callable[[HistoryDatabase], T]) -> T:
-        """Runs a query in a thread, on all that has happened until now. Errors: ArchivePaused."""
+        """Records and writes everything up to now, and then runs a query on the database in a thread.
+
+        Errors: ArchivePaused.
+        """
         await self.look()
-        await asyncio.shield(self._write())  # a reader that gives up must not take the rows with it
+        # Shielded, because a cancelled write would lose the rows that it has taken.
+        await asyncio.shield(self._write())
         return await self._file.read(work)
 
     async def run(self) -> None:
@@ -111,7 +115,8 @@ class ClusterHistory:
         while True:
             try:
                 await self._record()
-            except Exception:  # all masters record the same: one value that cannot be stored would stop them all
+            # All masters record the same data, so one value that cannot be stored would otherwise stop them all.
+            except Exception:
                 log.exception("the history of the cluster has a gap; nothing else is affected")
                 await asyncio.sleep(_FETCH_AGAIN_S)
 
@@ -130,7 +135,7 @@ class ClusterHistory:
         await self._file.close()
 
     async def look(self) -> None:
-        """Records what has happened since the last look."""
+        """Records the events, counts, Raft term and snapshot that are new since the last call."""
         await self.task_counts()
         now, recorder, replica = self._wall(), self._recorder, self._replica
         recorder.read_events()
@@ -147,7 +152,10 @@ class ClusterHistory:
             self._mark("master.snapshot", f"saved a snapshot up to entry {snapshot[0]:,} ({snapshot[1]:,} bytes)")
 
     async def fetch(self, peer: str) -> bool:
-        """Adds the rows of another master; returns whether it answered. Errors: ArchivePaused."""
+        """Fetches the rows that another master has added since the last time. Returns whether it answered.
+
+        Errors: ArchivePaused.
+        """
         since = await self._file.read(lambda database: database.fetched_until(peer)) - _OVERLAP_S
         while rows := await ask(self._peers, peer, ROWS_PATH, msgspec.msgpack.encode(RowsRequest(since)), HistoryRows):
             await self._file.write(partial(HistoryDatabase.write, rows=rows, peer=peer))
@@ -160,10 +168,18 @@ class ClusterHistory:
         self._recorder.rows.marks.append((self._wall(), kind, self._master_id, f"master {self._master_id} {text}"))
 
     def _begin_again(self) -> None:
+        """Starts a new recorder, which records all hosts anew, and has the other masters asked for missed rows.
+
+        This is needed when a snapshot has replaced the state, or when rows were lost.
+        """
         self._recorder = HistoryRecorder(self._state(), self._recorder.rows, self._wall())
         self._missed.set()
 
     async def _write(self) -> None:
+        """Writes the collected rows.
+
+        While the file is paused they are dropped, and recording starts anew afterwards.
+        """
         async with self._writing:
             rows, self._recorder.rows = self._recorder.rows, HistoryRows()
             rows.terms += [self._term] if self._term else []
@@ -182,6 +198,7 @@ class ClusterHistory:
             await self._write()
 
     async def _keep_fetching(self) -> None:
+        """Deletes old rows and fetches the other masters', periodically and whenever rows may have been missed."""
         while True:
             await asyncio.sleep(WRITE_S)  # after an election the masters have more urgent work
             self._missed.clear()

@@ -13,12 +13,13 @@ from depalma.jobarchive.database import Connection
 from depalma.model.cluster_views import Mark
 
 DAY_S = 86_400.0
-#: Seconds of a sample → how long such samples are kept at most.
+#: For each length of a sample in seconds, how long such samples are kept at most.
 STEPS = {1: 2 * DAY_S, 32: 60 * DAY_S, 1024: 1e12}
 MAX_BYTES = 256 * 1024 * 1024
 ROWS_AT_ONCE = 5_000
 
 _SUMS = "sum(seconds), sum(running), sum(queued), sum(slots), sum(hosts_up), sum(finished), sum(failed)"
+#: Of two samples of one period, the one that covers more seconds wins, so rows can be merged in any order.
 _IF_FULLER = """
     ON CONFLICT (step, at) DO UPDATE SET (seconds, running, queued, slots, hosts_up, finished, failed) = (
         excluded.seconds, excluded.running, excluded.queued, excluded.slots, excluded.hosts_up, excluded.finished,
@@ -35,7 +36,7 @@ class HistoryRows(Struct):
     hosts: list[tuple[str, float, str, str, int]] = []
     terms: list[tuple[int, str, float, float]] = []
     samples: list[tuple[int, int, int, int, int, int, int, int, int]] = []
-    until: float = 0.0  #: they are all that a master has up to this time
+    until: float = 0.0  #: the rows are complete up to this time
     more: bool = False
 
 
@@ -61,7 +62,7 @@ class HistoryDatabase(Connection):
     """
 
     def write(self, rows: HistoryRows, peer: str = "") -> None:
-        """Adds rows of this master, or of a peer."""
+        """Merges rows of this master, or of a `peer`, into the tables, and sums fine samples into the coarser ones."""
         with self._change() as db:
             db.executemany("INSERT OR IGNORE INTO marks VALUES (?, ?, ?, ?)", rows.marks)
             db.executemany("INSERT OR IGNORE INTO hosts VALUES (?, ?, ?, ?, ?)", rows.hosts)
@@ -82,7 +83,10 @@ class HistoryDatabase(Connection):
                 db.execute("INSERT OR REPLACE INTO fetched VALUES (?, ?)", (peer, rows.until))
 
     def trim(self, now: float, keep_s: float) -> None:
-        """Deletes what is older, and the oldest tenth if the file is too large. Each host keeps its state of then."""
+        """Deletes rows older than `keep_s`, and the oldest tenth of the period if the file is too large.
+
+        Each host keeps its last row before the cut, which tells its state from then on.
+        """
         if self.used_bytes() > MAX_BYTES:
             keep_s = min(keep_s, 0.9 * (now - self.oldest(now)))
         before = {"before": now - keep_s}
@@ -99,7 +103,7 @@ class HistoryDatabase(Connection):
         return float(self._all("SELECT total(until) FROM fetched WHERE peer = ?", peer)[0][0])
 
     def rows_after(self, since: float, now: float) -> HistoryRows:
-        """Returns the next rows for another master."""
+        """Returns the rows after `since` for another master, up to a time chosen so that no table gives too many."""
         sources = ("marks WHERE", "hosts WHERE", *(f"samples WHERE step = {step} AND" for step in STEPS))
         sql = f"at > ? ORDER BY at LIMIT 1 OFFSET {ROWS_AT_ONCE}"
         until = min([now, *(at for source in sources for (at,) in self._all(f"SELECT at FROM {source} {sql}", since))])
@@ -115,8 +119,11 @@ class HistoryDatabase(Connection):
         return float(min([now, *(at for (at,) in self._all(sql, max(STEPS)) if at is not None)]))
 
     def bins(self, since: int, step_s: int, count: int) -> list[list[float | None]]:
-        """Returns the columns running, queued, slots, hosts up (means), finished and failed (sums). `step_s` is a power
-        of two, and `since` a multiple of it."""
+        """Returns six columns of `count` bins of time each. A bin without samples is None.
+
+        The columns are the means of running tasks, queued tasks, slots and hosts that are up, and the sums of finished
+        and failed tasks. `step_s` must be a power of two, and `since` a multiple of it.
+        """
         columns: list[list[float | None]] = [[None] * count for _ in range(6)]
         sql = f"SELECT (at - ?) / ? AS bin, {_SUMS} FROM samples WHERE step = ? AND at >= ? AND at < ? GROUP BY bin"
         step = max(each for each in STEPS if each <= step_s)
@@ -145,7 +152,7 @@ class HistoryDatabase(Connection):
         return self._all("SELECT * FROM terms WHERE since <= ? ORDER BY term DESC LIMIT ?", until, limit)
 
     def hosts_at(self, at: float) -> list[tuple[str, str, str, int]]:
-        """Returns name, state, reason and slots of the hosts of a moment."""
+        """Returns the name, state, reason and slots that each host had at the moment `at`."""
         sql = """
             SELECT name, state, reason, slots FROM host_names CROSS JOIN hosts
             ON host = name AND at = (SELECT max(at) FROM hosts WHERE host = name AND at <= ?) WHERE state != 'removed'

@@ -61,14 +61,15 @@ class HistoryRecorder:
 
     @property
     def is_behind(self) -> bool:
-        """Whether the ring of events may soon drop some that were not read."""
+        """Whether the state's ring buffer of events may soon drop events that have not been recorded."""
         return self.state.events.next_index - self._next_event > KEEP_EVENTS // 10
 
     def read_events(self) -> set[str]:
         """Records the new events; returns the hosts that they changed."""
         hosts: dict[str, float] = {}
         first, ends = self._next_event, []
-        recent = self._second - 60  # a master that catches up applies old ends, which are not of this second
+        # A master that catches up applies the ends of old tasks, which must not count for this second.
+        recent = self._second - 60
         for record in reversed(self.state.events.records):
             if record.first < first:
                 break
@@ -88,6 +89,7 @@ class HistoryRecorder:
         return set(hosts)
 
     def _note_host(self, name: str, at: float) -> None:
+        """Records a host's current state as of the time `at`, and updates the slots of the hosts that are up."""
         host = self.state.hosts.get(name)
         self._slots.pop(name, None)
         if host is None:
@@ -98,7 +100,7 @@ class HistoryRecorder:
             self._slots[name] = host.slots
 
     def count_tasks(self) -> Generator[None, None, None]:
-        """Brings `queued` and `running` up to date; yields between slices."""
+        """Updates `queued` and `running` by recounting only the jobs that have changed. Yields between slices."""
         self._counting += self.stale
         self.stale.clear()
         while self._counting:
@@ -113,7 +115,10 @@ class HistoryRecorder:
                 yield
 
     def sample(self, now: float, *, current: bool) -> None:
-        """Records the seconds that have passed, if the state is `current`."""
+        """Adds a sample for each second since the last call, unless the state may be out of date (`current` is false).
+
+        Tasks that were sent ahead to a full host count as queued.
+        """
         for second in range(max(self._second, int(now) - _STALL_S), int(now)):
             if current:
                 ahead = min(self.running, self._sent_ahead())
@@ -130,7 +135,7 @@ class HistoryRecorder:
 
 
 def _mark(record: EventRecord) -> tuple[float, str, str, str]:
-    """Everybody may see marks, so only these details are taken."""
+    """Returns the row of `marks` for an event. Everybody may see marks, so only a few harmless details are copied."""
     detail = record.detail or {}
     name = record.host or str(detail.get("master", ""))
     text = _MARKED[record.kind].format(name=name, index=detail.get("code_index"))

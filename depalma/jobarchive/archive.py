@@ -1,5 +1,11 @@
 """`JobArchive`: stores the finished jobs that the state forgets, answers queries, and deletes the oldest.
 
+The replicated state is in every master's memory and cannot hold a year of jobs, yet no job may be lost when it moves
+from there into a file that is not replicated. So the leader proposes to forget only jobs that a majority of masters has
+on disk (`keep_on_majority`). The other masters write them when they apply that log command (`take`), or later find the
+gap in the ids and fetch them (gaps.py). Archiving each job as it ends was rejected because it would delay every result,
+and a database server because it would have to fail over too (docs/adr/0014).
+
 Call all methods on the event loop's thread. The state is read in slices of 1 ms; packing and disk access run in
 threads.
 """
@@ -135,14 +141,17 @@ class JobArchive:
         return self.enabled and self._state().feature_level >= Capability.ARCHIVED_CURVES
 
     def _is_empty(self) -> bool:
-        """Returns whether nothing was ever forgotten; then no file is needed."""
+        """Returns whether no job was ever forgotten, in which case the file need not be created."""
         state = self._state()
         return len(state.jobs) >= state.next_job - 1 and not self._file.path.exists()
 
     # ------------------------------------------------------------ storing
 
     def take(self, jobs: list[Job]) -> None:
-        """Takes jobs that the state has forgotten: writes those that are not in the file yet, then frees all."""
+        """Queues jobs that the state has just forgotten for writing, and empties the given list.
+
+        They are freed afterwards.
+        """
         if not jobs:
             return
         if not self.enabled:
@@ -183,7 +192,12 @@ class JobArchive:
         return {job for job in jobs if there[job] >= majority}
 
     async def _store(self, jobs: Sequence[Job]) -> set[int]:
-        """Returns the ids of the jobs that are on disk now, without those that run again. Errors: ArchivePaused."""
+        """Writes the jobs that the file lacks, and returns the ids of all that now count as archived.
+
+        Jobs that are too old to be kept count as archived. Jobs that run again, or that are put off, do not.
+
+        Errors: ArchivePaused.
+        """
         if not self.enabled:
             return {job.id for job in jobs}
         oldest = self._wall() - self.limits.days * DAY_S
@@ -195,6 +209,7 @@ class JobArchive:
                 dropped_now = Dropped(max(old), max(old.values()), self._why[0])
                 await self._file.tidy(partial(_note_dropped, dropped_now))
             known = await self._file.read(lambda database: database.ended([job.id for job in wanted]))
+            # The same id and end time mean the same record. A job that was retried has a new end time.
             fresh = [job for job in wanted if known.get(job.id) != job.finished_at]
             ids.update(job.id for job in wanted if job.is_final and known.get(job.id) == job.finished_at)
             for part in parts(fresh, _WRITE_AT_ONCE):
@@ -209,7 +224,11 @@ class JobArchive:
         return ids
 
     async def _results_of(self, jobs: Sequence[Job]) -> dict[int, JobResults]:
-        """Leaves out jobs that run again, and jobs of the state whose arguments may be readable a little later."""
+        """Returns the last values and the arguments of the jobs' tasks, by job.
+
+        A job that runs again is left out. So is, for up to _PUT_OFF_S, a job of the state whose arguments cannot be
+        read yet.
+        """
         reader, slices, found = ArgumentReader(self._blobs, _FETCH_S), Slices(), {}
         for job in jobs:
             await slices.pause_if_due()
@@ -226,6 +245,10 @@ class JobArchive:
         return found
 
     async def _raw(self, jobs: Sequence[Job]) -> list[RawRecord]:
+        """Copies jobs out of the state for packing in a thread.
+
+        After each slice, other work gets as much time again.
+        """
         found = []
         begin_s = time.monotonic()
         for job in jobs:
@@ -286,6 +309,7 @@ class JobArchive:
         await self.curves.close()
 
     async def _write_forgotten(self) -> None:
+        """Writes the jobs that `take` has queued, and frees them even if the archive is paused."""
         while self._forgotten:
             jobs, self._forgotten = self._forgotten, []
             try:
@@ -298,16 +322,19 @@ class JobArchive:
         self._settled.set()
 
     def _suspect(self) -> None:
+        """Schedules a search for gaps, because jobs may be missing from the file."""
         self._gaps.suspect()
         self._wake.set()
 
     async def _look(self) -> None:
+        """Does one round of upkeep: fills gaps if that is due, and deletes jobs by age and size."""
         if self._gaps.due:
             await self._gaps.fill()
             self._counted = False
         await self._trim()
 
     async def _trim(self) -> None:
+        """Deletes the oldest jobs until the limits hold, and updates the figures that `status` reports."""
         limits, why = self.limits, self._why
         oldest = self._wall() - limits.days * DAY_S
 
@@ -381,7 +408,10 @@ class JobArchive:
         return await self._search(wanted, before, limit, records.view)
 
     async def uses(self, wanted: JobQuery, before: int, limit: int) -> tuple[list[JobUse], int]:
-        """Returns accounting rows, in the same way as `views`. Errors: ArchivePaused."""
+        """Returns accounting rows, newest first, and the lowest id that was searched (0: all).
+
+        Errors: ArchivePaused.
+        """
         return await self._search(wanted, before, limit, records.use)
 
     async def matches(self, wanted: JobSearch) -> ArchivedMatches:
@@ -392,7 +422,7 @@ class JobArchive:
         return await archived_matches(wanted, set(self._state().jobs), self._file)
 
     async def views_of(self, jobs: Sequence[int]) -> list[JobView]:
-        """Returns those of the jobs that are here. Errors: ArchivePaused."""
+        """Returns the views of those of the jobs that are in the archive. Errors: ArchivePaused."""
         if not jobs:
             return []
         return await self._file.read(lambda database: list(_shown(database.heads(jobs), records.view, {})))
@@ -408,6 +438,7 @@ class JobArchive:
     async def _search(
         self, wanted: JobQuery, before: int, limit: int, show: Callable[[Record], T]
     ) -> tuple[list[T], int]:
+        """Returns matching jobs as `show` converts them, and the lowest id that was searched. Drops damaged records."""
         if not self.enabled or self._is_empty():
             return [], 0
         await self._settle()
@@ -425,6 +456,7 @@ class JobArchive:
         return found
 
     async def _settle(self) -> None:
+        """Waits briefly until forgotten jobs are written, as until then they are in neither state nor file."""
         try:
             async with asyncio.timeout(_SETTLE_S):
                 await self._settled.wait()
@@ -432,6 +464,7 @@ class JobArchive:
             log.info("forgotten jobs are still being written")
 
     async def _drop_damaged(self, jobs: Collection[int], error: Exception) -> None:
+        """Deletes unreadable records, so that the search for gaps fetches them from another master."""
         log.error("the archive's record of job %s is damaged (%s): fetching it again", shown_ids(jobs), error)
         for job in jobs:
             await self._file.tidy(partial(_remove_from, job))
@@ -477,6 +510,7 @@ def _pack_into(raws: list[RawRecord], results: dict[int, JobResults], database: 
 
 
 def _records_from(ranges: Sequence[Range], database: Database) -> list[Record]:
+    """Returns the records in ranges of ids, up to the number and size that fit one response to another master."""
     found: list[Record] = []
     for first, last in ranges:
         size = sum(len(each.detail) for each in found)
@@ -495,6 +529,7 @@ def _remove_from(job: int, database: Database) -> None:
 
 
 def _shown(found: Sequence[Record], show: Callable[[Record], T], bad: dict[int, Exception]) -> Iterator[T]:
+    """Yields what `show` makes of each record, and puts the errors of damaged records into `bad`."""
     for each in found:
         try:
             yield show(each)

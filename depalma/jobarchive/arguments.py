@@ -35,7 +35,10 @@ _PASSWORD_IN_URL = re.compile(r"(://[^\s/:]*:)[^\s/@]+@")
 
 
 class ArgumentReader:
-    """Reads for one answer or one batch of records, and waits `patience_s` in all for blobs that others have."""
+    """Reads the arguments of tasks for one response or one batch of records.
+
+    It waits at most `patience_s` in all for blobs that have to be fetched from other machines.
+    """
 
     def __init__(self, blobs: BlobService | None, patience_s: float) -> None:
         self.unread_jobs: set[int] = set()  #: a blob with arguments of these could not be read
@@ -61,6 +64,10 @@ class ArgumentReader:
         return call_text(data) if job.spec.kind == "function" and data else shortened(data.decode(errors="replace"))
 
     async def _from_blob(self, digest: str, position: int) -> bytes | None:
+        """Returns one packed argument from a blob; None if it cannot be read.
+
+        A blob that has failed is not tried again.
+        """
         if self._blobs is None or digest in self._unreadable:
             return None
         try:
@@ -73,6 +80,7 @@ class ArgumentReader:
             return None
 
     async def _fetch(self, blobs: BlobService, digest: str) -> None:
+        """Fetches a blob within the reader's remaining patience, and deducts the time that it took."""
         clock = asyncio.get_running_loop().time
         deadline = clock() + self._patience_s
         try:
@@ -101,7 +109,7 @@ async def results_to_archive(job: Job, reader: ArgumentReader) -> JobResults:
 
 
 def without_secrets(argument: str, names: Iterable[str] = ()) -> str:
-    """Hides values that are named like credentials, and passwords in URLs, since the archive never forgets.
+    """Hides values that are named like credentials, and passwords in URLs, since the archive keeps arguments for long.
 
     `names` are those that the command gives to the whole text, as in `--token {}`.
     """

@@ -35,13 +35,13 @@ class CurveSource(NamedTuple):
 class _Waiting(NamedTuple):
     """A job with curves on a host that has not answered."""
 
-    place: int  #: in the order of its ended tasks, from where on some are lacking
+    place: int  #: the first position, in the order of completion, whose curves may be missing
     since_s: float
     retry_at_s: float
 
 
 class CurveCollector:
-    """Remembers only how far it has come in each job. A new leader finds out from its file what is lacking."""
+    """Copies curves from the hosts. Its progress is only in memory: a new leader sees in its file what is missing."""
 
     def __init__(self, archive: CurveArchive, state: Callable[[], ClusterState], source: CurveSource) -> None:
         self._archive = archive
@@ -60,6 +60,7 @@ class CurveCollector:
             self._seen_version = version
 
     def _due(self, state: ClusterState) -> Steps[list[Job]]:
+        """Returns the jobs with ended tasks whose curves are still to be copied, and drops forgotten jobs."""
         due = []
         for batch in batches(list(state.jobs.values())):
             due += [job for job in batch if _may_have_curves(job) and self._start_in(job) < len(job.done)]
@@ -73,6 +74,7 @@ class CurveCollector:
         return due
 
     def _start_in(self, job: Job, *, is_last_chance: bool = False) -> int:
+        """Returns the position among a job's ended tasks at which to go on: its first gap if a retry is due."""
         waiting = self._waiting.get(job.id)
         if waiting and (is_last_chance or time.monotonic() >= waiting.retry_at_s):
             return waiting.place
@@ -93,6 +95,7 @@ class CurveCollector:
             self._note_gaps(job.id, start, gaps)
 
     def _note_gaps(self, job: int, start: int, gaps: list[int]) -> None:
+        """Schedules a retry from a job's first gap, with a growing pause, or clears it if the pass has left no gap."""
         earlier, now_s = self._waiting.get(job), time.monotonic()
         if earlier is not None and earlier.place < start:
             return  # Its retry covers these places too.
@@ -103,6 +106,7 @@ class CurveCollector:
             self._waiting.pop(job, None)
 
     def _ended_attempts(self, job: Job, indices: Sequence[int]) -> Iterator[tuple[AttemptRef, str]]:
+        """Yields each attempt of these finished tasks that has run on a host, with the name of that host."""
         for index in indices:
             ended = job.outcome(index)  # None if it runs again; then it comes once more in the order.
             if ended is not None and ended.attempt:
@@ -111,7 +115,10 @@ class CurveCollector:
                         yield (job.id, index, attempt.number), attempt.host
 
     async def _copy(self, hosts: dict[AttemptRef, str], silent_hosts: set[str]) -> bool:
-        """Returns whether the archive now has all of these attempts, except those of hosts that were removed."""
+        """Copies the curves of attempts from their hosts into the archive. Returns whether all the hosts have answered.
+
+        Removed hosts do not count. A host that does not answer is added to `silent_hosts`, and is not asked again.
+        """
         by_host: dict[str, list[AttemptRef]] = {}
         for ref in await self._archive.lacking(hosts):
             if hosts[ref] in self._state().hosts:
@@ -134,5 +141,9 @@ class CurveCollector:
 
 
 def _may_have_curves(job: Job) -> bool:
-    """A training that was cancelled between two attempts has curves, but no last values."""
+    """Returns whether a job's tasks may have recorded curves.
+
+    A job with a checkpoint counts too: a training that was cancelled between two attempts has curves, but no last
+    values.
+    """
     return job.done.has_values or bool(job.spec.checkpoint)

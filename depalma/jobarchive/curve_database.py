@@ -29,7 +29,7 @@ class Cursor(Struct, frozen=True):
 
 
 class CurvePage(Struct, frozen=True):
-    """Some rows, and where to go on."""
+    """A page of rows, and the cursor for the next page."""
 
     rows: list[CurveRow]
     cursor: Cursor
@@ -52,7 +52,7 @@ class CurveDatabase(Connection):
     """
 
     def add(self, rows: Iterable[CurveRow], source: tuple[str, Cursor] | None = None) -> None:
-        """Writes the rows that are new, and how far the master that they came from has been read."""
+        """Writes the rows that are new. `source` is the master that they came from, and the cursor to store for it."""
         with self._change() as db:
             # Rows that were deleted here are not taken back, or masters would pass them around for ever.
             (until,) = db.execute("SELECT until FROM trimmed").fetchone()
@@ -84,11 +84,14 @@ class CurveDatabase(Connection):
         return [ref for ref in attempts if not self._db.execute(sql, ref).fetchall()]
 
     def cursor_of(self, peer: str) -> Cursor:
-        """Returns how far another master has been read."""
+        """Returns the cursor up to which another master's rows have been fetched."""
         return Cursor(*self._db.execute("SELECT row, stamp FROM cursors WHERE peer = ?", (peer,)).fetchone() or ())
 
     def after(self, cursor: Cursor) -> CurvePage:
-        """Returns the next rows; the first ones if the cursor is not of this file."""
+        """Returns the rows after a cursor.
+
+        A cursor from a file that has since been replaced starts at the beginning.
+        """
         known = self._db.execute("SELECT 1 FROM curves WHERE row = ? AND stamp = ?", (cursor.row, cursor.stamp))
         return self._page("row > ?", cursor.row if known.fetchall() else 0)
 

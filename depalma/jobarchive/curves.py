@@ -29,7 +29,10 @@ _ASK_AGAIN_S = 30.0
 
 
 class CurveArchive:
-    """The file is made when the first curve arrives. Errors of every method but `of` and `close`: ArchivePaused."""
+    """The archived curves of one master. Its file is created when the first curve arrives.
+
+    Errors of every method but `of` and `close`: ArchivePaused.
+    """
 
     def __init__(self, directory: Path, peers: Peers, wall: Callable[[], float], reserve_bytes: int) -> None:
         self.size_bytes = 0
@@ -69,6 +72,7 @@ class CurveArchive:
                 await self._catch_up_with(peer)
 
     async def _catch_up_with(self, peer: str) -> None:
+        """Fetches a peer's new rows page by page. A peer that does not answer is left alone for _ASK_AGAIN_S."""
         has_file = self._file.path.exists()
         cursor = await self._file.read(lambda database: database.cursor_of(peer)) if has_file else Cursor()
         while (page := await self._page_of(peer, cursor)) and page.rows:
@@ -90,11 +94,11 @@ class CurveArchive:
             self.size_bytes = await self._file.tidy(lambda database: database.trim(copied_before, limit_bytes))
 
     async def close(self) -> None:
-        """Closes the file."""
         await self._file.close()
 
 
 def _packed(series: AttemptCurves) -> bytes:
+    """Thins an attempt's curves and compresses them. An attempt that has reported no values gives no bytes."""
     if not series.curves:
         return b""
     kept = AttemptCurves(has_checkpoint=series.has_checkpoint)

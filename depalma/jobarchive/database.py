@@ -77,7 +77,7 @@ class Connection:
     SYNCHRONOUS = "FULL"
 
     def __init__(self, path: Path, *, read_only: bool = False) -> None:
-        """Errors: NewerFormat, sqlite3.Error."""
+        """Opens the file, and creates its tables if it is new. Errors: NewerFormat, sqlite3.Error."""
         self.path = path
         # One thread at a time uses it, but not always the same one.
         self._db = sqlite3.connect(path, timeout=10.0, isolation_level=None, check_same_thread=False)
@@ -88,6 +88,7 @@ class Connection:
             raise
 
     def _open(self, read_only: bool) -> None:
+        """Configures the connection, and creates the tables of a new file. Refuses a file in a newer format."""
         run = self._db.execute
         if read_only:
             run("PRAGMA query_only = ON")
@@ -105,11 +106,11 @@ class Connection:
             self._db.executescript(f"BEGIN; {self.TABLES} PRAGMA user_version = {FORMAT}; COMMIT;")
 
     def close(self) -> None:
-        """Closes the connection."""
         self._db.close()
 
     @contextmanager
     def _change(self) -> Iterator[sqlite3.Connection]:
+        """Runs the block in a write transaction, which is rolled back at any exception."""
         self._db.execute("BEGIN IMMEDIATE")
         try:
             yield self._db
@@ -152,14 +153,14 @@ class Database(Connection):
             db.executemany("INSERT OR REPLACE INTO records VALUES (?, ?, ?)", [(r.id, r.head, r.detail) for r in rows])
 
     def remove(self, job: int) -> None:
-        """Deletes a job."""
         with self._change() as db:
             _remove(db, [job])
 
     def trim(self, ended_before: float, limit_bytes: int, why: tuple[str, str], at_most: int = 2_000) -> bool:
-        """Deletes jobs that ended before, and the oldest while the file exceeds the limit; returns whether to repeat.
+        """Deletes a batch of jobs that ended before `ended_before`, or else the oldest if the file is too large.
 
-        `why`: the reasons that are noted, for age and for size.
+        Returns whether any were deleted, in which case the caller repeats it. `why` has the reasons that are noted, for
+        age and for size.
         """
         old = self._oldest(at_most, ended_before)
         reason = why[0]
@@ -181,6 +182,7 @@ class Database(Connection):
             self._note(db, dropped)
 
     def _note(self, db: sqlite3.Connection, dropped: Dropped) -> None:
+        """Merges `dropped` into the stored record of which jobs were deleted."""
         known = self.dropped()
         facts = (
             ("job", max(known.job, dropped.job)),
@@ -219,7 +221,10 @@ class Database(Connection):
         return self._db.execute(sql, {"first": first, "last": last}).fetchall()
 
     def blocks(self, ids: int) -> list[tuple[int, int, int]]:
-        """Returns first id, number of jobs and a sum of their end times for each range of so many ids that has any."""
+        """Returns the first id, the number of jobs and a checksum of their end times for each range of `ids` ids.
+
+        Ranges without jobs are left out.
+        """
         sql = "SELECT count(*), sum(CAST(finished * 1000 AS INTEGER) % 1000000007) FROM jobs WHERE id >= ? AND id < ?"
         found, end = [], 0
         while (job := self._db.execute("SELECT min(id) FROM jobs WHERE id >= ?", (end,)).fetchone()[0]) is not None:
@@ -263,7 +268,11 @@ class Database(Connection):
         return Page(self.heads(ids), low if low > 1 else 0)
 
     def _query(self, wanted: JobQuery, before: int) -> tuple[str, list[object], int]:
-        """Returns the SQL query, its values, and the lowest id that it covers."""
+        """Returns the SQL of a search, its values, and the lowest id that it covers.
+
+        A condition that few jobs match is looked up in its index. Otherwise only a window of ids is scanned, so that
+        the time of one query is bounded.
+        """
         checks = conditions(wanted)
         few = next((check for check in checks if check.index and self._is_few(check.sql, check.values)), None)
         by_tag = wanted.tag is not None and len(spellings(wanted.tag)) == 1 and few is None
@@ -287,15 +296,21 @@ class Database(Connection):
         return f"SELECT {job} FROM {source} WHERE {' AND '.join(where)} ORDER BY {job}", values, low
 
     def _window(self, before: int) -> int:
+        """Returns the lowest id of the window of IDS_AT_ONCE ids that ends with the newest job below `before`."""
         top = self._db.execute("SELECT max(id) FROM jobs WHERE id < ?", (before,)).fetchone()[0] or 0
         return max(0, int(top) - IDS_AT_ONCE + 1)
 
     def _is_few(self, sql: str, values: Sequence[object], table: str = "jobs") -> bool:
+        """Returns whether at most FEW rows match a condition, without counting further than that."""
         counted = f"SELECT count(*) FROM (SELECT 1 FROM {table} WHERE {sql} LIMIT {FEW + 1})"
         return int(self._db.execute(counted, values).fetchone()[0]) <= FEW
 
     def unfinished_at(self, at: float, limit: int) -> list[int]:
-        """Returns jobs that may have had a task running at a moment; `started` is of the first that was reported."""
+        """Returns the ids of jobs that may have had a task running at the moment `at`.
+
+        `started` is the start of the first task that was reported, so in a job of several tasks another may have begun
+        earlier.
+        """
         sql = """
             SELECT id FROM jobs WHERE finished >= :at AND submitted <= :at
             AND (started <= :at OR (tasks > 1 AND started IS NOT NULL)) ORDER BY started LIMIT :limit
@@ -305,9 +320,9 @@ class Database(Connection):
     def submitted(
         self, since: float, until: float, user: str, tag: str, *, before: int, limit: int
     ) -> list[tuple[int, str, float, float]]:
-        """Returns id, state, submission and end of the newest jobs of a period, with ids below `before`.
+        """Returns the id, state, submission time and end time of the newest jobs of a period, with ids below `before`.
 
-        They are of a user and have a tag, unless those are empty.
+        `user` and `tag` restrict the jobs unless they are empty.
         """
         where = "id < :before AND submitted >= :since AND submitted < :until" + " AND user = :user" * bool(user)
         where += " AND id IN (SELECT job FROM tags WHERE tag = :tag)" * bool(tag)
@@ -316,12 +331,13 @@ class Database(Connection):
         return self._db.execute(sql, values).fetchall()
 
     def heads(self, ids: Sequence[int]) -> list[Record]:
-        """Returns those of the jobs that are here, without their details."""
+        """Returns the records of those of the jobs that are in the file, without their details and tags."""
         sql = f"SELECT {_COLUMNS} FROM jobs JOIN records USING (id)"
         found = {row[0]: _record(row, (), b"") for row in self._with_ids(sql, ids)}
         return [found[job] for job in ids if job in found]
 
     def _with_ids(self, select: str, ids: Sequence[int]) -> Iterator[Any]:
+        """Yields the rows of a SELECT for these ids, in several queries, since SQLite limits the variables of one."""
         for start in range(0, len(ids), _VARIABLES):
             some = ids[start : start + _VARIABLES]
             yield from self._db.execute(f"{select} WHERE id IN ({','.join('?' * len(some))})", some)

@@ -27,7 +27,7 @@ _ARRAY_32, _BIN_32 = b"\xdd", b"\xc6"
 
 
 def encode(job: JobRecord) -> bytes:
-    """Returns the detail of a job."""
+    """Returns a job's record as compressed msgpack, preceded by the format number."""
     compressor = zlib.compressobj(2)
     pieces = _pieces(job) if len(job.states) > _PIECE_ENTRIES else [msgspec.msgpack.encode(job)]
     compressed = [compressor.compress(bytes([FORMAT])), *filter(None, map(compressor.compress, pieces))]
@@ -35,6 +35,7 @@ def encode(job: JobRecord) -> bytes:
 
 
 def _pieces(value: object) -> Iterator[bytes]:
+    """Yields the msgpack of a value in pieces, so that no single call of msgspec holds the GIL for long."""
     if isinstance(value, JobRecord | CompletionsRecord):
         yield _ARRAY_32 + len(value.__struct_fields__).to_bytes(4)
         for field in msgspec.structs.astuple(value):
@@ -51,7 +52,10 @@ def _pieces(value: object) -> Iterator[bytes]:
 
 
 def decode(detail: bytes) -> JobRecord:
-    """Returns the job. Errors: ValueError, TypeError, zlib.error, msgspec.MsgspecError."""
+    """Returns the job's record from the bytes that `encode` has made.
+
+    Errors: ValueError, TypeError, zlib.error, msgspec.MsgspecError.
+    """
     decompressor, data = zlib.decompressobj(), bytearray()
     step = max(1, _PIECE_BYTES // 100)  # columns may shrink to a hundredth and less
     for start in range(0, len(detail), step):
@@ -67,6 +71,7 @@ def decode(detail: bytes) -> JobRecord:
 
 
 def _decoded(data: Raw, kind: Any) -> Any:
+    """Decodes msgpack to the type `kind`. Large values are decoded in pieces, so that the GIL is not held for long."""
     if len(data) > _PIECE_BYTES:
         view = memoryview(data)
         if kind is bytes and view[:1] == _BIN_32:
@@ -83,7 +88,9 @@ def _decoded(data: Raw, kind: Any) -> Any:
 
 
 def _by_field(data: Raw, kind: type[Struct]) -> Struct:
-    fields = zip(_decoder(list[Raw]).decode(data), msgspec.structs.fields(kind), strict=False)  # other releases differ
+    """Decodes an array-like struct one field at a time."""
+    # Another release may have written more fields or fewer.
+    fields = zip(_decoder(list[Raw]).decode(data), msgspec.structs.fields(kind), strict=False)
     return kind(*(_decoded(value, field.type) for value, field in fields))
 
 

@@ -84,6 +84,10 @@ class ArchiveFile(Generic[C]):
         *,
         check_room: bool,
     ) -> T:
+        """Runs `work` in a connection's thread, and turns errors of the file into ArchivePaused.
+
+        A write that succeeds ends a pause.
+        """
         await self._open()
 
         def run() -> T:
@@ -105,6 +109,7 @@ class ArchiveFile(Generic[C]):
         return done
 
     async def _open(self) -> None:
+        """Opens both connections unless they are open. A damaged file is set aside, and a new one is created."""
         async with self._opening:
             if self._writer is not None and self._reader is not None:
                 return
@@ -135,7 +140,7 @@ class ArchiveFile(Generic[C]):
         self._reader = self._reader or self._kind(self.path, read_only=True)
 
     async def _failed(self, error: sqlite3.Error | OSError) -> ArchivePaused:
-        """Handles an error of the file; returns the exception to raise."""
+        """Sets a damaged file aside, or pauses the archive for any other error. Returns the exception to raise."""
         if not is_damage(error):
             return self._pause(error)
         async with self._opening:
@@ -145,6 +150,7 @@ class ArchiveFile(Generic[C]):
         return ArchivePaused(f"the archive was damaged ({error}) and is being replaced; ask again")
 
     def _pause(self, error: Exception) -> ArchivePaused:
+        """Pauses the archive, logs the problem unless it is the same as before, and returns the exception to raise."""
         self._retry_at = time.monotonic() + RETRY_S
         problem = f"the {self._kind.WHAT} is paused: {self.path}: {error}"
         if problem != self.problem:
@@ -153,6 +159,7 @@ class ArchiveFile(Generic[C]):
         return ArchivePaused(problem)
 
     def _set_aside(self, error: Exception) -> None:
+        """Renames a damaged file to `*.damaged`, so that a new one is created and filled from the other masters."""
         if time.monotonic() < self._aside_until:  # damaged again so soon: the disk itself is faulty
             raise self._pause(error) from error
         self._aside_until = time.monotonic() + RETRY_S
@@ -178,6 +185,7 @@ class ArchiveFile(Generic[C]):
             await loop.run_in_executor(self._writing, writer.close)
 
     def _check_room(self) -> None:
+        """Raises OSError if the disk has less free space than is reserved for the Raft log."""
         disk = os.statvfs(self.path.parent)
         free_bytes = disk.f_bavail * disk.f_frsize
         if free_bytes < self._reserve_bytes:

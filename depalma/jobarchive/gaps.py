@@ -48,7 +48,9 @@ class Gaps:
         self._checked = self._state()
 
     async def fill(self) -> None:
-        """Fetches missing jobs from the other masters: this one was down when they were forgotten, its file is new, …
+        """Finds the jobs that are in neither the state nor the file, and fetches them from the other masters.
+
+        They go missing if this master was down when they were forgotten, or if its file is new.
 
         Errors: ArchivePaused.
         """

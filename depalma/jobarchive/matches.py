@@ -60,6 +60,7 @@ async def archived_matches(wanted: JobSearch, live: Container[int], file: Archiv
 
 
 def _keys(wanted: JobSearch, jobs: list[int], database: Database) -> list[SortKey]:
+    """Returns the sort keys of those of the jobs that match the search's words, group and name."""
     if wanted.sort == "id" and not (wanted.words or wanted.group or wanted.name):
         return [(0, job) for job in jobs]  # Reading their heads would take several times as long.
     keys, value_of = [], _SORTS[wanted.sort]
@@ -67,7 +68,7 @@ def _keys(wanted: JobSearch, jobs: list[int], database: Database) -> list[SortKe
         try:
             head = read_head(job.head)
         except BadRecord:
-            continue  # replaced when it is listed or shown
+            continue  # A damaged record is replaced when it is listed or shown.
         if wanted.group not in ("", head.group) or not wanted.has_name(job.name):
             continue
         if not wanted.words or wanted.has_words(job.id, job.name, job.user, head.tags, head.command):

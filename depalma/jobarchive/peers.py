@@ -48,7 +48,7 @@ class Peers(Protocol):
     """The other masters."""
 
     def peers(self) -> Collection[str]:
-        """Returns their ids."""
+        """Returns the ids of the other masters."""
 
     async def ask_peer(self, peer: str, path: str, body: bytes) -> bytes | None:
         """Returns the response to a POST; None if there is none, or an error."""

@@ -9,7 +9,10 @@ Range = tuple[int, int]
 
 
 def without(ranges: Iterable[Range], ids: Sequence[int]) -> list[Range]:
-    """Returns ascending ranges without the given ascending ids; fast where long stretches are removed or kept."""
+    """Returns ascending ranges without the given ascending ids.
+
+    A range is halved until it has all of its ids in `ids` or none, which is fast for long stretches of either kind.
+    """
     left: list[Range] = []
     todo = list(ranges)[::-1]
     while todo:
@@ -32,6 +35,6 @@ def count(ranges: Iterable[Range]) -> int:
 
 
 def shown(ranges: Sequence[Range], limit: int = 5) -> str:
-    """Returns `3-7, 9, …`."""
+    """Returns the first `limit` ranges as text for a message, such as `3-7, 9, …`."""
     texts = [str(first) if first == last else f"{first}-{last}" for first, last in ranges[:limit]]
     return ", ".join([*texts, *(["…"] if len(ranges) > limit else [])])

@@ -154,7 +154,7 @@ def take(job: Job) -> Generator[None, None, RawRecord | None]:
 
 
 def pack(raw: RawRecord, results: JobResults | None = None) -> Record:
-    """Returns the record of a job, and uses `raw` up. Takes long for a large one: do not call it on the event loop."""
+    """Compresses a copied job into its record, and empties `raw`. This may take long, so call it in a thread."""
     stored = raw.stored
     if raw.done:
         stored.done = replace(
@@ -170,7 +170,7 @@ def pack(raw: RawRecord, results: JobResults | None = None) -> Record:
     if results is not None:
         detail = with_results(detail, results)
     for copies in (stored.histories, stored.done.table if stored.done else []):
-        while copies:  # freeing millions at once would hold the interpreter too
+        while copies:  # Freeing millions of objects at once would hold the GIL, and stall the event loop.
             del copies[-_HISTORIES:]
     return Record(
         raw.id, raw.name, raw.user, raw.state, stored.submitted_at, stored.started_at, raw.finished_at,
@@ -192,9 +192,10 @@ def _shortened(table: list[SharedOutcome]) -> list[SharedOutcome]:
 
 
 def _shuffled(column: list[bytes], size: int, *, drop: int = 0) -> bytes:
-    """Returns the first byte of every value, then the second of every value, …: similar bytes compress better together.
+    """Transposes a column of values of `size` bytes: all first bytes, then all second bytes, and so on.
 
-    `drop`: how many of the lowest bytes are set to 0. In a float of seconds since 1970, the lowest is below 0.1 ms.
+    Similar bytes compress better together. The lowest `drop` bytes of each value are set to 0. In a float of seconds
+    since 1970, the lowest byte is below 0.1 ms.
     """
     planes = [
         bytes(len(part) // size) if place < drop else part[place::size] for place in range(size) for part in column
@@ -203,7 +204,7 @@ def _shuffled(column: list[bytes], size: int, *, drop: int = 0) -> bytes:
 
 
 def _in_order(data: bytes, size: int, rows: range) -> bytes:
-    """Undoes `_shuffled` for some rows."""
+    """Returns some rows of a column that `_shuffled` has transposed, as consecutive values of `size` bytes again."""
     count, rest = divmod(len(data), size)
     if rest:
         raise BadRecord("a column has a wrong length")
@@ -214,7 +215,7 @@ def _in_order(data: bytes, size: int, rows: range) -> bytes:
 
 
 def _completions(done: CompletionsRecord, first_index: int) -> Completions:
-    """Unpacks the columns part by part, so that no single copy holds the interpreter for long."""
+    """Unpacks the columns of a job's finished tasks part by part, so that no single copy holds the GIL for long."""
     made, count = Completions(first_index), len(done.tasks) // 8
     for start in range(0, max(1, count), _ROWS):
         rows = range(start, min(start + _ROWS, count))
@@ -247,7 +248,10 @@ def unpack(detail: bytes) -> Job:
 
 
 def read_results(detail: bytes) -> JobResults:
-    """Returns the last values and the arguments. Records of releases before 0.6 lack the latter. Errors: BadRecord."""
+    """Returns the last values and the arguments of an archived job's tasks. Records from before 0.6 have no arguments.
+
+    Errors: BadRecord.
+    """
     try:
         results = results_in(detail)
     except DAMAGE as error:
@@ -262,7 +266,7 @@ def read_results(detail: bytes) -> JobResults:
 
 
 def read_head(data: bytes) -> Head:
-    """Returns the head. Errors: BadRecord."""
+    """Decodes the head of a record. Errors: BadRecord."""
     try:
         return _head.decode(data)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:

@@ -29,7 +29,7 @@ DAMAGE = (zlib.error, msgspec.MsgspecError, ValueError)
 
 
 class JobResults(Struct, frozen=True, array_like=True, gc=False):
-    """Whose job it is, and its tasks in packed batches. New fields go at the end, with a default."""
+    """A job's owner and command, and its tasks' results in packed batches. New fields go at the end, with a default."""
 
     name: str
     user: str
@@ -74,7 +74,7 @@ def _unpacked(piece: bytes) -> bytes:
 
 
 def with_results(detail: bytes, results: JobResults) -> bytes:
-    """Returns a detail with the results behind it."""
+    """Appends the results, their length and a mark to the compressed detail of a job."""
     data = msgspec.msgpack.encode(results)
     return b"".join((detail, data, len(data).to_bytes(_LENGTH_BYTES), _MARK))
 

@@ -79,12 +79,16 @@ def conditions(wanted: JobQuery) -> list[SqlCondition]:
 
 
 def any_spelling(column: str, name: str, index: str = "") -> SqlCondition:
-    """Returns the condition that a column has this name."""
+    """Returns the SQL condition that a column has this name, in any of its Unicode spellings."""
     forms = spellings(name)
     return SqlCondition(f"{column} IN ({', '.join('?' * len(forms))})", forms, index)
 
 
 def _name(name: str) -> SqlCondition:
+    """Returns the SQL condition for a job's name or a glob pattern.
+
+    A literal prefix lets the index narrow the search.
+    """
     fuzzed = _FUZZED.search(name)
     if fuzzed is None:
         return SqlCondition("name = ?", (name,), "jobs_name")

@@ -26,7 +26,10 @@ _COLUMN = {state: column for column, state in enumerate(_STATES, 2)}
 
 
 class StoredHostUse(HostUse, frozen=True):
-    """With what is not in a `HostUse`, because scripts rely on the length of that list in the API."""
+    """A `HostUse` with further stored fields.
+
+    They cannot go into that struct: scripts rely on its length in the API.
+    """
 
     gpu_busy_s: float = 0.0
 
@@ -56,6 +59,7 @@ def host_uses(job: Job, now: float) -> Generator[None, None, tuple[StoredHostUse
         for index, note, started, finished in done.attempts(start, start + SLICE):
             use = found.get(note.host) or found.setdefault(note.host, [0.0] * 7)
             use[0] += 1
+            # NaN, which is unequal to itself, stands for an unknown start.
             if started == started:
                 use[1] += max(0.0, finished - started)
                 add_time(note.host, note.alternative, max(0.0, finished - started), note.gpu)
@@ -126,9 +130,10 @@ def use_row(
     now: float,
     paused_s: float,
 ) -> JobUse:
-    """Returns an accounting row.
+    """Returns the accounting row of a live or archived job.
 
-    `times`: submitted, started, finished. `tasks`: their number, and the numbers by state. `asked`: see `asked_for`.
+    `times` are those of submission, start and end. `tasks` has the total, and then the numbers that succeeded, failed,
+    timed out, were cancelled and were lost. `asked` comes from `asked_for`.
     """
     uses = tuple(_with_amounts(use, asked) for use in hosts)
     submitted, started, finished = times

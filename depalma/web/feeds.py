@@ -68,13 +68,13 @@ _encode = msgspec.json.Encoder().encode
 
 
 def problem_message(api: Api, path: str, problem: Problem) -> bytes:
-    """Returns the message for a view that cannot be had, or without a path for the socket itself."""
+    """Returns the message that reports a problem with the view at `path`, or with the socket if `path` is empty."""
     return _encode({"type": "problem", "path": path, "problem": problem.view(api.leader_url())})
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Watch:
-    """One view on one socket."""
+    """The subscription of one socket to one view."""
 
     path: str
     route: Route
@@ -84,7 +84,7 @@ class Watch:
 
     @property
     def key(self) -> Hashable:
-        """Equal for watches that get the same answer."""
+        """Equal for watches that are sure to get the same answer, and can therefore share one feed."""
         caller = self.caller
         # `last` and a name mean each user's own job, and a job's specification shows more to its owner.
         path = self.request.match_info
@@ -97,7 +97,10 @@ class Watch:
 
 
 async def watch_of(api: Api, socket: web.Request, caller: Caller, path: str, send: Callable[[bytes], None]) -> Watch:
-    """Returns the watch of a path. Errors: Problem bad_field."""
+    """Resolves a path to its GET route, and returns a watch with a request made up for that route's handler.
+
+    Errors: Problem bad_field.
+    """
     allowed = "the path of a GET below /v1/ that answers JSON, percent-encoded"
     if not (path.startswith("/v1/") and path.isascii()):
         raise bad_field("watch", path, allowed)
@@ -113,7 +116,7 @@ async def watch_of(api: Api, socket: web.Request, caller: Caller, path: str, sen
 
 
 class _Feed:
-    """One view and its watchers."""
+    """One view, which is computed periodically and sent to all its watchers."""
 
     def __init__(self, api: Api, explain: Explain, first: Watch) -> None:
         self.watches: set[Watch] = set()
@@ -131,6 +134,11 @@ class _Feed:
         self._sent_bytes = 0
 
     def start_if_due(self, pause_s: float, now: float, *, beat: bool = False) -> None:
+        """Starts computing the view if the last computation has ended and its pause has passed.
+
+        The pause is at least `pause_s` and the view's own pace. It is longer after a large message, to limit the
+        traffic.
+        """
         version = self._api.state.version
         pace_s = self.own_pace_s or (_IDLE_S if version == self._version else TICK_S)
         pause_s = max(pause_s, pace_s, min(_SLOWEST_S, self._sent_bytes / _BYTES_PER_S))
@@ -139,7 +147,8 @@ class _Feed:
             self.task = asyncio.create_task(self._run())
 
     async def _run(self) -> None:
-        is_first = not self.whole  # it fills the caches, and says nothing about later ones
+        """Refreshes the view, and updates the moving average of its cost in CPU time."""
+        is_first = not self.whole  # The first run fills the caches, so its cost says nothing about later runs.
         cost_s = await cost_of(self._refresh())
         if is_first:
             self._sent_bytes = 0
@@ -148,6 +157,7 @@ class _Feed:
             self.cost_s += (cost_s - self.cost_s) / 3 if self.cost_s else cost_s
 
     async def _refresh(self) -> None:
+        """Calls the view's handler as its first watcher, and sends the change, or a new problem, to all watchers."""
         api, watch = self._api, self._first
         await api.state_at_rest()
         try:
@@ -165,6 +175,7 @@ class _Feed:
             each.send(message)
 
     def _changed(self, body: bytes, index: int) -> bytes:
+        """Stores a view's new body, and returns the shorter of a patch and the whole value; empty if unchanged."""
         if body == self._body:
             return b""
         path, value = self._first.path, msgspec.json.decode(body)
@@ -189,7 +200,10 @@ class Feeds:
         return len(self._feeds)
 
     def add(self, watch: Watch) -> None:
-        """Sends the view's value, and from then on its changes."""
+        """Subscribes a watch to its feed, which is created if necessary.
+
+        It gets the whole value, and then the changes.
+        """
         feed = self._feeds.get(watch.key)
         if feed is None:
             feed = self._feeds[watch.key] = _Feed(self._api, self._explain, watch)
@@ -221,6 +235,7 @@ class Feeds:
                 feed.start_if_due(pause_s, now, beat=beat)
 
     def _plan(self) -> list[tuple[_Feed, float]]:
+        """Returns each feed with the pause that keeps all feeds together within the budget of CPU time."""
         budget = budget_at(self._api.services.rates.finished_per_s())
         feeds = self._feeds.values()
         pauses = zip(feeds, pauses_s([(feed.cost_s, len(feed.watches)) for feed in feeds], budget), strict=True)

@@ -50,10 +50,11 @@ _files: dict[Path, _File] = {}
 
 
 async def page(api: Api, request: web.Request) -> web.StreamResponse:
-    """Returns a file below /ui/static; for every other address the web UI, which picks its view from it."""
+    """Returns a file below /ui/static. Any other path gets index.html, whose script picks the view from the address."""
     path = request.match_info["page"]
     name = path.removeprefix("static/") if path.startswith("static/") else "index.html"
-    # Not in a thread: beside a busy loop, each of its system calls would wait milliseconds for the interpreter.
+    # The file is not read in a thread: beside a busy event loop, each system call there would wait milliseconds for the
+    # GIL.
     file = _read(STATIC / name) if _NAME.fullmatch(name) else None
     if file is None:
         raise Problem("not_found", f"the web UI has no file {shown(name)}")
@@ -78,6 +79,7 @@ async def page(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 def _read(path: Path) -> _File | None:
+    """Returns a static file from a cache that follows its modification time; None if it cannot be read."""
     if path == OPTION_TABLE:
         return _option_table()
     try:
@@ -91,7 +93,7 @@ def _read(path: Path) -> _File | None:
 
 @cache
 def _option_table() -> _File:
-    """Returns the options of a job that forms offer, in the order of the help."""
+    """Returns a generated JavaScript module with the job options that forms offer, in the order of the help."""
     rows = [
         {"name": max(one.flags, key=len)[2:], "key": one.field, "kind": one.kind, "label": one.label,
          "placeholder": one.form, "unset": one.default, "changeable": one.changeable}
@@ -106,7 +108,10 @@ def _packed(changed_ns: int, data: bytes) -> _File:
 
 
 def _with_relative_links(index: _File, depth: int) -> _File:
-    """Returns index.html for an address `depth` directories below /ui. A proxy may have put any path before that."""
+    """Returns index.html with its links made relative to an address `depth` directories below /ui.
+
+    Absolute links would break behind a proxy that puts a path of its own before /ui.
+    """
     if depth > _MAX_DEPTH:
         raise Problem("not_found", "the web UI has no view at so long an address")
     return _packed(index.changed_ns, index.plain.replace(b'"/ui/static/', b'"' + b"../" * depth + b"static/"))

@@ -10,11 +10,11 @@ from typing import Any
 TICK_S = 0.25
 #: Every socket gets a frame this often, also when nothing has changed.
 BEAT_S = 1.0
-#: The part of one processor that computing and sending watched views may take; and on a master that has none to spare.
+#: The share of one CPU that computing and sending watched views may take: usually, and on a busy master.
 BUDGET = 0.03
 LEAST_BUDGET = 0.003
-#: Between so many finished tasks a second, the budget falls from the one to the other: the leader sets their pace then.
-#: Its own load would not tell, since a thousand agents alone take half a processor.
+#: Between these rates of finished tasks a second, the budget falls from BUDGET to LEAST_BUDGET, since the leader then
+#: limits the throughput. Its CPU load would not show that: a thousand agents alone take half a CPU.
 _BUSY_PER_S = (500, 2_000)
 #: What a message to one watcher costs.
 SEND_S = 0.00005
@@ -22,13 +22,16 @@ MAX_PAUSE_S = 10.0
 
 
 def budget_at(finished_per_s: float) -> float:
-    """Returns the budget while so many tasks end: views give way to tasks."""
+    """Returns the share of a CPU that watched views may take. It shrinks as more tasks finish a second."""
     low, high = _BUSY_PER_S
     return BUDGET + (LEAST_BUDGET - BUDGET) * min(1.0, max(0.0, (finished_per_s - low) / (high - low)))
 
 
 def stretched_s(pace_s: float, budget: float) -> float:
-    """Returns a slow view's own pace at this budget: what it costs in threads and on other machines is not measured."""
+    """Lengthens a slow view's own pace in proportion as the budget shrinks.
+
+    Such a view works in threads and on other machines, where its cost is not measured.
+    """
     return min(MAX_PAUSE_S, pace_s * BUDGET / budget) if BEAT_S <= pace_s < MAX_PAUSE_S else pace_s
 
 
@@ -57,7 +60,10 @@ def pauses_s(views: Sequence[tuple[float, int]], budget: float = BUDGET) -> list
 
 @types.coroutine
 def cost_of(work: Awaitable[None]) -> Generator[Any, None, float]:
-    """Awaits the work; returns its processor seconds, without those of whatever ran while it waited."""
+    """Awaits `work`, and returns the CPU seconds that it took, without those of other tasks that ran while it waited.
+
+    It drives the coroutine step by step, as `await` would, and times each step.
+    """
     steps = work.__await__()
     cost_s, error = 0.0, None
     while True:

@@ -10,7 +10,7 @@ from typing import Any
 
 Keys = tuple[str | int, ...]
 Patch = list[list[Any]]
-#: An operation takes about as many bytes as so many numbers.
+#: Changes in an array that are closer than this are joined: an operation takes about as many bytes as so many numbers.
 _GAP = 8
 _MOST_SHIFT = 4
 
@@ -24,7 +24,7 @@ def difference(old: Any, new: Any) -> Patch:
 
 
 def apply(value: Any, patch: Patch) -> Any:
-    """Returns the value after the operations; it is changed in place."""
+    """Applies a patch to a JSON value in place, and returns the new value."""
     root = [value]
     for keys, *rest in patch:
         parent: Any = root
@@ -42,6 +42,7 @@ def apply(value: Any, patch: Patch) -> Any:
 
 
 def _change(patch: Patch, keys: Keys, old: Any, new: Any) -> None:
+    """Appends to `patch` the operations that turn `old` into `new` at the place `keys`."""
     if isinstance(old, dict) and isinstance(new, dict):
         patch += [[(*keys, key)] for key in old if key not in new]
         for key, value in new.items():
@@ -54,7 +55,10 @@ def _change(patch: Patch, keys: Keys, old: Any, new: Any) -> None:
 
 
 def _rows(patch: Patch, keys: Keys, old: list[Any], new: list[Any]) -> None:
-    """Rows are recognised by their first field, so one that is inserted does not change all those after it."""
+    """Appends the operations for an array of objects or arrays.
+
+    Rows are matched by their first field, so an inserted row does not make all later ones count as changed.
+    """
     places = {_identity(row): place for place, row in enumerate(old)}
     following = kept = 0  # the first old row, and the first new one, that are not dealt with
     for at, row in enumerate(new):
@@ -70,13 +74,18 @@ def _rows(patch: Patch, keys: Keys, old: list[Any], new: list[Any]) -> None:
 
 
 def _identity(row: Any) -> object:
+    """Returns the first scalar in a row, by which `_rows` recognises the row."""
     while isinstance(row, dict | list):
         row = next(iter(row.values() if isinstance(row, dict) else row), None)
     return row
 
 
 def _column(patch: Patch, keys: Keys, old: list[Any], new: list[Any]) -> None:
-    """Bins of the last minutes move to the left as time passes; otherwise single numbers change."""
+    """Appends the operations for an array of scalars.
+
+    A time series moves to the left as time passes, so a small shift is tried first. What still differs is replaced in
+    stretches.
+    """
     settled = max(_GAP, len(new) - _GAP)
     shift = next((by for by in range(_MOST_SHIFT + 1) if old[by : by + settled] == new[:settled]), 0)
     if shift:

@@ -22,7 +22,10 @@ _AGAIN_S = (0.05, 2.0)
 
 
 class Relay:
-    """Has the leader send the views in `paths`; `send` gets its messages, unread, and `on_live` whether any come."""
+    """Watches the views in `paths` on the leader.
+
+    `send` gets its messages undecoded; `on_live` learns if it is connected.
+    """
 
     def __init__(
         self,
@@ -47,7 +50,7 @@ class Relay:
             self._wake.set()
 
     async def run(self) -> None:
-        """Connects to the leader, again and again, until cancelled."""
+        """Stays connected to the leader until it is cancelled, and reconnects with back-off."""
         pause_s = _AGAIN_S[0]
         while True:
             try:
@@ -62,6 +65,7 @@ class Relay:
             pause_s = min(2 * pause_s, _AGAIN_S[1])
 
     async def _connect(self) -> None:
+        """Opens a socket to the leader with the watcher's token, and passes its messages on until it closes."""
         api = self._api
         async with asyncio.timeout(_SILENT_S):
             socket = await api.forwarder.http().ws_connect(
@@ -79,14 +83,17 @@ class Relay:
             telling = group.create_task(self._tell(socket))
             while (message := await socket.receive()).type is aiohttp.WSMsgType.TEXT:
                 if message.data != "[]":
+                    # A frame is a JSON array of messages. Without its brackets it fits into the watcher's next frame.
                     self._send(message.data[1:-1].encode())
             telling.cancel()
 
     async def _tell(self, socket: aiohttp.ClientWebSocketResponse) -> None:
+        """Tells the leader all watched paths, and from then on each one that is added or removed."""
         changed = self._changed = set(self._paths)
         while True:
             self._wake.clear()
-            paths = sorted(changed, key=self._paths.__contains__)  # removed ones first: their number is limited
+            # Removed paths go first, because the leader limits how many one socket may watch.
+            paths = sorted(changed, key=self._paths.__contains__)
             changed.clear()
             for path in paths:
                 await socket.send_json({"watch" if path in self._paths else "unwatch": path})

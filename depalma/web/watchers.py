@@ -43,7 +43,10 @@ _decode = msgspec.json.Decoder(_Message).decode
 
 
 class Watchers:
-    """The open sockets of one master, and their clock, which stands while there are none."""
+    """The open sockets of one master, and the timer that refreshes their views.
+
+    It runs only while there are sockets.
+    """
 
     def __init__(self, api: Api, feeds: Feeds) -> None:
         self.api = api
@@ -54,7 +57,7 @@ class Watchers:
         self._unsent: set[asyncio.Event] = set()
 
     def leader(self) -> str:
-        """Returns the id of the master that can answer as the leader, or nothing."""
+        """Returns the id of the leader; empty if there is none, or if this master is elected but cannot answer yet."""
         leader = self.api.services.replica.leader_id or ""
         return leader if self.api.leads or leader != self.api.services.master_id else ""
 
@@ -66,7 +69,7 @@ class Watchers:
             self._timer = asyncio.get_running_loop().call_later(TICK_S, self._tick)
 
     def wake_soon(self, sender: asyncio.Event) -> None:
-        """Wakes the sender of a socket, together with the others."""
+        """Wakes a socket's sender after _GATHER_S, with all others, so that the messages of one tick share a frame."""
         if not self._unsent:
             asyncio.get_running_loop().call_later(_GATHER_S, self._wake)
         self._unsent.add(sender)
@@ -81,6 +84,7 @@ class Watchers:
             self._unsent.pop().set()
 
     def _tick(self) -> None:
+        """Lets each socket follow the current leader, sends the status at each beat, and refreshes the due views."""
         self._timer = asyncio.get_running_loop().call_later(TICK_S, self._tick) if self.open else None
         self._ticks += 1
         leader, beat = self.leader(), not self._ticks % _TICKS_A_BEAT
@@ -117,7 +121,7 @@ class _Watcher:
         self._ended: asyncio.Future[Problem | None] = asyncio.get_running_loop().create_future()
 
     async def serve(self) -> Problem | None:
-        """Returns when the socket is to be closed, with what the other side is to be told."""
+        """Serves the socket until it has to be closed. Returns the problem to tell the other side, if there is one."""
         async with self._tasks:
             tasks = [self._tasks.create_task(self._receive()), self._tasks.create_task(self._keep_sending())]
             try:
@@ -134,7 +138,10 @@ class _Watcher:
             self._ended.set_result(problem)
 
     def follow(self, leader: str) -> None:
-        """Gets the views from where they are now."""
+        """Takes the socket's views from this master if it is the `leader`, and otherwise from a relay to the leader.
+
+        After OWN_VIEWS_S without contact with a leader, this master's own views are shown, which may be stale.
+        """
         if self._ended.done():
             return
         if leader == self._leader:
@@ -156,6 +163,7 @@ class _Watcher:
             self.send_status()
 
     def send_status(self) -> None:
+        """Sends who leads and whether the views are live. A follower's relay gets only a frame as a heartbeat."""
         if self._is_follower:
             self._all.wake_soon(self._wake)  # an empty frame, if there is nothing else
             return
@@ -172,12 +180,17 @@ class _Watcher:
         self._send(msgspec.json.encode(status))
 
     def _set_live(self, live: bool) -> None:
+        """Notes whether the views come from the leader.
+
+        A change stops this master's own views, and is sent as a status.
+        """
         if live != self._live:
             self._live, self._live_at = live, time.monotonic()
             self._show_own_views(False)
             self.send_status()
 
     def _show_own_views(self, wanted: bool) -> None:
+        """Subscribes all watches of the socket to this master's feeds, or unsubscribes them."""
         if wanted != self._own_views:
             self._own_views = wanted
             for watch in self._watches.values():
@@ -190,6 +203,7 @@ class _Watcher:
             self._relay = None
 
     async def _receive(self) -> None:
+        """Handles the socket's `watch` and `unwatch` messages until it closes."""
         try:
             while (message := await _next(self._socket)) is not None:
                 path = message.watch or message.unwatch
@@ -215,6 +229,7 @@ class _Watcher:
             self._all.feeds.add(watch)
 
     def _send(self, message: bytes) -> None:
+        """Queues a message for the next frame, or ends the socket if its reader has fallen too far behind."""
         if self._unsent_bytes > MAX_UNSENT_BYTES and self._wake.is_set():
             self.end(None)
             return
@@ -223,7 +238,7 @@ class _Watcher:
         self._all.wake_soon(self._wake)
 
     async def _keep_sending(self) -> None:
-        """Checks the token before each frame, and so at least once a beat."""
+        """Sends the queued messages as frames. The token is checked before each frame, and so at least once a beat."""
         try:
             while await self._wake.wait():
                 self._wake.clear()
@@ -257,7 +272,7 @@ async def _token(socket: web.WebSocketResponse) -> str:
 
 
 async def watch(api: Api, request: web.Request) -> web.StreamResponse:
-    """Serves one socket."""
+    """Serves a WebSocket of watched views: authenticates it by its first message, and says why it is closed."""
     socket = web.WebSocketResponse(max_msg_size=_MAX_MESSAGE_BYTES, heartbeat=60.0, timeout=0.5)
     if not socket.can_prepare(request):
         raise Problem("bad_field", f"{PATH} is a WebSocket; fetch a view's own path to read it once")

@@ -35,7 +35,10 @@ async def connect(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def gone(api: Api, request: web.Request) -> web.StreamResponse:
-    """Records a monitor's report that an agent and all its tasks are dead, so that they run elsewhere at once."""
+    """Records a monitor's report that its agent has died, so that the killed tasks run elsewhere at once.
+
+    The request also brings the reports that the agent had not delivered, and names the attempts that survive it.
+    """
     lost: AgentGone = await api.parsed(request, _GONE)
     wrong = name_problem("host", lost.host)
     if wrong is not None:

@@ -39,9 +39,9 @@ class ForgottenJob(Problem):
 
 
 def as_forgotten(api: Api, problem: Problem) -> Problem:
-    """Returns ForgottenJob for a job that existed, otherwise the problem itself.
+    """Turns the problem `unknown_job` into ForgottenJob if the job once existed; returns other problems unchanged.
 
-    Commands refuse a forgotten job with the same message as one that never existed.
+    The state refuses a log command for a forgotten job with the same message as for a job that never existed.
     """
     job = _UNKNOWN.fullmatch(problem.detail) if problem.code == "unknown_job" else None
     if job is None or not 0 < int(job[1]) < api.state.next_job:
@@ -59,6 +59,7 @@ def or_archived(live: Handler, archived: Callable[[Api, web.Request, Job], Await
             job = await _find(api, forgotten.job)
         served = SERVED.get()
         served.archived = job
+        # The middleware could not check the job's owner, because the state does not have the job.
         if served.permission is not Permission.VIEW:
             check_job(api.caller, served.permission, job)
         return await archived(api, request, job)
@@ -67,6 +68,7 @@ def or_archived(live: Handler, archived: Callable[[Api, web.Request, Job], Await
 
 
 async def _find(api: Api, job_id: int) -> Job:
+    """Returns a forgotten job from the archive. Errors: ForgottenJob, which says why it is not there."""
     archive = api.services.archive
     try:
         job = await archive.job(job_id)
@@ -98,6 +100,7 @@ def archive_line(api: Api, job: Job) -> str:
 
 
 def _since(api: Api, job: Job) -> str:
+    """Returns the reason why a job is only in the archive, with the settings that decide it."""
     settings = api.services.config.settings
     kept = f"history_days {settings.history_days:g}, history_jobs {settings.history_jobs}"
     return f"the job finished at {moment(job.finished_at or 0.0)} and is in the archive only ({kept})"
@@ -109,7 +112,7 @@ async def status(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def keep(api: Api, request: web.Request) -> web.StreamResponse:
-    """Archives finished jobs that are about to be forgotten."""
+    """Archives the finished jobs that the leader is about to forget, and answers which of them are on disk."""
     wanted: KeepRequest = await api.parsed(request, _KEEP)
     try:
         kept = await api.services.archive.keep(wanted.jobs)

@@ -36,8 +36,13 @@ async def missing(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def _is_held(api: Api, digest: str) -> bool:
+    """Returns whether the caller need not upload a blob: the cluster has it, and the caller may read it.
+
+    Such a blob is also made durable and marked as used, so that it is still there when the submission arrives.
+    """
     blobs = api.services.blobs
-    # Others are not asked for what is not here: it is mostly new, and a frozen one would hold up every new blob.
+    # Other masters are not asked for a blob that is unknown here. It is most likely new, and one frozen master would
+    # delay every new blob.
     if not (blobs.has(digest) or blobs.copies.durable_holders(digest)) or not await blobs.readers.may_read(
         api.caller, digest
     ):
@@ -52,7 +57,10 @@ async def _is_held(api: Api, digest: str) -> bool:
 
 
 def _agents_take_attachments(state: ClusterState) -> bool:
-    """A machine that was switched off before an upgrade does not hold back the others."""
+    """Returns whether the agents of all live hosts support attachments.
+
+    Lost and down hosts count only if there are no others, so one that was off during an upgrade holds nobody back.
+    """
     hosts = [host for host in state.hosts.values() if host.state not in ("lost", "down")] or state.hosts.values()
     return all(host.facts is None or host.facts.attachments for host in hosts)
 

@@ -18,7 +18,7 @@ MAX_PAGE = 10_000
 
 
 async def search(api: Api, request: web.Request) -> web.StreamResponse:
-    """Returns entries, oldest first."""
+    """Returns a page of the audit log, oldest entries first."""
     until = query_moment(request, "until")
     query = AuditQuery(
         after=query_integer(request, "after", 0),
@@ -32,16 +32,17 @@ async def search(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def files(api: Api, request: web.Request) -> web.StreamResponse:
-    """Returns the names of this master's files."""
+    """Returns the names of this master's audit files, so that another master can find what it lacks."""
     return await _reply(api, request, api.services.audit.names())
 
 
 async def block(api: Api, request: web.Request) -> web.StreamResponse:
-    """Returns the entries of one of them."""
+    """Returns the entries of one block of the audit log to another master."""
     return await _reply(api, request, api.services.audit.block(integer(request.match_info["index"], "block")))
 
 
 async def _reply(api: Api, request: web.Request, reading: Awaitable[object]) -> web.StreamResponse:
+    """Replies with the result of a read of the audit log, or with `audit_unavailable` if its files cannot be read."""
     version = api.state.version
     try:
         return api.reply(request, await reading, version=version)

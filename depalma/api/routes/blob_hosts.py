@@ -40,6 +40,7 @@ _from_agent: msgspec.msgpack.Decoder[Holdings | Reply] = msgspec.msgpack.Decoder
 
 
 def _host_of(api: Api, request: web.Request) -> Host:
+    """Returns the host that an agent's request names in its header, if the agent's credentials allow that name."""
     name = request.headers.get(HOST_HEADER, "")
     api.authentication.check_host(request, name)
     if name not in api.state.hosts:
@@ -53,6 +54,7 @@ async def connect(api: Api, request: web.Request) -> web.StreamResponse:
     incarnation = request.query.get("incarnation")
 
     def is_current() -> bool:
+        """Returns whether the host is still heard, with this incarnation, and the registry of links is still in use."""
         is_heard = host.state in ("up", "suspect") and not host.is_silent
         return is_heard and host.incarnation == incarnation and links is api.services.blobs.hosts
 
@@ -88,7 +90,10 @@ async def holders(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def hand_over(api: Api, request: web.Request) -> web.StreamResponse:
-    """Has the masters fetch at once what a host keeps for them. It may go when the answer is no longer `pending`."""
+    """Has the masters fetch at once the blobs that a host keeps for them.
+
+    The host repeats the request, and may shut down when the answer is no longer `pending`.
+    """
     host, blobs = _host_of(api, request), api.services.blobs
     link = blobs.hosts.of(host.name)
     if link is None:

@@ -69,7 +69,10 @@ async def get(api: Api, request: web.Request) -> web.StreamResponse:
 async def if_permitted(
     api: Api, request: web.Request, digest: str, respond: Callable[[], Awaitable[web.StreamResponse]]
 ) -> web.StreamResponse:
-    """Responds if the caller may read a blob. A follower leaves to the leader what it cannot allow or find."""
+    """Calls `respond` if the caller may read a blob.
+
+    A follower forwards the request to the leader if it cannot confirm the permission, or lacks a chunked blob.
+    """
     blobs = api.services.blobs
     may_read = _is_known_to_be_allowed(api, request, digest)
     is_answered_here = may_read and (blobs.has(digest) or not is_chunked(digest))
@@ -85,6 +88,7 @@ async def if_permitted(
 
 
 def _is_known_to_be_allowed(api: Api, request: web.Request, digest: str) -> bool:
+    """Returns whether this master knows at once that the caller may read a blob, from its own data or a ticket."""
     readers, host = api.services.blobs.readers, request.headers.get(HOST_HEADER, "")
     if api.caller.role != "agent":
         return readers.is_known_reader(api.caller, digest)
@@ -94,6 +98,7 @@ def _is_known_to_be_allowed(api: Api, request: web.Request, digest: str) -> bool
 
 
 async def _is_allowed(api: Api, request: web.Request, digest: str) -> bool:
+    """Decides after a read barrier whether the caller may read a blob. An agent may if its host needs the blob."""
     await api.services.barrier()  # a new leader may not have applied the reference yet
     if api.caller.role == "agent":
         return await api.services.blobs.readers.is_needed_by(request.headers.get(HOST_HEADER, ""), digest)
@@ -116,7 +121,11 @@ async def get_here(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def _verified(body: AsyncIterator[Bytes], digest: str) -> AsyncIterator[Bytes]:
-    """The store does not look at the bytes of a blob that it has, but the upload is what lets this user read it."""
+    """Yields an upload's body, and raises BadBlob at the end unless it has the digest.
+
+    The store does not check the bytes of a blob that it already has. But an upload earns the right to read the blob, so
+    knowing only the digest must not be enough.
+    """
     found = hashlib.sha256()
     async for data in body:
         await asyncio.to_thread(found.update, data)
@@ -142,6 +151,7 @@ def _chunks(api: Api, request: web.Request) -> AsyncIterator[Bytes]:
 
 
 def _routes(path: str, public: bool) -> tuple[Route, ...]:
+    """Returns the routes of plain blobs: `public` for clients and agents, or else the internal ones for masters."""
     permission = Permission.BLOBS if public else Permission.MASTER
     scope = "a majority of masters" if public else "this master"
     return (

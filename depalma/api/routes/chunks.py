@@ -39,7 +39,7 @@ _RECEIPTS = BodyDecoder(ReceiptRequest)
 
 
 def chunked_digest_in(request: web.Request) -> str:
-    """Returns the digest in the path. Errors: Problem bad_field."""
+    """Returns the digest in the path, which must be that of a chunked blob. Errors: Problem bad_field."""
     digest = digest_in(request)
     if not is_chunked(digest):
         raise bad_field("digest", digest, f"that of a chunked blob, which ends in {CHUNKED_SUFFIX}")
@@ -84,18 +84,22 @@ async def commit(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 def _user(api: Api) -> str:
+    """Returns the name to which an upload is tied; empty for a caller whose access to blobs is not restricted."""
     return api.caller.name if is_restricted(api.caller) else ""
 
 
 async def _admitted_user(api: Api, digest: str) -> str:
-    """Returns the user of an upload that is under way, and keeps it counted. Errors: BadBlob, OverQuota."""
+    """Renews the quota admission of an upload that is under way, and returns its user. Errors: BadBlob, OverQuota."""
     blobs, user = api.services.blobs, _user(api)
     await blobs.admission.renew_upload(api.caller, digest, blobs.uploads.size_bytes(digest, user))
     return user
 
 
 async def polled(api: Api, request: web.Request, work: Awaitable[list[int] | None]) -> web.Response:
-    """Answers `pending` if the work takes long. The timeout ends only the wait: the work runs in a shared task."""
+    """Replies with the missing chunks that `work` returns, or with `pending` if it takes longer than POLL_S.
+
+    The timeout ends only the wait. The work goes on in a shared task, which the client's next request joins.
+    """
     try:
         missing = await asyncio.wait_for(work, POLL_S)
         state = UploadState(missing or [])
@@ -127,11 +131,11 @@ async def holder_to_read(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 def _avoided(request: web.Request) -> list[str]:
+    """Returns the holders that the client asks not to be introduced to."""
     return request.query.get("avoid", "").split(",")
 
 
 async def get_manifest(api: Api, request: web.Request) -> web.StreamResponse:
-    """Sends a manifest."""
     digest = chunked_digest_in(request)
 
     async def read(holder: Holder) -> bytes:
@@ -141,7 +145,7 @@ async def get_manifest(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def get_chunks(api: Api, request: web.Request) -> web.StreamResponse:
-    """Sends chunks, one after the other."""
+    """Sends the chunks with the requested numbers, concatenated."""
     digest, numbers = chunked_digest_in(request), parse_numbers(request.query.get("numbers", ""))
     return await _send(api, request, digest, lambda holder: holder.read(digest, numbers))
 
@@ -149,12 +153,14 @@ async def get_chunks(api: Api, request: web.Request) -> web.StreamResponse:
 async def _send(
     api: Api, request: web.Request, digest: str, read: Callable[[Holder], Awaitable[Bytes]]
 ) -> web.StreamResponse:
+    """Sends what `read` takes from a holder of a chunked blob, if the caller may read the blob."""
     blobs = api.services.blobs
     if api.caller.role == "master":  # Another master asks only for our own copy, which may still be arriving.
         return await send_bytes(request, await read(blobs.store.chunked))
 
     async def respond() -> web.StreamResponse:
-        if api.caller.role != "agent":  # Hosts are asked what they are fetching.
+        # Only clients need a lease against freeing: hosts are asked what they are fetching.
+        if api.caller.role != "agent":
             blobs.freeing.note_read(digest)
         return await send_bytes(request, await blobs.read_chunked(digest, read))
 
@@ -180,7 +186,7 @@ async def held(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def free(api: Api, request: web.Request) -> web.StreamResponse:
-    """Tells the leader which of some blobs are in use here, or deletes the others."""
+    """Helps the leader to free blobs: reports which of them are in use here, or deletes the unused ones."""
     return api.reply(request, api.services.blobs.freeing.answer(await api.parsed(request, _FREEING)))
 
 

@@ -31,7 +31,7 @@ async def master_views(api: Api) -> list[MasterView]:
     answers = await asyncio.gather(*(ask_status(api, master) for master in masters))
     leader = _of_leader(answers)
     if leader and leader.view.applied_index > applied and leader.masters not in ((), masters):
-        masters = leader.masters  # they have just been changed, and a follower applies that a moment later
+        masters = leader.masters  # The set of masters has just changed, and this follower has not applied that yet.
         answers = await asyncio.gather(*(ask_status(api, master) for master in masters))
     contacts = leader.contacts if leader else {}
     return [
@@ -43,6 +43,7 @@ async def master_views(api: Api) -> list[MasterView]:
 
 
 def _of_leader(answers: list[MasterStatus | None]) -> MasterStatus | None:
+    """Returns the status of the leader in the highest term, since a deposed master may still claim to lead."""
     leaders = (answer for answer in answers if answer is not None and answer.view.role == "leader")
     return max(leaders, key=lambda answer: answer.view.term, default=None)
 

@@ -82,7 +82,7 @@ async def rollback(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def run(api: Api, request: web.Request) -> web.StreamResponse:
-    """Appends a command that every host runs once, in order with the other entries."""
+    """Appends an entry to the code log that makes every host run a command once, in order with the other entries."""
     wanted: CommandToRun = await api.parsed(request, _RUN)
     _check_by(wanted.by)
     digest = command_digest(wanted.argv, wanted.timeout_s)
@@ -126,6 +126,7 @@ async def show(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 def _is_over(api: Api, index: int) -> bool:
+    """Returns whether every awaited host has applied the entry at this code index, or has failed at it."""
     view = code_view(api.state, _entry(api, index))
     return set(view.missing) <= view.failed.keys()
 
@@ -148,6 +149,7 @@ async def acknowledgements(api: Api, request: web.Request) -> web.StreamResponse
 
 
 def _signature(api: Api, host: Host, index: int) -> str:
+    """Returns `valid`, `invalid` or `none` for a host's signature on the code tree at an index."""
     given = host.acknowledgements.get(index) if index <= host.code_index else None
     if not given:
         return "none"

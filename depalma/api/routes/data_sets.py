@@ -70,6 +70,7 @@ async def add(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def _add(api: Api, request: web.Request, wanted: DataSetToAdd) -> Applied:
+    """Validates a data set, makes its tree durable, and commits it as the next version of its name."""
     user = await _owner_to_change(api, wanted.name)
     request_id = idempotency_key(request)
     command = AddDataSet(request_id, wanted.name, user, wanted.tree, wanted.files, wanted.size_bytes, now())
@@ -121,6 +122,7 @@ def _files_to_add(api: Api, job_id: int, task: int | None) -> JobFiles:
 
 
 async def _check_can_add(api: Api, name: str, capability: int) -> None:
+    """Refuses early what adding a data set would refuse: a bad name, masters that are too old, or another's name."""
     if wrong := name_problem("name", name):
         raise Problem(wrong.code, wrong.message)
     await api.features.require(capability)
@@ -156,7 +158,7 @@ async def remove(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def _execute_and_free(api: Api, command: AddDataSet | RemoveDataSet) -> Applied:
-    """Commits a command, and frees the former version of its data set unless something still needs it."""
+    """Commits a log command, and frees the former version of its data set unless something still needs it."""
     blobs, former = api.services.blobs, api.state.data_sets.get(command.name)
     applied = await api.execute(command)
     if former is not None:
@@ -166,7 +168,10 @@ async def _execute_and_free(api: Api, command: AddDataSet | RemoveDataSet) -> Ap
 
 
 async def _owner_to_change(api: Api, name: str) -> str:
-    """Returns whose a data set is, or will be. Errors: Problem not_authorised if the caller may not change it."""
+    """Returns the user who owns a data set, or will own a new one.
+
+    Errors: Problem not_authorised if the caller may not change it.
+    """
     await api.services.barrier()
     caller, data_set = api.caller, api.state.data_sets.get(name)
     if data_set is None:
@@ -177,6 +182,7 @@ async def _owner_to_change(api: Api, name: str) -> str:
 
 
 def _view(api: Api, data_set: DataSet) -> DataSetView:
+    """Returns a data set with the hosts that have it. Its tree is hidden from callers who may not read it."""
     hosts = []
     if api.leads:
         locations = api.services.sessions.orders.data_locations

@@ -26,7 +26,6 @@ _encoder = msgspec.json.Encoder()
 
 
 def wants_stream(request: web.Request) -> bool:
-    """Returns whether the request asks for a stream."""
     return request.method == "GET" and query_flag(request, "follow") and "ndjson" in request.headers.get("Accept", "")
 
 
@@ -49,6 +48,7 @@ async def events(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 def _check_kept(api: Api, after: int) -> None:
+    """Refuses with `events_gone` if some of the events after this index have already been dropped."""
     oldest = oldest_kept(api.state)
     # after=0 asks for all events, so it fails too once some were dropped.
     if after + 1 < oldest:
@@ -57,6 +57,10 @@ def _check_kept(api: Api, after: int) -> None:
 
 
 async def _stream(api: Api, request: web.Request, after: int) -> web.StreamResponse:
+    """Streams the events after an index as lines of JSON.
+
+    The stream ends when the master stops, gains or loses leadership, or has dropped events that the reader still needs.
+    """
     response = live_response("application/x-ndjson")
     led = api.leads
     hub = api.services.notifier
@@ -77,6 +81,7 @@ async def _stream(api: Api, request: web.Request, after: int) -> web.StreamRespo
 
 
 def _moved(api: Api, after: int, led: bool) -> bool:
+    """Returns whether a stream of events must wake up, because there are new events or because it has to end."""
     return api.stopping or api.leads != led or newest(api.state) > after
 
 

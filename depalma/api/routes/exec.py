@@ -61,7 +61,7 @@ _ATTACH = BodyDecoder(TerminalToAttach)
 
 
 async def start(api: Api, request: web.Request) -> web.StreamResponse:
-    """Records the exec session, and expects a connection with its key."""
+    """Records an exec session in a running task, and returns the key with which the client connects to it."""
     job = find_job(api, request.match_info["job"])
     wanted = _checked(await api.parsed(request, _EXEC))
     key = _key(request)
@@ -82,7 +82,7 @@ async def start(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def tunnel(api: Api, request: web.Request) -> web.StreamResponse:
-    """Records a tunnel to the ports of a task, and expects its stream."""
+    """Records a tunnel to the ports of a task, and returns the key with which the client connects its stream."""
     job = find_job(api, request.match_info["job"])
     wanted = await api.parsed(request, _TUNNEL)
     key = _key(request)
@@ -96,7 +96,7 @@ async def tunnel(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def attach(api: Api, request: web.Request) -> web.StreamResponse:
-    """Records an exec session that shows the terminal of a task, and expects its stream."""
+    """Records a session on the terminal of a task, and returns the key with which the client connects its stream."""
     job = find_job(api, request.match_info["job"])
     wanted = await api.parsed(request, _ATTACH)
     _check_size(wanted)
@@ -118,7 +118,10 @@ def _key(request: web.Request) -> str:
 
 
 def _target(api: Api, job: Job, task: int | None) -> tuple[AttemptRef, str]:
-    """Returns the attempt that is meant and its host, if it can be entered now. Errors: Problem, Rejected."""
+    """Returns the running attempt of a task, or of the job's only running task, and its host, if it can be entered.
+
+    Errors: Problem, Rejected.
+    """
     ref = exec_target(job, task)
     if isinstance(ref, LogCommandRejected):
         raise Problem(ref.code, ref.message)
@@ -128,11 +131,16 @@ def _target(api: Api, job: Job, task: int | None) -> tuple[AttemptRef, str]:
 
 
 def _has_streams(api: Api, host: str) -> bool:
+    """Returns whether both the host's agent and the cluster support resumable streams."""
     agent = api.services.sessions.by_host.get(host)
     return agent is not None and min(agent.facts.feature_level, api.state.feature_level) >= Capability.STREAMS
 
 
 def _grant(api: Api, job: Job, key: str, opens: OpenExec | OpenTunnel, host: str) -> ExecGranted:
+    """Registers a session that the client may open within COME_WITHIN_S, and returns the paths at which to connect.
+
+    `path` is the plain WebSocket from before 0.4, which only exec sessions have. `stream` is the resumable stream.
+    """
     exec_sessions = api.services.sessions.exec_sessions
     exec_sessions.expect(
         api.caller.stream_key(job, key), ExecRequest(opens, host, exec_sessions.clock() + COME_WITHIN_S)

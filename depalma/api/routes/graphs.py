@@ -37,7 +37,8 @@ _GRAPH = BodyDecoder(GraphToSubmit, many_jobs=True)
 async def submit(api: Api, request: web.Request) -> web.StreamResponse:
     """Creates all jobs of a graph, or none."""
     request_id = idempotency_key(request)
-    # A client that has lost patience sends the graph again. That copy is neither checked nor replicated.
+    # A client that times out sends the graph again. The retry waits for the first request and takes its outcome, so a
+    # large graph is not checked and replicated twice.
     async with api.lock_of(request_id):
         known = api.state.dedup.peek("graph", request_id)
         if known is None:

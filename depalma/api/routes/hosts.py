@@ -84,7 +84,10 @@ def view_of(api: Api, host: Host) -> HostView:
 
 
 def _copies_obstacle(api: Api, host: Host) -> str:
-    """Only the leader knows where copies are. A drained host is needed again if another one is lost afterwards."""
+    """Returns why a draining host without tasks is still needed for its blobs; empty if it is not.
+
+    Only the leader knows where the copies are. A drained host is needed again if another holder is lost afterwards.
+    """
     blobs = api.services.blobs
     if not blobs.leads or host.drain is None or host.attempts or host.state in ("lost", "down"):
         return ""
@@ -92,7 +95,10 @@ def _copies_obstacle(api: Api, host: Host) -> str:
 
 
 async def _view_of_drain(api: Api, name: str) -> HostView:
-    """Also says what a drain cannot move. That looks at all blobs on hosts, which is too slow for lists."""
+    """Returns a host's view with the data that its drain cannot move among the problems.
+
+    Finding that data looks at all blobs on hosts, which is too slow for lists of hosts.
+    """
     blobs = api.services.blobs
     problems = [HostProblem(HELD_LEFT, f"it {_HAS_HELD}")] if await blobs.restore_hold.holds_checkpoint_on(name) else []
     if blobs.restore_hold.may_hold_on_absent(name):
@@ -106,20 +112,23 @@ async def _view_of_drain(api: Api, name: str) -> HostView:
 
 
 async def _look_for_missing_data(api: Api, name: str) -> None:
-    """Finds what the masters lack now, if a host cannot say what it keeps or this leader has not looked yet."""
+    """Updates the leader's list of blobs that the masters lack, before a host is drained or removed.
+
+    This is needed only if the host cannot report what it keeps, or if this leader has not made the list yet.
+    """
     blobs = api.services.blobs
     if blobs.leads and (name in blobs.hosts.absent("") or not blobs.copies.knows_missing_data):
         await blobs.master_copies.review_all()
 
 
 def _outliving(api: Api, host: Host) -> int:
+    """Returns how many of a host's running tasks would go on while its agent is replaced."""
     if min(api.state.feature_level, host.feature_level) < Capability.ATTEMPT_LEASES:
         return 0
     return sum(count for job, count in host.by_job.items() if outlives_agent(api.state.jobs[job].spec))
 
 
 async def listing(api: Api, request: web.Request) -> web.StreamResponse:
-    """Lists the hosts."""
     return api.reply(request, HostList([view_of(api, host) for host in api.state.hosts.values()]))
 
 
@@ -170,7 +179,6 @@ async def groups(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def group(api: Api, request: web.Request) -> web.StreamResponse:
-    """Shows a group."""
     name, by_group = request.match_info["group"], _hosts_by_group(api)
     if name not in by_group:
         names = ", ".join(list(by_group)[:20]) or "none"
@@ -252,7 +260,7 @@ async def reset_owner(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def remove(api: Api, request: web.Request) -> web.StreamResponse:
-    """Removes a host."""
+    """Removes a host. Without `force`, refuses a host with the last copy of some data, or with held checkpoints."""
     name, by = request.match_info["host"], request.query.get("by", "")
     force = query_flag(request, "force")
     await _look_for_missing_data(api, name)
@@ -266,7 +274,10 @@ async def remove(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def _check_removal(api: Api, name: str) -> None:
-    """Refuses a host that would take data with it. Errors: Problem."""
+    """Refuses to remove a host that has the last copy of a blob, or checkpoints that are held after a restore.
+
+    Errors: Problem.
+    """
     blobs = api.services.blobs
     has_held = await blobs.restore_hold.holds_checkpoint_on(name)
     if blobs.copies.has_last_copy(name):
@@ -280,6 +291,7 @@ async def _check_removal(api: Api, name: str) -> None:
 
 
 def _removal_warning(api: Api, name: str) -> str:
+    """Returns a warning if a host that is being removed may have data that exists nowhere else; otherwise empty."""
     blobs = api.services.blobs
     kinds = []
     if blobs.copies.has_last_copy(name) or blobs.copies.may_have_missing_data(name):
@@ -353,6 +365,7 @@ def _host(
     status: int = 200,
     headers: dict[str, str] | None = None,
 ) -> web.StreamResponse:
+    """Replies with a host's view after a log command has changed the host."""
     view = view_of(api, find_host(api, name))
     return api.reply(request, view, status=status, version=applied.version, headers=headers)
 

@@ -29,7 +29,7 @@ from depalma.state.jobs import Job
 
 T = TypeVar("T")
 log = logging.getLogger(__name__)
-#: A thread waits no longer for a chunk, so that it cannot keep a stopped master from ending.
+#: The packing thread waits at most this long for a read, so that it cannot keep a stopped master from exiting.
 _READ_S = 60.0
 #: Chunks are read in blocks, since each read passes through the event loop and perhaps another machine.
 _BLOCK_BYTES = 2 << 20
@@ -37,12 +37,12 @@ _KEPT_BLOCKS = 4
 
 
 async def code(api: Api, request: web.Request) -> web.StreamResponse:
-    """Sends a job's snapshot, script and lock as a .tar.gz."""
+    """Sends a job's project snapshot, script and lock file as a .tar.gz."""
     job = find_job(api, request.match_info["job"])
     _check_has_code(api, job)
     store, is_owner = _BlockingStore(api.services.blobs), api.caller.owns(job)
     open_archive = partial(CodeArchive, job.id, job.spec, store, with_script=is_owner, made_at=job.submitted_at)
-    # The thread waits for reads that need the shared threads, so it must not be one of them.
+    # The packing blocks on reads that run in the default executor. In a thread of that executor it could deadlock.
     thread = ThreadPoolExecutor(1, thread_name_prefix="code")
     try:
         archive = await asyncio.wrap_future(thread.submit(open_archive))
@@ -54,6 +54,7 @@ async def code(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 def _check_has_code(api: Api, job: Job) -> None:
+    """Refuses a job that has no project snapshot, unless it has a script and the caller owns the job."""
     if job.removed:
         raise Problem("output_gone", f"the code of job {job.id} was removed with its files")
     if job.spec.project is not None and job.spec.project.source is not None:
@@ -68,12 +69,14 @@ def _check_has_code(api: Api, job: Job) -> None:
 async def _send(
     request: web.Request, name: str, archive: CodeArchive, thread: ThreadPoolExecutor
 ) -> web.StreamResponse:
+    """Streams an archive of code as a download, while `thread` packs it piece by piece."""
     headers = {"Content-Type": "application/octet-stream", "Content-Disposition": f'attachment; filename="{name}"'}
     response, pieces = web.StreamResponse(headers=headers), archive.pieces()
 
     async def next_piece() -> bytes:
         return await asyncio.wrap_future(thread.submit(lambda: next(pieces, b"")))
 
+    # The first piece is packed before the response begins, so that an early error still gets an error response.
     piece = await next_piece()
     try:
         await response.prepare(request)
@@ -91,7 +94,7 @@ async def _gone(_api: Api, _request: web.Request, job: Job) -> web.StreamRespons
 
 
 class _BlockingStore:
-    """Lets another thread read blobs from wherever they are."""
+    """A blocking interface to the blobs, for the thread that packs an archive. The reads run on the event loop."""
 
     def __init__(self, blobs: BlobService) -> None:
         self._blobs = blobs
@@ -103,6 +106,7 @@ class _BlockingStore:
         return manifest
 
     def chunk(self, manifest: Manifest, chunk: Chunk) -> bytes:
+        """Returns the bytes of a chunk, cut from the cached blocks that it overlaps."""
         first = chunk.offset // _BLOCK_BYTES
         parts, end = [], chunk.offset + chunk.size_bytes
         for begin in range(first * _BLOCK_BYTES, end, _BLOCK_BYTES):
@@ -110,6 +114,8 @@ class _BlockingStore:
         return b"".join(parts)
 
     def _block(self, manifest: Manifest, begin: int) -> bytes:
+        """Returns the block of a blob that starts at offset `begin`, through a small LRU cache."""
+
         async def read() -> bytes:
             pieces = self._blobs.stream(manifest, begin, min(begin + _BLOCK_BYTES, manifest.size_bytes))
             return b"".join([bytes(piece) async for piece in pieces])

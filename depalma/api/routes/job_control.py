@@ -86,26 +86,26 @@ async def hold(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def release(api: Api, request: web.Request) -> web.StreamResponse:
-    """Releases held jobs."""
     wanted = checked(await api.parsed(request, _CONTROL))
     return await _done(api, request, ReleaseJobs(idempotency_key(request), wanted.jobs, now(), wanted.by))
 
 
 async def suspend(api: Api, request: web.Request) -> web.StreamResponse:
-    """Suspends jobs."""
     wanted: JobsToSuspend = checked(await api.parsed(request, _SUSPEND))
     command = SuspendJobs(idempotency_key(request), wanted.jobs, now(), wanted.by, wanted.reason)
     return await _done(api, request, command)
 
 
 async def resume(api: Api, request: web.Request) -> web.StreamResponse:
-    """Resumes suspended jobs."""
     wanted = checked(await api.parsed(request, _CONTROL))
     return await _done(api, request, ResumeJobs(idempotency_key(request), wanted.jobs, now(), wanted.by))
 
 
 async def retry(api: Api, request: web.Request) -> web.StreamResponse:
-    """Queues failed tasks again, with changes if there are any."""
+    """Queues the failed tasks of jobs again, with any changes.
+
+    A job that is still being cancelled is awaited briefly.
+    """
     wanted: JobsToRetry = checked(await api.parsed(request, _RETRY))
     _check_keeping(api, wanted)
     jobs = [api.state.jobs[job] for job in wanted.jobs if job in api.state.jobs]
@@ -121,7 +121,11 @@ async def retry(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def retry_kind(api: Api, jobs: Sequence[int]) -> type[RetryJobs]:
-    """Returns the newer command only where it may make a difference, and no master would stop at it."""
+    """Returns the class of log command with which to retry these jobs.
+
+    RetryWithDependents is used only if other jobs depend on them and all masters know it: an older master would stop at
+    it.
+    """
     if not any(job in api.state.dependents for job in jobs):
         waiters = await in_slices(cancelled_waiters(api.state))
         if waiters.keys().isdisjoint(jobs):
@@ -147,7 +151,10 @@ async def change(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 def _check_keeping(api: Api, wanted: JobsToSet | JobsToRetry) -> None:
-    """Keeping takes a user's quota and releasing may delete, so the setting `others` extends to neither."""
+    """Lets only a job's owner change `keep`, whatever the setting `others` allows.
+
+    Keeping a job uses its owner's quota, and releasing it may delete its files.
+    """
     if wanted.changes is None or wanted.changes.keep is None:
         return
     for number in wanted.jobs:
@@ -159,7 +166,7 @@ def _check_keeping(api: Api, wanted: JobsToSet | JobsToRetry) -> None:
 
 
 def _as_stored(api: Api, changes: JobChanges | None) -> JobChanges | None:
-    """Returns changes with labels spelt as in the state; None for no changes, which masters of any release take."""
+    """Returns the changes with labels spelt as in the state. Empty changes become None, which every release accepts."""
     if changes is None or not changes.given():
         return None
     if not changes.labels:
@@ -168,7 +175,10 @@ def _as_stored(api: Api, changes: JobChanges | None) -> JobChanges | None:
 
 
 def checked(wanted: T) -> T:
-    """Returns the request if its fields are in range. Errors: Problem bad_field."""
+    """Returns a request body unchanged, after checking the number of jobs and the length of `by`.
+
+    Errors: Problem bad_field.
+    """
     if not wanted.jobs:
         raise Problem("bad_field", "jobs: none given; allowed: one or more job ids")
     if len(wanted.jobs) > MAX_JOBS:
@@ -179,6 +189,7 @@ def checked(wanted: T) -> T:
 
 
 async def _done(api: Api, request: web.Request, command: AnyLogCommand) -> web.StreamResponse:
+    """Commits a log command on jobs, and replies with those that changed, and with warnings if they can never start."""
     applied = await api.execute(command)
     assert isinstance(applied.value, tuple | list)
     warnings = (

@@ -34,7 +34,7 @@ STATES: tuple[str, ...] = get_args(TaskState)
 RECENT_S = 3600.0
 MAX_PAGE = 10_000
 MAX_ROWS = 1_000
-#: Compiling a pattern of names may take time by the square of its length.
+#: A longer name pattern is compiled in a thread, because the time may be quadratic in its length.
 _SHORT_PATTERN = 200
 
 
@@ -91,7 +91,10 @@ async def accounting(api: Api, request: web.Request) -> web.StreamResponse:
 def _merged(
     live: list[T], archived: list[T], looked_to: int, limit: int, id_of: Callable[[T], int]
 ) -> tuple[list[T], int | None]:
-    """Returns a page, and the `before` of the next one, None after the last. A live job replaces its archived copy."""
+    """Merges live and archived rows into a page. Returns it, and the `before` of the next page or None.
+
+    A live job replaces its archived copy. `looked_to` is the lowest id that the archive has searched.
+    """
     by_id = {id_of(each): each for each in (*archived, *live)}
     found = [by_id[job] for job in sorted(by_id, reverse=True)]
     # Below these ids there may be more live or archived jobs that were not searched.
@@ -136,6 +139,7 @@ async def _use(job: Job) -> JobUse:
 
 
 def _wanted(request: web.Request, **times: float | None) -> JobQuery:
+    """Returns the filter that a request's query describes, with the given bounds of time."""
     query = request.query
     return JobQuery(
         states=_states(query.get("state")),

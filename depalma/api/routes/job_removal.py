@@ -51,7 +51,10 @@ async def remove(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def _removable_jobs(api: Api, named: tuple[int, ...]) -> tuple[int, ...]:
-    """Returns the jobs without the archived ones, whose blobs are gone already. Errors: Problem."""
+    """Checks that the caller may remove the jobs. Returns their ids without archived jobs, whose blobs are gone.
+
+    Errors: Problem.
+    """
     if not 0 < len(named) <= MAX_PAGE:
         raise bad_field("jobs", f"{len(named)} ids", f"1 to {MAX_PAGE} in one request")
     await api.services.barrier()

@@ -80,7 +80,7 @@ def find_job(api: Api, text: str) -> Job:
 
 
 async def _id_in_path(api: Api, request: web.Request) -> int:
-    """Returns the id for a command, which itself checks that the job exists."""
+    """Returns the id of the job in the path. A name is resolved, but the log command checks that an id exists."""
     text = request.match_info["job"]
     if not is_job_name(text):
         return integer(text, "job", least=1)
@@ -89,14 +89,13 @@ async def _id_in_path(api: Api, request: web.Request) -> int:
 
 
 async def submit(api: Api, request: web.Request) -> web.StreamResponse:
-    """Creates a job."""
     return await submit_spec(api, request, await api.parsed(request, _SPEC))
 
 
 async def submit_spec(
     api: Api, request: web.Request, spec: JobSpec, note: str = "", warning: str = ""
 ) -> web.StreamResponse:
-    """Answers a request to create this job."""
+    """Submits a job, and replies with its id, a note and any warnings."""
     job_id, version = await create(api, spec, idempotency_key(request), request.headers.get(SESSION_HEADER, ""))
     headers = {"Location": f"/v1/jobs/{job_id}"}
     never_starts = at_once(never_warnings(api.state, [job_id]))
@@ -105,7 +104,10 @@ async def submit_spec(
 
 
 async def create(api: Api, spec: JobSpec, request_id: str, session: str) -> tuple[int, int]:
-    """Returns the id of the caller's job, and a version that has it. Its results go to the session's stream."""
+    """Submits a job for the caller. Returns its id, and the version of the state that has it.
+
+    With a `session`, the job is added to that client session's result stream.
+    """
     spec = await prepare_spec(await with_pinned_image(api, spec), api.services.blobs)
     applied = await api.execute(SubmitJob(request_id, spec, now()))
     assert isinstance(applied.value, int)
@@ -120,7 +122,7 @@ async def dry_run(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def try_spec(api: Api, request: web.Request, spec: JobSpec, warning: str = "") -> web.StreamResponse:
-    """Answers a request for a dry run of this job."""
+    """Checks a spec like a submission, and replies with where and when the job would start. Nothing is submitted."""
     spec = permitted_spec(spec, api.caller, request)
     check_spec(spec)
     if not -1 <= spec.code_index <= api.state.code_index:
@@ -173,7 +175,10 @@ async def add_tasks(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def add_to(api: Api, job_id: int, added: TasksToAdd, request_id: str) -> tuple[int, int]:
-    """Returns the index of the first of the tasks, and a version that has them. `execute` checks whose job it is."""
+    """Adds tasks to an open job. Returns the index of the first, and the version of the state that has them.
+
+    `Api.execute` checks that the caller owns the job.
+    """
     arguments = await prepare_items(added.arguments, added.count, api.services.blobs)
     applied = await api.execute(AddTasks(request_id, job_id, arguments, added.count, now(), added.sources))
     assert isinstance(applied.value, int)

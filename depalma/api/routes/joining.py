@@ -39,7 +39,7 @@ log = logging.getLogger(__name__)
 
 _INVITE = BodyDecoder(InvitationToMake)
 _RENEW = BodyDecoder(CertificateRequest)
-#: Time limit for one machine to join: anybody can begin to.
+#: The time limit for one machine to join. It is needed because anybody can begin to join, without a token.
 JOIN_S = 15.0
 MAX_JOINING = 32
 #: What a decoder raises for malformed data; RecursionError for too deep nesting.
@@ -48,7 +48,7 @@ _joining: set[object] = set()
 
 
 async def invite(api: Api, request: web.Request) -> web.StreamResponse:
-    """Lets one machine join, once. The cluster only gets the hash of the secret."""
+    """Makes an invitation with which one machine can join, once. The cluster gets only the hash of its secret."""
     wanted: InvitationToMake = await api.parsed(request, _INVITE)
     bundle = await ca_bundle(api)
     at = now()
@@ -173,7 +173,10 @@ async def _receive(websocket: web.WebSocketResponse) -> bytes:
 
 
 async def _answer(api: Api, join_request: JoinRequest, address: str) -> JoinAnswer:
-    """Uses up the invitation and returns what the agent needs. Nothing is proposed for an unknown secret."""
+    """Redeems an invitation, and returns the cluster file and credentials that the new agent needs, or a problem.
+
+    Anybody can call this, so nothing is proposed to the log for an unknown secret.
+    """
     secret_hash = hash_of(join_request.secret)
     try:
         await api.services.barrier()
@@ -203,7 +206,7 @@ async def _answer(api: Api, join_request: JoinRequest, address: str) -> JoinAnsw
 
 
 def _as_file(config: ClusterConfig) -> str:
-    """Returns the text without the settings that the agent can do without: an older one refuses those it lacks."""
+    """Returns a cluster file as YAML, with as few settings as possible: an older agent refuses unknown settings."""
     raw = msgspec.to_builtins(config) | {"settings": config.settings.stated()}
     raw["settings"].pop("others", None)
     return msgspec.yaml.encode(raw).decode()

@@ -12,7 +12,7 @@ from depalma.api.route import Mode, Permission, Route
 
 
 class LeaseToRenew(Struct, frozen=True, forbid_unknown_fields=True):
-    """An agent that is connected."""
+    """Names the connected agent whose lease is to be renewed."""
 
     host: str
     incarnation: str
@@ -28,7 +28,7 @@ _BODY = BodyDecoder(LeaseToRenew)
 
 
 async def renew(api: Api, request: web.Request) -> web.StreamResponse:
-    """Counts as a heartbeat of the agent's connection, and answers it."""
+    """Renews an agent's lease as a heartbeat on its connection would, and replies with the leader's term."""
     agent: LeaseToRenew = await api.parsed(request, _BODY)
     api.authentication.check_host(request, agent.host)
     term = await api.services.sessions.renew(agent.host, agent.incarnation)

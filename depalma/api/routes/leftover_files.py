@@ -38,7 +38,7 @@ async def folders(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def read(api: Api, request: web.Request) -> web.StreamResponse:
-    """Returns a piece of the list of an attempt's files, or of their bytes."""
+    """Returns a piece of the list of the files that an ended attempt has left on its host, or of their bytes."""
     job, index = find_task(api, request.match_info["task"])
     task = task_view(api.state, job, index)
     stream = LEFT_INDEX if query_choice(request, "part", ("index", "bytes"), "index") == "index" else LEFT_BYTES
@@ -84,6 +84,7 @@ async def left_index(api: Api, host: str, ref: AttemptRef) -> list[LeftoverFile]
 
 
 async def _ask_host(api: Api, host: str, ref: AttemptRef, stream: str, offset: int) -> Output:
+    """Reads a piece of an attempt's files, or of their list, from its host. Errors: Problem log_unavailable."""
     known = api.state.hosts.get(host)
     ask, patient = api.services.sessions.queries.output, known is not None and known.state not in ("lost", "down")
     answer = await ask(host, ref, stream, offset, MAX_LOG_BYTES, ASK_S, patient=patient)

@@ -80,7 +80,12 @@ class OutputReader:
         self.attempt = attempt
 
     async def read(self, offset: int, limit: int, wait_s: float, search: Search | None = None) -> OutputPiece:
-        """Returns the next output. Errors: Problem log_unavailable, unknown_task, no_leader."""
+        """Returns the output from `offset` on, and waits up to `wait_s` for some.
+
+        With `search`, the host searches instead.
+
+        Errors: Problem log_unavailable, unknown_task, no_leader.
+        """
         loop = asyncio.get_running_loop()
         deadline = loop.time() + wait_s
         pause_s = _POLL_S[0]
@@ -93,7 +98,7 @@ class OutputReader:
                     return OutputPiece(b"", True, offset, complete=True)  # it never ran and never will
             else:
                 piece = await self._piece(host, offset, limit, search)
-                if not wait_s:  # A client that follows the output tells of a lost attempt by itself.
+                if not wait_s:  # A client that follows the output reports a lost attempt by itself.
                     return self._with_note_of_loss(piece, host)
                 if piece.data or piece.ended:
                     return piece
@@ -108,17 +113,22 @@ class OutputReader:
             pause_s = min(2 * pause_s, _POLL_S[1])
 
     def _with_note_of_loss(self, piece: OutputPiece, host: str) -> OutputPiece:
-        """Warns at the end of an attempt that was never reported, since nobody knows how much it had written."""
+        """Adds a warning to the last piece of a lost attempt.
+
+        It was never reported, so its output may be incomplete.
+        """
         is_last_piece = piece.ended or not piece.data
         if piece.kept or not is_last_piece or self._ending() != ("lost", None):
             return piece
         return piece._replace(note=f"{self._where}: the end may be missing, because the attempt was lost with {host}")
 
     def _ending(self) -> tuple[str, OutputTail | None]:
+        """Returns the state in which the attempt ended, and the reference to its saved tail of output, if any."""
         job, index = find_task(self._api, f"{self._job}.{self._index}")
         return job.end_of(index, self.attempt)
 
     def _progress(self) -> tuple[str, int] | None:
+        """Returns the task's state and the number of its last attempt. A change of either ends a wait for output."""
         job = self._api.state.jobs.get(self._job)
         return None if job is None else (job.state_of(self._index), job.last_attempt(self._index))
 
@@ -126,6 +136,10 @@ class OutputReader:
         return self._progress() != before
 
     def _view(self) -> TaskView:
+        """Returns the task's current view.
+
+        Errors: Problem log_unavailable if it has no attempt of the requested number.
+        """
         job, index = find_task(self._api, f"{self._job}.{self._index}")
         view = task_view(self._api.state, job, index)
         if self._requested > view.attempt:
@@ -139,11 +153,12 @@ class OutputReader:
         return f"{what} of task {self._job}.{self._index}, attempt {self.attempt}"
 
     async def _piece(self, host: str, offset: int, limit: int, search: Search | None) -> OutputPiece:
-        """Asks the host; if it cannot answer and the attempt has ended, returns what the masters keep."""
+        """Reads output from the attempt's host. If that fails and the attempt has ended, returns the masters' tail."""
         ref = (self._job, self._index, self.attempt)
         known = self._api.state.hosts.get(host)
         here = known is not None and known.state not in ("lost", "down")
-        is_silent = known is not None and known.is_silent  # that may last for hours, so nobody waits for its answer
+        # A host may stay silent for hours, so a silent one is not asked.
+        is_silent = known is not None and known.is_silent
         was_over = self._is_over()
         patient = here and was_over  # the host has all of the output, and may just be reconnecting
         ask = self._api.services.sessions.queries.output
@@ -211,12 +226,16 @@ class OutputReader:
         return self._piece_of_tail(tail, f"host {host} has lost output, as happens in a power cut", piece.offset, limit)
 
     def _is_over(self) -> bool:
+        """Returns whether the attempt is no longer running."""
         job = self._api.state.jobs.get(self._job)
         live = job.running.get(self._index) if job is not None else None
         return live is None or live.number != self.attempt
 
     async def _kept(self, problem: str, offset: int, limit: int) -> OutputPiece:
-        """Returns what the masters keep. Errors: Problem log_unavailable."""
+        """Returns a piece of the tail that the masters keep. `problem` says why the host's output cannot be had.
+
+        Errors: Problem log_unavailable.
+        """
         state, found = self._ending()
         if found is None and state == "lost":
             text = "and the attempt was lost before its output was saved; it can be read if the host comes back"
@@ -230,6 +249,7 @@ class OutputReader:
         return self._piece_of_tail(await self._tail(found), problem, offset, limit)
 
     def _piece_of_tail(self, tail: AttemptTail, problem: str, offset: int, limit: int) -> OutputPiece:
+        """Cuts the requested piece from the masters' tail, with a note if output before it is missing or reordered."""
         data, begin = tail.of(self._stream)
         size_bytes = begin + len(data)
         start = max(begin, min(offset, size_bytes))
@@ -256,6 +276,7 @@ class OutputReader:
         )
 
     async def _tail(self, found: OutputTail) -> AttemptTail:
+        """Reads and unpacks the saved tail of the attempt's output. Errors: Problem log_unavailable."""
         try:
             data = found.inline or await self._api.services.blobs.item(found.digest, found.item)
             return unpack(data)
@@ -266,6 +287,7 @@ class OutputReader:
 
 
 def _host_of(view: TaskView, attempt: int) -> str:
+    """Returns the host on which an attempt of a task ran; empty if the attempt has no host yet."""
     if attempt == view.attempt and view.host:
         return view.host
     found = next((one.host for one in view.attempts if one.number == attempt), "")

@@ -17,7 +17,7 @@ class MailStatus(Struct, frozen=True):
 
 
 async def status(api: Api, request: web.Request) -> web.StreamResponse:
-    """Shows what everybody may know; administrators see more at the webhook."""
+    """Shows whether mail is enabled, and whether its delivery fails. Administrators see more at the mail webhook."""
     outbox = api.state.webhooks.by_name.get(MAIL_WEBHOOK)
     enabled = bool(outbox and api.services.config.settings.smtp)
     # One user's mistyped address is no reason to warn the others.

@@ -58,6 +58,7 @@ async def certificate_of(api: Api, master: MasterAddress) -> MasterCertificate |
 
 
 def _own_certificate(api: Api) -> MasterCertificate:
+    """Returns when this master's certificates expire, and the hashes of the CAs that it trusts. Blocks."""
     services = api.services
     files = CertificateFiles.of(services.secrets.folder, services.config.cluster, services.master_id)
     expires_at = now() + services.replica.certificate_seconds_left()
@@ -73,7 +74,10 @@ def _own_certificate(api: Api) -> MasterCertificate:
 
 
 async def replace(api: Api, request: web.Request) -> web.StreamResponse:
-    """Replaces files of this master's secrets; returns when the API uses them, and nobody is in by the old ones."""
+    """Replaces this master's secret files, and returns when the API uses the new certificates.
+
+    The last step of a rotation also switches the tokens, and aborts the connections that the old secrets admitted.
+    """
     services, listener = api.services, api.listener
     if request.scheme != "https" or listener is None:
         raise Problem("tls_needed", f"{request.path} needs https")
@@ -100,7 +104,10 @@ async def replace(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 def _install(files: dict[str, bytes], directory: Path, cluster: str, master_id: str) -> Secrets:
-    """Writes the files if the master could start with them. Errors: ConfigError, OSError."""
+    """Replaces secret files after a trial load in a temporary directory has shown that the master can start with them.
+
+    Errors: ConfigError, OSError.
+    """
     with tempfile.TemporaryDirectory(dir=directory, prefix=".trial-") as made:
         trial = Path(made)
         for name in secret_files.files_of_master(master_id):

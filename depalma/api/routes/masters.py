@@ -72,8 +72,9 @@ async def move(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def remove(api: Api, request: web.Request) -> web.StreamResponse:
-    """Removes a master; a leader first hands over leadership."""
+    """Removes a master. A leader that is to be removed hands over leadership first, and has the client ask again."""
     done = api.state.dedup.find("change_masters", idempotency_key(request))
+    # The retry of a removal that has succeeded must not fail with `unknown_master`.
     if done is None or request.match_info["master"] in _masters(api):
         master = _find(api, request)
         others = {name: known for name, known in _masters(api).items() if name != master.id}
@@ -103,6 +104,7 @@ async def transfer(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def _change(api: Api, request: web.Request, masters: dict[str, MasterAddress], wait_s: float) -> None:
+    """Makes `masters` the members of the Raft group. Retries for up to `wait_s` while another change is under way."""
     members = tuple(Member(id=m.id, host=m.host, raft_port=m.raft_port, port=m.port) for m in masters.values())
     change = ChangeMasters(idempotency_key(request), tuple(masters.values()), now())
     command = with_origin(encode(api.permitted(change)), api.origin())

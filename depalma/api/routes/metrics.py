@@ -18,7 +18,6 @@ from depalma.model.views import BackupView
 
 
 async def metrics(api: Api, request: web.Request) -> web.StreamResponse:
-    """Returns the metrics of this master."""
     services = api.services
     rates = services.rates
     replica, state = services.replica, api.state
@@ -66,10 +65,12 @@ async def metrics(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 def _add(lines: list[str], name: str, kind: str, help_text: str, value: float) -> None:
+    """Appends a metric with one value to `lines`, in the text format of Prometheus."""
     lines.append(f"# HELP {name} {help_text}\n# TYPE {name} {kind}\n{name} {value}\n")
 
 
 def _add_many(lines: list[str], name: str, kind: str, help_text: str, label: str, values: Mapping[str, int]) -> None:
+    """Appends a metric with one series for each value of a label to `lines`, in the text format of Prometheus."""
     lines.append(f"# HELP {name} {help_text}\n# TYPE {name} {kind}\n")
     lines.extend(f'{name}{{{label}="{key}"}} {value}\n' for key, value in values.items())
 

@@ -85,7 +85,6 @@ def _parameters(route: Route) -> list[dict[str, Any]]:
 
 
 async def openapi(api: Api, request: web.Request) -> web.StreamResponse:
-    """Returns the OpenAPI document."""
     return api.reply(request, document(api.routes))
 
 

@@ -1,7 +1,12 @@
 """/v1/results: streams the results of tasks to clients as soon as they are committed.
 
-Changes of a job wake its stream, which writes one batch for each changed job: under load many results share a frame,
-and an idle stream costs one keep-alive a second.
+A client may wait for thousands of results while the leader dies, and must get each result exactly once. A request for
+each result would cost too much. The replicated state keeps the order in which the tasks of a job ended, and a client
+holds a cursor into that order, with which it can resume at any leader (docs/adr/0005). So clients acknowledge nothing,
+and a stream buffers nothing: a change only marks its job, and the backlog of a slow reader is the state itself.
+
+A stream that wakes writes one batch for each marked job. Under load many results share a frame, and an idle stream
+costs one keep-alive a second.
 """
 
 from __future__ import annotations
@@ -47,7 +52,7 @@ from depalma.state.queue.sources import TaskId, cause_of
 #: A client that does not read for this long is disconnected.
 STUCK_S = 60.0
 MAX_JOBS = 100_000
-#: What a look at a job counts as, so that one write looks at no more than a thousand.
+#: Each job that a write examines counts as this many bytes, so that one write examines at most a thousand jobs.
 _JOB_BYTES = BATCH_BYTES // 1000
 _REQUEST = BodyDecoder(ResultsRequest)
 
@@ -82,7 +87,10 @@ class CompletionStreams:
             del self._by_session[session]
 
     def attach(self, session: str, job: int) -> bool:
-        """Adds a new job to the stream of the caller's session; returns whether there is one here."""
+        """Adds a new job to the result stream of the caller's session.
+
+        Returns whether this master has such a stream.
+        """
         stream = self._by_session.get(CALLER.get().scoped(session))
         if stream is None:
             return False
@@ -90,7 +98,7 @@ class CompletionStreams:
         return True
 
     def close(self) -> None:
-        """Ends all streams."""
+        """Ends all streams, because the master stops."""
         for stream in self._open:
             stream.close()
 
@@ -119,7 +127,10 @@ class CompletionStream:
             self._changed(job)
 
     def add_new(self, job_id: int) -> None:
-        """Adds a job that the reader has just submitted: a first batch without results waits for the next write."""
+        """Adds a job that the reader has just submitted.
+
+        A job without results does not wake the stream: its first, empty batch goes out with the next write.
+        """
         job = self._services.machine.state.jobs.get(job_id)
         if job is None or job.is_final or len(job.finished_order) or job_id in self._jobs:
             self.add(job_id, 0)
@@ -128,6 +139,7 @@ class CompletionStream:
             self._changed_jobs[job_id] = None
 
     def _follow(self, job: int, cursor: int) -> None:
+        """Sets the cursor of a job, and subscribes to the job's changes."""
         self._jobs[job] = cursor
         if not self._closed:
             self._unsubscribe[job] = self._hub.subscribe(("job", job), partial(self._changed, job))
@@ -160,6 +172,7 @@ class CompletionStream:
                 self._keep_alive.cancel()
 
     async def _write(self, response: web.StreamResponse, stuck: asyncio.Timeout) -> None:
+        """Writes one round of batches, or a keep-alive if one is due and there are no results."""
         if self._closed:
             return
         data = await self._collect()
@@ -173,7 +186,10 @@ class CompletionStream:
             await asyncio.sleep(0)  # lets other work run even if this reader takes everything at once
 
     def _begin_period(self, stuck: asyncio.Timeout) -> None:
-        """Timers are set once a period, not for each result: they cost more than the write."""
+        """Sets the timer of the next keep-alive, and extends the deadline after which the reader counts as stuck.
+
+        Both are set once a period instead of for each result, because setting a timer costs more than a write.
+        """
         loop = asyncio.get_running_loop()
         self._keep_alive = loop.call_later(KEEP_ALIVE_S, self._period_ended)
         stuck.reschedule(loop.time() + KEEP_ALIVE_S + STUCK_S)
@@ -206,6 +222,7 @@ class CompletionStream:
         return b"".join(frames)
 
     async def _with_plain_names(self, batch: ResultBatch) -> ResultBatch:
+        """Renames chunked results to plain digests, for a client that is too old to know chunked blobs."""
         names = self._services.blobs.plain_names
         results = [replace(each, result=await names.rename(each.result)) for each in batch.results]
         await state_at_rest(self._services.machine, self._hub)
@@ -217,7 +234,8 @@ class CompletionStream:
         if cursor is None:
             return None
         job = self._services.machine.state.jobs.get(job_id)
-        # The job may have been named before it was submitted. Of a removed one, clients would take None for a result.
+        # The reader may have named the job before it existed, so the permission is checked here too. A removed job
+        # counts as unknown, because clients would take its missing results for the value None.
         if job is None or job.removed or not self._caller.may_read(job):
             self._drop(job_id)
             return ResultBatch(job_id, cursor, (), "unknown", True)
@@ -237,17 +255,20 @@ class CompletionStream:
         return ResultBatch(job_id, cursor, tuple(results), job.state(), final)
 
     def _results(self, job: Job, cursor: int, room: int) -> list[TaskResult]:
+        """Returns the job's next results from `cursor` on, in order of completion, up to about `room` bytes."""
         order = job.finished_order
         results: list[TaskResult] = []
         for place in range(cursor, min(len(order), cursor + BATCH_RESULTS)):
             index = order[place]
+            # The task was retried after this completion. A placeholder keeps the reader's cursor right.
             if not order.counts_at(place):
                 results.append(TaskResult(index, RETRIED))
                 continue
             done = job.outcome(index)
             assert done is not None, f"task {job.id}.{index} is in the order of completion without an outcome"
             result = _task_result(job, index, done)
-            if result.result is not None and result.result.digest:  # or its download would make us scan the whole job
+            # Noting the blob's owner now spares its download a scan of the whole job.
+            if result.result is not None and result.result.digest:
                 self._services.blobs.referenced.note_owner([result.result.digest], owner_of(job))
             if job.sources is not None:
                 result = self._with_cause(result, cause_of(done))
@@ -270,6 +291,7 @@ class CompletionStream:
         return replace(result, result=done.result, cause=(job.id, failure))
 
     def _drop(self, job: int) -> None:
+        """Stops streaming a job, and unsubscribes from its changes."""
         del self._jobs[job]
         self._begun.discard(job)
         self._changed_jobs.pop(job, None)
@@ -331,7 +353,7 @@ async def stream(api: Api, request: web.Request) -> web.StreamResponse:
     for known in filter(None, map(api.state.jobs.get, cursors)):
         check_job(api.caller, Permission.OUTPUT, known)
         await slices.pause_if_due()
-    if not api.leads:  # a stream is told only of a later change
+    if not api.leads:  # A stream is notified only of later changes of leadership, so it would miss this one.
         raise NotLeader(api.services.replica.leader_id)
     session = wanted.session and api.caller.scoped(wanted.session)
     response = live_response("application/octet-stream")

@@ -51,7 +51,7 @@ async def revoke(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def credentials(api: Api, request: web.Request) -> web.StreamResponse:
-    """Gives its present credentials to a host that proves itself by its host key."""
+    """Gives a host its current token, the CA and perhaps a new certificate, if it proves itself by its host key."""
     asked: CredentialsRequest = _CREDENTIALS.decode(request, await read_body(request, PUBLIC_BODY_BYTES))
     await api.services.barrier()
     certificate = ""
@@ -64,6 +64,7 @@ async def credentials(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 def _proven(api: Api, asked: CredentialsRequest) -> Host:
+    """Returns the host that the request names, if the request has its host key and that key is not revoked."""
     hashed, host = token_hash(asked.key), api.state.hosts.get(asked.host)
     if hashed in api.state.revocations.keys:
         raise Problem("not_authorised", f"host {shown(asked.host)} was revoked")

@@ -44,7 +44,7 @@ _ADD = BodyDecoder(ScheduleToAdd)
 
 
 async def add(api: Api, request: web.Request) -> web.StreamResponse:
-    """Adds a schedule."""
+    """Adds a schedule. Its first time is computed here, from the cron expression and this master's time zones."""
     wanted: ScheduleToAdd = await api.parsed(request, _ADD)
     wanted = replace(wanted, cron=portable(wanted.cron))
     at = now()
@@ -80,7 +80,6 @@ async def listing(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def show(api: Api, request: web.Request) -> web.StreamResponse:
-    """Shows a schedule."""
     return api.reply(request, _view(_find(api, request.match_info["schedule"])))
 
 

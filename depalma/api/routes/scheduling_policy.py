@@ -23,6 +23,7 @@ _ORDER = BodyDecoder(OrderChange)
 
 
 def _used(api: Api, holder: Holder) -> Amounts:
+    """Returns how much of each resource a user, tag or group with a quota is using, including storage."""
     quotas = api.state.quotas
     used = {name: shown(name, number) for name, number in quotas.used.get(holder, {}).items()}
     if STORAGE in quotas.most[holder]:
@@ -66,17 +67,16 @@ async def change(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def set_limit(api: Api, request: web.Request) -> web.StreamResponse:
-    """Sets a limit."""
     wanted: LimitToSet = await api.parsed(request, _LIMIT)
     return await _limit(api, request, wanted.limit)
 
 
 async def remove_limit(api: Api, request: web.Request) -> web.StreamResponse:
-    """Removes a limit."""
     return await _limit(api, request, None)
 
 
 async def _limit(api: Api, request: web.Request, limit: int | None) -> web.StreamResponse:
+    """Sets the limit on running tasks of the user, tag or group in the path. None removes it."""
     kind, name = request.match_info["kind"], request.match_info["name"]
     if kind not in KINDS:
         raise bad_field("kind", kind, ", ".join(KINDS))
@@ -91,11 +91,11 @@ async def set_quota(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def remove_quota(api: Api, request: web.Request) -> web.StreamResponse:
-    """Removes a quota."""
     return await _quota(api, request, None)
 
 
 async def _quota(api: Api, request: web.Request, most: dict[str, float] | None) -> web.StreamResponse:
+    """Sets the quota of the user, tag or group in the path. None removes it."""
     kind, name = request.match_info["kind"], request.match_info["name"]
     if kind not in KINDS:
         raise bad_field("kind", kind, ", ".join(KINDS))

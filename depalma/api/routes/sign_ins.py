@@ -38,7 +38,7 @@ class SignedIn(Struct, frozen=True):
 
 
 class PendingSignIn(Struct, frozen=True):
-    """What a code is good for, and until when."""
+    """The browser token that a sign-in code can be exchanged for, and when the code expires."""
 
     parent: str  #: id of the token that asked for it
     answer: SignedIn
@@ -49,12 +49,13 @@ _REDEEM = BodyDecoder(CodeToRedeem)
 
 
 async def begin(api: Api, request: web.Request) -> web.StreamResponse:
-    """Makes a code."""
+    """Makes a single-use code that a browser can exchange for a token of its own."""
     caller = api.caller
     if caller.kind not in ("shared", "personal"):
         raise refusal(f"the token of a {caller.kind} cannot sign in; use your own (depalmactl ui)")
     await api.record("user.sign_in")
     at, code, pending = now(), secrets.token_hex(16), api.sign_ins
+    # Drop the expired codes, and the caller's oldest ones beyond _MAX_CODES.
     own = [key for key, one in pending.items() if one.parent == caller.token]
     for key in {*own[: 1 - _MAX_CODES], *(key for key, one in pending.items() if one.until <= at)}:
         del pending[key]
@@ -65,7 +66,7 @@ async def begin(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def redeem(api: Api, request: web.Request) -> web.StreamResponse:
-    """Exchanges a code for a token."""
+    """Exchanges a sign-in code for a browser token, and makes the code void."""
     given: CodeToRedeem = _REDEEM.decode(request, await read_body(request, PUBLIC_BODY_BYTES))
     pending = api.sign_ins.pop(token_hash(given.code), None)
     if pending is None or pending.until <= now():

@@ -96,6 +96,10 @@ async def dry_run(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def _copy(api: Api, request: web.Request) -> _Copy:
+    """Builds the spec of a copy of the job in the path, or of one of its tasks, with the requested changes.
+
+    The result also has a note and warnings about where the copy may behave otherwise than the user expects.
+    """
     wanted: SimilarJob = await api.parsed(request, _SIMILAR)
     await api.state_at_rest()
     try:
@@ -132,7 +136,7 @@ async def _copy(api: Api, request: web.Request) -> _Copy:
         await _require_data(api, job, earlier, spec)
     spec, of_partners = _without_lost_partners(earlier, spec)
     if "arguments" not in changes and spec.arguments is not None and spec.arguments.inline:
-        # Those that were chosen or written anew may be so large that they need a blob.
+        # Arguments that were selected or rewritten above may be so large that they need a blob.
         spec = replace(spec, arguments=await prepare_payload(spec.arguments, "arguments", api.services.blobs))
     check_spec(spec)  # The notes and warnings rely on sound numbers.
     warnings = (
@@ -164,7 +168,10 @@ async def _with_new_command(api: Api, earlier: JobSpec, copy: JobSpec, wanted: S
 
 
 def _may_have_entry_point(spec: JobSpec) -> bool:
-    """An image has no platforms until it is pinned."""
+    """Returns whether the job's command may be passed to an entry point of its image.
+
+    An image that is not pinned yet lists no platforms, so it has to be assumed to have one.
+    """
     if spec.image is None or spec.entrypoint is not None:
         return bool(spec.entrypoint)
     return not spec.image.platforms or any(platform.entry_point for platform in spec.image.platforms)
@@ -193,7 +200,10 @@ async def _fitted_to_arguments(
 
 
 def _without_lost_partners(earlier: JobSpec, copy: JobSpec) -> tuple[JobSpec, str]:
-    """`--after-each` pairs only arrays with the same gaps, so a copy with others waits for the whole job."""
+    """Turns inherited `--after-each` inputs into inputs from the whole job if the copy has other indices.
+
+    Tasks can be paired only between arrays with the same gaps. Returns the copy, and a warning if it was changed.
+    """
     paired = [one for one in copy.after if one.each and one.files and one in earlier.after]
     if not paired or copy.indices == earlier.indices:
         return copy, ""
@@ -204,6 +214,7 @@ def _without_lost_partners(earlier: JobSpec, copy: JobSpec) -> tuple[JobSpec, st
 
 
 def _name_for(spec: JobSpec) -> str:
+    """Returns the default name that a job gets from its command."""
     return default_name(shell_line(spec).split() or shown_argv(spec) or spec.argv)
 
 
@@ -222,7 +233,10 @@ def _note_on_checkpoint(job: Job, task: int | None, earlier: JobSpec, copy: JobS
 
 
 async def _require_data(api: Api, job: Job, earlier: JobSpec, copy: JobSpec) -> None:
-    """Errors: Problem unknown_blob if the copy needs attachments that were deleted after the job had succeeded."""
+    """Checks that the attachments which the copy inherits still exist, and makes them durable.
+
+    Errors: Problem unknown_blob if the copy needs attachments that were deleted after the job had succeeded.
+    """
     blobs = api.services.blobs
     try:
         for needed in set(payloads_of_spec(copy)).intersection(payloads_of_spec(earlier)):
@@ -234,7 +248,10 @@ async def _require_data(api: Api, job: Job, earlier: JobSpec, copy: JobSpec) -> 
 
 
 def _check_can_be_copied(job: Job, task: int | None, changes: dict[str, Any]) -> None:
-    """Errors: Problem job_removed, bad_field."""
+    """Refuses a job that cannot be copied, and changes that leave the copy's array or hosts ambiguous.
+
+    Errors: Problem job_removed, bad_field.
+    """
     if task is not None and changes.keys() & {"count", "first_index", "indices", "hosts"}:
         raise Problem("bad_field", f"the copy of a task takes no other array or hosts; for these, copy job {job.id}")
     if job.removed:
@@ -252,7 +269,11 @@ def _check_can_be_copied(job: Job, task: int | None, changes: dict[str, Any]) ->
 
 
 def _copy_of(earlier: JobSpec, changes: dict[str, Any]) -> JobSpec:
-    """Returns the specification without what tied it to its moment: its start, its dependencies and its parent."""
+    """Returns the earlier spec with the changes applied.
+
+    What tied the job to its submission is dropped: its parent, and options such as its start time and dependencies.
+    Dependencies that bring files or a checkpoint stay.
+    """
     # Hosts prefer the directory of the submission to any other, so a copy that needs another one has to forget it.
     moves = "cwd" in changes or any(map(changes.get, ("inputs", "outputs", "data")))
     dropped = (PARENT, SUBMIT_DIR, SUBMIT_DIR_ID) if moves else (PARENT,)
@@ -273,14 +294,21 @@ def _copy_of(earlier: JobSpec, changes: dict[str, Any]) -> JobSpec:
 
 
 def _warning_of_directory(job: Job, copy: JobSpec) -> str:
-    """A stored job does not say whether `--in-scratch` or its former inputs kept it out of its user's directory."""
+    """Returns a warning if the earlier job ran in a scratch directory, but the copy may run in the user's own.
+
+    A stored job does not say whether `--in-scratch` or its former inputs kept it out of the user's directory.
+    """
     if SUBMIT_DIR_ID not in copy.env or SUBMIT_DIR_ID in job.spec.env:
         return ""
     return f"job {job.id} ran in a scratch directory, but this copy may run in your own; --in-scratch prevents that"
 
 
 def _with_image(earlier: JobSpec, changes: dict[str, Any]) -> dict[str, Any]:
-    """Completes a change of the image. The earlier digest without platforms means that image with other packages."""
+    """Completes the changes of a copy that gets another image, or none.
+
+    Removing the image also removes the entry point. The earlier digest without platforms means the same image with
+    other packages.
+    """
     image = changes["image"]
     if image is None:
         return {"entrypoint": None} | changes

@@ -15,7 +15,7 @@ class SlurmSettings(Struct, frozen=True):
 
 
 async def settings(api: Api, request: web.Request) -> web.StreamResponse:
-    """Returns what the cluster file says."""
+    """Returns the cluster's name, and its settings for translating Slurm directives."""
     config = api.services.config
     return api.reply(request, SlurmSettings(config.cluster, config.settings.slurm))
 

@@ -42,6 +42,7 @@ async def snapshot(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def _send(request: web.Request, descriptor: int, path: str) -> web.StreamResponse:
+    """Streams an open snapshot file, with its position in the log in the headers. Disconnects a reader that stalls."""
     header = SnapshotReader(lambda offset, size: os.pread(descriptor, size, offset), path).header
     response = web.StreamResponse(
         headers={

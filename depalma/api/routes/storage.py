@@ -39,7 +39,7 @@ _SPARE = BodyDecoder(JobsToSpare)
 
 
 async def spare(api: Api, request: web.Request) -> web.StreamResponse:
-    """Keeps the uploads for a new job from deleting the old jobs that it is going to read or copy."""
+    """Protects old jobs that a new job will read or copy from being evicted to make room for that job's uploads."""
     wanted: JobsToSpare = await api.parsed(request, _SPARE)
     if len(wanted.jobs) > MAX_PAGE:
         raise bad_field("jobs", f"{len(wanted.jobs)} ids", f"up to {MAX_PAGE} in one request")
@@ -60,7 +60,10 @@ async def show(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 def _with_sizes(api: Api, jobs: list[Job]) -> Steps[list[OldJob]]:
-    """Leaves out the jobs that store nothing, since these never have to make room."""
+    """Returns old jobs with their stored bytes.
+
+    Jobs that store nothing are left out, as evicting them frees nothing.
+    """
     old = []
     for job in jobs:
         name, user = job.spec.name, job.spec.user
@@ -72,7 +75,7 @@ def _with_sizes(api: Api, jobs: list[Job]) -> Steps[list[OldJob]]:
 
 
 def _storage_view(api: Api, files: FileSizes, old: list[OldJob], held: HeldData | None) -> StorageView:
-    """Returns what the leader knows. It changes without a change of the replicated state."""
+    """Returns the leader's view of the store. It can change without a change of the replicated state."""
     blobs = api.services.blobs
     hosts = [
         HostStorage(
@@ -111,6 +114,7 @@ def _storage_view(api: Api, files: FileSizes, old: list[OldJob], held: HeldData 
 
 
 def _users(api: Api, files: FileSizes, old: list[OldJob]) -> tuple[UserStorage, ...]:
+    """Returns the storage use and the quota of each user who stores anything, the largest first."""
     blobs = api.services.blobs
     left: dict[str, dict[int, int]] = {}  # by user and job
     for number, size_bytes in files.left_bytes.items():
@@ -151,6 +155,7 @@ async def hosted_blobs_of(api: Api, job: int) -> tuple[HostedBlob, ...]:
 
 
 def _hosted(api: Api, digest: str) -> HostedBlob:
+    """Describes a blob that hosts keep: its holders, its missing copies, and the jobs and data sets that need it."""
     blobs = api.services.blobs
     holders = blobs.copies.durable_holders(digest)
     is_held = bool(blobs.hosts.holders(digest))

@@ -45,6 +45,7 @@ class _Socket:
         self._was_used = False
 
     async def serve(self) -> None:
+        """Answers submissions until the socket closes. Any refusal ends the socket, and the client retries by HTTP."""
         watch = asyncio.create_task(self._close_when_over())
         try:
             with suppress(*_UNREADABLE, *_REFUSALS):
@@ -55,6 +56,7 @@ class _Socket:
             watch.cancel()
 
     async def _answer(self, submission: Submission) -> bytes:
+        """Creates a job, or adds tasks to the job that the submission names, and returns the encoded answer."""
         api = self._api
         request_id = with_seen(api.caller.scoped(checked_key(submission.key)), submission.seen)
         if job := submission.job:
@@ -65,6 +67,7 @@ class _Socket:
         return _encoder.encode(SubmissionAnswer(job, first, version))
 
     async def _close_when_over(self) -> None:
+        """Closes the socket when this master stops or loses leadership, or after IDLE_S without a submission."""
         api = self._api
         while True:
             self._was_used = False

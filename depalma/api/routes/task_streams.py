@@ -39,7 +39,7 @@ TICKETS: web.AppKey[dict[str, Ticket]] = web.AppKey("tickets")
 
 
 async def connect_user(api: Api, request: web.Request) -> web.StreamResponse:
-    """Has the host connect too, and relays between the two until either closes."""
+    """Serves a user's end of a stream: checks the permission, has the agent connect too, and relays between the two."""
     patience_s = query_integer(request, "patience_s", COMMAND_PATIENCE_S, least=1, most=MAX_PATIENCE_S)
     is_direct = query_flag(request, "direct")
     await api.services.barrier()  # a leader that was deposed may not know of a revocation
@@ -67,12 +67,13 @@ async def connect_user(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 def require_upgrade(request: web.Request) -> None:
-    """Errors: Problem bad_field, unless the request asks for a WebSocket."""
+    """Refuses a request that does not ask for a WebSocket. Errors: Problem bad_field."""
     if not web.WebSocketResponse().can_prepare(request):
         raise Problem("bad_field", f"{request.path} is a WebSocket: send the headers of an upgrade")
 
 
 def _agent(api: Api, name: str) -> AgentSession:
+    """Returns the session of a host's agent. The error tells the client whether to retry or to give the stream up."""
     agent, host = api.services.sessions.by_host.get(name), api.state.hosts.get(name)
     if agent is None and host is not None and host.state in ("up", "suspect"):
         raise _away(name)
@@ -90,14 +91,17 @@ def _gone() -> Problem:
 
 
 def _is_revoked(api: Api) -> bool:
+    """Returns whether the caller has lost access to the stream, and not merely had their rights changed."""
     try:
         api.access.confirm_open(api.caller, SERVED.get())
     except Problem as problem:
-        return problem.code != "rights_changed"  # then the next connection shows what the user still may do
+        # After a change of rights, the client's next connection is checked anew.
+        return problem.code != "rights_changed"
     return False
 
 
 async def _relay(api: Api, request: web.Request, agent: AgentSession, order: ConnectStream) -> web.StreamResponse:
+    """Orders the agent to connect with a ticket, waits for that connection, and splices it with the user's."""
     loop, tickets = asyncio.get_running_loop(), request.app[TICKETS]
     ticket = tickets[order.ticket] = Ticket(agent.host, loop.create_future(), loop.create_future())
     to_agent: web.StreamResponse = _gone().response("")
@@ -113,12 +117,13 @@ async def _relay(api: Api, request: web.Request, agent: AgentSession, order: Con
             return to_user
     finally:
         del tickets[order.ticket]
+        # The agent's handler, `connect_agent`, is waiting for this response.
         if not ticket.response.done():
             ticket.response.set_result(to_agent)
 
 
 async def connect_agent(api: Api, request: web.Request) -> web.StreamResponse:
-    """Hands the connection to the user's request that waits for it."""
+    """Serves the agent's end of a stream: hands its request to the waiting handler of the user, which relays."""
     require_upgrade(request)
     ticket = _ticket(api, request)
     ticket.request.set_result(request)
@@ -132,6 +137,7 @@ async def decline(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 def _ticket(api: Api, request: web.Request) -> Ticket:
+    """Returns the unused ticket that the path names, if the request comes from the ticket's host."""
     ticket = request.app[TICKETS].get(request.match_info["ticket"])
     if ticket is None or ticket.request.done():
         raise Problem("unknown_visit", "no user waits with this ticket")

@@ -42,6 +42,7 @@ def find_task(api: Api, text: str) -> tuple[Job, int]:
 
 
 def _index(job: Job, text: str) -> int:
+    """Returns the task index in a text like `42.7`, if the job has that task."""
     index = integer(text.rpartition(".")[2], "task")
     if not job.has(index):
         raise Problem("unknown_task", job.no_such_task(index))
@@ -122,7 +123,7 @@ async def why_archived(api: Api, request: web.Request, job: Job) -> web.StreamRe
 
 
 async def result(api: Api, request: web.Request) -> web.StreamResponse:
-    """Returns the bytes of a task's result."""
+    """Returns the bytes of a task's result. If it was only on a host and is lost, the task is run again."""
     job, index = find_task(api, request.match_info["task"])
     done = job.outcome(index)
     if done is None:

@@ -45,7 +45,7 @@ class UserToAdd(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class UserChange(Struct, frozen=True, forbid_unknown_fields=True):
-    """What is not given stays."""
+    """Changes of a user. Fields that are not given stay as they are."""
 
     role: str | None = None
     submits_for: tuple[str, ...] | None = None
@@ -100,14 +100,18 @@ async def add(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def add_token(api: Api, request: web.Request) -> web.StreamResponse:
-    """Makes a further token."""
+    """Makes a further token for a user. The response has its secret."""
     wanted: TokenToAdd = _TOKEN.decode(request, await api.body(request) or b"{}")
     key, name = idempotency_key(request), _checked_name(request.match_info["user"])
     return await _give_token(api, request, AddToken(key, name, *_token_fields(api, key, wanted.valid_s)))
 
 
 def _token_fields(api: Api, key: str, valid_s: float) -> tuple[str, str, float, float]:
-    """Returns id, hash, end and begin of a new token."""
+    """Returns the id, hash, expiry and creation time of a new token.
+
+    The token is derived from the request id `key`, so a retried request can be given the same token without the state
+    storing it.
+    """
     if not 0 < valid_s <= MAX_VALID_S:
         raise bad_field("valid_s", valid_s, "more than 0 seconds, up to 100 years")
     token_id, at = secrets.token_hex(6), now()
@@ -115,8 +119,9 @@ def _token_fields(api: Api, key: str, valid_s: float) -> tuple[str, str, float, 
 
 
 async def _give_token(api: Api, request: web.Request, command: AddUser | AddToken) -> web.StreamResponse:
+    """Commits a log command that creates a token, and replies with the token. A retry gets the same token."""
     applied = await api.execute(command)
-    token_id = f"{applied.value:012x}"  # of the first request, if this one repeats it
+    token_id = f"{applied.value:012x}"  # For a retried request, this is the id that the first one has stored.
     user = api.state.users.by_token.get(token_id)
     if user is None or user.name != command.name:
         raise Problem(
@@ -160,6 +165,7 @@ async def revoke(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 def _is_in_charge(api: Api, name: str) -> bool:
+    """Returns whether the caller may see and revoke a user's tokens: as that user, or as an administrator."""
     caller = api.caller
     return caller.role == "admin" or (caller.is_user_directly and caller.name == name)
 
@@ -229,7 +235,7 @@ async def note_uses(api: Api) -> None:
 
 
 async def keep_noting_uses(api: Api) -> None:
-    """Notes uses once an hour, until it is cancelled."""
+    """Records once an hour when each token was last used, until it is cancelled."""
     while True:
         await asyncio.sleep(NOTE_USES_S)
         await note_uses(api)

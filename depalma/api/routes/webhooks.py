@@ -65,7 +65,10 @@ def _find(api: Api, name: str) -> Webhook:
 
 
 def _check_kinds(kinds: Sequence[str] | None) -> None:
-    """Refuses kinds of events that do not exist. Not in the state, as masters of other releases know other kinds."""
+    """Refuses patterns that match no kind of event.
+
+    The state cannot check this, because masters of other releases know other kinds and would decide otherwise.
+    """
     for pattern in kinds or ():
         if not any(matches(pattern, kind) for kind in KINDS):
             allowed = ", ".join(kind for kind in KINDS if not kind.startswith(OWN_KINDS))
@@ -73,12 +76,10 @@ def _check_kinds(kinds: Sequence[str] | None) -> None:
 
 
 async def listing(api: Api, request: web.Request) -> web.StreamResponse:
-    """Lists the webhooks."""
     return api.reply(request, WebhookList([_view(api, each) for each in api.state.webhooks.by_name.values()]))
 
 
 async def show(api: Api, request: web.Request) -> web.StreamResponse:
-    """Shows a webhook."""
     return api.reply(request, _view(api, _find(api, request.match_info["webhook"])))
 
 

@@ -16,7 +16,7 @@ from depalma.model.amounts import counted
 from depalma.state.hosts import Host
 from depalma.state.queries.storage_waits import awaiting_room_by_user
 
-#: Not `down` or `drained`: somebody has wanted that.
+#: The states of hosts that raise an alert. `down` and `drained` do not, because they are intended.
 _TROUBLED = frozenset({"suspect", "lost", "lagging", "kicked"})
 _MAX_NAMES = 3
 
@@ -66,6 +66,7 @@ def _of_hosts(hosts: Collection[Host]) -> Iterator[Alert]:
 
 
 def _of_copies(api: Api) -> Iterator[Alert]:
+    """Yields an alert if blobs that only hosts keep have too few copies, or none on a connected host."""
     if not api.leads:
         return  # Only a leader knows what the hosts keep.
     copies = api.services.blobs.copies
@@ -82,6 +83,7 @@ def _of_room(api: Api) -> Iterator[Alert]:
 
 
 def _named(noun: str, names: list[str]) -> str:
+    """Returns a phrase such as `Hosts a, b and c`, shortened if there are many names."""
     if len(names) == 1:
         return f"{noun} {names[0]}"
     if len(names) > _MAX_NAMES:

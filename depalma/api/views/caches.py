@@ -35,7 +35,7 @@ _MAX_TASKS = 4_000_000
 
 
 class _Recent(Generic[K, V]):
-    """Values that were used in the last KEEP_S; the least recent ones go while the rest are too large together."""
+    """An LRU cache, bounded by its entries and their total size. An entry expires KEEP_S after its last use."""
 
     def __init__(self, size_of: Callable[[V], int], most: int) -> None:
         self.values: dict[K, V] = {}
@@ -44,6 +44,7 @@ class _Recent(Generic[K, V]):
         self._most = most
 
     def use(self, key: K, value: V) -> None:
+        """Stores a value, or renews it, and evicts the least recently used entries to make room for a new one."""
         if self.values.get(key) is not value:
             while len(self.values) >= _MAX_ENTRIES or sum(map(self._size_of, self.values.values())) > self._most:
                 self._drop(next(iter(self.values)))
@@ -59,7 +60,7 @@ class _Recent(Generic[K, V]):
 
 @dataclass(slots=True)
 class JobCache:
-    """What was computed of one job."""
+    """The figures and the groups of failures that have been computed for one job."""
 
     figures: JobFigures
     failures: FailureGroups = field(default_factory=FailureGroups)
@@ -71,7 +72,8 @@ class _Archived(NamedTuple):
     matches: ArchivedMatches
     size: int
     version: object  #: of the archive when it was searched
-    good_until: float  #: even if that changes, as a busy cluster forgets jobs all the time
+    #: Until then the matches are used even if the archive has changed, as it does all the time in a busy cluster.
+    good_until: float
 
 
 def dependencies_of(spec: JobSpec) -> tuple[Dependency, ...]:
@@ -84,19 +86,22 @@ def dependencies_of(spec: JobSpec) -> tuple[Dependency, ...]:
 
 
 def _as_shown(one: Dependency) -> Dependency:
-    """Clients of 0.5 refuse fields that they do not know, so a job that they could have submitted shows none."""
+    """Returns a dependency without the fields that 0.6 fills in by itself.
+
+    Clients of 0.5 refuse unknown fields, so a job that they could have submitted must show none.
+    """
     return replace(one, job_name="", task=None if one.checkpoint and not one.files else one.task)
 
 
 class _Dependents:
-    """Which jobs depend on which. The state itself knows that only while they wait."""
+    """An index from each job to the jobs that depend on it. The state knows these only while they wait."""
 
     def __init__(self) -> None:
         self._by_source: dict[int, set[int]] = {}
         self._next_job = 0  #: all jobs below it were read
 
     def of(self, state: ClusterState, source: int) -> Steps[tuple[int, ...]]:
-        """Returns the first jobs that depend on one."""
+        """Returns the first jobs that depend on `source`, after indexing the jobs submitted since the last call."""
         stop = state.next_job
         unread = range(self._next_job, stop)
         for batch in batches(unread if len(unread) < len(state.jobs) else list(state.jobs)):
@@ -123,12 +128,15 @@ class Caches:
         self.unpacking = asyncio.Semaphore(2)  #: archives are read in threads that blobs need too
 
     def changed(self, keys: Collection[Key]) -> None:
-        """Notes changes of the state."""
+        """Notes which keys of the state have changed, so that cached searches can examine only those jobs again."""
         if self._searches.values:
             self._changed.update(keys)
 
     async def matches(self, state: ClusterState, search: JobSearch) -> JobMatches:
-        """Returns the jobs that match now; some may have changed, or be gone, if that took more than a slice."""
+        """Returns the live jobs that match a search, by updating its cached result.
+
+        If the update takes more than one slice, some of the jobs may have changed or gone meanwhile.
+        """
         changed = [key[1] for key in self._changed if key[0] == "job" and len(key) == 2]
         self._changed.clear()
         for each in self._searches.values.values():
@@ -141,7 +149,10 @@ class Caches:
         return found
 
     async def archived(self, state: ClusterState, archive: JobArchive, search: JobSearch) -> ArchivedMatches:
-        """Returns the archived jobs that match; of a large archive, as of up to a minute ago. Errors: ArchivePaused."""
+        """Returns the archived jobs that match a search. For a large archive, the result may be up to a minute old.
+
+        Errors: ArchivePaused.
+        """
         found, jobs = self._archived.values.get(search), archive.status().jobs
         version = state.next_job - len(state.jobs), jobs
         if found is None or (found.version != version and time.monotonic() >= found.good_until):

@@ -36,7 +36,7 @@ def _sorted_names(names: tuple[str, ...]) -> list[str]:
 
 
 def by_name(names: Iterable[str]) -> list[str]:
-    """Returns names as users sort them, ws2 before ws10; do not change the list."""
+    """Returns names in natural order, ws2 before ws10. The list is cached, so callers must not change it."""
     return _sorted_names(tuple(names))
 
 
@@ -127,6 +127,7 @@ async def search(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 def _searched(host: Host) -> str:
+    """Returns the text in which a search for hosts looks for its words."""
     return " ".join([host.name, host.person, *host.groups, *map("=".join, host.labels.items())]).lower()
 
 

@@ -64,6 +64,7 @@ async def diff(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def _changes(api: Api, name: str, old: CodeEntry | None, new: CodeEntry | None) -> list[FileChange]:
+    """Returns the files and requirements that differ between two entries of one name. None means no entry."""
     blobs, changes = api.services.blobs, []
     digests = [entry.blob if entry else "" for entry in (old, new)]
     if digests[0] != digests[1]:

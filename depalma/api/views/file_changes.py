@@ -36,6 +36,7 @@ def archive_changes(name: str, old: Path | None, new: Path | None) -> list[FileC
 
 
 def _digests(packed: Path | None) -> dict[str, bytes]:
+    """Returns the SHA-256 of each file in an archive, by path; empty for no archive."""
     digests = {}
     for path, _, chunks in archive.files_in(packed) if packed else ():
         digest = hashlib.sha256()
@@ -46,6 +47,10 @@ def _digests(packed: Path | None) -> dict[str, bytes]:
 
 
 def _contents(packed: Path | None, paths: Container[str]) -> dict[str, bytes]:
+    """Returns the contents of some files of an archive.
+
+    A file that is too large becomes a NUL, so it counts as binary.
+    """
     files = archive.files_in(packed) if packed else ()
     return {
         path: b"".join(chunks) if size <= MAX_FILE_BYTES else b"\0" for path, size, chunks in files if path in paths
@@ -53,7 +58,7 @@ def _contents(packed: Path | None, paths: Container[str]) -> dict[str, bytes]:
 
 
 def file_change(name: str, path: str, old: bytes | None, new: bytes | None, *, with_lines: bool = True) -> FileChange:
-    """Returns how one file has changed; None: it is not there."""
+    """Returns the diff of one file. None as `old` or `new` means that the file is absent on that side."""
     if old is None:
         change = "added"
     elif new is None:
@@ -72,6 +77,11 @@ def file_change(name: str, path: str, old: bytes | None, new: bytes | None, *, w
 
 
 def _hunks(old: list[bytes], new: list[bytes]) -> Iterator[bytes]:
+    """Yields the lines of a unified diff.
+
+    The equal lines at both ends are cut off first, because comparing takes quadratic time. If too many lines are left
+    even then, all of them are shown as replaced.
+    """
     head = _beyond_context(old, new)
     tail = _beyond_context(old[head + _CONTEXT :][::-1], new[head + _CONTEXT :][::-1])
     old, new = old[head : len(old) - tail], new[head : len(new) - tail]

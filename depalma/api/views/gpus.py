@@ -33,6 +33,7 @@ _LABEL_ESCAPES = str.maketrans({"\\": r"\\", '"': r"\"", "\n": r"\n"})
 
 
 def _statuses(api: Api, hosts: list[Host]) -> Generator[None, None, list[GpuStatus]]:
+    """Returns the status of every GPU of these hosts, and yields after each host so that it can run in slices."""
     with_gpus = sorted((host for host in hosts if host.cards or host.gpu_count), key=lambda host: host.name)
     offers = api.services.free_capacity() if with_gpus and api.leads else {}
     found: list[GpuStatus] = []
@@ -49,7 +50,6 @@ def _view(api: Api, status: GpuStatus) -> GpuView:
 
 
 async def listing(api: Api, request: web.Request) -> web.StreamResponse:
-    """Lists the GPUs."""
     page, state = page_of(request), query_choice(request, "state", get_args(GpuState))
     host, model = text_of(request.query, "host"), text_of(request.query, "model")[:MAX_NAME]
     found = await in_slices(_statuses(api, [find_host(api, host)] if host else list(api.state.hosts.values())))

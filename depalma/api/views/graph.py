@@ -53,7 +53,10 @@ async def graph(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
 
 
 def _nearest(state: ClusterState, caches: Caches, start: Job, most: int) -> Steps[dict[int, list[GraphEdge]]]:
-    """Returns job ids, the nearest first, each with the edges that lead to it from the others."""
+    """Searches the dependencies breadth-first, in both directions, and returns up to `most` jobs with their edges.
+
+    The nearest jobs come first. Each has the edges from those of its sources that were found.
+    """
     found: dict[int, list[GraphEdge]] = {start.id: []}
     unvisited = deque([start.id])
     while unvisited:

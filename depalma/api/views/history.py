@@ -45,6 +45,7 @@ _ROWS = BodyDecoder(RowsRequest)
 
 
 async def _read(api: Api, work: Callable[[HistoryDatabase], T]) -> T:
+    """Runs a query on the history's database. Errors: Problem events_gone if the history is paused."""
     try:
         return await api.services.history.read(work)
     except ArchivePaused as error:
@@ -52,12 +53,13 @@ async def _read(api: Api, work: Callable[[HistoryDatabase], T]) -> T:
 
 
 def _term_now(api: Api) -> int:
+    """Returns the current Raft term; -1 while no leader is known."""
     replica = api.services.replica
     return replica.term if replica.leader_id is not None else -1
 
 
 def _terms(database: HistoryDatabase, until: float, term_now: int) -> list[Term]:
-    """Returns the terms that had begun by then, newest first."""
+    """Returns the Raft terms that had begun by `until`, newest first, each with its end and the gap before it."""
     rows = database.terms(until, _MOST + 1)
     terms, replaced_at = [], LAST_MOMENT  # a leader that is cut off learns late that it was replaced
     for place, (term, leader, since, last_seen) in enumerate(rows[:_MOST], 1):
@@ -68,6 +70,7 @@ def _terms(database: HistoryDatabase, until: float, term_now: int) -> list[Term]
 
 
 def _elections(terms: list[Term], since: float, until: float) -> Iterator[Mark]:
+    """Yields a mark for each election and each loss of a leader within a period."""
     for term in terms:
         if term.until is not None and since <= term.until <= until:
             yield Mark(term.until, "leader.lost", term.leader, f"{term.leader} stopped leading")
@@ -83,11 +86,12 @@ def _newest_first(marks: list[Mark]) -> list[Mark]:
 
 
 def _finest_step_s(at: float) -> int:
+    """Returns the length of the finest samples that are still kept for the moment `at`."""
     return min(step for step, keep_s in STEPS.items() if now() - at < keep_s)
 
 
 async def bins(api: Api, request: web.Request) -> web.StreamResponse:
-    """Shows a period in bins, with its leaders and marks."""
+    """Shows the counts of tasks and hosts over a period in bins of time, with the period's leaders and events."""
     until = number_of(request.query, "until", now())
     since = number_of(request.query, "since", max(0.0, until - number_of(request.query, "last_s", 3600.0, "seconds")))
     most = query_integer(request, "bins", 300, least=2, most=4_000)
@@ -172,7 +176,7 @@ async def moment(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def _ran(api: Api, request: web.Request, at: float) -> tuple[dict[Job, list[PastTask]], list[str]]:
-    """Returns the attempts of a moment by job, and notes on what is missing."""
+    """Returns the attempts that were running at the moment `at`, by job, and notes on what could not be searched."""
     archive = api.services.archive
     jobs = await in_slices(_unfinished_at(list(api.state.jobs.values()), at))
     try:
@@ -190,6 +194,7 @@ async def _ran(api: Api, request: web.Request, at: float) -> tuple[dict[Job, lis
 
 
 def _unfinished_at(jobs: list[Job], at: float) -> Generator[None, None, list[Job]]:
+    """Returns those of the jobs that were unfinished at the moment `at`, and have ever started. Works in slices."""
     found = []
     for first in range(0, len(jobs), ROWS):
         there = (job for job in jobs[first : first + ROWS] if job.submitted_at <= at <= (job.finished_at or at))
@@ -199,6 +204,7 @@ def _unfinished_at(jobs: list[Job], at: float) -> Generator[None, None, list[Job
 
 
 def _attempts(slices: dict[Job, list[int]], at: float) -> Generator[None, None, dict[Job, list[PastTask]]]:
+    """Returns each job's attempts that ran at the moment `at`. `slices` says which of its rows have to be read."""
     found = {}
     for job, firsts in slices.items():
         if tasks := (yield from ran_at(job, at, firsts)):
@@ -207,7 +213,7 @@ def _attempts(slices: dict[Job, list[int]], at: float) -> Generator[None, None, 
 
 
 async def rows(api: Api, request: web.Request) -> web.StreamResponse:
-    """Gives another master the rows that it may have missed."""
+    """Returns the rows of the history after a time, to another master that may have missed them."""
     wanted: RowsRequest = await api.parsed(request, _ROWS)
     return api.reply(request, await _read(api, lambda database: database.rows_after(wanted.since, now())))
 

@@ -30,7 +30,7 @@ _ARGUMENT_BYTES = 256 * 1024
 
 @with_job
 async def states(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
-    """Counts the states of a job's tasks in cells."""
+    """Divides a job's tasks into cells of consecutive indices, and counts the states in each, for the task map."""
     first, count = query_integer(request, "first", 0), query_integer(request, "count", MAX_TASKS, least=1)
     cells = query_integer(request, "cells", 1_000, least=1, most=10_000)
     return api.reply(request, await in_slices(task_map(job, first, count, cells)))
@@ -79,6 +79,7 @@ def _example(job: Job, index: int, host: str, argument: str) -> FailedTask:
 
 
 async def _group(reader: FailureReader, job: Job, cache: JobCache) -> None:
+    """Sorts up to FAILURES_AT_ONCE further failed tasks into the job's cached groups of similar failures."""
     groups = cache.failures
     for index in cache.figures.failed_tasks[groups.count : groups.count + FAILURES_AT_ONCE]:
         record = job.outcome(index)

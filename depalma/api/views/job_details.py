@@ -64,6 +64,7 @@ async def with_details(api: Api, request: web.Request, job: Job, view: JobView) 
 
 
 def _asked(spec: JobSpec, inputs: tuple[str, ...]) -> Asked:
+    """Returns what a job has asked for, as `show` and the web UI list it. `inputs` are the names of its input files."""
     fields = {name: getattr(spec, name) for name in Asked.__struct_fields__ if name in JobSpec.__struct_fields__}
     fields |= {
         "resources": spec.resources or {},
@@ -81,7 +82,10 @@ def _asked(spec: JobSpec, inputs: tuple[str, ...]) -> Asked:
 
 
 async def _input_names(api: Api, inputs: Payload | None) -> tuple[str, ...]:
-    """Returns the first names. A view waits for no transfer, so of a host's archive it reads only the beginning."""
+    """Returns the names of the first files in a job's archive of inputs; none if it cannot be read in time.
+
+    A view must not wait for a transfer, so only the beginning is read of an archive that is on a host.
+    """
     blobs = api.services.blobs
     if inputs is None:
         return ()
@@ -96,6 +100,7 @@ async def _input_names(api: Api, inputs: Payload | None) -> tuple[str, ...]:
 
 
 async def _read_names(holder: Holder, digest: str) -> None:
+    """Reads the beginning of an archive from a holder, and caches the names of its first files."""
     manifest = await holder.manifest(digest)
     beginning = bytearray()
     for batch in manifest.batches(range(len(manifest))):
@@ -113,6 +118,7 @@ def _names_in_file(path: Path) -> tuple[str, ...]:
 
 
 def _names_in(source: Path | bytes) -> tuple[str, ...]:
+    """Returns the names of an archive's first files, without Depalma's own. Stops silently at damage or a cut."""
     names, read_bytes = [], 0
     with suppress(ArchiveError, OSError):  # its tasks will say what is wrong with it
         for name, size_bytes, _ in islice(archive.files_in(source, task_files.LIMITS), _LISTED_FILES):
@@ -137,6 +143,7 @@ async def find_verdict(api: Api, job: Job) -> Verdict:
 
 
 def _withheld_hosts(api: Api, job: Job) -> dict[str, str]:
+    """Returns the hosts that cannot take the job for a reason that only the leader knows, each with that reason."""
     offers = api.services.free_capacity()
     least = foreign_load.least(offer.foreign for offer in offers.values())
     withheld = {}

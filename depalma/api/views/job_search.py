@@ -40,7 +40,7 @@ from depalma.state.printable_text import moment
 from depalma.state.queries.job_matches import NOT_YET, SORTS, JobSearch, count_by_state, first_jobs
 from depalma.state.queries.views import job_view
 
-#: A bulk action is one command for each so many job ids, a few ms each.
+#: A bulk action takes one log command, of a few ms, for each range of this many job ids.
 IDS_AT_ONCE = 1_000
 _ROW_CHARACTERS = 300
 _FIELDS = frozenset(
@@ -68,6 +68,7 @@ def _row(view: JobView) -> JobView:
 
 
 def _search_of(api: Api, query: Mapping[str, str]) -> JobSearch:
+    """Returns the search that a query describes. Its words match only commands that the caller may read."""
     words, caller = tuple(text_of(query, "q").lower().split()), api.caller
     own = frozenset([caller.name] if caller.is_reader(caller.name) else [])
     return JobSearch(
@@ -129,7 +130,8 @@ async def bulk(api: Api, request: web.Request) -> web.StreamResponse:
     wanted: BulkAction = await api.parsed(request, _BULK)
     if wrong := wanted.search.keys() - _FIELDS:
         raise bad_field("search", min(wrong), ", ".join(sorted(_FIELDS)))
-    sort_of(wanted.search, SORTS, "-id")  # A reported value is refused: its list leaves out jobs that would be hit.
+    # Sorting by a reported value is refused, because that list omits jobs which the action would hit.
+    sort_of(wanted.search, SORTS, "-id")
     if len(wanted.by) > 200:
         raise bad_field("by", wanted.by, "up to 200 characters")
     key = hashlib.sha256(plain_key(request).encode()).hexdigest()[:32]
@@ -143,6 +145,10 @@ async def bulk(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 def _select(api: Api, wanted: BulkAction) -> Generator[None, None, tuple[dict[int, list[int]], int]]:
+    """Returns the matching jobs that the caller may control, by range of ids, and the number of the other matches.
+
+    Jobs after `wanted.newest` are left out, because the user has not seen them in the list.
+    """
     conditions, states = _search_of(api, wanted.search), states_of(wanted.search, STATES)
     state, caller, without = api.state, api.caller, set(wanted.without)
     parts: dict[int, list[int]] = {}
@@ -160,7 +166,11 @@ def _select(api: Api, wanted: BulkAction) -> Generator[None, None, tuple[dict[in
 
 
 async def _act(api: Api, wanted: BulkAction, request_id: str, jobs: list[int]) -> int:
-    """Returns how many of the jobs were changed."""
+    """Applies a bulk action to some jobs in one log command, and returns how many of them were changed.
+
+    One unsuitable job makes the state refuse the whole log command. If a job has become unsuitable meanwhile, the log
+    command is proposed again without it.
+    """
     kind = await retry_kind(api, jobs) if wanted.action == "retry" else _COMMANDS[wanted.action]
     if _reruns_cancelled(api, wanted):
         kind = partial(RetryWithDependents, cancelled=True)
@@ -177,13 +187,16 @@ async def _act(api: Api, wanted: BulkAction, request_id: str, jobs: list[int]) -
 
 
 def _reruns_cancelled(api: Api, wanted: BulkAction) -> bool:
-    """Only a search for cancelled jobs retries them: one for a tag must not undo cancellations."""
+    """Returns whether a bulk retry also runs cancelled jobs again.
+
+    Only a search for the state `cancelled` does that. A retry of all jobs with a tag must not undo cancellations.
+    """
     asks_for_them = wanted.action == "retry" and "cancelled" in states_of(wanted.search, STATES)
     return asks_for_them and api.state.feature_level >= Capability.RETRY_OF_CANCELLED
 
 
 def _possible(api: Api, wanted: BulkAction, jobs: list[int]) -> tuple[int, ...]:
-    """Leaves out the jobs for which a command would be refused as a whole."""
+    """Returns the jobs without those that would make the state refuse the whole log command of a bulk action."""
     known = api.state.jobs
     if _reruns_cancelled(api, wanted):
         kept = [known[job] for job in jobs if job in known]

@@ -19,7 +19,7 @@ from depalma.state.queries.lasting_jobs import (
 
 
 def lifetimes_of(job: Job, settings: Settings, feature_level: int, now: float) -> tuple[Lifetime, ...]:
-    """Returns nothing for a job that has not ended, since all periods begin with its end."""
+    """Returns how long a job's stored data, left files and logs are kept; nothing until the job has ended."""
     if job.finished_at is None:
         return ()
     in_store = {
@@ -51,10 +51,12 @@ def lifetimes_of(job: Job, settings: Settings, feature_level: int, now: float) -
 
 
 def _stays_while_room(job: Job, settings: Settings) -> bool:
+    """Returns whether a job's results outlast `history_days` for as long as the store has room."""
     return settings.results_last and has_results(job) and job.total <= MAX_OLD_TASKS
 
 
 def _in_store(job: Job, settings: Settings, feature_level: int, old_at: float, now: float) -> str:
+    """Returns the words for how long a job's data stays in the store. `old_at` is when `history_days` runs out."""
     if job.spec.keep:
         return "until you remove the job (--keep)"
     if feature_level < Capability.LASTING_RESULTS:  # A master of an older release may lead at any time.

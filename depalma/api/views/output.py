@@ -23,9 +23,10 @@ SEARCH_S = 1.0
 
 
 def _reader(api: Api, request: web.Request) -> OutputReader:
+    """Returns a reader of the task, attempt and stream that a request names."""
     job, index = find_task(api, request.match_info["task"])
     stream = query_choice(request, "stream", STREAMS, "stdout")
-    # Fixed now: all reads of one request must be of the same attempt.
+    # The attempt is fixed here, so that all reads of one request are of the same attempt.
     attempt = query_integer(request, "attempt", 0) or job.last_attempt(index)
     return OutputReader(api, job.id, index, attempt, stream, count_lines=True)
 
@@ -37,6 +38,7 @@ async def window(api: Api, request: web.Request) -> web.StreamResponse:
     if offset >= 0 and "before" in request.query:
         raise bad_field("before", before, "either `offset` or `before`")
     reader = _reader(api, request)
+    # A read of no bytes tells the size of the output, and the offset from which it is kept.
     whole = await reader.read(0, 0, 0.0)
     end = min(before, whole.size_bytes)
     start = max(whole.offset, min(offset, end) if offset >= 0 else end - limit)
@@ -70,7 +72,7 @@ async def window(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 def _runs_within(runs: Iterable[int], skipped: int, size_bytes: int) -> Iterator[int]:
-    """Yields what is left of each stretch in the `size_bytes` that follow the `skipped` ones."""
+    """Clips the lengths of the alternating stretches of stderr and stdout to `size_bytes` bytes after `skipped`."""
     start = -skipped
     for length in runs:
         if start >= size_bytes:
@@ -80,7 +82,7 @@ def _runs_within(runs: Iterable[int], skipped: int, size_bytes: int) -> Iterator
 
 
 async def search(api: Api, request: web.Request) -> web.StreamResponse:
-    """Returns the next lines that have a text, as soon as there are some."""
+    """Returns the next lines of an attempt's output that contain a text, and the offset at which to search on."""
     case, limit = query_flag(request, "case"), query_integer(request, "limit", 100, least=1, most=1_000)
     offset, reader = query_integer(request, "offset", 0), _reader(api, request)
     text = text_of(request.query, "q", is_name=False)

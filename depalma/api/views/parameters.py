@@ -27,7 +27,7 @@ def page_of(request: web.Request) -> slice:
 
 
 def number_of(query: Mapping[str, str], field: str, default: float, what: str = "seconds since the epoch") -> float:
-    """Returns a number that is not negative."""
+    """Returns a query parameter as a number that is not negative. `what` describes it in the error message."""
     if field not in query:
         return default
     try:
@@ -40,7 +40,7 @@ def number_of(query: Mapping[str, str], field: str, default: float, what: str = 
 
 
 def text_of(query: Mapping[str, str], field: str, *, is_name: bool = True) -> str:
-    """Returns a text of bounded length, or nothing."""
+    """Returns a query parameter of bounded length, or an empty text. With `is_name`, its Unicode is normalised."""
     text = query.get(field, "")
     if len(text) > MAX_TEXT_CHARACTERS:
         raise bad_field(field, text, f"up to {MAX_TEXT_CHARACTERS} characters")
@@ -64,7 +64,7 @@ def sort_of(query: Mapping[str, str], allowed: Collection[str], default: str) ->
 
 
 def with_job(handler: Callable[[Api, web.Request, Job], Awaitable[web.StreamResponse]]) -> Handler:
-    """Gives a handler the job of the path, from the state or from the archive."""
+    """Decorates a handler so that it gets the job in the path, from the state or else from the archive."""
 
     async def live(api: Api, request: web.Request) -> web.StreamResponse:
         return await handler(api, request, find_job(api, request.match_info["job"]))

@@ -72,7 +72,7 @@ async def curves(api: Api, request: web.Request, job: Job) -> web.StreamResponse
 
 
 async def _recorded(api: Api, by_host: dict[str, list[AttemptRef]]) -> dict[AttemptRef, AttemptCurves]:
-    """Prefers the curves of the hosts, which have more points, to those of the archive."""
+    """Returns the curves of attempts from their hosts, which have more points, or else from the archive."""
     found = await _ask_hosts(api, {host: refs for host, refs in by_host.items() if host in api.state.hosts})
     gone = [ref for refs in by_host.values() for ref in refs if found.get(ref) in (None, AttemptCurves())]
     return found | await api.services.archive.curves.of(gone)
@@ -94,6 +94,7 @@ async def _ask_hosts(api: Api, by_host: dict[str, list[AttemptRef]]) -> dict[Att
 
 
 async def _wanted_tasks(api: Api, request: web.Request, job: Job) -> list[int]:
+    """Returns the task indices in `?tasks=`; by default the first that have reported or run, or else have finished."""
     if "tasks" not in request.query:
         reporters = await in_slices(first_reporters(api.state, job, MAX_CURVE_TASKS))
         return sorted({*reporters, *job.running})[:MAX_CURVE_TASKS] or list(job.finished_order[:MAX_CURVE_TASKS])

@@ -47,10 +47,10 @@ class _Entry(NamedTuple):
 
 
 class Ranking:
-    """Finds one page of the order by `sort`, or without that, of the tasks as they are read.
+    """Finds one page of tasks in the order of the reported value `sort`, or without that, of their jobs and indices.
 
-    `with_all` includes tasks that have reported nothing. With `one_per_job` only the best task of each job counts,
-    and jobs that are gone or closed to the caller are left out instead of refused.
+    `with_all` includes tasks that have reported nothing. With `one_per_job` only the best task of each job counts, and
+    jobs that are gone or that the caller may not read are left out instead of refused.
     """
 
     def __init__(self, api: Api, sort: str, page: slice, *, with_all: bool = False, one_per_job: bool = False) -> None:
@@ -72,6 +72,7 @@ class Ranking:
             await in_slices(self._add_jobs(sources))
 
     def _add_jobs(self, sources: dict[int, Job | JobResults | None]) -> Steps[None]:
+        """Ranks the tasks of a batch of live or archived jobs. None stands for a job that was not found."""
         api, caller = self._api, self._api.caller
         reads_all = caller.reads_all
         for job, source in sources.items():
@@ -90,7 +91,10 @@ class Ranking:
                 raise _why_not(api, job, exists=source is not None)
 
     def _add_part_on_page(self, job: Job) -> Steps[None]:
-        """Spares the work for all other tasks, as the first rows of a map of millions are asked for often."""
+        """Adds only those tasks of a job that fall on the page of an unsorted list, and counts the others.
+
+        The first rows of a map with millions of tasks are asked for often, and must not cost a scan of all.
+        """
         state, total = self._api.state, self.total + job.total
         part = slice(max(0, self._page.start - self.total), min(job.total, max(0, self._page.stop - self.total)))
         for batch in batches(last_values(state, job)):
@@ -103,6 +107,10 @@ class Ranking:
     def _add_tasks(
         self, job: int, source: Job | JobResults, first: int, results: Iterator[list[TaskResult]]
     ) -> Steps[None]:
+        """Offers a job's tasks to the page, or only its best one.
+
+        `first` is the index of the first of the `results`.
+        """
         name, descending, best = self.name, self._descending, None
         for batch in results:
             for index, result in enumerate(batch, first):
@@ -132,6 +140,7 @@ class Ranking:
     def _offer(
         self, place: tuple[int, float], job: int, index: int, result: TaskResult, source: Job | JobResults
     ) -> None:
+        """Counts a task, and keeps it if it may still end up on the page."""
         entries, page = self._entries, self._page
         self.total += 1
         if not self._is_sorted:
@@ -163,6 +172,7 @@ class Ranking:
         return rows
 
     def _row(self, entry: _Entry, argument: str | None) -> RankedTask:
+        """Returns the row of a ranked task, with the parameters that are parsed from its `argument`."""
         _, job, index, result, source = entry
         ends_at = None
         if isinstance(source, Job):
@@ -196,7 +206,10 @@ class Ranking:
 
 
 async def _sources(api: Api, jobs: Sequence[int]) -> AsyncIterator[dict[int, Job | JobResults | None]]:
-    """Yields the jobs in their order, in batches, between which others get to use the archive's thread."""
+    """Yields batches of jobs by id: live ones, the results of archived ones, and None for the others.
+
+    Between two batches, other requests get to use the archive's thread.
+    """
     for batch in batches(jobs):
         await api.state_at_rest()
         state = api.state
@@ -211,6 +224,7 @@ async def _sources(api: Api, jobs: Sequence[int]) -> AsyncIterator[dict[int, Job
 
 
 def _why_not(api: Api, job: int, *, exists: bool) -> Problem:
+    """Returns the problem for a job that cannot be ranked: it is another user's, is gone, or never existed."""
     if exists:
         return refusal(f"job {job} is not yours, so you may not read its results; ask its user or an administrator")
     if job < api.state.next_job:

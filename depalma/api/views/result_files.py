@@ -67,6 +67,7 @@ async def of_job(api: Api, request: web.Request, job: Job) -> web.StreamResponse
 
 
 def _with_outputs(job: Job, after: int, most: int) -> Generator[None, None, list[TaskOutputs]]:
+    """Returns up to `most` tasks with an index above `after` that have stored files. Works in slices."""
     found: list[TaskOutputs] = []
     begun = len(job.states.rstrip(bytes([QUEUED]))) - job.done.bulk_count
     for index in range(max(job.first, after + 1), job.first + begun):
@@ -79,6 +80,7 @@ def _with_outputs(job: Job, after: int, most: int) -> Generator[None, None, list
 
 
 async def _packed(api: Api, request: web.Request) -> _Packed | None:
+    """Fetches the archive of a task's stored files, and notes which of them its host has newer. None if it has none."""
     job, index = find_task(api, request.match_info["task"])
     files = files_of(job, index, everything=False)
     if not files.stored:
@@ -110,6 +112,7 @@ async def of_task(api: Api, request: web.Request) -> web.StreamResponse:
 
 @lru_cache(maxsize=16)
 def _listing(packed: _Packed) -> TaskFiles:
+    """Lists the names and sizes of a task's stored files, up to MAX_FILES and MAX_LISTED_BYTES. Blocks."""
     files: list[ResultFile] = []
     listed_bytes = 0
     try:
@@ -137,11 +140,13 @@ async def file(api: Api, request: web.Request) -> web.StreamResponse:
             left_bytes -= len(chunk)
             chunk = await asyncio.to_thread(next, chunks, b"") if left_bytes > 0 else b""
     except Problem as problem:
-        raise ConnectionResetError(problem.detail) from problem  # a part must not pass for the whole
+        # Breaking the connection keeps the client from taking a part of the file for all of it.
+        raise ConnectionResetError(problem.detail) from problem
     return response
 
 
 def _chunks(packed: _Packed | None, wanted: str) -> Iterator[bytes]:
+    """Yields the contents of the file named `wanted` in a task's archive. Errors: Problem not_found, result_gone."""
     try:
         for name, _, chunks in packed.files() if packed else ():
             if name == wanted:

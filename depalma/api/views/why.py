@@ -54,6 +54,7 @@ _AHEAD = 10
 
 
 def _ids(queues: UserQueues) -> Iterator[int]:
+    """Returns the ids of the jobs in a user's queues, merged in ascending order."""
     return iter(merge(*(queue.jobs for _, queue in queues.heads)))
 
 
@@ -65,7 +66,10 @@ async def queue(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 def _tried(job: Job, request: web.Request) -> Job:
-    """Returns a copy of the job that asks for what the query says; the state knows nothing of it."""
+    """Returns a copy of the job with the what-if changes in the query, or the job itself if there are none.
+
+    The copy is not in the state.
+    """
     query = request.query
     changes: dict[str, Any] = {}
     for name in query.keys() & set(_WHAT_IF):
@@ -87,6 +91,7 @@ def _tried(job: Job, request: web.Request) -> Job:
 
 
 def _starting(state: ClusterState, job: Job) -> int:
+    """Returns how many of a job's queued tasks could start now, given hosts, quotas and limits, in whole gangs."""
     hosts, holders = state.hosts.values(), holders_of(job)
     bounds = [
         job.queued - job.blocked,
@@ -99,6 +104,7 @@ def _starting(state: ClusterState, job: Job) -> int:
 
 
 def _outages(api: Api, job: Job) -> Iterator[Outage]:
+    """Yields the outage of each of a job's attempts that is on a silent host."""
     for host in api.state.hosts.values():
         if host.state == "suspect" and job.id in host.by_job:
             for (job_id, index, _), attempt in host.attempts.items():
@@ -109,7 +115,7 @@ def _outages(api: Api, job: Job) -> Iterator[Outage]:
 
 @with_job
 async def why(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
-    """Says why a job waits; with other requests in the query, what would be if it had those."""
+    """Explains why a job waits and when it may start. With resources in the query, answers as if it asked for those."""
     tried, state, at = _tried(job, request), api.state, now()
     waits, offers = job.queued > 0, api.services.free_capacity()
     forecast = Forecast(None, "it has no task that waits")
