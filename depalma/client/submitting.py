@@ -12,7 +12,7 @@ from msgspec import Struct
 from depalma.client import api_call, deadlocks
 from depalma.client.api_call import ApiCall
 from depalma.client.display import log_warnings
-from depalma.client.http.transport import MSGPACK, Request, Response
+from depalma.client.http.transport import MSGPACK, Request
 from depalma.client.named_jobs import spare_sources, with_ids
 from depalma.client.routes import blobs as blob_routes
 from depalma.client.routes import submissions
@@ -86,13 +86,6 @@ def submit_many(
     created, master = yield from submissions.submit_graph(make_body)
     log_warnings(created)
     return [Submitted(job, master) for job in created["ids"]]
-
-
-def post_jobs(
-    path: str, prepared_jobs: Sequence[PreparedJob], body_of: Callable[[list[JobSpec]], object]
-) -> ApiCall[Response]:
-    """Posts the body that `jobs_body` makes."""
-    return blob_routes.post_with_blobs(path, jobs_body(prepared_jobs, body_of))
 
 
 def jobs_body(

@@ -6,7 +6,7 @@ import json
 import socket
 import time
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, TypeVar
 from urllib.parse import urlsplit
 
 import click
@@ -170,31 +170,6 @@ class CliSession:
         from depalma.client import api_call
 
         return api_call.run(call, self.call)
-
-    def ask(self, path: str, *, raw: bool = False, **params: Any) -> Response:
-        """Returns the answer to a read; `wait` among the params is how long the server may block (`30s`)."""
-        from depalma.client.http.transport import Request, with_query
-
-        wait = params.get("wait")
-        wait_s = float(str(wait).removesuffix("s")) if wait else 0.0
-        return self.call(Request("GET", with_query(path, params), raw=raw, wait_s=wait_s))
-
-    def get(self, path: str, **params: Any) -> Any:
-        """Returns the decoded answer to a read."""
-        return self.ask(path, **params).json()
-
-    def post(self, path: str, body: object) -> Any:
-        """Returns the decoded answer to a write, done once however often it had to be sent."""
-        return self.send("POST", path, body)
-
-    def send(self, method: str, path: str, body: object = None, **params: Any) -> Any:
-        """Returns the decoded answer to a write of any method, done once however often it had to be sent."""
-        from depalma.client.http.transport import JSON, Request, with_query
-
-        data = b"" if body is None else json.dumps(body, ensure_ascii=False).encode()
-        content_type = JSON if data else ""
-        request = Request(method, with_query(path, params), data, content_type=content_type)
-        return self.call(request).json()
 
     def upload(self, store: Callable[[], T]) -> T:
         """Returns the result of `store`, which uploads blobs, and keeps `store` for the next `post_with_uploads`."""
