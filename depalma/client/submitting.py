@@ -24,7 +24,7 @@ from depalma.model import JobSpec, Payload
 from depalma.model.wire import SESSION_HEADER, ResultsRequest
 
 if TYPE_CHECKING:
-    from depalma.client.http.connections import ConnectionPool
+    from depalma.client.http.transport import Connections
 
 #: Payloads up to this size are part of the request (the master itself stores them as blobs if they are large);
 #: larger ones are uploaded first.
@@ -119,7 +119,7 @@ def _with_projects_sent_again(prepared_jobs: Sequence[PreparedJob]) -> ApiCall[l
     jobs = list(prepared_jobs)
     projects = {place: job.attached for place, job in enumerate(jobs) if job.attached is not None}
 
-    def send_again(connections: ConnectionPool) -> None:
+    def send_again(connections: Connections) -> None:
         for project in projects.values():
             project.forget_uploads()
         for place, project in projects.items():
